@@ -1,9 +1,9 @@
-//! Response bodies: empty, one buffer, or a stream that is produced while the socket sends.
+//! Response bodies: empty, a single buffer, or a stream that is produced while it is being sent.
 //!
-//! Bytes that are available without waiting are produced when the socket asks for them. All others are
-//! produced in batches. Each batch is one job on a blocking thread, which runs while the socket sends the
-//! batch before. A request therefore holds at most two batches, and a slow client never occupies a thread. If
-//! a device has to send the bytes first, the body waits for it without a thread.
+//! Bytes that are available without blocking are produced when the socket polls for them. Everything else is
+//! produced in batches. Each batch is a job on a blocking thread that runs while the previous batch is being
+//! sent, so a request holds at most two batches and a slow client never ties up a thread. If the bytes must
+//! first be fetched from a host device, the body waits without holding a thread.
 
 use crate::request_line::RequestLine;
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};
 use http_body::{Frame, SizeHint};
 use larder_core::{Error, Result};
-use larder_gate::{Job, Lane, Reservation};
+use larder_http::{Job, Reservation, UserQueue};
 use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
@@ -19,10 +19,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::sync::oneshot;
 
-/// Bodies of a known length up to this are short.
-pub(crate) const SHORT_BYTES: u64 = 256 << 10;
-/// Bytes between two checks that the user may still read.
-const STANDING_CHECK_BYTES: usize = 4 << 20;
+/// The maximum length of a short body. `is_long` is true only for bodies that may be longer.
+pub(crate) const MAX_SHORT_BODY_BYTES: u64 = 256 << 10;
+/// How many bytes are sent between checks that the user still has access.
+const ACCESS_CHECK_INTERVAL_BYTES: usize = 4 << 20;
 
 /// The result of an attempt to produce bytes without waiting.
 pub(crate) enum NextBytes {
@@ -34,69 +34,71 @@ pub(crate) enum NextBytes {
     End,
 }
 
-/// Becomes ready once the next batch can be produced without waiting for a device.
-pub(crate) type Arrival = oneshot::Receiver<Result<()>>;
+/// Resolves once the next batch can be produced without waiting for a host device.
+pub(crate) type PendingFetch = oneshot::Receiver<Result<()>>;
 
 /// Produces the bytes of a response.
-pub(crate) trait Batches: Send + 'static {
+pub(crate) trait BatchSource: Send + 'static {
     /// Returns the next bytes if that takes a fraction of a millisecond and never blocks.
     fn try_next(&mut self) -> NextBytes {
         NextBytes::NeedsJob
     }
 
-    /// Begins to fetch the bytes of the next batch that only a device has. Returns `None` if nothing is
+    /// Starts fetching the parts of the next batch that only a host device has. Returns `None` if nothing is
     /// missing. Runs on a blocking thread.
-    fn fetch(&mut self) -> Option<Arrival> {
+    fn fetch(&mut self) -> Option<PendingFetch> {
         None
     }
 
-    /// Appends the next batch to `into`, in order. Runs on a blocking thread. Returns true if there
-    /// may be more.
+    /// Appends the next batch to `into`, in order. Runs on a blocking thread. Returns true if there may be
+    /// more.
     ///
     /// # Errors
-    /// Any error closes the connection, so that the client does not mistake the part for the whole.
+    /// Any error closes the connection, so that the client does not mistake a truncated body for a complete
+    /// one.
     fn next(&mut self, into: &mut VecDeque<Bytes>) -> Result<bool>;
 }
 
-/// A body whose first bytes are ready.
+/// A streamed body whose first bytes have been produced before the response is sent.
 pub(crate) struct StartedBody<B> {
     pub batches: B,
     pub ready: VecDeque<Bytes>,
-    /// True if there may be more.
-    pub more: bool,
-    /// True if jobs produce the batches, so that the next one is produced ahead.
-    pub needs_jobs: bool,
+    /// True if the source may produce more bytes.
+    pub has_more: bool,
+    /// True if batches have to be produced by jobs on a blocking thread. In that case, the next batch is
+    /// prefetched.
+    pub needs_worker: bool,
 }
 
-impl<B: Batches> StartedBody<B> {
-    /// Produces bytes until `enough` returns true or the body ends.
+impl<B: BatchSource> StartedBody<B> {
+    /// Produces bytes until `has_enough` returns true or the body ends.
     ///
     /// # Errors
-    /// Errors of [`Batches::next`]. No response was sent yet, so it can still report them.
-    pub(crate) async fn new(lane: &Lane, batches: B, enough: impl Fn(&B) -> bool) -> Result<Self> {
-        let mut begun = Self { batches, ready: VecDeque::new(), more: true, needs_jobs: false };
-        while begun.more && !enough(&begun.batches) {
-            match begun.batches.try_next() {
-                NextBytes::Bytes(bytes) => begun.ready.push_back(bytes),
-                NextBytes::End => begun.more = false,
+    /// Errors of [`BatchSource::next`]. No response was sent yet, so it can still report them.
+    pub(crate) async fn new(queue: &UserQueue, batches: B, has_enough: impl Fn(&B) -> bool) -> Result<Self> {
+        let mut started = Self { batches, ready: VecDeque::new(), has_more: true, needs_worker: false };
+        while started.has_more && !has_enough(&started.batches) {
+            match started.batches.try_next() {
+                NextBytes::Bytes(bytes) => started.ready.push_back(bytes),
+                NextBytes::End => started.has_more = false,
                 NextBytes::NeedsJob => {
-                    begun.needs_jobs = true;
+                    started.needs_worker = true;
                     let job = move || {
-                        let arrival = begun.batches.fetch();
-                        if arrival.is_none() {
-                            begun.more = begun.batches.next(&mut begun.ready)?;
+                        let pending_fetch = started.batches.fetch();
+                        if pending_fetch.is_none() {
+                            started.has_more = started.batches.next(&mut started.ready)?;
                         }
-                        Ok::<_, Error>((begun, arrival))
+                        Ok::<_, Error>((started, pending_fetch))
                     };
-                    let arrival;
-                    (begun, arrival) = lane.call(job).await?;
-                    if let Some(arrival) = arrival {
-                        arrival.await.unwrap_or_else(|_| Err(ended()))?;
+                    let pending_fetch;
+                    (started, pending_fetch) = queue.call(job).await?;
+                    if let Some(pending_fetch) = pending_fetch {
+                        pending_fetch.await.unwrap_or_else(|_| Err(shutting_down()))?;
                     }
                 }
             }
         }
-        Ok(begun)
+        Ok(started)
     }
 }
 
@@ -106,37 +108,37 @@ pub struct Body(BodyContent);
 enum BodyContent {
     Empty,
     Whole(Bytes),
-    Feed(Box<Feed>),
+    Streamed(Box<Streamed>),
 }
 
-struct Feed {
+struct Streamed {
     /// The request, for the log.
-    line: RequestLine,
-    lane: Lane,
+    request_line: RequestLine,
+    queue: UserQueue,
     ready: VecDeque<Bytes>,
     /// Bytes still to send, if the length was announced.
-    left: Option<u64>,
-    state: FeedState,
-    /// See [`StartedBody::needs_jobs`].
-    needs_jobs: bool,
-    /// Bytes since the last check that the user may still read.
+    remaining: Option<u64>,
+    state: StreamState,
+    /// See [`StartedBody::needs_worker`].
+    needs_worker: bool,
+    /// Bytes sent since the last access check.
     unchecked_bytes: usize,
     /// The memory reservation of a long body.
-    room: Option<Arc<Reservation>>,
+    reservation: Option<Arc<Reservation>>,
 }
 
 struct JobResult {
-    batches: Box<dyn Batches>,
+    batches: Box<dyn BatchSource>,
     batch: VecDeque<Bytes>,
-    more: bool,
-    /// Set if a device has to send something first. Then nothing was produced.
-    arrival: Option<Arrival>,
+    has_more: bool,
+    /// Set if data must first be fetched from a host device, in which case the batch is empty.
+    pending_fetch: Option<PendingFetch>,
 }
 
-enum FeedState {
-    Idle(Box<dyn Batches>),
-    Making(Job<JobResult, Error>),
-    Fetching(Arrival, Box<dyn Batches>),
+enum StreamState {
+    Idle(Box<dyn BatchSource>),
+    Producing(Job<JobResult, Error>),
+    Fetching(PendingFetch, Box<dyn BatchSource>),
     Done,
 }
 
@@ -155,7 +157,7 @@ impl Body {
         response
     }
 
-    /// Returns a response with this body, which is XML.
+    /// Wraps this XML body in a response.
     pub(crate) fn xml_response(self, status: StatusCode) -> Response<Self> {
         let mut response = Response::new(self);
         *response.status_mut() = status;
@@ -164,66 +166,76 @@ impl Body {
         response
     }
 
-    /// Returns a body that `batches` produces, `len` bytes long if that is known.
-    pub(crate) fn feed(line: RequestLine, lane: Lane, batches: impl Batches, len: Option<u64>) -> Self {
-        let begun = StartedBody { batches, ready: VecDeque::new(), more: true, needs_jobs: false };
-        Body::resume(line, lane, begun, len)
+    /// Returns a body that is streamed from `batches`. `len` is its length, if known.
+    pub(crate) fn stream(
+        request_line: RequestLine,
+        queue: UserQueue,
+        batches: impl BatchSource,
+        len: Option<u64>,
+    ) -> Self {
+        let started = StartedBody { batches, ready: VecDeque::new(), has_more: true, needs_worker: false };
+        Body::resume(request_line, queue, started, len)
     }
 
     /// Returns a body whose first bytes were produced before the response began.
-    pub(crate) fn resume<B: Batches>(
-        line: RequestLine,
-        lane: Lane,
-        begun: StartedBody<B>,
+    pub(crate) fn resume<B: BatchSource>(
+        request_line: RequestLine,
+        queue: UserQueue,
+        started: StartedBody<B>,
         len: Option<u64>,
     ) -> Self {
-        let StartedBody { batches, ready, more, needs_jobs } = begun;
-        let state =
-            if more { FeedState::Idle(Box::new(batches) as Box<dyn Batches>) } else { FeedState::Done };
-        // A body that is complete already has a length.
-        let left = len.or_else(|| (!more).then(|| ready.iter().map(|bytes| bytes.len() as u64).sum()));
-        Body(BodyContent::Feed(Box::new(Feed {
-            line,
-            lane,
+        let StartedBody { batches, ready, has_more, needs_worker } = started;
+        let state = if has_more {
+            StreamState::Idle(Box::new(batches) as Box<dyn BatchSource>)
+        } else {
+            StreamState::Done
+        };
+        // If the body is already complete, its length is known.
+        let remaining =
+            len.or_else(|| (!has_more).then(|| ready.iter().map(|bytes| bytes.len() as u64).sum()));
+        Body(BodyContent::Streamed(Box::new(Streamed {
+            request_line,
+            queue,
             ready,
-            left,
+            remaining,
             state,
-            needs_jobs,
+            needs_worker,
             unchecked_bytes: 0,
-            room: None,
+            reservation: None,
         })))
     }
 
     /// Returns true if the body is produced while it is sent and takes more than one batch.
     pub(crate) fn is_long(&self) -> bool {
-        let BodyContent::Feed(feed) = &self.0 else { return false };
-        !matches!(feed.state, FeedState::Done) && feed.left.is_none_or(|left| left > SHORT_BYTES)
+        let BodyContent::Streamed(stream) = &self.0 else { return false };
+        !matches!(stream.state, StreamState::Done)
+            && stream.remaining.is_none_or(|remaining| remaining > MAX_SHORT_BODY_BYTES)
     }
 
     /// Returns true if the bytes that are sent are charged to a reservation.
-    pub(crate) fn holds_room(&self) -> bool {
-        matches!(&self.0, BodyContent::Feed(feed) if feed.room.is_some())
+    pub(crate) fn has_reservation(&self) -> bool {
+        matches!(&self.0, BodyContent::Streamed(stream) if stream.reservation.is_some())
     }
 
-    /// Charges the bytes that are sent to `room`.
-    pub(crate) fn hold(&mut self, room: Reservation) {
-        if let BodyContent::Feed(feed) = &mut self.0 {
-            feed.room = Some(Arc::new(room));
+    /// Charges the bytes that are sent to `reservation`.
+    pub(crate) fn set_reservation(&mut self, reservation: Reservation) {
+        if let BodyContent::Streamed(stream) = &mut self.0 {
+            stream.reservation = Some(Arc::new(reservation));
         }
     }
 }
 
-impl Feed {
+impl Streamed {
     /// Produces the next bytes, or starts the job that does.
     fn advance(&mut self) {
-        let FeedState::Idle(batches) = &mut self.state else { return };
+        let StreamState::Idle(batches) = &mut self.state else { return };
         let next = batches.try_next();
-        self.needs_jobs = matches!(next, NextBytes::NeedsJob);
+        self.needs_worker = matches!(next, NextBytes::NeedsJob);
         match next {
             NextBytes::Bytes(bytes) => self.ready.push_back(bytes),
-            NextBytes::End => self.state = FeedState::Done,
+            NextBytes::End => self.state = StreamState::Done,
             NextBytes::NeedsJob => {
-                if let FeedState::Idle(batches) = std::mem::replace(&mut self.state, FeedState::Done) {
+                if let StreamState::Idle(batches) = std::mem::replace(&mut self.state, StreamState::Done) {
                     self.start_job(batches);
                 }
             }
@@ -231,58 +243,58 @@ impl Feed {
     }
 
     /// Starts the job that produces the next batch.
-    fn start_job(&mut self, mut batches: Box<dyn Batches>) {
-        self.state = FeedState::Making(self.lane.spawn(move || {
-            let arrival = batches.fetch();
+    fn start_job(&mut self, mut batches: Box<dyn BatchSource>) {
+        self.state = StreamState::Producing(self.queue.spawn(move || {
+            let pending_fetch = batches.fetch();
             let mut batch = VecDeque::new();
-            let more = arrival.is_some() || batches.next(&mut batch)?;
-            Ok(JobResult { batches, batch, more, arrival })
+            let has_more = pending_fetch.is_some() || batches.next(&mut batch)?;
+            Ok(JobResult { batches, batch, has_more, pending_fetch })
         }));
     }
 
     fn poll_bytes(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes>>> {
         loop {
-            if self.needs_jobs || self.ready.is_empty() {
+            if self.needs_worker || self.ready.is_empty() {
                 self.advance();
             }
             if let Some(bytes) = self.ready.pop_front() {
                 self.unchecked_bytes += bytes.len();
-                if self.unchecked_bytes >= STANDING_CHECK_BYTES {
+                if self.unchecked_bytes >= ACCESS_CHECK_INTERVAL_BYTES {
                     self.unchecked_bytes = 0;
-                    if let Err(error) = self.lane.check_account() {
-                        self.state = FeedState::Done;
+                    if let Err(error) = self.queue.check_account() {
+                        self.state = StreamState::Done;
                         self.ready.clear();
                         return Poll::Ready(Some(Err(error)));
                     }
                 }
-                if let Some(left) = &mut self.left {
-                    *left = left.saturating_sub(bytes.len() as u64);
+                if let Some(remaining) = &mut self.remaining {
+                    *remaining = remaining.saturating_sub(bytes.len() as u64);
                 }
-                let bytes = match &self.room {
-                    Some(room) => room.hold(bytes),
+                let bytes = match &self.reservation {
+                    Some(reservation) => reservation.attach(bytes),
                     None => bytes,
                 };
                 return Poll::Ready(Some(Ok(bytes)));
             }
             let outcome = match &mut self.state {
-                FeedState::Making(job) => ready!(Pin::new(job).poll(cx)).map(Some),
-                FeedState::Fetching(arrival, _) => {
-                    ready!(Pin::new(arrival).poll(cx)).unwrap_or_else(|_| Err(ended())).map(|()| None)
-                }
-                FeedState::Idle(_) | FeedState::Done => return Poll::Ready(None),
+                StreamState::Producing(job) => ready!(Pin::new(job).poll(cx)).map(Some),
+                StreamState::Fetching(pending_fetch, _) => ready!(Pin::new(pending_fetch).poll(cx))
+                    .unwrap_or_else(|_| Err(shutting_down()))
+                    .map(|()| None),
+                StreamState::Idle(_) | StreamState::Done => return Poll::Ready(None),
             };
-            let before = std::mem::replace(&mut self.state, FeedState::Done);
+            let before = std::mem::replace(&mut self.state, StreamState::Done);
             match (outcome, before) {
-                (Ok(Some(JobResult { batches, arrival: Some(arrival), .. })), _) => {
-                    self.state = FeedState::Fetching(arrival, batches);
+                (Ok(Some(JobResult { batches, pending_fetch: Some(pending_fetch), .. })), _) => {
+                    self.state = StreamState::Fetching(pending_fetch, batches);
                 }
-                (Ok(Some(JobResult { batches, batch, more, .. })), _) => {
+                (Ok(Some(JobResult { batches, batch, has_more, .. })), _) => {
                     self.ready = batch;
-                    if more {
-                        self.state = FeedState::Idle(batches);
+                    if has_more {
+                        self.state = StreamState::Idle(batches);
                     }
                 }
-                (Ok(None), FeedState::Fetching(_, batches)) => self.state = FeedState::Idle(batches),
+                (Ok(None), StreamState::Fetching(_, batches)) => self.state = StreamState::Idle(batches),
                 (Ok(None), _) => {}
                 (Err(error), _) => return Poll::Ready(Some(Err(error))),
             }
@@ -290,18 +302,19 @@ impl Feed {
     }
 }
 
-fn ended() -> Error {
+fn shutting_down() -> Error {
     Error::unavailable("the server is shutting down")
 }
 
-/// Logs why the response to the request `line` ends too early.
-fn log_cut(line: &RequestLine, error: &Error) {
-    let path = line.path();
-    if error.is_elsewhere() {
-        // Expected if a device is turned off or paused while it sends, and clients try again at once.
-        tracing::debug!(method = %line.method, path, %error, "response cut short");
+/// Logs why the response to the request `request_line` was truncated.
+fn log_truncated(request_line: &RequestLine, error: &Error) {
+    let path = request_line.path();
+    if error.is_hosted_elsewhere() {
+        // This is expected when a host device is turned off or paused mid-transfer, and clients retry
+        // immediately.
+        tracing::debug!(method = %request_line.method, path, %error, "response cut short");
     } else {
-        tracing::warn!(method = %line.method, path, %error, "response cut short");
+        tracing::warn!(method = %request_line.method, path, %error, "response cut short");
     }
 }
 
@@ -318,10 +331,10 @@ impl http_body::Body for Body {
                 this.0 = BodyContent::Empty;
                 Poll::Ready(Some(Ok(Frame::data(bytes))))
             }
-            BodyContent::Feed(feed) => {
-                let polled = feed.poll_bytes(cx);
+            BodyContent::Streamed(stream) => {
+                let polled = stream.poll_bytes(cx);
                 if let Poll::Ready(Some(Err(error))) = &polled {
-                    log_cut(&feed.line, error);
+                    log_truncated(&stream.request_line, error);
                 }
                 polled.map(|next| next.map(|bytes| bytes.map(Frame::data)))
             }
@@ -332,7 +345,9 @@ impl http_body::Body for Body {
         match &self.0 {
             BodyContent::Empty => true,
             BodyContent::Whole(_) => false,
-            BodyContent::Feed(feed) => feed.ready.is_empty() && matches!(feed.state, FeedState::Done),
+            BodyContent::Streamed(stream) => {
+                stream.ready.is_empty() && matches!(stream.state, StreamState::Done)
+            }
         }
     }
 
@@ -340,7 +355,9 @@ impl http_body::Body for Body {
         match &self.0 {
             BodyContent::Empty => SizeHint::with_exact(0),
             BodyContent::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            BodyContent::Feed(feed) => feed.left.map_or_else(SizeHint::default, SizeHint::with_exact),
+            BodyContent::Streamed(stream) => {
+                stream.remaining.map_or_else(SizeHint::default, SizeHint::with_exact)
+            }
         }
     }
 }
@@ -349,15 +366,15 @@ impl http_body::Body for Body {
 mod tests {
     use super::*;
     use http::{Method, Uri};
-    use larder_testkit::log::logged;
+    use larder_testkit::log::capture_logs;
     use tracing::Level;
 
     #[test]
-    fn a_device_that_stops_sending_causes_no_warning() {
-        let line = RequestLine::new(Method::GET, Uri::from_static("/dav/home/f"));
-        let warning = |error: Error| logged(Level::WARN, || log_cut(&line, &error));
+    fn host_that_stops_sending_causes_no_warning() {
+        let request_line = RequestLine::new(Method::GET, Uri::from_static("/dav/home/f"));
+        let warning = |error: Error| capture_logs(Level::WARN, || log_truncated(&request_line, &error));
         let log = warning(Error::corrupt("damaged record"));
         assert!(log.contains(r#"response cut short method=GET path="/dav/home/f""#), "{log}");
-        assert_eq!(warning(Error::unavailable("its owner has paused").elsewhere()), "");
+        assert_eq!(warning(Error::unavailable("its owner has paused").hosted_elsewhere()), "");
     }
 }

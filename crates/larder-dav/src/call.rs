@@ -3,34 +3,34 @@
 
 use crate::conditions::Conditions;
 use crate::failure::Failure;
+use crate::lookup_budget::LookupBudget;
 use crate::path::{self, FinalSymlink, ParsedUrl, Resolved};
 use crate::request_line::RequestLine;
-use crate::steps::LookupBudget;
 use crate::{Service, User};
 use http::header;
 use http::uri::{Authority, Uri};
 use http::{HeaderMap, Method, StatusCode};
-use larder_core::{Result, Role};
-use larder_drive::{Actor, Door};
-use larder_gate::{AccountCheck, Lane};
+use larder_core::{AccountCheck, Result, Role};
+use larder_drive::{Actor, Frontend};
+use larder_http::UserQueue;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The highest cost of the device's path rules at which a lookup runs on the connection's own
-/// thread: 2 µs for each name.
-const INLINE_COST_MAX: usize = 100;
+/// The maximum evaluation cost of a device's selective sync rules at which a lookup still runs on the
+/// connection's own thread. This cost corresponds to 2 µs per name.
+const MAX_INLINE_COST: usize = 100;
 
 /// A request without its body.
 pub(crate) struct DavCall {
     pub service: Arc<Service>,
     pub user: User,
     /// The user's queue for blocking work.
-    pub lane: Lane,
+    pub queue: UserQueue,
     pub head: http::request::Parts,
-    pub place: ParsedUrl,
+    pub url: ParsedUrl,
     pub conditions: Conditions,
     /// The remaining budget for lookups.
-    pub steps: LookupBudget,
+    pub lookup_budget: LookupBudget,
 }
 
 /// The Depth header.
@@ -45,19 +45,19 @@ impl DavCall {
     /// Parses the URL and the preconditions.
     ///
     /// # Errors
-    /// 400 or 404 for the URL; 400 for preconditions.
+    /// 400 or 404 for an invalid URL; 400 for invalid preconditions.
     pub(crate) fn new(
         service: Arc<Service>,
         user: User,
         mut head: http::request::Parts,
     ) -> Result<Self, Failure> {
         let settings = &service.settings;
-        let place = match service.history() {
-            // The URL is known already, and names no file.
-            Some(_) => ParsedUrl::Top,
+        let url = match service.history() {
+            // The caller has already parsed a history URL, and it does not name a file by its path.
+            Some(_) => ParsedUrl::ProjectList,
             None => path::parse(&head.uri, &settings.prefix, &settings.projects)?,
         };
-        let service = service.about(&place);
+        let service = service.for_url(&url);
         let conditions = Conditions::parse(&head.method, &head.headers)?;
         if matches!(head.method.as_str(), "COPY" | "MOVE")
             && let Some(to) = head.headers.get_mut("destination")
@@ -65,13 +65,13 @@ impl DavCall {
         {
             *to = encoded;
         }
-        let lane = service.gate.lane(&user.name);
-        Ok(Self { service, user, lane, head, place, conditions, steps: LookupBudget::default() })
+        let queue = service.pool.queue(&user.name);
+        Ok(Self { service, user, queue, head, url, conditions, lookup_budget: LookupBudget::default() })
     }
 
-    /// Limits the call to the time for which `account_check` holds.
+    /// Attaches `account_check`, so that the request fails once the account has lost access.
     pub(crate) fn with_account_check(mut self, account_check: AccountCheck) -> Self {
-        self.lane = self.lane.with_account_check(account_check);
+        self.queue = self.queue.with_account_check(account_check);
         self
     }
 
@@ -79,7 +79,7 @@ impl DavCall {
         &self.head.method
     }
 
-    pub(crate) fn line(&self) -> RequestLine {
+    pub(crate) fn request_line(&self) -> RequestLine {
         RequestLine::from_request(&self.head)
     }
 
@@ -91,25 +91,25 @@ impl DavCall {
     ///
     /// # Errors
     /// 400 if it is not ASCII text.
-    pub(crate) fn text(&self, name: &str) -> Result<Option<&str>, Failure> {
+    pub(crate) fn header_text(&self, name: &str) -> Result<Option<&str>, Failure> {
         let Some(value) = self.head.headers.get(name) else { return Ok(None) };
-        let text = value
+        let header_text = value
             .to_str()
             .map_err(|_| Failure::bad_request(format!("invalid {name} header: expected ASCII text")))?;
-        Ok(Some(text.trim()))
+        Ok(Some(header_text.trim()))
     }
 
-    /// Returns true if the client is one of Nextcloud or ownCloud for desktops.
+    /// Returns true if the request comes from the Nextcloud or ownCloud desktop client.
     pub(crate) fn is_from_desktop(&self) -> bool {
         self.service.is_nextcloud()
-            && self.text("user-agent").ok().flatten().is_some_and(|agent| agent.contains("mirall"))
+            && self.header_text("user-agent").ok().flatten().is_some_and(|agent| agent.contains("mirall"))
     }
 
-    /// Returns 403 for users who may only read, and for changes of the list of projects.
-    pub(crate) fn may_write(&self) -> Result<(), Failure> {
-        match (self.role(), &self.place) {
-            (Role::Viewer, _) => Err(only_reads()),
-            (_, ParsedUrl::Site | ParsedUrl::Top) => {
+    /// Fails with 403 if the user has read-only access, or if the request would modify the list of projects.
+    pub(crate) fn check_writable(&self) -> Result<(), Failure> {
+        match (self.role(), &self.url) {
+            (Role::Viewer, _) => Err(read_only_error()),
+            (_, ParsedUrl::ServerRoot | ParsedUrl::ProjectList) => {
                 Err(Failure::new(StatusCode::FORBIDDEN, "projects cannot be created over WebDAV"))
             }
             (Role::Owner | Role::Editor, _) => Ok(()),
@@ -124,7 +124,7 @@ impl DavCall {
     /// Returns the user as an actor of the drive, with the lock tokens that the request submits.
     pub(crate) fn actor(&self) -> Actor {
         let settings = &self.service.settings;
-        let mut actor = Actor::new(Door::Dav, settings.uid, settings.gid, self.user.name.clone());
+        let mut actor = Actor::new(Frontend::Dav, settings.uid, settings.gid, self.user.name.clone());
         actor.lock_tokens = self.conditions.tokens().map(str::to_owned).collect();
         actor.device = self.user.device.clone();
         actor.is_owner = self.role() == Role::Owner;
@@ -132,32 +132,31 @@ impl DavCall {
     }
 
     /// Resolves the URL.
-    pub(crate) fn resolve(&self, last: FinalSymlink) -> Result<Resolved> {
-        self.place.resolve(&self.service, &self.steps, last)
+    pub(crate) fn resolve(&self, final_symlink: FinalSymlink) -> Result<Resolved> {
+        self.url.resolve(&self.service, &self.lookup_budget, final_symlink)
     }
 
-    /// Runs `look`, which looks something up and changes nothing. A lookup of a few steps runs on
-    /// this thread. A longer one is repeated in the user's queue, and is cancelled if the client
-    /// disconnects.
-    pub(crate) async fn read<T: Send + 'static>(
+    /// Runs the read-only lookup `lookup`. A lookup of a few steps runs inline on this thread. A longer one
+    /// is restarted in the user's queue, and is canceled if the client disconnects.
+    pub(crate) async fn run_lookup<T: Send + 'static>(
         self: &Arc<Self>,
-        look: impl Fn(&DavCall) -> Result<T, Failure> + Send + 'static,
+        lookup: impl Fn(&DavCall) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
         let rules = self.service.drive.placements().map(|placements| placements.current());
-        if rules.is_none_or(|rules| rules.rules.cost() <= INLINE_COST_MAX) {
-            self.steps.begin(true);
-            let found = look(self);
-            if !self.steps.are_spent() {
-                return found;
+        if rules.is_none_or(|rules| rules.rules.cost() <= MAX_INLINE_COST) {
+            self.lookup_budget.reset(true);
+            let result = lookup(self);
+            if !self.lookup_budget.is_exhausted() {
+                return result;
             }
         }
-        self.steps.begin(false);
+        self.lookup_budget.reset(false);
         let call = self.clone();
-        self.lane.call(move || look(&call)).await
+        self.queue.call(move || lookup(&call)).await
     }
 
     pub(crate) fn depth(&self) -> Result<Option<Depth>, Failure> {
-        match self.text("depth")? {
+        match self.header_text("depth")? {
             None => Ok(None),
             Some("0") => Ok(Some(Depth::Zero)),
             Some("1") => Ok(Some(Depth::One)),
@@ -167,9 +166,9 @@ impl DavCall {
     }
 
     /// Parses a URL from a header. Returns `None` if it is not a valid URL of this server.
-    pub(crate) fn same_server(&self, url: &str) -> Option<ParsedUrl> {
+    pub(crate) fn parse_own_url(&self, url: &str) -> Option<ParsedUrl> {
         let uri: Uri = url.parse().ok()?;
-        if uri.authority().is_some_and(|authority| !self.is_own(authority)) {
+        if uri.authority().is_some_and(|authority| !self.is_own_authority(authority)) {
             return None;
         }
         path::parse(&uri, &self.service.settings.prefix, &self.service.settings.projects).ok()
@@ -177,26 +176,26 @@ impl DavCall {
 
     /// Returns true if `authority` is the one that the client used for this server, perhaps through
     /// a proxy.
-    pub(crate) fn is_own(&self, authority: &Authority) -> bool {
-        let own = |name: &str| {
+    pub(crate) fn is_own_authority(&self, authority: &Authority) -> bool {
+        let header_matches = |name: &str| {
             let values = self.head.headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
             values
                 .filter_map(|value| value.trim().parse::<Authority>().ok())
                 .any(|a| same_host(&a, authority))
         };
-        own(header::HOST.as_str())
-            || own("x-forwarded-host")
+        header_matches(header::HOST.as_str())
+            || header_matches("x-forwarded-host")
             || self.head.uri.authority().is_some_and(|a| same_host(a, authority))
     }
 }
 
-/// Returns the refusal of a change by a user who may only read.
-pub(crate) fn only_reads() -> Failure {
-    Failure::new(StatusCode::FORBIDDEN, "this user may only read")
+/// Returns the error for a write by a read-only user.
+pub(crate) fn read_only_error() -> Failure {
+    Failure::new(StatusCode::FORBIDDEN, "this user has read-only access")
 }
 
-/// Returns true if both names lead to the same server. The scheme is not compared: a proxy may have removed
-/// TLS.
+/// Returns true if both authorities refer to the same server. The scheme is ignored, because a proxy may have
+/// terminated TLS.
 fn same_host(a: &Authority, b: &Authority) -> bool {
     let is_default = |port: u16| matches!(port, 80 | 443);
     let is_same_port = match (a.port_u16(), b.port_u16()) {

@@ -1,25 +1,26 @@
-//! Dead properties, stored as extended attributes that mounts do not show.
+//! Dead properties, which clients set and the server stores without interpreting them. They are stored as
+//! extended attributes that are hidden from mounts.
 //!
-//! The attribute's name is `dav.{NAMESPACE}LOCAL`. Its value is the whole element with its
-//! namespace declarations, as [`crate::xml_writer`] writes it. Older values are as their clients
-//! wrote them, and another door may have stored anything. A value that is not a well-formed element
-//! of that name is not served; it stays until it is replaced or removed.
+//! The attribute is named `dav.{NAMESPACE}LOCAL`. Its value is the whole element including namespace
+//! declarations, as written by [`crate::xml_writer`]. Older values are stored as the client sent them, and
+//! another frontend may have stored anything at all. A value that is not a well-formed element of that name
+//! is not served, but is kept until it is replaced or removed.
 
-use crate::xml::stored;
-use crate::xml_lexis::PropName;
+use crate::xml::parse_stored;
+use crate::xml_names::PropName;
 use crate::xml_writer::Canonical;
 use larder_core::{ErrorKind, NodeId, Result};
 use larder_drive::Drive;
-use larder_store::catalog::XATTR_NAME_MAX_BYTES;
+use larder_store::catalog::MAX_XATTR_NAME_BYTES;
 
 /// The prefix of these attributes' names.
 const PREFIX: &str = "dav.{";
-/// The longest name of a property with its namespace, in bytes.
-pub(crate) const NAME_MAX_BYTES: usize = 1024;
-/// The most bytes that all properties of a node take, names included. Properties that were stored
-/// before this limit existed can still be read and removed.
-pub(crate) const NODE_MAX_BYTES: usize = 1 << 20;
-const _: () = assert!(PREFIX.len() + NAME_MAX_BYTES + "}".len() <= XATTR_NAME_MAX_BYTES);
+/// The maximum length of a property name including its namespace, in bytes.
+pub(crate) const MAX_NAME_BYTES: usize = 1024;
+/// The maximum total size of a node's properties in bytes, including their names. Properties stored before
+/// this limit existed can still be read and removed.
+pub(crate) const MAX_NODE_BYTES: usize = 1 << 20;
+const _: () = assert!(PREFIX.len() + MAX_NAME_BYTES + "}".len() <= MAX_XATTR_NAME_BYTES);
 
 /// Returns the name of the attribute that stores the property.
 pub(crate) fn key(name: &PropName) -> Vec<u8> {
@@ -34,12 +35,12 @@ fn name(key: &[u8]) -> Option<PropName> {
 
 /// Returns the property's element, or `None` if the node does not have the property.
 pub(crate) fn get(drive: &Drive, node: NodeId, property: &PropName) -> Result<Option<Canonical>> {
-    Ok(raw(drive, node, property)?.and_then(|bytes| stored(&bytes, property)))
+    Ok(get_raw(drive, node, property)?.and_then(|bytes| parse_stored(&bytes, property)))
 }
 
-/// Returns the stored value without checking it; an empty one if it is damaged. So a listing goes on without
-/// the property, which can be replaced.
-pub(crate) fn raw(drive: &Drive, node: NodeId, property: &PropName) -> Result<Option<Vec<u8>>> {
+/// Returns the stored value without validating it. A corrupt value is returned as empty, so that listings
+/// continue without the property and clients can replace it.
+pub(crate) fn get_raw(drive: &Drive, node: NodeId, property: &PropName) -> Result<Option<Vec<u8>>> {
     match drive.catalog().xattr(node, &key(property)) {
         Ok(value) => Ok(Some(value)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -48,20 +49,20 @@ pub(crate) fn raw(drive: &Drive, node: NodeId, property: &PropName) -> Result<Op
     }
 }
 
-/// Returns the names of all dead properties of a node. One of them may equal the name of a live
-/// property.
+/// Returns the names of all dead properties of a node. Note that a dead property may have the same name as a
+/// live (server-computed) property.
 pub(crate) fn names(drive: &Drive, node: NodeId) -> Result<Vec<PropName>> {
     let keys = drive.catalog().xattrs(node)?;
     Ok(keys.iter().filter_map(|key| name(key)).collect())
 }
 
-/// Returns the bytes that all dead properties of a node take, names included.
-pub(crate) fn bytes(drive: &Drive, node: NodeId) -> Result<usize> {
-    let mut bytes = 0;
+/// Returns the total size of a node's dead properties in bytes, including their names.
+pub(crate) fn total_bytes(drive: &Drive, node: NodeId) -> Result<usize> {
+    let mut total_bytes = 0;
     for key in drive.catalog().xattrs(node)?.iter().filter(|key| key.starts_with(b"dav.")) {
-        bytes += key.len() + drive.catalog().xattr(node, key).map_or(0, |value| value.len());
+        total_bytes += key.len() + drive.catalog().xattr(node, key).map_or(0, |value| value.len());
     }
-    Ok(bytes)
+    Ok(total_bytes)
 }
 
 #[cfg(test)]

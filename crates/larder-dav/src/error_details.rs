@@ -1,5 +1,4 @@
-//! Adds details to a refusal that help the client: the methods that the resource allows, or the URL of the
-//! lock.
+//! Adds helpful details to error responses: the allowed methods for a 405, and the URL of the lock for a 423.
 
 use crate::Service;
 use crate::call::DavCall;
@@ -11,74 +10,76 @@ use larder_core::{NodeId, Result};
 use larder_drive::Actor;
 use std::sync::Arc;
 
-/// Completes the failure of `call`.
-pub(crate) async fn explain(failure: Failure, call: &Arc<DavCall>) -> Failure {
+/// Adds these details to a failure of `call`.
+pub(crate) async fn add_details(failure: Failure, call: &Arc<DavCall>) -> Failure {
     match failure.status() {
         // Source: RFC 9110 § 15.5.6.
-        StatusCode::METHOD_NOT_ALLOWED => match options::allowed(call).await {
+        StatusCode::METHOD_NOT_ALLOWED => match options::allow_header(call).await {
             Ok(allowed) => failure.header(header::ALLOW, allowed),
             Err(failure) => failure,
         },
         // Source: RFC 4918 § 16, lock-token-submitted.
         StatusCode::LOCKED => {
-            let places = changed_urls(call);
-            let first = places.first().unwrap_or(&call.place).href(&call.service.settings, false);
-            let lane = call.lane.clone();
+            let urls = changed_urls(call);
+            let fallback_href = urls.first().unwrap_or(&call.url).href(&call.service.settings, false);
+            let queue = call.queue.clone();
             let call = call.clone();
-            // The change was refused, even if the lock ends meanwhile.
-            let locked = lane.call(move || find_lock(&call, &places)).await;
-            let locked = locked.ok().flatten().filter(|href| href.len() <= lock_xml::ROOT_MAX_BYTES);
-            failure.href(locked.unwrap_or(first))
+            // The request stays rejected even if the lock has been released in the meantime.
+            let lock_href = queue.call(move || find_lock(&call, &urls)).await;
+            let lock_href =
+                lock_href.ok().flatten().filter(|href| href.len() <= lock_xml::MAX_ROOT_HREF_BYTES);
+            failure.href(lock_href.unwrap_or(fallback_href))
         }
         _ => failure,
     }
 }
 
-/// Returns the URLs of what the request changes. A copy does not change its source.
+/// Returns the URLs of the resources that the request modifies. COPY does not modify its source.
 fn changed_urls(call: &DavCall) -> Vec<ParsedUrl> {
-    let to = call.text("destination").ok().flatten().and_then(|url| call.same_server(url));
-    let own = (call.method().as_str() != "COPY").then(|| call.place.clone());
-    own.into_iter().chain(to).collect()
+    let destination = call.header_text("destination").ok().flatten().and_then(|url| call.parse_own_url(url));
+    let source = (call.method().as_str() != "COPY").then(|| call.url.clone());
+    source.into_iter().chain(destination).collect()
 }
 
-/// A node that a refused request may change.
+/// A node that a rejected request would have modified.
 struct ChangedNode {
     service: Arc<Service>,
     node: NodeId,
-    /// What is in the folder changes, too.
-    deep: bool,
-    /// The URL path in the request, for a file that also has other names.
+    /// True if the folder's contents would be modified too.
+    is_recursive: bool,
+    /// The URL path used in the request, if the file has other hard links.
     href: Option<Vec<u8>>,
 }
 
-/// Returns the URL path of the lock that refused a change of `places`, or else of the file that a mount uses.
-/// Returns `None` if there is neither any more.
-fn find_lock(call: &DavCall, places: &[ParsedUrl]) -> Result<Option<Vec<u8>>, Failure> {
-    call.steps.begin(false);
+/// Returns the URL path of the lock that blocked a change to `urls`, or else of the file that a mount is
+/// using. Returns `None` if neither applies any longer.
+fn find_lock(call: &DavCall, urls: &[ParsedUrl]) -> Result<Option<Vec<u8>>, Failure> {
+    call.lookup_budget.reset(false);
     let mut changed = Vec::new();
     let mut in_use = None;
-    for place in places {
-        let service = call.service.clone().about(place);
-        let folder = |node| ChangedNode { service: service.clone(), node, deep: false, href: None };
-        match place.resolve(&service, &call.steps, FinalSymlink::Keep)? {
-            Resolved::Known(FoundNode { node, entry }) => {
-                let href = || place.href(&service.settings, false);
+    for url in urls {
+        let service = call.service.clone().for_url(url);
+        let folder = |node| ChangedNode { service: service.clone(), node, is_recursive: false, href: None };
+        match url.resolve(&service, &call.lookup_budget, FinalSymlink::Keep)? {
+            Resolved::Found(FoundNode { node, entry }) => {
+                let href = || url.href(&service.settings, false);
                 if service.drive.files_in_use().is_busy(node.id) {
                     in_use = Some(href());
                 }
                 let href = (node.nlink > 1 && !node.is_folder()).then(href);
-                changed.push(ChangedNode { deep: true, href, ..folder(node.id) });
-                changed.extend(entry.map(|(above, _)| folder(above)));
+                changed.push(ChangedNode { is_recursive: true, href, ..folder(node.id) });
+                changed.extend(entry.map(|(parent, _)| folder(parent)));
             }
-            Resolved::Free { parent, .. } => changed.push(folder(parent)),
-            Resolved::Top | Resolved::Nowhere => {}
+            Resolved::Vacant { parent, .. } => changed.push(folder(parent)),
+            Resolved::ProjectList | Resolved::MissingParent => {}
         }
     }
-    // A lock whose token was submitted is hardly the reason.
+    // Look for a lock that blocks the request despite its submitted tokens first, because a lock whose token
+    // was submitted is unlikely to be the cause. Only then consider all locks.
     for actor in [call.actor(), Actor { lock_tokens: Vec::new(), ..call.actor() }] {
-        for ChangedNode { service, node, deep, href } in &changed {
+        for ChangedNode { service, node, is_recursive, href } in &changed {
             let drive = &service.drive;
-            if let Some(root) = drive.locks().blocking_root(&actor, *node, *deep)? {
+            if let Some(root) = drive.locks().blocking_root(&actor, *node, *is_recursive)? {
                 return match href {
                     Some(href) if root == *node => Ok(Some(href.clone())),
                     _ => Ok(Some(lock_xml::root_href(service, root)?)),

@@ -1,5 +1,5 @@
-//! Evaluates the preconditions of a request: first the If header of RFC 4918, then those of RFC
-//! 9110 § 13.2.2 in its order.
+//! Evaluates a request's preconditions: first the If header from RFC 4918, then the conditional headers in
+//! the order given by RFC 9110 § 13.2.2.
 
 use crate::Service;
 use crate::call::DavCall;
@@ -20,31 +20,31 @@ impl Conditions {
     /// 412, or 304 for GET and HEAD; errors of the catalog.
     pub(crate) fn check(&self, call: &DavCall, resolved: &Resolved) -> Result<(), Failure> {
         if !self.if_lists.is_empty() && !self.any_list_holds(call, resolved)? {
-            return Err(precondition("If"));
+            return Err(precondition_failed("If"));
         }
         let node = match resolved {
-            Resolved::Known(found) => Some(&found.node),
-            Resolved::Top | Resolved::Free { .. } | Resolved::Nowhere => None,
+            Resolved::Found(found) => Some(&found.node),
+            Resolved::ProjectList | Resolved::Vacant { .. } | Resolved::MissingParent => None,
         };
-        let exists = matches!(resolved, Resolved::Known(_) | Resolved::Top);
-        // Most requests have no condition, and the tag is a hash.
+        let exists = matches!(resolved, Resolved::Found(_) | Resolved::ProjectList);
+        // Computed lazily, because the tag is a hash and most requests have no preconditions.
         let tag = || node.and_then(|node| call.service.etag(node));
-        let reads = matches!(call.method(), &Method::GET | &Method::HEAD);
+        let is_read = matches!(call.method(), &Method::GET | &Method::HEAD);
         if let Some(wanted) = &self.if_match {
-            if !wanted.holds(exists, tag().as_deref()) {
-                return Err(precondition("If-Match"));
+            if !wanted.matches(exists, tag().as_deref()) {
+                return Err(precondition_failed("If-Match"));
             }
         } else if let (Some(since), Some(node)) = (self.if_unmodified_since, node)
             && node.mtime.secs() > since.secs()
         {
-            return Err(precondition("If-Unmodified-Since"));
+            return Err(precondition_failed("If-Unmodified-Since"));
         }
         if let Some(unwanted) = &self.if_none_match {
             let tag = tag();
-            if unwanted.holds(exists, tag.as_deref()) {
-                return Err(if reads { not_modified(tag) } else { precondition("If-None-Match") });
+            if unwanted.matches(exists, tag.as_deref()) {
+                return Err(if is_read { not_modified(tag) } else { precondition_failed("If-None-Match") });
             }
-        } else if let (Some(since), Some(node), true) = (self.if_modified_since, node, reads)
+        } else if let (Some(since), Some(node), true) = (self.if_modified_since, node, is_read)
             && node.mtime.secs() <= since.secs()
         {
             return Err(not_modified(tag()));
@@ -52,40 +52,40 @@ impl Conditions {
         Ok(())
     }
 
-    /// Checks the preconditions of a GET against something that is made on request, with this entity tag.
+    /// Checks the preconditions of a GET for generated content with the entity tag `tag`.
     ///
     /// # Errors
-    /// 412 and 304.
+    /// 412 or 304.
     pub(crate) fn check_tag(&self, tag: &str) -> Result<(), Failure> {
-        let holds = |tags: &Tags| tags.holds(true, Some(tag));
-        if self.if_match.as_ref().is_some_and(|wanted| !holds(wanted)) {
-            return Err(precondition("If-Match"));
+        let matches_tag = |tags: &Tags| tags.matches(true, Some(tag));
+        if self.if_match.as_ref().is_some_and(|wanted| !matches_tag(wanted)) {
+            return Err(precondition_failed("If-Match"));
         }
-        if self.if_none_match.as_ref().is_some_and(holds) {
+        if self.if_none_match.as_ref().is_some_and(matches_tag) {
             return Err(not_modified(Some(tag.to_owned())));
         }
         Ok(())
     }
 
-    /// Returns true if one of the If lists holds. Looks up each resource once, even if several
-    /// lists name it.
-    fn any_list_holds(&self, call: &DavCall, own: &Resolved) -> Result<bool, Failure> {
+    /// Returns true if all conditions hold in at least one list of the If header. Looks up each resource only
+    /// once, even if several lists name it.
+    fn any_list_holds(&self, call: &DavCall, request_target: &Resolved) -> Result<bool, Failure> {
         let mut tokens: HashMap<Option<&str>, Vec<&str>> = HashMap::new();
         for list in &self.if_lists {
             let named = list.conditions.iter().filter_map(|condition| condition.test.token());
-            tokens.entry(list.tag.as_deref()).or_default().extend(named);
+            tokens.entry(list.resource_url.as_deref()).or_default().extend(named);
         }
         let mut states = HashMap::new();
         for list in &self.if_lists {
-            let tag = list.tag.as_deref();
+            let tag = list.resource_url.as_deref();
             let state = match states.entry(tag) {
                 Entry::Occupied(state) => state.into_mut(),
-                Entry::Vacant(free) => {
+                Entry::Vacant(vacant) => {
                     let tokens = tokens.remove(&tag).unwrap_or_default();
-                    free.insert(match tag {
-                        None => Some(ResourceState::read(&call.service, own, &tokens)?),
+                    vacant.insert(match tag {
+                        None => Some(ResourceState::read(&call.service, request_target, &tokens)?),
                         Some(url) => {
-                            let named = resource(call, url)?;
+                            let named = resolve_resource(call, url)?;
                             named
                                 .map(|(service, found)| ResourceState::read(&service, &found, &tokens))
                                 .transpose()?
@@ -94,7 +94,8 @@ impl Conditions {
                 }
             };
             let Some(state) = state else { continue };
-            if list.conditions.iter().all(|condition| state.is(&condition.test) != condition.not) {
+            if list.conditions.iter().all(|condition| state.matches(&condition.test) != condition.is_negated)
+            {
                 return Ok(true);
             }
         }
@@ -102,14 +103,14 @@ impl Conditions {
     }
 }
 
-/// Resolves the resource tag of a list. Also returns the service for its project. Returns `None` for a
-/// resource that is not on this server.
-fn resource(call: &DavCall, url: &str) -> Result<Option<(Arc<Service>, Resolved)>, Failure> {
-    let Some(place) = call.same_server(url) else { return Ok(None) };
-    match place.resolve(&call.service, &call.steps, FinalSymlink::Follow) {
-        Ok(resolved) => Ok(Some((call.service.clone().about(&place), resolved))),
+/// Resolves the URL that a list in the If header is tagged with, and returns the resource together with the
+/// service for its project. Returns `None` for a resource that is not on this server.
+fn resolve_resource(call: &DavCall, url: &str) -> Result<Option<(Arc<Service>, Resolved)>, Failure> {
+    let Some(parsed_url) = call.parse_own_url(url) else { return Ok(None) };
+    match parsed_url.resolve(&call.service, &call.lookup_budget, FinalSymlink::Follow) {
+        Ok(resolved) => Ok(Some((call.service.clone().for_url(&parsed_url), resolved))),
         Err(error)
-            if call.steps.are_spent()
+            if call.lookup_budget.is_exhausted()
                 || matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::OutOfMemory) =>
         {
             Err(error.into())
@@ -118,34 +119,34 @@ fn resource(call: &DavCall, url: &str) -> Result<Option<(Arc<Service>, Resolved)
     }
 }
 
-/// The state of a resource, as far as the lists need it. Source: RFC 4918 § 10.4.4.
+/// The state of a resource that the If lists are matched against. See RFC 4918 § 10.4.4.
 struct ResourceState {
     tag: Option<String>,
-    /// Tokens of the locks that cover it, as far as the lists name them.
-    held: HashSet<String>,
+    /// The lock tokens in the If header whose locks cover this resource.
+    covering_tokens: HashSet<String>,
 }
 
 impl ResourceState {
     fn read(service: &Service, resolved: &Resolved, tokens: &[&str]) -> Result<Self> {
         let drive = &service.drive;
-        let covering = |node, deep| drive.locks().which_cover(tokens, node, deep);
-        let (tag, held) = match resolved {
-            Resolved::Known(found) => (service.etag(&found.node), covering(found.node.id, false)?),
-            Resolved::Free { parent, .. } => (None, covering(*parent, true)?),
-            Resolved::Top | Resolved::Nowhere => (None, Vec::new()),
+        let covering = |node, deep| drive.locks().covering_tokens(tokens, node, deep);
+        let (tag, covering_tokens) = match resolved {
+            Resolved::Found(found) => (service.etag(&found.node), covering(found.node.id, false)?),
+            Resolved::Vacant { parent, .. } => (None, covering(*parent, true)?),
+            Resolved::ProjectList | Resolved::MissingParent => (None, Vec::new()),
         };
-        Ok(Self { tag, held: held.into_iter().collect() })
+        Ok(Self { tag, covering_tokens: covering_tokens.into_iter().collect() })
     }
 
-    fn is(&self, test: &Test) -> bool {
+    fn matches(&self, test: &Test) -> bool {
         match test {
-            Test::Tag(wanted) => self.tag.as_ref() == Some(wanted),
-            Test::Token(token) => self.held.contains(token),
+            Test::EntityTag(wanted) => self.tag.as_ref() == Some(wanted),
+            Test::Token(token) => self.covering_tokens.contains(token),
         }
     }
 }
 
-fn precondition(header: &str) -> Failure {
+fn precondition_failed(header: &str) -> Failure {
     Failure::new(StatusCode::PRECONDITION_FAILED, format!("precondition failed: {header}"))
 }
 

@@ -1,5 +1,5 @@
-//! Translates errors into HTTP responses: one match from error kinds to statuses, and the bodies of
-//! RFC 4918 § 16.
+//! Translates errors into HTTP responses. It maps error kinds to status codes, and writes the XML error
+//! bodies of RFC 4918 § 16.
 
 use crate::body::Body;
 use crate::request_line::RequestLine;
@@ -8,8 +8,8 @@ use http::header::{self, HeaderName, HeaderValue};
 use http::{Method, Response, StatusCode, Uri};
 use larder_core::{Error, ErrorKind};
 
-/// How long a client should wait before it retries, in seconds, unless the error says more.
-const RETRY_AFTER_S: u64 = 5;
+/// The minimum Retry-After value in seconds. An error can ask for a longer wait.
+const MIN_RETRY_AFTER_S: u64 = 5;
 
 /// An unsuccessful response.
 #[derive(Debug)]
@@ -17,51 +17,53 @@ pub(crate) struct Failure {
     status: StatusCode,
     /// The precondition or postcondition code. Source: RFC 4918 § 16.
     condition: Option<&'static str>,
-    /// The URL path that belongs to the code.
+    /// The URL path of the resource that `condition` is about.
     href: Option<Vec<u8>>,
-    what: String,
-    /// The error of a request that is not the client's fault, with its sources. They can name paths of the
-    /// server, so they go to its log, never to a client.
+    message: String,
+    /// The full error chain of a server-side failure. It can contain server paths, so it is logged but never
+    /// sent to the client.
     cause: Option<String>,
     headers: Vec<(HeaderName, HeaderValue)>,
     /// True if a concurrent change caused the failure, so that another attempt may succeed.
-    disturbed: bool,
-    /// True if the server works as it should: only another machine has the content, or a quota is used up.
+    concurrent_change: bool,
+    /// True if the server is working as intended, for example when the content is only on another machine or
+    /// a quota is exhausted.
     is_expected: bool,
 }
 
-/// Why a request cannot be answered now: an extension of responses with the status 503.
+/// A response extension that explains a 503 status.
 #[derive(Clone, Debug)]
 pub struct Reason(pub String);
 
-/// Returns the answer to a request of a WebDAV client that failed outside of this service.
-pub fn refused(error: Error, method: &Method, uri: &Uri) -> Response<Body> {
+/// Builds the WebDAV error response for a request that failed outside this service.
+pub fn error_response(error: Error, method: &Method, uri: &Uri) -> Response<Body> {
     Failure::from(error).into_response(&RequestLine::new(method.clone(), uri.clone()))
 }
 
 impl Failure {
-    pub(crate) fn new(status: StatusCode, what: impl Into<String>) -> Self {
+    pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
         Self {
             status,
             condition: None,
             href: None,
-            what: what.into(),
+            message: message.into(),
             cause: None,
             headers: Vec::new(),
-            disturbed: false,
+            concurrent_change: false,
             is_expected: false,
         }
     }
 
-    pub(crate) fn bad_request(what: impl Into<String>) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, what)
+    pub(crate) fn bad_request(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
     }
 
-    /// Returns the refusal of a range that is not in a resource of `size` bytes.
+    /// Returns the 416 failure for a range outside a resource of `size` bytes.
     pub(crate) fn out_of_range(size: u64) -> Self {
-        let what = format!("range beyond the end: there are {size} bytes");
-        let shown = HeaderValue::try_from(format!("bytes */{size}")).expect("a number is a valid value");
-        Self::new(StatusCode::RANGE_NOT_SATISFIABLE, what).header(header::CONTENT_RANGE, shown)
+        let message = format!("range is beyond the end: the size is {size} bytes");
+        let content_range =
+            HeaderValue::try_from(format!("bytes */{size}")).expect("a number is a valid value");
+        Self::new(StatusCode::RANGE_NOT_SATISFIABLE, message).header(header::CONTENT_RANGE, content_range)
     }
 
     /// Adds the precondition or postcondition element of RFC 4918 § 16.
@@ -81,9 +83,9 @@ impl Failure {
         self
     }
 
-    /// Replaces the text that the client gets. The log keeps the cause.
-    pub(crate) fn say(self, what: &str) -> Self {
-        Self { what: what.to_owned(), ..self }
+    /// Replaces the message sent to the client. The original cause is still logged.
+    pub(crate) fn with_message(self, message: &str) -> Self {
+        Self { message: message.to_owned(), ..self }
     }
 
     pub(crate) fn status(&self) -> StatusCode {
@@ -91,38 +93,38 @@ impl Failure {
     }
 
     /// Marks the failure as the result of a concurrent change.
-    pub(crate) fn disturbed(mut self) -> Self {
-        self.disturbed = true;
+    pub(crate) fn concurrent_change(mut self) -> Self {
+        self.concurrent_change = true;
         self
     }
 
     pub(crate) fn is_concurrent_change(&self) -> bool {
-        self.disturbed
+        self.concurrent_change
     }
 
-    /// Returns the response to the request `line`. Logs failures that are not the client's.
-    pub(crate) fn into_response(self, line: &RequestLine) -> Response<Body> {
+    /// Converts the failure into a response to the request `request_line`, and logs server-side failures.
+    pub(crate) fn into_response(self, request_line: &RequestLine) -> Response<Body> {
         if self.status.is_server_error() && self.status != StatusCode::NOT_IMPLEMENTED {
-            let path = line.path();
+            let path = request_line.path();
             let status = self.status.as_u16();
-            let what = self.cause.as_ref().unwrap_or(&self.what);
+            let message = self.cause.as_ref().unwrap_or(&self.message);
             if self.is_expected {
-                // Some clients try again twice a second while a device is off or paused.
-                tracing::debug!(method = %line.method, path, status, what, "request failed");
+                // Some clients retry twice a second while a host device is off or paused.
+                tracing::debug!(method = %request_line.method, path, status, what = message, "request failed");
             } else {
-                tracing::warn!(method = %line.method, path, status, what, "request failed");
+                tracing::warn!(method = %request_line.method, path, status, what = message, "request failed");
             }
         }
         let mut response = Body::empty_response(self.status);
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
-            response.extensions_mut().insert(Reason(self.what.clone()));
+            response.extensions_mut().insert(Reason(self.message.clone()));
         }
         let headers = response.headers_mut();
         headers.extend(self.headers.into_iter().map(|(name, value)| (Some(name), value)));
         if self.status == StatusCode::NOT_MODIFIED {
             return response;
         }
-        let (kind, text) = match self.condition {
+        let (content_type, text) = match self.condition {
             Some(element) => {
                 let mut out = XmlWriter::document(128);
                 out.open_with("D:error", [("D".into(), "DAV:")].into_iter());
@@ -136,9 +138,9 @@ impl Failure {
                 }
                 ("application/xml; charset=utf-8", out.finish())
             }
-            None => ("text/plain; charset=utf-8", format!("{}\n", self.what).into()),
+            None => ("text/plain; charset=utf-8", format!("{}\n", self.message).into()),
         };
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
         *response.body_mut() = Body::whole(text);
         response
     }
@@ -162,18 +164,18 @@ impl From<Error> for Failure {
             ErrorKind::Corrupt | ErrorKind::Internal => StatusCode::INTERNAL_SERVER_ERROR,
             ErrorKind::Unsupported => StatusCode::NOT_IMPLEMENTED,
         };
-        // The hint is for the administrator, whom the user can inform.
+        // The hint is meant for the administrator, but the user can pass it on.
         let hint = error.hint().filter(|_| status == StatusCode::INTERNAL_SERVER_ERROR);
         let hint = hint.map(|hint| format!(": {hint}")).unwrap_or_default();
         let cause = status.is_server_error().then(|| format!("{error}{hint}"));
-        let what = if cause.is_some() { format!("{}{hint}", error.what()) } else { error.to_string() };
-        let is_expected = error.is_elsewhere() || error.is_over_quota();
-        let failure = Failure { cause, is_expected, ..Failure::new(status, what) };
+        let message = if cause.is_some() { format!("{}{hint}", error.message()) } else { error.to_string() };
+        let is_expected = error.is_hosted_elsewhere() || error.is_over_quota();
+        let failure = Failure { cause, is_expected, ..Failure::new(status, message) };
         match status {
-            StatusCode::PRECONDITION_FAILED => failure.disturbed(),
+            StatusCode::PRECONDITION_FAILED => failure.concurrent_change(),
             StatusCode::LOCKED => failure.condition("D:lock-token-submitted"),
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
-                let wait_s = error.retry_after().map_or(0, |wait| wait.as_secs()).max(RETRY_AFTER_S);
+                let wait_s = error.retry_after().map_or(0, |wait| wait.as_secs()).max(MIN_RETRY_AFTER_S);
                 failure.header(header::RETRY_AFTER, wait_s.into())
             }
             _ => failure,
@@ -184,34 +186,36 @@ impl From<Error> for Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::log::logged;
+    use larder_testkit::log::capture_logs;
     use tracing::Level;
 
     #[test]
-    fn the_log_names_a_failed_request() {
+    fn failed_request_is_logged_with_its_path() {
         let request = http::Request::delete("/dav/home/f?query").body(()).expect("the request is valid");
-        let line = RequestLine::from_request(&request.into_parts().0);
+        let request_line = RequestLine::from_request(&request.into_parts().0);
         let failure = Failure::from(Error::corrupt("damaged record"));
-        let log = logged(Level::WARN, || drop(failure.into_response(&line)));
+        let log = capture_logs(Level::WARN, || drop(failure.into_response(&request_line)));
         assert!(log.contains(r#"method=DELETE path="/dav/home/f" status=500"#), "{log}");
     }
 
     #[test]
-    fn only_the_log_has_the_sources_of_an_error() {
+    fn error_sources_are_logged_but_not_sent() {
         let request = http::Request::get("/dav/home/f").body(()).expect("the request is valid");
-        let line = RequestLine::from_request(&request.into_parts().0);
+        let request_line = RequestLine::from_request(&request.into_parts().0);
         let failure = Failure::from(Error::corrupt("damaged chunk").with_source("/srv/larder/segments/7"));
-        assert!(failure.what.starts_with("damaged chunk") && !failure.what.contains("/srv"));
-        let log = logged(Level::WARN, || drop(failure.into_response(&line)));
+        assert!(failure.message.starts_with("damaged chunk") && !failure.message.contains("/srv"));
+        let log = capture_logs(Level::WARN, || drop(failure.into_response(&request_line)));
         assert!(log.contains("damaged chunk: /srv/larder/segments/7"), "{log}");
     }
 
     #[test]
-    fn only_faults_of_the_server_cause_warnings() {
+    fn only_server_faults_log_warnings() {
         let request = http::Request::put("/dav/home/f").body(()).expect("the request is valid");
-        let line = RequestLine::from_request(&request.into_parts().0);
-        let log = |error: Error| logged(Level::WARN, || drop(Failure::from(error).into_response(&line)));
-        assert_eq!(log(Error::unavailable("its owner has paused").elsewhere()), "");
+        let request_line = RequestLine::from_request(&request.into_parts().0);
+        let log = |error: Error| {
+            capture_logs(Level::WARN, || drop(Failure::from(error).into_response(&request_line)))
+        };
+        assert_eq!(log(Error::unavailable("its owner has paused").hosted_elsewhere()), "");
         assert_eq!(log(Error::new(ErrorKind::QuotaExceeded, "the quota is 1 byte")), "");
         assert_ne!(log(Error::new(ErrorKind::QuotaExceeded, "that of the disk").with_source("EDQUOT")), "");
     }

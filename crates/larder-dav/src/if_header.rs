@@ -2,22 +2,22 @@
 
 use crate::failure::Failure;
 
-/// The most conditions in one header.
-const CONDITIONS_MAX: usize = 1000;
-/// The codings whose names proxies append to the entity tags of what they compress, as Apache does.
-const CODINGS: [&str; 4] = ["-gzip", "-br", "-zstd", "-deflate"];
+/// The maximum number of conditions in one header.
+const MAX_CONDITIONS: usize = 1000;
+/// The suffixes that proxies such as Apache append to the entity tags of responses they compress.
+const CODING_SUFFIXES: [&str; 4] = ["-gzip", "-br", "-zstd", "-deflate"];
 
 /// A list of conditions, all of which must hold for its resource.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct List {
     /// The resource's URL; `None` for the request's own resource.
-    pub tag: Option<String>,
+    pub resource_url: Option<String>,
     pub conditions: Vec<Condition>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Condition {
-    pub not: bool,
+    pub is_negated: bool,
     pub test: Test,
 }
 
@@ -26,7 +26,7 @@ pub(crate) enum Test {
     /// A state token, usually a lock token.
     Token(String),
     /// An entity tag, including its quotes.
-    Tag(String),
+    EntityTag(String),
 }
 
 impl Test {
@@ -34,7 +34,7 @@ impl Test {
     pub(crate) fn token(&self) -> Option<&str> {
         match self {
             Test::Token(token) => Some(token),
-            Test::Tag(_) => None,
+            Test::EntityTag(_) => None,
         }
     }
 }
@@ -42,40 +42,41 @@ impl Test {
 /// Parses the header's value.
 ///
 /// # Errors
-/// 400 if it violates the grammar or has more than [`CONDITIONS_MAX`] conditions.
+/// 400 if it violates the grammar or has more than [`MAX_CONDITIONS`] conditions.
 pub(crate) fn parse(value: &[u8]) -> Result<Vec<List>, Failure> {
-    let text = std::str::from_utf8(value).map_err(|_| bad())?;
+    let text = std::str::from_utf8(value).map_err(|_| invalid())?;
     let mut rest = text.trim();
     let mut lists = Vec::new();
-    let mut tag: Option<String> = None;
-    // True until a list follows the last tag: a tag without a list is an error.
-    let mut bare = true;
-    let mut conditions = 0;
+    let mut resource_url: Option<String> = None;
+    // True until a list follows the most recent resource URL. A URL without a list is an error.
+    let mut needs_list = true;
+    let mut condition_count = 0;
     while !rest.is_empty() {
         if rest.starts_with('<') {
-            // The grammar does not allow tagged and untagged lists in one header.
-            let untagged = tag.is_none() && !lists.is_empty();
-            if untagged || (bare && tag.is_some()) {
-                return Err(bad());
+            // The grammar does not allow mixing lists with a resource URL (tagged lists) and lists without
+            // one.
+            let untagged = resource_url.is_none() && !lists.is_empty();
+            if untagged || (needs_list && resource_url.is_some()) {
+                return Err(invalid());
             }
-            tag = Some(between(&mut rest, '<', '>')?);
-            bare = true;
+            resource_url = Some(take_delimited(&mut rest, '<', '>')?);
+            needs_list = true;
         } else {
-            let list = parse_list(&mut rest, tag.clone())?;
-            conditions += list.conditions.len();
-            if conditions > CONDITIONS_MAX {
-                return Err(bad());
+            let list = parse_list(&mut rest, resource_url.clone())?;
+            condition_count += list.conditions.len();
+            if condition_count > MAX_CONDITIONS {
+                return Err(invalid());
             }
             lists.push(list);
-            bare = false;
+            needs_list = false;
         }
         rest = rest.trim_start();
     }
-    if bare { Err(bad()) } else { Ok(lists) }
+    if needs_list { Err(invalid()) } else { Ok(lists) }
 }
 
-fn parse_list(rest: &mut &str, tag: Option<String>) -> Result<List, Failure> {
-    *rest = rest.strip_prefix('(').ok_or_else(bad)?;
+fn parse_list(rest: &mut &str, resource_url: Option<String>) -> Result<List, Failure> {
+    *rest = rest.strip_prefix('(').ok_or_else(invalid)?;
     let mut conditions = Vec::new();
     loop {
         *rest = rest.trim_start();
@@ -83,29 +84,29 @@ fn parse_list(rest: &mut &str, tag: Option<String>) -> Result<List, Failure> {
             *rest = after;
             break;
         }
-        let not = rest.get(..3).is_some_and(|word| word.eq_ignore_ascii_case("not"));
-        if not {
+        let is_negated = rest.get(..3).is_some_and(|word| word.eq_ignore_ascii_case("not"));
+        if is_negated {
             *rest = rest[3..].trim_start();
         }
         let test = match rest.chars().next() {
-            Some('<') => Test::Token(between(rest, '<', '>')?),
-            Some('[') => Test::Tag(entity_tag(rest)?),
-            _ => return Err(bad()),
+            Some('<') => Test::Token(take_delimited(rest, '<', '>')?),
+            Some('[') => Test::EntityTag(entity_tag(rest)?),
+            _ => return Err(invalid()),
         };
-        if conditions.len() >= CONDITIONS_MAX {
-            return Err(bad());
+        if conditions.len() >= MAX_CONDITIONS {
+            return Err(invalid());
         }
-        conditions.push(Condition { not, test });
+        conditions.push(Condition { is_negated, test });
     }
-    if conditions.is_empty() { Err(bad()) } else { Ok(List { tag, conditions }) }
+    if conditions.is_empty() { Err(invalid()) } else { Ok(List { resource_url, conditions }) }
 }
 
-fn between(rest: &mut &str, open: char, close: char) -> Result<String, Failure> {
-    let inner = rest.strip_prefix(open).ok_or_else(bad)?;
-    let (inside, after) = inner.split_once(close).ok_or_else(bad)?;
-    // A URL may contain round brackets. Source: RFC 3986 § 2.2.
+fn take_delimited(rest: &mut &str, open: char, close: char) -> Result<String, Failure> {
+    let inner = rest.strip_prefix(open).ok_or_else(invalid)?;
+    let (inside, after) = inner.split_once(close).ok_or_else(invalid)?;
+    // A URL may contain parentheses. See RFC 3986 § 2.2.
     if inside.is_empty() || inside.contains(['<', ' ']) {
-        return Err(bad());
+        return Err(invalid());
     }
     *rest = after;
     Ok(inside.to_owned())
@@ -114,22 +115,22 @@ fn between(rest: &mut &str, open: char, close: char) -> Result<String, Failure> 
 /// Parses `["x"]` or `[W/"x"]`. Spaces within the quotes are allowed, because the RFC's examples contain
 /// them.
 fn entity_tag(rest: &mut &str) -> Result<String, Failure> {
-    let inner = rest.strip_prefix('[').ok_or_else(bad)?.trim_start();
+    let inner = rest.strip_prefix('[').ok_or_else(invalid)?.trim_start();
     let quoted = inner.strip_prefix("W/").unwrap_or(inner);
-    let (opaque, after) = quoted.strip_prefix('"').and_then(|tag| tag.split_once('"')).ok_or_else(bad)?;
-    *rest = after.trim_start().strip_prefix(']').ok_or_else(bad)?;
-    Ok(sent_tag(opaque))
+    let (opaque, after) = quoted.strip_prefix('"').and_then(|tag| tag.split_once('"')).ok_or_else(invalid)?;
+    *rest = after.trim_start().strip_prefix(']').ok_or_else(invalid)?;
+    Ok(original_tag(opaque))
 }
 
-/// Returns an entity tag as this server has sent it, with its quotes. A proxy that compresses an answer makes
-/// its tag weak, or appends a coding, and clients send that tag back. This server sends no such tags, so they
-/// stand for no other content.
-pub(crate) fn sent_tag(opaque: &str) -> String {
-    let own = CODINGS.iter().find_map(|coding| opaque.strip_suffix(coding));
-    ["\"", own.unwrap_or(opaque), "\""].concat()
+/// Returns the quoted entity tag as this server originally sent it. A proxy that compresses a response
+/// weakens its tag or appends the coding, and clients send back the modified tag. This server never issues
+/// such tags itself, so they cannot refer to different content.
+pub(crate) fn original_tag(opaque: &str) -> String {
+    let stripped = CODING_SUFFIXES.iter().find_map(|coding| opaque.strip_suffix(coding));
+    ["\"", stripped.unwrap_or(opaque), "\""].concat()
 }
 
-fn bad() -> Failure {
+fn invalid() -> Failure {
     Failure::bad_request("invalid If header: expected the syntax of RFC 4918 § 10.4")
 }
 
@@ -139,8 +140,8 @@ mod tests {
     use larder_testkit::fuzz;
 
     #[test]
-    fn garbage_is_refused() {
-        for bad in [
+    fn garbage_is_rejected() {
+        for invalid in [
             "(<<[",
             "(",
             ")",
@@ -160,40 +161,40 @@ mod tests {
             "(<t>)junk",
             "<x> (<t>) <x>",
         ] {
-            assert!(parse(bad.as_bytes()).is_err(), "{bad}");
+            assert!(parse(invalid.as_bytes()).is_err(), "{invalid}");
         }
         assert!(parse(b"(<\xff>)").is_err());
         assert!(parse(format!("({})", "<t>".repeat(5000)).as_bytes()).is_err());
     }
 
     #[test]
-    fn the_examples_of_the_rfc_parse() {
+    fn parses_the_rfc_examples() {
         let lists = parse(b"(<urn:uuid:1> [\"I am an ETag\"]) ([\"I am another ETag\"])")
             .expect("the header is valid");
-        assert_eq!(lists[1].conditions[0].test, Test::Tag("\"I am another ETag\"".to_owned()));
+        assert_eq!(lists[1].conditions[0].test, Test::EntityTag("\"I am another ETag\"".to_owned()));
         let lists = parse(b"(Not <urn:uuid:1> <urn:uuid:2>)").expect("the header is valid");
         assert_eq!(lists[0].conditions.len(), 2);
-        assert!(lists[0].conditions[0].not && !lists[0].conditions[1].not);
+        assert!(lists[0].conditions[0].is_negated && !lists[0].conditions[1].is_negated);
         let lists = parse(b"</r1> (<urn:uuid:1> [W/\"a\"]) ([\"b\"])\t<http://h/r2> ([\"c\"])")
             .expect("the header is valid");
         assert_eq!(lists.len(), 3);
-        assert_eq!(lists[1].tag.as_deref(), Some("/r1"));
-        assert_eq!(lists[2].conditions[0].test, Test::Tag("\"c\"".to_owned()));
+        assert_eq!(lists[1].resource_url.as_deref(), Some("/r1"));
+        assert_eq!(lists[2].conditions[0].test, Test::EntityTag("\"c\"".to_owned()));
     }
 
     #[test]
-    fn the_url_of_a_list_may_contain_brackets() {
+    fn resource_url_may_contain_parentheses() {
         let lists = parse(b"<http://h/dav/home/a%20(1).odt> (<urn:uuid:1>)").expect("the header is valid");
-        assert_eq!(lists[0].tag.as_deref(), Some("http://h/dav/home/a%20(1).odt"));
+        assert_eq!(lists[0].resource_url.as_deref(), Some("http://h/dav/home/a%20(1).odt"));
         assert_eq!(lists[0].conditions[0].test.token(), Some("urn:uuid:1"));
     }
 
     #[test]
-    fn no_if_header_panics_or_has_too_many_conditions() {
+    fn parsing_never_panics_or_exceeds_the_limit() {
         let value = "</r1> (<urn:uuid:1> [W/\"a\"]) (Not [\"b\"])\t<http://h/r2> ([\"c\"])";
         fuzz(&[value, "(Not <urn:uuid:1> <urn:uuid:2>)"], |value| {
             let lists = parse(value).unwrap_or_default();
-            assert!(lists.iter().map(|list| list.conditions.len()).sum::<usize>() <= CONDITIONS_MAX);
+            assert!(lists.iter().map(|list| list.conditions.len()).sum::<usize>() <= MAX_CONDITIONS);
         });
     }
 }

@@ -1,76 +1,95 @@
-//! Serves the drives of projects over WebDAV: RFC 4918 classes 1, 2 and 3, and the extensions that common
-//! clients expect.
+//! Serves projects over WebDAV: RFC 4918 classes 1, 2 and 3, plus the extensions that common clients expect.
 //!
-//! This crate is an adapter. It translates requests into calls of [`larder_drive::Drive`] and
-//! errors into statuses, and keeps no state between two requests, except for checksums that it can
-//! compute again. Authentication, TLS, throttling and timeouts are the job of `larder-http`
-//! above it.
+//! This crate is an adapter. It translates requests into calls to [`larder_drive::Drive`] and errors into
+//! status codes. It keeps no state between requests, apart from a cache of checksums. Authentication, TLS,
+//! rate limits and timeouts are handled by `larder-server`, which calls this crate.
 //!
-//! | method | implemented by | property |
+//! Start with [`DavService`], which is configured by [`DavSettings`], handles a request on behalf of an
+//! authenticated [`User`], and returns a streaming [`Body`]. Each method has its own module:
+//!
+//! | method | module | notes |
 //! |---|---|---|
-//! | GET, HEAD | [`get`] | ranges, readahead, an error if the content is too short |
-//! | PUT, PATCH | [`put`] | published whole or not at all |
-//! | COPY, MOVE | [`copy_move`] | one commit, whatever is replaced; COPY also to another project |
-//! | DELETE | [`delete`] | one commit, whatever is in a folder |
+//! | GET, HEAD | [`get`] | ranges and readahead; fails if the content is truncated |
+//! | PUT, PATCH | [`put`] | published atomically |
+//! | COPY, MOVE | [`copy_move`] | one commit, even when replacing a tree; COPY works across projects |
+//! | DELETE | [`delete`] | one commit, however large the folder |
 //! | MKCOL | [`mkcol`] | |
-//! | LOCK, UNLOCK | [`locking`] | the locks that also mounts respect |
-//! | PROPFIND, PROPPATCH | [`propfind`], [`proppatch`] | streaming, exact properties, atomic changes |
-//! | REPORT | [`report`] | favourites, for clients of Nextcloud |
-//! | OPTIONS | [`options`] | Allow lists what the resource allows this user |
+//! | LOCK, UNLOCK | [`locking`] | mounts honor the same locks |
+//! | PROPFIND, PROPPATCH | [`propfind`], [`proppatch`] | streamed responses, exact property values, atomic updates |
+//! | REPORT | [`report`] | favorites, for Nextcloud clients |
+//! | OPTIONS | [`options`] | Allow lists the methods this user may use on the resource |
 //!
-//! [`shared`] serves share links, and [`archive`] whole folders as zip archives.
+//! [`shared`] serves share links, and [`archive`] serves whole folders as zip archives.
 //!
-//! Symlinks are followed inside a project (see [`path`]). Dangling links, device nodes, FIFOs and
-//! sockets are hidden. MOVE and DELETE act on the link itself.
+//! Symlinks are followed within a project (see [`path`]). Dangling links, device nodes, FIFOs and sockets are
+//! hidden. MOVE and DELETE act on the link itself.
 //!
-//! See `docs/design/webdav.md` and `docs/decisions/0123-all-webdav-methods-are-our-own.md`.
+//! See `docs/design/webdav.md` and `docs/decisions/0123-implement-webdav-ourselves.md`.
+//!
+//! # Example
+//!
+//! ```
+//! use larder_core::Role;
+//! use larder_dav::{Body, DavService, DavSettings, User};
+//! use larder_drive::Drive;
+//! use std::sync::Arc;
+//!
+//! async fn get_notes(drive: Arc<Drive>, random: fn(&mut [u8])) -> http::Response<Body> {
+//!     // Serves the drive at `/dav/home`. New files belong to UID and GID 1000.
+//!     let service = DavService::new(drive, DavSettings::home(1000, 1000, random));
+//!     let user = User { name: "alice".to_owned(), role: Role::Editor, device: None };
+//!     let body = http_body_util::Empty::<bytes::Bytes>::new();
+//!     let request = http::Request::get("/dav/home/notes.txt").body(body).unwrap();
+//!     service.handle(request, user).await
+//! }
+//! ```
 
 mod archive;
 mod body;
 mod call;
 mod conditions;
 mod date;
-mod dead;
+mod dead_properties;
 mod dialect;
 mod encoding;
+mod error_details;
 mod evaluate;
 mod failure;
 mod history;
 mod if_header;
+mod lookup_budget;
 mod methods;
 mod path;
-mod refusal;
 mod request_line;
 mod shared;
-mod steps;
 mod thumbnails;
 mod walk;
 mod xml;
 mod xml_element;
-mod xml_lexis;
 mod xml_limits;
+mod xml_names;
 mod xml_writer;
 
-pub use archive::{RequestedArchive, Sums, zip};
+pub use archive::{ChecksumCache, RequestedArchive};
 pub use body::Body;
-pub use dialect::{Dialect, HistoryPlace, file_id_of, node_of};
-pub use failure::{Reason, refused};
-pub use history::earlier::EarlierState;
-pub use methods::put::JoinedContent;
-pub use path::{DavProject, NamedPlace, NamedProjects, ProjectView, spellings};
+pub use dialect::{Dialect, HistoryTarget, file_id_from_node, node_from_file_id};
+pub use failure::{Reason, error_response};
+pub use history::restore_point::RequestedRestorePoint;
+pub use methods::put::AssembleUpload;
+pub use path::{DavProject, ProjectView, RequestScope, RequestedProjects, other_normalizations};
 pub use shared::{DropFolder, FilePublisher, ShareService, SharedNode};
 pub use xml_writer::XmlWriter;
 
 use bytes::Bytes;
 use call::DavCall;
 use failure::Failure;
-use history::earlier;
+use history::restore_point;
 use http::{Request, Response, StatusCode, request};
 use http_body::Body as _;
 use http_body_util::BodyExt;
-use larder_core::{Name, NodeId, Role};
-use larder_drive::{Drive, SeenBy};
-use larder_gate::{AccountCheck, Gate, INTAKE_BYTES, MemoryBudget};
+use larder_core::{AccountCheck, Name, NodeId, Role};
+use larder_drive::{Audience, Drive};
+use larder_http::{BODY_WRITER_BYTES, FairPool, MemoryBudget};
 use larder_thumbnails::Thumbnails;
 use methods::nextcloud::user_lock;
 use methods::{copy_move, delete, get, locking, mkcol, options, propfind, proppatch, put, report};
@@ -79,28 +98,28 @@ use request_line::RequestLine;
 use std::pin::Pin;
 use std::sync::Arc;
 
-/// The default of [`DavSettings::jobs`].
-const JOBS: usize = 128;
-/// The longest XML body, in bytes.
-const XML_BYTES: usize = 1 << 20;
-/// The longest lifetime of a lock without a refresh, in seconds: a week.
-const LOCK_S: u64 = 7 * 24 * 3600;
-/// Memory of one response that is sent in several batches: two batches, and the bytes that the
-/// socket has not accepted yet.
-const ANSWER_BYTES: usize = 1 << 20;
-/// Bytes of memory for each byte of an XML body: its text and its parsed elements.
-const XML_COST: usize = 4;
-/// The most ranges in one GET.
-const RANGES: usize = 64;
+/// The default of [`DavSettings::max_threads`].
+const DEFAULT_MAX_THREADS: usize = 128;
+/// The maximum size of an XML request body, in bytes.
+const MAX_XML_BYTES: usize = 1 << 20;
+/// The maximum lock timeout in seconds (one week).
+const MAX_LOCK_TIMEOUT_S: u64 = 7 * 24 * 3600;
+/// The memory reserved for a response that is sent in several batches. It covers two batches plus the bytes
+/// that the socket has not accepted yet.
+const RESPONSE_BYTES: usize = 1 << 20;
+/// The memory needed per byte of an XML body, for both the text and the parsed elements.
+const MEMORY_PER_XML_BYTE: usize = 4;
+/// The maximum number of ranges in one GET.
+const MAX_RANGES: usize = 64;
 
 /// Settings of the WebDAV service.
 #[derive(Clone, Debug)]
 pub struct DavSettings {
-    /// The URL path of the list of projects, without a slash at its end.
+    /// The URL path of the project list, without a trailing slash.
     pub prefix: String,
-    /// The prefix that clients see before all URL paths of this server, such as `/drive`. Requests come
-    /// without it.
-    pub base: String,
+    /// The path prefix under which clients reach this server, such as `/drive`. It has already been stripped
+    /// from incoming requests.
+    pub base_path: String,
     /// The projects that are served.
     pub projects: Vec<DavProject>,
     /// Owner of files and folders created over WebDAV.
@@ -109,16 +128,16 @@ pub struct DavSettings {
     pub gid: u32,
     /// Fills a slice with unpredictable bytes.
     pub random: fn(&mut [u8]),
-    /// The most concurrent calls of the drive; further calls wait in a queue.
-    pub jobs: usize,
-    /// Memory for the bodies of requests, shared with the other doors.
+    /// The maximum number of threads for blocking calls into the drive. Further calls are queued.
+    pub max_threads: usize,
+    /// The memory budget for request bodies, shared with the other frontends.
     pub budget: MemoryBudget,
-    /// The extensions of WebDAV that clients expect.
+    /// The set of WebDAV extensions that clients expect.
     pub dialect: Dialect,
-    /// Small pictures of files, if the server makes them.
+    /// The thumbnail service, if the server generates thumbnails.
     pub thumbnails: Option<Arc<Thumbnails>>,
-    /// The checksums of files in archives.
-    pub sums: Arc<Sums>,
+    /// The cache of file checksums for zip archives.
+    pub checksums: Arc<ChecksumCache>,
 }
 
 impl DavSettings {
@@ -127,16 +146,16 @@ impl DavSettings {
         let name = Name::new("home").expect("`home` is a valid name");
         Self {
             prefix: "/dav".to_owned(),
-            base: String::new(),
-            projects: vec![DavProject { name, role: Role::Owner, first_id: 0, seen_by: SeenBy::Member }],
+            base_path: String::new(),
+            projects: vec![DavProject { name, role: Role::Owner, id_offset: 0, audience: Audience::Member }],
             uid,
             gid,
             random,
-            jobs: JOBS,
+            max_threads: DEFAULT_MAX_THREADS,
             budget: MemoryBudget::default(),
             dialect: Dialect::default(),
             thumbnails: None,
-            sums: Arc::default(),
+            checksums: Arc::default(),
         }
     }
 }
@@ -146,9 +165,9 @@ impl DavSettings {
 pub struct User {
     /// The user's name.
     pub name: String,
-    /// The user's permissions, as far as the project allows them.
+    /// The user's role. The effective role is further limited by the role in each project.
     pub role: Role,
-    /// The name of the device or app password of the user, for the history.
+    /// The name of the device or app password in use, which is recorded in the history.
     pub device: Option<String>,
 }
 
@@ -161,25 +180,25 @@ type Incoming = http_body_util::combinators::UnsyncBoxBody<Bytes, BodyError>;
 #[derive(Clone)]
 pub struct DavService(Arc<Service>);
 
-/// The state that requests use.
+/// The state of a service, as seen by a request for one project.
 pub(crate) struct Service {
-    /// The drive of the project that the request is about.
+    /// The drive of the project that the request targets.
     drive: Arc<Drive>,
-    /// The position of that project in the settings.
+    /// The index of that project in the settings.
     project: usize,
     /// The drive of each project in the settings.
     drives: Arc<[Arc<Drive>]>,
-    /// The folder of the project at which URLs begin: for a share link, the shared one.
+    /// The folder that URLs are resolved against. For a share link, this is the shared folder.
     root: NodeId,
     settings: Arc<DavSettings>,
-    gate: Gate,
+    pool: FairPool,
 }
 
 impl Service {
-    /// Returns this service for requests about `place`.
-    pub(crate) fn about(self: Arc<Self>, place: &ParsedUrl) -> Arc<Self> {
-        let project = match place {
-            ParsedUrl::In { project, .. } if *project != self.project => *project,
+    /// Returns this service, switched to the project that contains `url`.
+    pub(crate) fn for_url(self: Arc<Self>, url: &ParsedUrl) -> Arc<Self> {
+        let project = match url {
+            ParsedUrl::InProject { project, .. } if *project != self.project => *project,
             _ => return self,
         };
         Arc::new(Self {
@@ -188,14 +207,15 @@ impl Service {
             drives: self.drives.clone(),
             root: self.root,
             settings: self.settings.clone(),
-            gate: self.gate.clone(),
+            pool: self.pool.clone(),
         })
     }
 
-    /// Returns what `user` may do in the project that the request is about.
+    /// Returns the effective role of `user` in the project that the request targets.
     pub(crate) fn role(&self, user: &User) -> Role {
-        let most = self.settings.projects.get(self.project).map_or(Role::Viewer, |project| project.role);
-        match (user.role, most) {
+        let project_role =
+            self.settings.projects.get(self.project).map_or(Role::Viewer, |project| project.role);
+        match (user.role, project_role) {
             (Role::Viewer, _) | (_, Role::Viewer) => Role::Viewer,
             (Role::Editor, _) | (_, Role::Editor) => Role::Editor,
             (Role::Owner, Role::Owner) => Role::Owner,
@@ -204,39 +224,40 @@ impl Service {
 }
 
 impl DavService {
-    /// Creates a service for `drive`, which all projects in `settings` show.
+    /// Creates a service in which every project in `settings` is backed by `drive`.
     pub fn new(drive: Arc<Drive>, settings: DavSettings) -> Self {
-        let gate = Gate::new(settings.jobs, settings.budget.clone());
+        let pool = FairPool::new(settings.max_threads, settings.budget.clone());
         let drives = settings.projects.iter().map(|_| drive.clone()).collect();
         let settings = Arc::new(settings);
-        Self(Arc::new(Service { drive, project: 0, drives, root: NodeId::ROOT, settings, gate }))
+        Self(Arc::new(Service { drive, project: 0, drives, root: NodeId::ROOT, settings, pool }))
     }
 
-    /// Returns the projects that a request names, so that they can be passed to [`DavService::with`].
-    pub fn named<'a, B>(&self, request: &'a Request<B>) -> NamedProjects<'a> {
-        NamedProjects::from_request(request, &self.0.settings.prefix)
+    /// Returns the projects that a request names, so that they can be passed to
+    /// [`DavService::with_projects`].
+    pub fn requested_projects<'a, B>(&self, request: &'a Request<B>) -> RequestedProjects<'a> {
+        RequestedProjects::from_request(request, &self.0.settings.prefix)
     }
 
-    /// Answers a request of `user`. Must run on a tokio runtime.
+    /// Handles a request on behalf of `user`. Must run on a tokio runtime.
     ///
     /// # Cancel safety
-    /// Dropping the future aborts reads, and uploads whose body is incomplete. A change that still
-    /// waits for a thread does not start, and a copy stops if it has not reached its commit. Any
-    /// other change that has started completes.
+    /// Dropping the future aborts reads, and uploads whose body is incomplete. A change that is still waiting
+    /// for a thread never starts, and a copy stops unless it has reached its commit. Any other change that
+    /// has started runs to completion.
     pub async fn handle<B>(&self, request: Request<B>, user: User) -> Response<Body>
     where
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<BodyError>,
     {
-        self.handle_while(request, user, AccountCheck::default()).await
+        self.handle_with_check(request, user, AccountCheck::default()).await
     }
 
-    /// Answers like [`DavService::handle`], but only as long as `account_check` holds, that is, while the
-    /// user and the device exist. After that, an upload is not published and a response is cut off.
+    /// Like [`DavService::handle`], but only for as long as `account_check` passes, that is, while the user
+    /// and the device exist. Once the check fails, an upload is not published and a response is cut off.
     ///
     /// # Cancel safety
-    /// The same as [`DavService::handle`].
-    pub fn handle_while<B>(
+    /// Same as [`DavService::handle`].
+    pub fn handle_with_check<B>(
         &self,
         request: Request<B>,
         user: User,
@@ -247,65 +268,69 @@ impl DavService {
         B::Error: Into<BodyError>,
     {
         let (head, body) = request.into_parts();
-        self.answer(head, body.map_err(Into::into).boxed_unsync(), user, account_check)
+        self.response(head, body.map_err(Into::into).boxed_unsync(), user, account_check)
     }
 
-    /// Answers a request. The future is boxed so that the compiler generates its code in this crate once, and
-    /// not in each program that awaits it: that took minutes.
-    fn answer(
+    /// Handles a request. The future is boxed so that its code is generated once in this crate rather than in
+    /// every binary that awaits it, which used to take minutes.
+    fn response(
         &self,
         head: request::Parts,
         body: Incoming,
         user: User,
         account_check: AccountCheck,
     ) -> Pin<Box<dyn Future<Output = Response<Body>> + Send + '_>> {
-        let line = RequestLine::from_request(&head);
+        let request_line = RequestLine::from_request(&head);
         Box::pin(async move {
             let call = DavCall::new(self.0.clone(), user, head);
-            let answer = match call.map(|call| Arc::new(call.with_account_check(account_check))) {
-                Ok(call) => admit(call, body).await,
+            let result = match call.map(|call| Arc::new(call.with_account_check(account_check))) {
+                Ok(call) => dispatch_with_reservation(call, body).await,
                 Err(failure) => Err(failure),
             };
-            let mut response = answer.unwrap_or_else(|failure| failure.into_response(&line));
-            larder_pages::guard(response.headers_mut());
+            let mut response = result.unwrap_or_else(|failure| failure.into_response(&request_line));
+            larder_http::pages::harden_file(response.headers_mut());
             response
         })
     }
 }
 
-/// Waits for the memory that the request's body needs, then answers. The memory is reserved until
-/// the response begins. A long response reserves memory of its own until it is sent.
-async fn admit(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
+/// Reserves the memory that the request body needs, then handles the request. The reservation is held until
+/// the response starts. A long response then makes its own reservation, which is held until it has been sent.
+async fn dispatch_with_reservation(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
     let length = body.size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
     let bytes = match call.method().as_str() {
-        "PUT" | "PATCH" => length.min(INTAKE_BYTES),
-        "PROPFIND" | "PROPPATCH" | "MKCOL" | "LOCK" | "REPORT" | "SEARCH" => XML_COST * length.min(XML_BYTES),
+        "PUT" | "PATCH" => length.min(BODY_WRITER_BYTES),
+        "PROPFIND" | "PROPPATCH" | "MKCOL" | "LOCK" | "REPORT" | "SEARCH" => {
+            MEMORY_PER_XML_BYTE * length.min(MAX_XML_BYTES)
+        }
         _ => 0,
     };
-    let room = if bytes > 0 { Some(call.lane.room(bytes).await?) } else { None };
-    let answered = dispatch(call.clone(), body).await;
-    // Release before reserving again: holding one reservation while waiting for another can deadlock.
-    drop(room);
-    let mut response = match answered {
+    let reservation = if bytes > 0 { Some(call.queue.reserve(bytes).await?) } else { None };
+    let result = dispatch(call.clone(), body).await;
+    // Release the reservation before making another, because holding one while waiting for the next can
+    // deadlock.
+    drop(reservation);
+    let mut response = match result {
         Ok(response) => response,
-        Err(failure) => return Err(Box::pin(refusal::explain(failure, &call)).await),
+        Err(failure) => return Err(Box::pin(error_details::add_details(failure, &call)).await),
     };
-    if response.body().is_long() && !response.body().holds_room() {
-        let room = call.lane.room(ANSWER_BYTES).await?;
-        response.body_mut().hold(room);
+    if response.body().is_long() && !response.body().has_reservation() {
+        let reservation = call.queue.reserve(RESPONSE_BYTES).await?;
+        response.body_mut().set_reservation(reservation);
     }
     Ok(response)
 }
 
-/// Calls the method. All futures but that of GET are boxed. Otherwise each request would copy a future with
-/// room for the largest of them, several times.
+/// Calls the handler for the request's method. Every future except GET's is boxed. Otherwise this function's
+/// future would be as large as that of the largest handler, and every request would have to move it several
+/// times.
 async fn dispatch(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
-    if let Some(place) = call.service.history() {
-        return Box::pin(history::answer(call, place, body)).await;
+    if let Some(target) = call.service.history() {
+        return Box::pin(history::response(call, target, body)).await;
     }
     match call.method().as_str() {
-        "GET" | "HEAD" if archive::is_asked(&call) => Box::pin(archive::requested(&call)).await,
-        "GET" | "HEAD" if earlier::is_asked(&call) => Box::pin(earlier::content(&call)).await,
+        "GET" | "HEAD" if archive::is_requested(&call) => Box::pin(archive::handle_requested(&call)).await,
+        "GET" | "HEAD" if restore_point::is_requested(&call) => Box::pin(restore_point::content(&call)).await,
         "GET" | "HEAD" => get::get(&call).await,
         "OPTIONS" => Box::pin(options::options(&call)).await,
         "PUT" => Box::pin(put::put(call, body)).await,
@@ -313,13 +338,13 @@ async fn dispatch(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, 
         "PROPFIND" => Box::pin(propfind::propfind(call, body)).await,
         "PROPPATCH" => Box::pin(proppatch::proppatch(call, body)).await,
         "REPORT" if call.service.is_nextcloud() => Box::pin(report::report(&call, body)).await,
-        "SEARCH" if call.service.is_nextcloud() && call.place == ParsedUrl::Top => {
+        "SEARCH" if call.service.is_nextcloud() && call.url == ParsedUrl::ProjectList => {
             Box::pin(report::search(&call, body)).await
         }
         "COPY" | "MOVE" => Box::pin(copy_move::copy_move(call)).await,
         "MKCOL" => Box::pin(mkcol::mkcol(call, body)).await,
         "DELETE" => Box::pin(delete::delete(call)).await,
-        "LOCK" | "UNLOCK" if user_lock::is_asked(&call) => Box::pin(user_lock::answer(call)).await,
+        "LOCK" | "UNLOCK" if user_lock::is_requested(&call) => Box::pin(user_lock::response(call)).await,
         "LOCK" => Box::pin(locking::lock(call, body)).await,
         "UNLOCK" => Box::pin(locking::unlock(call)).await,
         "POST" | "REPORT" | "TRACE" | "CONNECT" | "SEARCH" | "ACL" | "MKCALENDAR" => {
@@ -332,15 +357,15 @@ async fn dispatch(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, 
 /// Reads a whole XML body into memory.
 ///
 /// # Errors
-/// 413 if it is longer than [`XML_BYTES`]; 400 if the connection breaks.
-async fn whole(mut body: Incoming) -> Result<Vec<u8>, Failure> {
+/// 413 if it is longer than [`MAX_XML_BYTES`]; 400 if the connection breaks.
+async fn read_xml_body(mut body: Incoming) -> Result<Vec<u8>, Failure> {
     let mut out = Vec::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Failure::bad_request(format!("request body: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
-        if out.len() + data.len() > XML_BYTES {
-            let what = format!("request body exceeds {XML_BYTES} bytes");
-            return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, what));
+        if out.len() + data.len() > MAX_XML_BYTES {
+            let message = format!("request body exceeds {MAX_XML_BYTES} bytes");
+            return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, message));
         }
         out.extend_from_slice(&data);
     }

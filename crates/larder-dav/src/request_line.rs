@@ -2,7 +2,7 @@
 
 use http::{Method, Uri, request};
 
-/// The method and the URL of a request. Clones share the text.
+/// The method and the URL of a request. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct RequestLine {
     pub method: Method,

@@ -1,34 +1,35 @@
 //! Parses request bodies and stored properties with roxmltree, within the limits of `xml_limits`.
 //!
-//! It accepts well-formed documents with namespaces, without document types, and with the five predefined
-//! entities only.
+//! The parser accepts well-formed documents with namespaces. Document type declarations and entities other
+//! than the five predefined ones are rejected.
 //!
-//! All XML from clients and from the store passes through here, and [`crate::xml_writer`] alone writes it
-//! again. A single property that is not XML would break the listing of its folder for all clients, or add
-//! entries to it. Prefixes, attributes, `xml:lang` and character data survive. Source: RFC 4918 § 4.3.
+//! All XML from clients and from the store passes through this module, and only [`crate::xml_writer`] writes
+//! it back out. This matters because a single malformed property could break its folder's listing for every
+//! client, or inject entries into it. Prefixes, attributes, `xml:lang` and character data are preserved. See
+//! RFC 4918 § 4.3.
 
 use crate::failure::Failure;
 pub(crate) use crate::xml_element::Element;
 use crate::xml_element::{Attribute, Content};
-use crate::xml_lexis::{PropName, XML_NS, is_qname};
-use crate::xml_limits::{self, ELEMENTS_MAX};
+use crate::xml_limits::{self, MAX_ELEMENTS};
+use crate::xml_names::{PropName, XML_NS, is_qname};
 use crate::xml_writer::Canonical;
 use roxmltree::{Document, Node, ParsingOptions};
 use std::sync::Arc;
 
-/// The most elements, texts and comments in one body.
-const NODES_MAX: u32 = 4 * ELEMENTS_MAX as u32;
-/// Memory of an attribute apart from its text: two strings and their allocator overhead.
+/// The maximum number of elements, text nodes and comments in one body.
+const MAX_NODES: u32 = 4 * MAX_ELEMENTS as u32;
+/// The memory that an attribute uses in addition to its text: two strings and their allocator overhead.
 const ATTRIBUTE_BYTES: usize = 80;
-/// The starts of the names of encodings in which ASCII has other bytes.
+/// Name prefixes of the encodings that are not ASCII-compatible.
 const WIDE_ENCODINGS: [&str; 4] = ["utf-16", "utf-32", "ucs", "iso-10646"];
-/// The most bytes of namespace data in memory. A namespace that the text declares once can be copied into
-/// many elements. A body with the most elements, each with one namespace of its own and two inherited ones,
-/// takes 6 MiB.
-const COPIES_MAX_BYTES: usize = 8 << 20;
+/// The maximum memory for namespace data, in bytes. A namespace that is declared once in the source can be
+/// copied into many elements. A body with the maximum number of elements, each with one namespace of its own
+/// and two inherited ones, takes 6 MiB.
+const MAX_NAMESPACE_BYTES: usize = 8 << 20;
 
 /// Returns a stored element in canonical form, or `None` if it is not well-formed or not called `name`.
-pub(crate) fn stored(bytes: &[u8], name: &PropName) -> Option<Canonical> {
+pub(crate) fn parse_stored(bytes: &[u8], name: &PropName) -> Option<Canonical> {
     let element = parse(std::str::from_utf8(bytes).ok()?).ok()?;
     (element.name == *name).then(|| element.standalone())
 }
@@ -38,35 +39,37 @@ pub(crate) fn stored(bytes: &[u8], name: &PropName) -> Option<Canonical> {
 /// # Errors
 /// 400 if it is not well-formed or exceeds the limits.
 pub(crate) fn parse(source: &str) -> Result<Element, Failure> {
-    xml_limits::check(source).map_err(bad)?;
+    xml_limits::check(source).map_err(invalid)?;
     let encoding = xml_limits::encoding(source).unwrap_or("utf-8").to_ascii_lowercase();
     let is_wide = WIDE_ENCODINGS.iter().any(|wide| encoding.starts_with(wide));
     if encoding != "utf-8" && (is_wide || !source.is_ascii()) {
-        return Err(bad("an encoding other than UTF-8"));
+        return Err(invalid("an encoding other than UTF-8"));
     }
-    // roxmltree misses the line ends beside a reference. Source: XML 1.0 § 2.11.
+    // roxmltree fails to normalize line endings next to a reference. See XML 1.0 § 2.11.
     let source = source.replace("\r\n", "\n").replace('\r', "\n");
-    let options = ParsingOptions { nodes_limit: NODES_MAX, ..ParsingOptions::default() };
-    let document = Document::parse_with_options(&source, options).map_err(|error| bad(error.to_string()))?;
+    let options = ParsingOptions { nodes_limit: MAX_NODES, ..ParsingOptions::default() };
+    let document =
+        Document::parse_with_options(&source, options).map_err(|error| invalid(error.to_string()))?;
     element(document.root_element(), &Arc::default(), &mut 0)
 }
 
-fn bad(what: impl Into<String>) -> Failure {
-    Failure::bad_request(format!("invalid XML: {}", what.into()))
+fn invalid(reason: impl Into<String>) -> Failure {
+    Failure::bad_request(format!("invalid XML: {}", reason.into()))
 }
 
-/// Copies an element whose parent has the scope `outer`. `copied_bytes` counts the memory for namespaces.
+/// Converts a roxmltree element into an `Element`. `parent_scope` holds the declarations that are in scope at
+/// its parent, and `copied_bytes` accumulates the memory used for copies of namespace data.
 fn element(
     node: Node<'_, '_>,
-    outer: &Arc<[Attribute]>,
+    parent_scope: &Arc<[Attribute]>,
     copied_bytes: &mut usize,
 ) -> Result<Element, Failure> {
-    // The prefixes are only in the text.
+    // Prefixes are available only from the source text.
     let source = node.document().input_text();
     let qname =
         source[node.range().start + 1..].split([' ', '\t', '\n', '/', '>']).next().unwrap_or_default();
     let name = PropName::new(node.tag_name().namespace().unwrap_or_default(), node.tag_name().name());
-    let name = name.filter(|_| is_qname(qname)).ok_or_else(|| bad("invalid element name"))?;
+    let name = name.filter(|_| is_qname(qname)).ok_or_else(|| invalid("invalid element name"))?;
     let own = node.attributes().map(|own| (source[own.range_qname()].to_owned(), own.value().to_owned()));
     let attributes = own.filter(|(name, _)| name != "xml:lang").collect();
     let scope = match new_scope(node) {
@@ -75,11 +78,11 @@ fn element(
             *copied_bytes += bytes.sum::<usize>();
             scope
         }
-        None => outer.clone(),
+        None => parent_scope.clone(),
     };
     *copied_bytes += name.ns().len();
-    if *copied_bytes > COPIES_MAX_BYTES {
-        return Err(bad("too many namespaces in the document"));
+    if *copied_bytes > MAX_NAMESPACE_BYTES {
+        return Err(invalid("too many namespaces in the document"));
     }
     let mut content = Vec::new();
     for child in node.children() {
@@ -92,8 +95,8 @@ fn element(
     Ok(Element { name, qname: qname.to_owned(), attributes, scope, content })
 }
 
-/// Returns the attributes that declare the namespaces and the language of an element; `None` if they are
-/// those of its parent.
+/// Returns the attributes that declare an element's namespaces and language, or `None` if they are the same
+/// as its parent's.
 fn new_scope(node: Node<'_, '_>) -> Option<Arc<[Attribute]>> {
     let lang = (XML_NS, "lang");
     let is_inherited = node.parent().is_some_and(|parent| parent.namespaces().eq(node.namespaces()));
@@ -111,10 +114,10 @@ fn new_scope(node: Node<'_, '_>) -> Option<Arc<[Attribute]>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::xml_limits::{ATTRIBUTES_MAX, BINDINGS_MAX, SCOPE_MAX_BYTES};
+    use crate::xml_limits::{MAX_ATTRIBUTES, MAX_BINDINGS, MAX_SCOPE_BYTES};
     use larder_testkit::fuzz_text;
 
-    /// Documents that the parser must refuse.
+    /// Documents that the parser must reject.
     const ILL_FORMED: &[&str] = &[
         "",
         "x",
@@ -185,32 +188,32 @@ mod tests {
     ];
 
     #[test]
-    fn hostile_documents_are_refused() {
+    fn hostile_documents_are_rejected() {
         let deep = format!("{}{}", "<a>".repeat(5000), "</a>".repeat(5000));
         let wide = format!("<a>{}</a>", "<b/>".repeat(30_000));
-        // Every child would inherit these.
-        let bound: String = (0..65).map(|n| format!(" xmlns:a{n}='u'")).collect();
-        let inherited = |start: &str| format!("<a{start}>{}</a>", "<b/>".repeat(ELEMENTS_MAX - 1));
-        let bound = inherited(&bound);
-        let long = "u".repeat(SCOPE_MAX_BYTES + 1);
+        // Every child would inherit these namespace bindings.
+        let many_bindings: String = (0..65).map(|n| format!(" xmlns:a{n}='u'")).collect();
+        let inherited = |start: &str| format!("<a{start}>{}</a>", "<b/>".repeat(MAX_ELEMENTS - 1));
+        let many_bindings = inherited(&many_bindings);
+        let long = "u".repeat(MAX_SCOPE_BYTES + 1);
         let long_uri = inherited(&format!(" xmlns='{long}'"));
         let long_lang = inherited(&format!(" xml:lang='{long}'"));
-        let attributes: String = (0..=ATTRIBUTES_MAX).map(|n| format!(" a{n}='1'")).collect();
+        let attributes: String = (0..=MAX_ATTRIBUTES).map(|n| format!(" a{n}='1'")).collect();
         let attributes = format!("<a{attributes}/>");
-        let built = [&deep, &wide, &bound, &long_uri, &long_lang, &attributes];
-        for bad in built.into_iter().map(String::as_str).chain(ILL_FORMED.iter().copied()) {
-            assert!(parse(bad).is_err(), "{}", &bad[..bad.len().min(60)]);
+        let built = [&deep, &wide, &many_bindings, &long_uri, &long_lang, &attributes];
+        for invalid in built.into_iter().map(String::as_str).chain(ILL_FORMED.iter().copied()) {
+            assert!(parse(invalid).is_err(), "{}", &invalid[..invalid.len().min(60)]);
         }
     }
 
     #[test]
     fn memory_for_inherited_namespaces_is_bounded() {
-        let children = |child: &str| child.repeat(ELEMENTS_MAX - 1);
+        let children = |child: &str| child.repeat(MAX_ELEMENTS - 1);
         let usual = children("<x xmlns='http://example.org/properties'/>");
         parse(&format!("<D:a xmlns:D='DAV:' xmlns:o='http://owncloud.org/ns'>{usual}</D:a>"))
             .expect("each with a namespace of its own");
-        let many: String = (1..BINDINGS_MAX).map(|n| format!(" xmlns:a{n}='u'")).collect();
-        let long = format!(" xmlns='{}'", "u".repeat(SCOPE_MAX_BYTES - 10));
+        let many: String = (1..MAX_BINDINGS).map(|n| format!(" xmlns:a{n}='u'")).collect();
+        let long = format!(" xmlns='{}'", "u".repeat(MAX_SCOPE_BYTES - 10));
         for (inherited, child) in [
             (&many, "<b xmlns:a='u'/>"),
             (&many, "<b xml:lang='de'/>"),
@@ -242,9 +245,9 @@ mod tests {
     }
 
     #[test]
-    fn stored_xml_must_be_the_element_that_its_name_says() {
+    fn stored_element_must_match_the_property_name() {
         let name = PropName::new("u", "x").expect("the name is valid");
-        assert!(stored(b"<x xmlns='u'>1</x>", &name).is_some());
+        assert!(parse_stored(b"<x xmlns='u'>1</x>", &name).is_some());
         for forged in [
             "<x xmlns='u'/></D:prop></D:propstat></D:response><D:response>\
              <D:href>/dav/home/invented.exe</D:href>",
@@ -254,13 +257,13 @@ mod tests {
             "text",
             "",
         ] {
-            assert_eq!(stored(forged.as_bytes(), &name), None, "{forged}");
+            assert_eq!(parse_stored(forged.as_bytes(), &name), None, "{forged}");
         }
-        assert_eq!(stored(b"<x xmlns='u'>\xff</x>", &name), None);
+        assert_eq!(parse_stored(b"<x xmlns='u'>\xff</x>", &name), None);
     }
 
     #[test]
-    fn no_document_panics_and_canonical_ones_stay() {
+    fn parsing_never_panics_and_round_trips() {
         let source = "<?xml version='1.0'?>\n<p:a xmlns:p='urn:x' b='&lt;' p:b=\"\">1 &amp; <b xmlns='DAV:' \
                       xml:lang='de'/><![CDATA[<2>]]>&#x41;<!-- c --><?pi d?></p:a>\n";
         fuzz_text(&[source], |source| {

@@ -1,7 +1,7 @@
-//! Parsed XML elements, and their serialisation. `xml` parses them. To store one, use `Element::standalone`:
-//! it declares the namespaces that the element inherits.
+//! Parsed XML elements and their serialization. Parsing is done by the `xml` module. To store an element, use
+//! `Element::standalone`, which declares the namespaces that it inherits.
 
-use crate::xml_lexis::PropName;
+use crate::xml_names::PropName;
 use crate::xml_writer::{Canonical, XmlWriter};
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ pub(crate) struct Element {
     pub name: PropName,
     /// The name with its prefix.
     pub qname: String,
-    /// Those that are not in `scope`.
+    /// The attributes other than the namespace and language declarations, which are in `scope`.
     pub attributes: Vec<Attribute>,
-    /// The attributes that declare its namespaces and its language, also the inherited ones. Elements that
-    /// declare nothing share their parent's.
+    /// The namespace and language declarations in scope, including inherited ones. An element that declares
+    /// nothing shares its parent's list.
     pub scope: Arc<[Attribute]>,
     pub content: Vec<Content>,
 }
@@ -55,15 +55,15 @@ impl Element {
         texts.collect()
     }
 
-    /// Returns the element with the namespaces and the language that it inherits declared on it, so that it
-    /// keeps its meaning in any other document.
+    /// Serializes the element with its inherited namespaces and language declared on it, so that it keeps its
+    /// meaning in any other document.
     pub(crate) fn standalone(&self) -> Canonical {
         let mut writer = XmlWriter::default();
         self.write(&mut writer, &[]);
         writer.into_canonical()
     }
 
-    /// Writes the element in a place where `outer` is declared.
+    /// Writes the element into a context in which the declarations `outer` are already in scope.
     fn write(&self, writer: &mut XmlWriter, outer: &[Attribute]) {
         let declared = self.scope.iter().filter(|declared| !outer.contains(declared));
         let attributes = self.attributes.iter().chain(declared);

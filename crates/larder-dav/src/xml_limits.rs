@@ -1,56 +1,58 @@
-//! Looks at the tags of an XML document before it is parsed, and refuses those that would cost too much.
+//! Scans the tags of an XML document before it is parsed, and rejects documents that would be too expensive
+//! to parse.
 //!
-//! The work of roxmltree grows with the square of the attributes of an element, and its memory with
-//! namespaces times elements. It has no limits for these. This module finds tags only: whether they are
-//! well-formed is left to roxmltree, except for a few names that it accepts and other readers do not.
+//! roxmltree's running time is quadratic in the number of attributes per element, its memory use is
+//! proportional to namespaces times elements, and it limits neither. This module only locates tags. Checking
+//! well-formedness is left to roxmltree, except for a few names that it accepts and other parsers do not.
 
-use crate::xml_lexis::is_qname;
+use crate::xml_names::is_qname;
 
-/// The deepest nesting.
-const DEPTH_MAX: usize = 100;
-/// The most elements in one body. It may have twice as many attributes.
-pub(crate) const ELEMENTS_MAX: usize = 20_000;
-/// The most attributes of one element.
-pub(crate) const ATTRIBUTES_MAX: usize = 100;
-/// The most namespaces that an element and those around it declare.
-pub(crate) const BINDINGS_MAX: usize = 64;
-/// The most bytes in these, and in their languages. Every element can carry its own copy.
-pub(crate) const SCOPE_MAX_BYTES: usize = 4096;
-/// The start and the end of markup in which `<` begins no tag.
-const NO_TAGS: [(&str, &str); 3] = [("!--", "-->"), ("![CDATA[", "]]>"), ("?", "?>")];
+/// The maximum nesting depth.
+const MAX_DEPTH: usize = 100;
+/// The maximum number of elements in one body. Twice as many attributes are allowed.
+pub(crate) const MAX_ELEMENTS: usize = 20_000;
+/// The maximum number of attributes on one element.
+pub(crate) const MAX_ATTRIBUTES: usize = 100;
+/// The maximum number of namespaces declared by an element and its ancestors.
+pub(crate) const MAX_BINDINGS: usize = 64;
+/// The maximum total size of the namespace and language declarations in scope, in bytes. Every element can
+/// carry its own copy of them.
+pub(crate) const MAX_SCOPE_BYTES: usize = 4096;
+/// The delimiters of markup inside which `<` does not start a tag.
+const OPAQUE_MARKUP: [(&str, &str); 3] = [("!--", "-->"), ("![CDATA[", "]]>"), ("?", "?>")];
 
-/// What an element and those around it declare.
+/// The number and size of the declarations on an element and its ancestors.
 #[derive(Clone, Copy, Default)]
-struct Declared {
+struct Declarations {
     bindings: usize,
     bytes: usize,
 }
 
-/// Checks the limits. The error names the fault.
+/// Checks the limits. The error says what is wrong.
 pub(crate) fn check(source: &str) -> Result<(), &'static str> {
-    let mut open: Vec<Declared> = Vec::new();
+    let mut open_elements: Vec<Declarations> = Vec::new();
     let mut elements = 0;
     let mut attributes = 0;
     let mut rest = source;
     while let Some((_, markup)) = rest.split_once('<') {
         rest = markup;
-        if let Some((start, end)) = NO_TAGS.iter().find(|(start, _)| markup.starts_with(start)) {
+        if let Some((start, end)) = OPAQUE_MARKUP.iter().find(|(start, _)| markup.starts_with(start)) {
             rest = markup[start.len()..].split_once(end).ok_or("unclosed markup")?.1;
             continue;
         }
         if markup.starts_with('/') {
-            open.pop();
+            open_elements.pop();
             continue;
         }
         let tag = StartTag::read(markup)?;
         elements += 1;
         attributes += tag.attributes.len();
-        if open.len() >= DEPTH_MAX || elements > ELEMENTS_MAX || attributes > 2 * ELEMENTS_MAX {
+        if open_elements.len() >= MAX_DEPTH || elements > MAX_ELEMENTS || attributes > 2 * MAX_ELEMENTS {
             return Err("too many elements or attributes, or nested too deeply");
         }
-        let declared = tag.declared(open.last().copied().unwrap_or_default())?;
+        let declared = tag.declared(open_elements.last().copied().unwrap_or_default())?;
         if !tag.is_empty {
-            open.push(declared);
+            open_elements.push(declared);
         }
     }
     Ok(())
@@ -63,32 +65,32 @@ pub(crate) fn encoding(source: &str) -> Option<&str> {
 }
 
 struct StartTag<'a> {
-    /// Names and values as they are written.
+    /// The attribute names and values, exactly as they appear in the source.
     attributes: Vec<(&'a str, &'a str)>,
-    /// True if the element has no end tag.
+    /// True for a self-closing tag.
     is_empty: bool,
 }
 
 impl<'a> StartTag<'a> {
-    /// Reads the tag whose name begins `rest`.
+    /// Parses a start tag. `rest` begins at the tag's name.
     fn read(mut rest: &'a str) -> Result<Self, &'static str> {
         let mut attributes = Vec::new();
-        while attributes.len() <= ATTRIBUTES_MAX {
-            let (before, from) = rest.split_at(rest.find(['"', '\'', '>']).ok_or("unclosed tag")?);
-            let (mark, behind) = from.split_at(1);
-            if mark == ">" {
+        while attributes.len() <= MAX_ATTRIBUTES {
+            let (before, at_delimiter) = rest.split_at(rest.find(['"', '\'', '>']).ok_or("unclosed tag")?);
+            let (delimiter, after) = at_delimiter.split_at(1);
+            if delimiter == ">" {
                 return Ok(Self { attributes, is_empty: before.ends_with('/') });
             }
             let name = before.split_ascii_whitespace().rfind(|word| *word != "=").unwrap_or_default();
-            let (value, behind) = behind.split_once(mark).ok_or("unclosed value")?;
+            let (value, after) = after.split_once(delimiter).ok_or("unclosed value")?;
             attributes.push((name.trim_end_matches('='), value));
-            rest = behind;
+            rest = after;
         }
         Err("too many attributes")
     }
 
-    /// Adds the declarations of this tag to those around it. Source: Namespaces in XML 1.0 § 3.
-    fn declared(&self, mut declared: Declared) -> Result<Declared, &'static str> {
+    /// Adds this tag's declarations to those of its ancestors. See Namespaces in XML 1.0 § 3.
+    fn declared(&self, mut declared: Declarations) -> Result<Declarations, &'static str> {
         for (name, value) in &self.attributes {
             let prefix = name.strip_prefix("xmlns:");
             if !is_qname(name) || name.ends_with(":xmlns") || (prefix.is_some() && value.is_empty()) {
@@ -100,7 +102,7 @@ impl<'a> StartTag<'a> {
                 declared.bytes += prefix.map_or(0, str::len) + value.len();
             }
         }
-        if declared.bindings > BINDINGS_MAX || declared.bytes > SCOPE_MAX_BYTES {
+        if declared.bindings > MAX_BINDINGS || declared.bytes > MAX_SCOPE_BYTES {
             return Err("too many namespaces, or their names are too long");
         }
         Ok(declared)

@@ -1,12 +1,12 @@
 //! The characters and names that XML allows.
 //!
-//! Sources: XML 1.0 § 2; Namespaces in XML 1.0 § 3 and § 4. Names beyond the Basic Multilingual Plane,
-//! which the fifth edition of XML 1.0 added, are refused: RFC 4918 builds on the fourth edition, and so do
-//! many clients.
+//! Sources: XML 1.0 § 2; Namespaces in XML 1.0 § 3 and § 4. Names beyond the Basic Multilingual Plane, which
+//! the fifth edition of XML 1.0 added, are rejected: RFC 4918 builds on the fourth edition, and so do many
+//! clients.
 
 /// The namespace of the prefix `xml`. No other prefix may be bound to it.
 pub(crate) const XML_NS: &str = "http://www.w3.org/XML/1998/namespace";
-/// The namespace of declarations. No prefix may be bound to it.
+/// The namespace of `xmlns` declarations. No prefix may be bound to it.
 const XMLNS_NS: &str = "http://www.w3.org/2000/xmlns/";
 
 /// The name of a property. It is always a valid element name: the local part is an NCName, and the namespace
@@ -28,7 +28,7 @@ impl Tag {
 }
 
 impl PropName {
-    /// Returns the name, or `None` if an element cannot have it.
+    /// Creates a property name. Returns `None` if it would not be a valid XML element name.
     pub(crate) fn new(ns: impl Into<String>, local: impl Into<String>) -> Option<Self> {
         let ns = ns.into();
         let local = local.into();
@@ -48,8 +48,8 @@ impl PropName {
         self.ns.len() + self.local.len()
     }
 
-    /// Returns the element name with `prefix`, an NCName that must be bound to the namespace where the
-    /// element is written. An empty prefix means no namespace.
+    /// Returns the element name with `prefix`. The prefix must be an NCName (a name without a colon) that is
+    /// bound to this name's namespace wherever the element is written. An empty prefix means no namespace.
     pub(crate) fn tagged(&self, prefix: &str) -> Tag {
         Tag(if prefix.is_empty() { self.local.clone() } else { format!("{prefix}:{}", self.local) })
     }

@@ -3,14 +3,14 @@
 //! Elements are closed in reverse order of opening, text and attribute values are escaped, and characters
 //! that XML does not allow become U+FFFD. Names are either constants or validated.
 
-use crate::xml_lexis::{PropName, Tag, XML_NS, is_char, is_qname};
+use crate::xml_names::{PropName, Tag, XML_NS, is_char, is_qname};
 use bytes::Bytes;
 use std::borrow::Cow;
 
 /// A namespace declaration: prefix and URI.
 pub(crate) type Declaration<'a> = (Cow<'a, str>, &'a str);
 
-/// A serialised element that declares all namespaces it uses.
+/// A serialized element that declares all the namespaces it uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Canonical(String);
 
@@ -20,7 +20,7 @@ impl Canonical {
     }
 }
 
-/// Writes a document or an element into memory. The bytes can be taken in parts.
+/// Writes an XML document or element into memory. The output can be drained incrementally.
 #[derive(Debug, Default)]
 pub struct XmlWriter {
     out: Vec<u8>,
@@ -29,24 +29,25 @@ pub struct XmlWriter {
 }
 
 impl XmlWriter {
-    /// Begins a document in a buffer of `room_bytes`.
-    pub fn document(room_bytes: usize) -> Self {
-        Self::declared("<?xml version=\"1.0\" encoding=\"utf-8\"?>\n", room_bytes)
+    /// Starts a document in a buffer with a capacity of `capacity_bytes`.
+    pub fn document(capacity_bytes: usize) -> Self {
+        Self::with_declaration("<?xml version=\"1.0\" encoding=\"utf-8\"?>\n", capacity_bytes)
     }
 
-    /// Does the same without naming the encoding, which is UTF-8 in any case. Source: XML 1.0 § 4.3.3.
-    pub fn document_without_encoding(room_bytes: usize) -> Self {
-        Self::declared("<?xml version=\"1.0\"?>\n", room_bytes)
+    /// Starts a document whose XML declaration omits the encoding, which defaults to UTF-8. See XML 1.0
+    /// § 4.3.3.
+    pub fn document_without_encoding(capacity_bytes: usize) -> Self {
+        Self::with_declaration("<?xml version=\"1.0\"?>\n", capacity_bytes)
     }
 
-    fn declared(declaration: &str, room_bytes: usize) -> Self {
-        let mut out = Vec::with_capacity(room_bytes);
+    fn with_declaration(declaration: &str, capacity_bytes: usize) -> Self {
+        let mut out = Vec::with_capacity(capacity_bytes);
         out.extend_from_slice(declaration.as_bytes());
         Self { out, ..Self::default() }
     }
 
-    /// Returns this writer with the prefixes of Nextcloud, if `is_for_nextcloud`. Its clients for iOS find
-    /// elements by their prefixes, and not by their namespaces.
+    /// Uses Nextcloud's namespace prefixes if `is_for_nextcloud` is set. Nextcloud's iOS clients look up
+    /// elements by prefix rather than by namespace.
     pub(crate) fn for_nextcloud(self, is_for_nextcloud: bool) -> Self {
         Self { is_for_nextcloud, ..self }
     }
@@ -57,6 +58,7 @@ impl XmlWriter {
     }
 
     /// Opens an element.
+    #[inline]
     pub fn open(&mut self, tag: &'static str) {
         self.start(tag);
         self.out.push(b'>');
@@ -69,7 +71,7 @@ impl XmlWriter {
         for (prefix, ns) in declarations {
             self.attribute(&format!("xmlns:{prefix}"), ns);
             if self.is_for_nextcloud
-                && let Some(other) = prefix_of_nextcloud(&prefix)
+                && let Some(other) = nextcloud_prefix(&prefix)
             {
                 self.attribute(&format!("xmlns:{other}"), ns);
             }
@@ -78,8 +80,8 @@ impl XmlWriter {
         self.open.push(tag.into());
     }
 
-    /// Opens an element that a client named, with its attributes and declarations. Invalid names are replaced
-    /// or dropped.
+    /// Opens an element whose name came from a client, with its attributes and declarations. An invalid
+    /// element name is replaced, and attributes with invalid names are dropped.
     pub fn open_foreign<'a>(&mut self, qname: &str, attributes: impl Iterator<Item = (&'a str, &'a str)>) {
         let qname = if is_qname(qname) { qname } else { "_" };
         self.start(qname);
@@ -91,6 +93,7 @@ impl XmlWriter {
     }
 
     /// Closes the innermost open element.
+    #[inline]
     pub fn close(&mut self) {
         let Some(tag) = self.open.pop() else { return };
         self.out.extend_from_slice(b"</");
@@ -140,18 +143,18 @@ impl XmlWriter {
         self.text_from(|out| out.extend_from_slice(text));
     }
 
-    /// Writes the bytes that `make` appends, as text.
-    pub(crate) fn text_from(&mut self, make: impl FnOnce(&mut Vec<u8>)) {
+    /// Calls `append` to append bytes to the output, and then escapes those bytes as text.
+    pub(crate) fn text_from(&mut self, append: impl FnOnce(&mut Vec<u8>)) {
         let start = self.out.len();
-        make(&mut self.out);
-        // Most text needs no escaping, so it is checked in its place.
+        append(&mut self.out);
+        // Most text needs no escaping, so it is written first and checked in place.
         if !is_plain(&self.out[start..], false) {
             let text = self.out.split_off(start);
             escape_into(&mut self.out, &String::from_utf8_lossy(&text), false);
         }
     }
 
-    /// Writes a serialised element.
+    /// Writes a serialized element.
     pub(crate) fn canonical(&mut self, element: &Canonical) {
         self.out.extend_from_slice(element.0.as_bytes());
     }
@@ -161,9 +164,9 @@ impl XmlWriter {
         self.out.push(b'\n');
     }
 
-    /// Takes the bytes written so far. The new buffer has a capacity of `room_bytes`.
-    pub(crate) fn take(&mut self, room_bytes: usize) -> Bytes {
-        std::mem::replace(&mut self.out, Vec::with_capacity(room_bytes)).into()
+    /// Takes the bytes written so far. The new buffer has a capacity of `capacity_bytes`.
+    pub(crate) fn take(&mut self, capacity_bytes: usize) -> Bytes {
+        std::mem::replace(&mut self.out, Vec::with_capacity(capacity_bytes)).into()
     }
 
     /// Closes all open elements and takes the remaining bytes.
@@ -174,12 +177,12 @@ impl XmlWriter {
         self.out.into()
     }
 
-    /// Closes all open elements and returns the result as a serialised element.
+    /// Closes all open elements and returns the result as a serialized element.
     pub(crate) fn into_canonical(mut self) -> Canonical {
         while !self.open.is_empty() {
             self.close();
         }
-        // Only text from `str`s was written.
+        // The output is valid UTF-8, because everything in it was written from strings.
         Canonical(String::from_utf8(self.out).unwrap_or_default())
     }
 
@@ -190,9 +193,17 @@ impl XmlWriter {
     }
 
     /// Writes the name of an element, with the prefix that the client expects.
+    #[inline]
     fn name(&mut self, tag: &str) {
-        let named = if self.is_for_nextcloud { tag.split_once(':') } else { None };
-        match named.and_then(|(prefix, local)| Some((prefix_of_nextcloud(prefix)?, local))) {
+        if self.is_for_nextcloud {
+            self.nextcloud_name(tag);
+        } else {
+            self.out.extend_from_slice(tag.as_bytes());
+        }
+    }
+
+    fn nextcloud_name(&mut self, tag: &str) {
+        match tag.split_once(':').and_then(|(prefix, local)| Some((nextcloud_prefix(prefix)?, local))) {
             Some((prefix, local)) => {
                 self.out.extend_from_slice(prefix.as_bytes());
                 self.out.push(b':');
@@ -211,8 +222,8 @@ impl XmlWriter {
     }
 }
 
-/// Returns what Nextcloud writes for a prefix of this crate, if that is another one.
-fn prefix_of_nextcloud(prefix: &str) -> Option<&'static str> {
+/// Returns Nextcloud's equivalent of one of this crate's prefixes, if it differs.
+fn nextcloud_prefix(prefix: &str) -> Option<&'static str> {
     match prefix {
         "D" => Some("d"),
         "O" => Some("oc"),
@@ -229,24 +240,20 @@ pub(crate) fn escape(text: &str) -> String {
     String::from_utf8(out).unwrap_or_default()
 }
 
-/// The ASCII bytes that never need escaping, except for the quote, which only text may contain.
-const PLAIN: [bool; 256] = {
-    let mut plain = [false; 256];
-    let mut byte = 0x20;
-    while byte < 0x7f {
-        plain[byte] = !matches!(byte as u8, b'&' | b'<' | b'>' | b'"');
-        byte += 1;
+/// Returns true if `text` can be written as it is. Only attribute values need their quotes escaped.
+fn is_plain(text: &[u8], is_attribute_value: bool) -> bool {
+    // The loop has no early exit, so that the compiler can vectorize it.
+    let mut needs_escape = false;
+    for &byte in text {
+        let is_markup =
+            (byte == b'&') | (byte == b'<') | (byte == b'>') | (is_attribute_value & (byte == b'"'));
+        needs_escape |= is_markup | !(b' '..=b'~').contains(&byte);
     }
-    plain
-};
-
-/// Returns true if `text` can be written as it is.
-fn is_plain(text: &[u8], is_value: bool) -> bool {
-    text.iter().all(|byte| PLAIN[usize::from(*byte)] || *byte == b'"' && !is_value)
+    !needs_escape
 }
 
-fn escape_into(out: &mut Vec<u8>, text: &str, is_value: bool) {
-    if is_plain(text.as_bytes(), is_value) {
+fn escape_into(out: &mut Vec<u8>, text: &str, is_attribute_value: bool) {
+    if is_plain(text.as_bytes(), is_attribute_value) {
         out.extend_from_slice(text.as_bytes());
         return;
     }
@@ -256,12 +263,11 @@ fn escape_into(out: &mut Vec<u8>, text: &str, is_value: bool) {
             '&' => b"&amp;",
             '<' => b"&lt;",
             '>' => b"&gt;",
-            '"' if is_value => b"&quot;",
-            // Parsers normalise these as white space unless they are escaped. Source: XML 1.0 § 2.11 and §
-            // 3.3.3.
+            '"' if is_attribute_value => b"&quot;",
+            // Parsers normalize these as white space unless they are escaped. See XML 1.0 § 2.11 and § 3.3.3.
             '\r' => b"&#13;",
-            '\n' if is_value => b"&#10;",
-            '\t' if is_value => b"&#9;",
+            '\n' if is_attribute_value => b"&#10;",
+            '\t' if is_attribute_value => b"&#9;",
             c if is_char(c) => c.encode_utf8(&mut buffer).as_bytes(),
             _ => "\u{fffd}".as_bytes(),
         };
@@ -274,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_input_gives_a_well_formed_document() {
+    fn output_is_well_formed_for_any_input() {
         let mut writer = XmlWriter::document(0);
         writer.open_with("D:a", [("D".into(), "DAV:"), ("n0".into(), "\"'<&>\n\u{0}")].into_iter());
         writer.open("D:b");
@@ -292,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_of_nextcloud_find_their_prefixes() {
+    fn uses_nextcloud_prefixes_for_nextcloud_clients() {
         let mut writer = XmlWriter::default().for_nextcloud(true);
         writer.open_with("D:a", [("D".into(), "DAV:"), ("Z".into(), "urn:z")].into_iter());
         writer.element("N:b", "x");

@@ -1,13 +1,13 @@
-//! The actor of a request: the user and the door that it came through.
+//! Identifies who made a request, and through which frontend.
 
 use larder_core::OpId;
 use larder_store::Op;
 use larder_store::catalog::Author;
 use parking_lot::Mutex;
 
-/// A way into the drive.
+/// A frontend through which clients access the drive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Door {
+pub enum Frontend {
     /// A kernel mount.
     Mount,
     /// WebDAV.
@@ -16,23 +16,22 @@ pub enum Door {
     Api,
 }
 
-/// The name of the server's own machine where others have that of a device: [`Actor::device`].
+/// The device name ([`Actor::device`]) used for changes made on the server's own machine.
 pub const SERVER_MACHINE: &str = "server";
 
-/// The origin of a request. It decides the owner of new nodes, which locks bind, and which mount's kernel
-/// needs no invalidation for a change.
+/// The originator of a request. Determines who owns new nodes, which locks apply, and which mount can skip
+/// kernel cache invalidation because it made the change itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Actor {
-    /// The door that the request came through.
-    pub door: Door,
-    /// The number of the mount, see [`crate::Mount::number`]; 0 for other doors and for a mount without a
-    /// number.
+    /// The frontend that received the request.
+    pub frontend: Frontend,
+    /// The mount's number (see [`crate::Mount::number`]). 0 for other frontends and for unnumbered mounts.
     pub mount: u64,
     /// Owner of new nodes.
     pub uid: u32,
     /// Group of new nodes.
     pub gid: u32,
-    /// The user's name. A lock binds every user but its own.
+    /// The user's name. A lock blocks every user except its owner.
     pub user: String,
     /// The name of the device, or of the app password, with which the user logged in.
     pub device: Option<String>,
@@ -40,23 +39,23 @@ pub struct Actor {
     pub lock_tokens: Vec<String>,
     /// True if the user owns the project, and so may remove the locks of other users.
     pub is_owner: bool,
-    /// True if nodes that this actor creates or changes keep set-id bits, capabilities and the like, see
-    /// [`crate::privileges`]. The kernel has checked them, or a device of an admin who owns the project
-    /// sends them.
+    /// True if nodes that this actor creates or changes keep set-id bits, capabilities and similar privileges
+    /// (see [`crate::privileges`]). Set when the kernel has already checked them, or when they come from the
+    /// device of an admin who owns the project.
     pub keeps_privileges: bool,
-    /// The idempotency key of a request that makes one commit: [`crate::Drive::commit`] then makes it at most
-    /// once. A restore, which may make several, records it with the last one. `None` for other requests that
-    /// may make several.
+    /// The idempotency key of a request that needs a single commit, which [`crate::Drive::commit`] then
+    /// applies at most once. Requests that may need several commits have no key, except for a restore, which
+    /// records the key with its last commit.
     pub op_id: Option<OpId>,
 }
 
 impl Actor {
-    /// Creates an actor of `door` without lock tokens that does not own the project. Only [`Door::Mount`]
-    /// keeps privileges.
-    pub fn new(door: Door, uid: u32, gid: u32, user: impl Into<String>) -> Self {
-        let keeps_privileges = door == Door::Mount;
+    /// Creates an actor that has no lock tokens and does not own the project. Privileges are kept only if
+    /// `frontend` is [`Frontend::Mount`].
+    pub fn new(frontend: Frontend, uid: u32, gid: u32, user: impl Into<String>) -> Self {
+        let keeps_privileges = frontend == Frontend::Mount;
         Self {
-            door,
+            frontend,
             mount: 0,
             uid,
             gid,
@@ -69,46 +68,47 @@ impl Actor {
         }
     }
 
-    /// Creates an actor of the mount with this number. On a server, the history has the local name of `uid`.
-    pub fn of_mount(mount: u64, uid: u32, gid: u32) -> Self {
+    /// Creates an actor for the given mount. On a server, history attributes its changes to the local user
+    /// name of `uid`.
+    pub fn for_mount(mount: u64, uid: u32, gid: u32) -> Self {
         let device = Some(SERVER_MACHINE.to_owned());
-        Self { mount, device, ..Self::new(Door::Mount, uid, gid, String::new()) }
+        Self { mount, device, ..Self::new(Frontend::Mount, uid, gid, String::new()) }
     }
 }
 
-/// Names the authors of commits, as the history shows them.
+/// Determines the author that history records for each commit.
 pub(crate) struct Authors {
-    /// Returns the name of a user of this machine.
+    /// Resolves a local uid to a user name.
     local_name: fn(u32) -> String,
-    /// The user who made the last change in a mount, and the name. Finding a name takes long, and the next
-    /// change is mostly made by the same user.
-    last: Mutex<Option<(u32, String)>>,
-    /// False on a device, which leaves this to its server.
-    are_kept: bool,
+    /// The most recently resolved uid and name. Lookups are slow, and consecutive changes in a mount usually
+    /// come from the same user.
+    last_resolved: Mutex<Option<(u32, String)>>,
+    /// False on a device, because its server records the authors.
+    is_enabled: bool,
 }
 
 impl Authors {
-    pub(crate) fn new(local_name: fn(u32) -> String, are_kept: bool) -> Self {
-        Self { local_name, last: Mutex::default(), are_kept }
+    pub(crate) fn new(local_name: fn(u32) -> String, is_enabled: bool) -> Self {
+        Self { local_name, last_resolved: Mutex::default(), is_enabled }
     }
 
-    /// Adds to the operations of a commit who makes it.
-    pub(crate) fn sign(&self, actor: &Actor, mut ops: Vec<Op>) -> Vec<Op> {
-        ops.extend(self.are_kept.then(|| Op::By(Box::new(self.get(actor)))));
+    /// Appends the author to the operations of a commit.
+    pub(crate) fn append_author(&self, actor: &Actor, mut ops: Vec<Op>) -> Vec<Op> {
+        ops.extend(self.is_enabled.then(|| Op::SetAuthor(Box::new(self.get(actor)))));
         ops
     }
 
     fn get(&self, actor: &Actor) -> Author {
-        let is_local = actor.door == Door::Mount && actor.user.is_empty();
-        let user = if is_local { self.name_of(actor.uid) } else { actor.user.clone() };
+        let is_local = actor.frontend == Frontend::Mount && actor.user.is_empty();
+        let user = if is_local { self.user_name(actor.uid) } else { actor.user.clone() };
         Author { user: Some(user).filter(|user| !user.is_empty()), device: actor.device.clone() }
     }
 
-    fn name_of(&self, uid: u32) -> String {
-        let mut last = self.last.lock();
-        match &*last {
+    fn user_name(&self, uid: u32) -> String {
+        let mut last_resolved = self.last_resolved.lock();
+        match &*last_resolved {
             Some((user, name)) if *user == uid => name.clone(),
-            _ => last.insert((uid, (self.local_name)(uid))).1.clone(),
+            _ => last_resolved.insert((uid, (self.local_name)(uid))).1.clone(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The cache of verified chunks, manifest pages among them. Bounded in bytes.
+//! A size-bounded in-memory cache of verified chunks, including manifest pages.
 
 use bytes::Bytes;
 use larder_core::{ChunkId, Result};
@@ -7,11 +7,11 @@ use quick_cache::sync::Cache;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 #[derive(Clone)]
-pub(crate) struct BodyWeight;
+pub(crate) struct ChunkWeighter;
 
-impl Weighter<ChunkId, Bytes> for BodyWeight {
-    fn weight(&self, _id: &ChunkId, body: &Bytes) -> u64 {
-        body.len() as u64 + 64
+impl Weighter<ChunkId, Bytes> for ChunkWeighter {
+    fn weight(&self, _id: &ChunkId, chunk: &Bytes) -> u64 {
+        chunk.len() as u64 + 64
     }
 }
 
@@ -26,7 +26,7 @@ pub struct CacheCounts {
 
 /// The caches of a drive.
 pub(crate) struct Caches {
-    chunks: Cache<ChunkId, Bytes, BodyWeight>,
+    chunks: Cache<ChunkId, Bytes, ChunkWeighter>,
     hits: AtomicU64,
     misses: AtomicU64,
 }
@@ -34,7 +34,7 @@ pub(crate) struct Caches {
 impl Caches {
     pub(crate) fn new(chunk_bytes: usize) -> Self {
         let items = (chunk_bytes / larder_core::chunker::AVG_BYTES).max(64);
-        let chunks = Cache::with_weighter(items, chunk_bytes as u64, BodyWeight);
+        let chunks = Cache::with_weighter(items, chunk_bytes as u64, ChunkWeighter);
         Self { chunks, hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
     }
 
@@ -43,8 +43,8 @@ impl Caches {
         CacheCounts { hits, misses }
     }
 
-    /// Counts a chunk that had to be read elsewhere. Not part of [`Caches::peek`], because a caller that may
-    /// not wait gives up, and another one then looks again.
+    /// Counts a cache miss. [`Caches::peek`] does not count misses itself, because they would be counted
+    /// twice: a non-blocking caller gives up after a miss, and a blocking caller then repeats the lookup.
     pub(crate) fn count_miss(&self) {
         self.misses.fetch_add(1, Ordering::Relaxed);
     }
@@ -53,8 +53,8 @@ impl Caches {
         self.chunks.get(id).inspect(|_| _ = self.hits.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub(crate) fn insert(&self, id: &ChunkId, body: &Bytes) {
-        self.chunks.insert(*id, body.clone());
+    pub(crate) fn insert(&self, id: &ChunkId, chunk: &Bytes) {
+        self.chunks.insert(*id, chunk.clone());
     }
 
     /// Returns the chunk. Concurrent calls for one id share a single `load`.

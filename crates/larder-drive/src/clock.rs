@@ -1,13 +1,13 @@
-//! The clock: the only source of time for this crate and the crates above it.
+//! The only source of time for this crate and the crates that depend on it.
 //!
-//! The wall clock gives the times that users see, and may jump. The monotonic clock measures durations.
+//! The wall clock provides user-visible timestamps and may jump. The monotonic clock measures durations.
 
 use larder_core::Timestamp;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Reads the time of the system, or one that a test sets.
+/// Either the system clock or a manual clock controlled by a test.
 #[derive(Clone, Debug)]
 pub struct Clock(TimeSource);
 
@@ -19,13 +19,13 @@ enum TimeSource {
 
 #[derive(Debug)]
 struct Manual {
-    boot: u64,
-    wall: AtomicI64,
-    monotonic: AtomicI64,
+    boot_id: u64,
+    wall_ns: AtomicI64,
+    monotonic_ns: AtomicI64,
 }
 
-/// The number of manual clocks so far. Each counts as another boot.
-static MANUAL: AtomicU64 = AtomicU64::new(0);
+/// Number of manual clocks created so far. Each simulates a separate boot.
+static MANUAL_CLOCKS: AtomicU64 = AtomicU64::new(0);
 
 impl Clock {
     /// Returns the system's clock.
@@ -33,13 +33,13 @@ impl Clock {
         Clock(TimeSource::System)
     }
 
-    /// Returns a clock that stands still at `start` until [`Clock::advance`], on a machine that has just
-    /// booted.
+    /// Returns a clock that is frozen at `start` until [`Clock::advance`] is called. Its uptime starts at
+    /// zero.
     pub fn manual(start: Timestamp) -> Self {
         Clock(TimeSource::Manual(Arc::new(Manual {
-            boot: MANUAL.fetch_add(1, Ordering::Relaxed),
-            wall: AtomicI64::new(start.0),
-            monotonic: AtomicI64::new(0),
+            boot_id: MANUAL_CLOCKS.fetch_add(1, Ordering::Relaxed),
+            wall_ns: AtomicI64::new(start.0),
+            monotonic_ns: AtomicI64::new(0),
         })))
     }
 
@@ -47,25 +47,25 @@ impl Clock {
     #[expect(clippy::disallowed_methods, reason = "all other code reads the time here")]
     pub fn now(&self) -> Timestamp {
         match &self.0 {
-            TimeSource::Manual(time) => Timestamp(time.wall.load(Ordering::Acquire)),
+            TimeSource::Manual(time) => Timestamp(time.wall_ns.load(Ordering::Acquire)),
             TimeSource::System => {
-                let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-                let nanos = since.map_or(0, |d| d.as_nanos());
+                let elapsed = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+                let nanos = elapsed.map_or(0, |d| d.as_nanos());
                 Timestamp(i64::try_from(nanos).unwrap_or(i64::MAX))
             }
         }
     }
 
-    /// Returns the time since the machine booted, including time spent suspended. Never goes back, even if
-    /// the wall clock is set. Source: clock_gettime(2), CLOCK_BOOTTIME.
+    /// Returns the time since boot, including time spent suspended. Never decreases, even if the wall clock
+    /// is changed. See `CLOCK_BOOTTIME` in clock_gettime(2).
     pub fn monotonic(&self) -> Duration {
         match &self.0 {
             TimeSource::Manual(time) => {
-                Duration::from_nanos(time.monotonic.load(Ordering::Acquire).max(0) as u64)
+                Duration::from_nanos(time.monotonic_ns.load(Ordering::Acquire).max(0) as u64)
             }
             TimeSource::System => {
-                let since = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-                Duration::new(since.tv_sec as u64, since.tv_nsec as u32)
+                let elapsed = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+                Duration::new(elapsed.tv_sec as u64, elapsed.tv_nsec as u32)
             }
         }
     }
@@ -75,27 +75,27 @@ impl Clock {
         i64::try_from(self.monotonic().as_nanos()).unwrap_or(i64::MAX)
     }
 
-    /// Returns an id of the boot from which [`Clock::monotonic`] counts; `None` if the system has none.
-    /// Source: random(4), boot_id.
-    pub fn boot(&self) -> Option<String> {
+    /// Returns the id of the current boot, from which [`Clock::monotonic`] counts, or `None` if the system
+    /// provides no id. See `boot_id` in random(4).
+    pub fn boot_id(&self) -> Option<String> {
         match &self.0 {
-            TimeSource::Manual(time) => Some(time.boot.to_string()),
+            TimeSource::Manual(time) => Some(time.boot_id.to_string()),
             TimeSource::System => std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok(),
         }
     }
 
-    /// Advances a manual clock by `nanos`. Does nothing to the system's.
+    /// Advances a manual clock by `nanos`. Has no effect on the system clock.
     pub fn advance(&self, nanos: i64) {
         self.jump(nanos);
         if let TimeSource::Manual(time) = &self.0 {
-            time.monotonic.fetch_add(nanos, Ordering::AcqRel);
+            time.monotonic_ns.fetch_add(nanos, Ordering::AcqRel);
         }
     }
 
-    /// Moves only the wall time of a manual clock by `nanos`. Does nothing to the system's.
+    /// Moves only the wall time of a manual clock by `nanos`. Has no effect on the system clock.
     pub fn jump(&self, nanos: i64) {
         if let TimeSource::Manual(time) = &self.0 {
-            time.wall.fetch_add(nanos, Ordering::AcqRel);
+            time.wall_ns.fetch_add(nanos, Ordering::AcqRel);
         }
     }
 }

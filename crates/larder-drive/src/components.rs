@@ -1,7 +1,7 @@
-//! The parts and the options of a drive.
+//! The dependencies and settings of a drive.
 //!
-//! They check nothing: changes of files go through [`Drive::commit`](crate::Drive::commit), which applies
-//! locks, privileges and quotas.
+//! The stores do not enforce access rules themselves. File changes go through
+//! [`Drive::commit`](crate::Drive::commit), which enforces locks, privileges and quotas.
 
 use crate::Clock;
 use larder_core::DAY_NS;
@@ -10,11 +10,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The default retention of history: 30 days.
-const HISTORY_NS: i64 = 30 * DAY_NS;
+const DEFAULT_HISTORY_NS: i64 = 30 * DAY_NS;
 
 /// The components of a drive.
 #[derive(Clone)]
-pub struct DriveParts {
+pub struct DriveDeps {
     /// Stores file content.
     pub chunks: Arc<dyn ChunkStore>,
     /// Stores all metadata.
@@ -29,35 +29,35 @@ pub struct DriveParts {
 #[derive(Clone, Debug)]
 pub struct DriveSettings {
     /// Retention of replaced and deleted versions, in nanoseconds. See
-    /// [`Retention::keep_history_for`](crate::Retention::keep_history_for).
+    /// [`Retention::set_history_ns`](crate::Retention::set_history_ns).
     pub history_ns: i64,
     /// Capacity of the chunk cache in bytes.
     pub chunk_cache_bytes: usize,
-    /// Returns the name of a user of this machine. The history shows it for changes in a mount.
+    /// Resolves a local uid to the user name that history shows for changes made in a mount.
     pub local_name: fn(u32) -> String,
-    /// Memory limit in bytes for the manifests of the files that a mount has open. One file may need 384 MiB.
-    pub manifests_bytes: usize,
-    /// The data directory; `None` for a drive in memory.
-    pub data: Option<PathBuf>,
-    /// The folder for the staging files of open files; `None` for that of the data directory or, without one,
-    /// the system's temporary directory.
-    pub staging: Option<PathBuf>,
+    /// Memory limit in bytes for the manifests of a mount's open files. A single file can need up to 384 MiB.
+    pub manifest_memory_bytes: usize,
+    /// The data directory, or `None` for an in-memory drive.
+    pub data_dir: Option<PathBuf>,
+    /// Directory for the staging files of open files. Defaults to the staging folder in the data directory,
+    /// or to the system's temporary directory if there is no data directory.
+    pub staging_dir: Option<PathBuf>,
 }
 
 impl Default for DriveSettings {
     fn default() -> Self {
         Self {
-            history_ns: HISTORY_NS,
+            history_ns: DEFAULT_HISTORY_NS,
             chunk_cache_bytes: 64 << 20,
             local_name: |uid| format!("uid {uid}"),
-            manifests_bytes: 512 << 20,
-            data: None,
-            staging: None,
+            manifest_memory_bytes: 512 << 20,
+            data_dir: None,
+            staging_dir: None,
         }
     }
 }
 
-/// Returns the jitter of a retry from a source of random bytes.
+/// Draws a random value to use as retry jitter.
 pub(crate) fn jitter(random: fn(&mut [u8])) -> u32 {
     let mut bytes = [0; 4];
     random(&mut bytes);

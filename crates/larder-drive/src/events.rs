@@ -1,9 +1,9 @@
-//! Notifies subscribers of commits, so that a mount can invalidate what its kernel has cached.
+//! Notifies subscribers of commits, so that mounts can invalidate their kernel caches.
 //!
-//! The committing thread runs the callbacks, so these only note what has changed. `settle` waits until that
-//! has taken effect.
+//! Callbacks run on the committing thread, so they should only record what changed. A subscriber's `settle`
+//! function waits until the recorded changes have been processed.
 
-use crate::Door;
+use crate::Frontend;
 use larder_core::{Cursor, ErrorKind, NodeId, Result};
 use larder_store::catalog::Attrs;
 use larder_store::{Catalog, CatalogChange, Op};
@@ -14,73 +14,76 @@ use std::sync::{Arc, Weak};
 /// A notification of one commit.
 #[derive(Clone, Copy, Debug)]
 pub struct CommitEvent<'a> {
-    /// The door through which the commit came.
-    pub door: Door,
-    /// The number of the mount; 0 for another door, and for a mount without a number.
+    /// The frontend that made the commit.
+    pub frontend: Frontend,
+    /// The mount's number. 0 for other frontends and for unnumbered mounts.
     pub mount: u64,
-    /// The changes in order. Empty if only server records changed, such as rules, that a device may wait for.
+    /// The changes, in order. Empty if the only change was to server records that a device may be waiting
+    /// for, such as its rules.
     pub changes: &'a [CatalogChange],
 }
 
 type Callback = Box<dyn Fn(&CommitEvent<'_>) + Send + Sync>;
-type Settle = Arc<dyn Fn() + Send + Sync>;
-/// Notifies a mount of attributes that another door is about to set.
-type ExpectAttrs = Box<dyn Fn(NodeId, &Attrs) + Send + Sync>;
+type SettleFn = Arc<dyn Fn() + Send + Sync>;
+/// Notifies a mount of attributes that another frontend is about to set.
+type ExpectAttrsFn = Box<dyn Fn(NodeId, &Attrs) + Send + Sync>;
 
 struct Subscriber {
     number: u64,
     callback: Callback,
     /// Returns once earlier notifications have taken effect.
-    settle: Option<Settle>,
+    settle: Option<SettleFn>,
     /// `None` for a subscriber that is not a mount.
-    expect_attrs: Option<ExpectAttrs>,
+    expect_attrs: Option<ExpectAttrsFn>,
 }
 
-/// All subscribers, and the number of commits whose notification is still to come.
+/// The registry of commit subscribers. Also counts commits whose notification is pending.
 #[derive(Clone, Default)]
 pub struct Subscribers(Arc<RwLock<SubscriberList>>, Arc<AtomicUsize>);
 
-/// A commit that may already be visible while its notification is still to come.
+/// Guard for a commit that may already be visible but has not been announced yet.
 pub(crate) struct PendingNotification<'a>(&'a AtomicUsize);
 
 #[derive(Default)]
 struct SubscriberList {
-    next: u64,
+    last_number: u64,
     subscribers: Vec<Subscriber>,
 }
 
-/// A registered subscriber. Dropping it ends the notifications.
+/// A registered subscriber. Drop it to unsubscribe.
 pub struct Subscription {
     pub(crate) number: u64,
     subscribers: Weak<RwLock<SubscriberList>>,
 }
 
 impl Subscribers {
-    /// Calls `callback` after each commit, on the committing thread; it must neither block nor call the
-    /// drive. `settle` must return, in bounded time, once earlier notifications have taken effect. Commits
-    /// through other doors than a mount wait for it.
-    pub fn subscribe(&self, callback: Callback, settle: Option<Settle>) -> Subscription {
+    /// Registers `callback` to run on the committing thread after each commit. It must not block or call into
+    /// the drive.
+    ///
+    /// `settle` must wait, for a bounded time, until earlier notifications have taken effect. Commits from
+    /// frontends other than mounts wait for it.
+    pub fn subscribe(&self, callback: Callback, settle: Option<SettleFn>) -> Subscription {
         self.add(callback, settle, None)
     }
 
     pub(crate) fn add(
         &self,
         callback: Callback,
-        settle: Option<Settle>,
-        expect_attrs: Option<ExpectAttrs>,
+        settle: Option<SettleFn>,
+        expect_attrs: Option<ExpectAttrsFn>,
     ) -> Subscription {
-        let mut inner = self.0.write();
-        inner.next += 1;
-        let number = inner.next;
-        inner.subscribers.push(Subscriber { number, callback, settle, expect_attrs });
+        let mut list = self.0.write();
+        list.last_number += 1;
+        let number = list.last_number;
+        list.subscribers.push(Subscriber { number, callback, settle, expect_attrs });
         Subscription { number, subscribers: Arc::downgrade(&self.0) }
     }
 
-    /// Notifies the mounts other than `mount` of attributes that `ops` are about to set. Otherwise the commit
-    /// of earlier writes there would undo them.
+    /// Tells all mounts except `mount` about the attributes that `ops` are about to set. Otherwise, a mount
+    /// that later commits writes it had buffered before would overwrite those attributes.
     pub(crate) fn expect_attrs(&self, mount: u64, ops: &[Op]) {
-        let inner = self.0.read();
-        let others = inner.subscribers.iter().filter(|subscriber| subscriber.number != mount);
+        let list = self.0.read();
+        let others = list.subscribers.iter().filter(|subscriber| subscriber.number != mount);
         for expect in others.filter_map(|subscriber| subscriber.expect_attrs.as_ref()) {
             for op in ops {
                 if let Op::SetAttrs { node, attrs } = op {
@@ -90,14 +93,13 @@ impl Subscribers {
         }
     }
 
-    /// Counts a commit as visible but not notified until the result is dropped.
+    /// Marks a notification as pending until the guard is dropped.
     pub(crate) fn pending_notification(&self) -> PendingNotification<'_> {
         self.1.fetch_add(1, Ordering::SeqCst);
         PendingNotification(&self.1)
     }
 
-    /// Returns true while a commit that did not come through a mount may be visible, but its notification was
-    /// not sent yet.
+    /// Returns true while a commit from outside a mount may be visible but has not been announced yet.
     pub fn has_pending_notification(&self) -> bool {
         self.1.load(Ordering::SeqCst) > 0
     }
@@ -105,42 +107,43 @@ impl Subscribers {
     /// Notifies all subscribers of a commit, unless it changed nothing in the tree.
     pub(crate) fn notify_commit(&self, event: CommitEvent<'_>) {
         if !event.changes.is_empty() {
-            self.call(event);
+            self.broadcast(event);
         }
     }
 
-    /// Notifies all subscribers of changes learnt from a server, without waiting for them.
+    /// Notifies all subscribers of changes received from a server, without waiting for the notifications to
+    /// take effect.
     pub fn notify(&self, changes: &[CatalogChange]) {
-        self.notify_commit(CommitEvent { door: Door::Api, mount: 0, changes });
+        self.notify_commit(CommitEvent { frontend: Frontend::Api, mount: 0, changes });
     }
 
-    /// Notifies all subscribers that records changed that a device may wait for.
+    /// Notifies all subscribers of a change to records that a device may be waiting for.
     pub fn notify_records(&self) {
-        self.call(CommitEvent { door: Door::Api, mount: 0, changes: &[] });
+        self.broadcast(CommitEvent { frontend: Frontend::Api, mount: 0, changes: &[] });
     }
 
-    fn call(&self, event: CommitEvent<'_>) {
+    fn broadcast(&self, event: CommitEvent<'_>) {
         self.0.read().subscribers.iter().for_each(|subscriber| (subscriber.callback)(&event));
     }
 
     /// Returns once all earlier notifications have taken effect.
     pub(crate) fn flush(&self) {
-        let settle: Vec<Settle> =
+        let settle: Vec<SettleFn> =
             self.0.read().subscribers.iter().filter_map(|subscriber| subscriber.settle.clone()).collect();
         settle.iter().for_each(|settle| settle());
     }
 }
 
-/// Returns up to `limit` changes after `followed`, and their end. Returns `None` if the feed does not reach
-/// back that far, or is damaged: its follower then has to read everything again.
+/// Returns up to `limit` changes after `cursor`, and the new cursor. Returns `None` if the feed is damaged
+/// or no longer reaches back that far, in which case the caller must rescan.
 pub(crate) fn changes_after(
     catalog: &dyn Catalog,
-    followed: &Cursor,
+    cursor: &Cursor,
     limit: usize,
 ) -> Result<Option<(Vec<CatalogChange>, Cursor)>> {
-    match catalog.changes(followed, limit) {
+    match catalog.changes(cursor, limit) {
         Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt) => Ok(None),
-        found => found.map(Some),
+        result => result.map(Some),
     }
 }
 

@@ -1,40 +1,41 @@
-//! Files that a mount has open for writing or locked with flock(2). Other doors must not change them.
+//! Tracks files that a mount has open for writing or has locked with flock(2). Other frontends must not
+//! modify them.
 
 use larder_core::{NodeId, RefCounts};
 use parking_lot::{Mutex, RwLock};
 use std::sync::Arc;
 
-type Probe = Box<dyn Fn(NodeId) -> bool + Send + Sync>;
+type LockProbe = Box<dyn Fn(NodeId) -> bool + Send + Sync>;
 
 /// The files in use, as the mounts report them.
 #[derive(Default)]
 pub struct FilesInUse {
     writers: Arc<Mutex<RefCounts<NodeId>>>,
-    probes: RwLock<Vec<Probe>>,
+    lock_probes: RwLock<Vec<LockProbe>>,
 }
 
 /// Marks a file as open for writing until it is dropped.
-pub struct WriteMark {
+pub struct WriteGuard {
     node: NodeId,
     writers: Arc<Mutex<RefCounts<NodeId>>>,
 }
 
 impl FilesInUse {
     /// Marks `node` as open for writing.
-    pub fn writing(&self, node: NodeId) -> WriteMark {
+    pub fn mark_writing(&self, node: NodeId) -> WriteGuard {
         self.writers.lock().add(node);
-        WriteMark { node, writers: self.writers.clone() }
+        WriteGuard { node, writers: self.writers.clone() }
     }
 
-    /// Adds a callback that returns true if a process holds a lock on the file. It runs before another door
-    /// changes the file, and must not call the drive.
+    /// Registers a callback that reports whether a process holds a lock on a file. It runs before another
+    /// frontend modifies the file, and must not call into the drive.
     pub fn add_probe(&self, probe: impl Fn(NodeId) -> bool + Send + Sync + 'static) {
-        self.probes.write().push(Box::new(probe));
+        self.lock_probes.write().push(Box::new(probe));
     }
 
-    /// Returns true if no mount exists and no file is open for writing: then no file is busy.
+    /// Returns true if no mount exists and no file is open for writing, in which case no file can be busy.
     pub fn is_empty(&self) -> bool {
-        self.writers.lock().is_empty() && self.probes.read().is_empty()
+        self.writers.lock().is_empty() && self.lock_probes.read().is_empty()
     }
 
     /// Returns the files that are open for writing.
@@ -44,11 +45,11 @@ impl FilesInUse {
 
     /// Returns true if a mount has the file open for writing or locked.
     pub fn is_busy(&self, node: NodeId) -> bool {
-        self.writers.lock().contains(&node) || self.probes.read().iter().any(|probe| probe(node))
+        self.writers.lock().contains(&node) || self.lock_probes.read().iter().any(|probe| probe(node))
     }
 }
 
-impl Drop for WriteMark {
+impl Drop for WriteGuard {
     fn drop(&mut self) {
         self.writers.lock().remove(&self.node);
     }

@@ -7,29 +7,30 @@ use larder_core::{ChunkId, Extent};
 pub(crate) enum BackingStore {
     /// A hole: the bytes are zeros and stored nowhere.
     Hole,
-    /// As a hole, but the bytes count as allocated.
+    /// Like a hole, but counted as allocated.
     Unwritten,
     /// In the staging file, at the same offset as in the file.
     Staged,
-    /// In a chunk of `whole` bytes, after its first `skip` bytes.
-    Chunk { id: ChunkId, skip: u32, whole: u32 },
+    /// In a chunk of `chunk_len` bytes, after its first `skip` bytes.
+    Chunk { id: ChunkId, skip: u32, chunk_len: u32 },
 }
 
 impl BackingStore {
-    /// Returns the backing of an extent from byte `skip` of its `whole` bytes on.
-    pub(crate) fn from_chunk(id: ChunkId, skip: u32, whole: u32) -> BackingStore {
+    /// Returns the backing of the part of an extent that starts at byte `skip`. The whole extent is
+    /// `chunk_len` bytes long.
+    pub(crate) fn from_chunk(id: ChunkId, skip: u32, chunk_len: u32) -> BackingStore {
         match id {
             ChunkId::HOLE => BackingStore::Hole,
             ChunkId::UNWRITTEN => BackingStore::Unwritten,
-            id => BackingStore::Chunk { id, skip, whole },
+            id => BackingStore::Chunk { id, skip, chunk_len },
         }
     }
 
-    /// Returns the backing of the range without its first `by` bytes.
-    pub(crate) fn skipped(self, by: u64) -> BackingStore {
+    /// Returns the backing of the range without its first `bytes` bytes.
+    pub(crate) fn advanced(self, bytes: u64) -> BackingStore {
         match self {
-            BackingStore::Chunk { id, skip, whole } => {
-                BackingStore::Chunk { id, skip: skip.saturating_add(by as u32), whole }
+            BackingStore::Chunk { id, skip, chunk_len } => {
+                BackingStore::Chunk { id, skip: skip.saturating_add(bytes as u32), chunk_len }
             }
             other => other,
         }
@@ -41,7 +42,7 @@ impl BackingStore {
             (BackingStore::Hole, BackingStore::Hole)
             | (BackingStore::Unwritten, BackingStore::Unwritten)
             | (BackingStore::Staged, BackingStore::Staged) => true,
-            (BackingStore::Chunk { .. }, BackingStore::Chunk { .. }) => self.skipped(len) == next,
+            (BackingStore::Chunk { .. }, BackingStore::Chunk { .. }) => self.advanced(len) == next,
             _ => false,
         }
     }
@@ -51,7 +52,7 @@ impl BackingStore {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fragment {
     /// Offset in the file.
-    pub at: u64,
+    pub offset: u64,
     /// Length in bytes.
     pub len: u64,
     /// The location of its bytes.
@@ -59,20 +60,20 @@ pub(crate) struct Fragment {
 }
 
 impl Fragment {
-    /// Creates the fragment for an extent that begins at `at`.
-    pub(crate) fn from_extent(at: u64, extent: Extent) -> Self {
-        // No chunk is that long. Reading it finds another length and reports it.
-        let whole = u32::try_from(extent.len_bytes).unwrap_or(u32::MAX);
-        Self { at, len: extent.len_bytes, backing: BackingStore::from_chunk(extent.id, 0, whole) }
+    /// Creates the fragment for an extent that begins at `offset`.
+    pub(crate) fn from_extent(offset: u64, extent: Extent) -> Self {
+        // No valid chunk exceeds `u32::MAX` bytes. Reading such an extent reports a length mismatch.
+        let chunk_len = u32::try_from(extent.len_bytes).unwrap_or(u32::MAX);
+        Self { offset, len: extent.len_bytes, backing: BackingStore::from_chunk(extent.id, 0, chunk_len) }
     }
 
     pub(crate) fn end(&self) -> u64 {
-        self.at + self.len
+        self.offset + self.len
     }
 
     /// Returns the part from `from` to `to`. Both must lie within the fragment.
-    pub(crate) fn part(&self, from: u64, to: u64) -> Fragment {
-        Fragment { at: from, len: to - from, backing: self.backing.skipped(from - self.at) }
+    pub(crate) fn slice(&self, from: u64, to: u64) -> Fragment {
+        Fragment { offset: from, len: to - from, backing: self.backing.advanced(from - self.offset) }
     }
 
     /// Returns the chunk that holds the bytes.
@@ -83,8 +84,9 @@ impl Fragment {
         }
     }
 
-    /// Returns the id that a manifest has for a range without stored bytes; `None` for other ranges.
-    pub(crate) fn hole(&self) -> Option<ChunkId> {
+    /// Returns the placeholder id that a manifest uses for a hole or an unwritten range. Returns `None` for
+    /// ranges that have stored bytes.
+    pub(crate) fn hole_id(&self) -> Option<ChunkId> {
         match self.backing {
             BackingStore::Hole => Some(ChunkId::HOLE),
             BackingStore::Unwritten => Some(ChunkId::UNWRITTEN),
@@ -94,6 +96,6 @@ impl Fragment {
 
     /// Returns true if the fragment is one entire chunk, so that a manifest can refer to it.
     pub(crate) fn is_whole_chunk(&self) -> bool {
-        matches!(self.backing, BackingStore::Chunk { skip: 0, whole, .. } if u64::from(whole) == self.len)
+        matches!(self.backing, BackingStore::Chunk { skip: 0, chunk_len, .. } if u64::from(chunk_len) == self.len)
     }
 }

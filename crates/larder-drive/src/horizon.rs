@@ -14,50 +14,51 @@ pub(crate) struct Horizon(Arc<Mutex<HorizonState>>);
 /// The pins and the commits that protect versions.
 #[derive(Default)]
 struct HorizonState {
-    next: u64,
-    /// The pins, by the time from which on they protect.
-    since: BTreeSet<(Timestamp, u64)>,
-    /// The same by pin, because the time of a pin may change.
+    last_id: u64,
+    /// Pins, ordered by the time from which they protect versions.
+    pins_by_time: BTreeSet<(Timestamp, u64)>,
+    /// Each pin's current time, which `cover` may move back.
     pins: HashMap<u64, Timestamp>,
     /// The times of commits that are in progress.
     pending: BTreeSet<(Timestamp, u64)>,
 }
 
 impl HorizonState {
-    fn number(&mut self) -> u64 {
-        self.next += 1;
-        self.next
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
     }
 
-    fn pin(&mut self, number: u64, since: Timestamp) {
-        self.since.insert((since, number));
-        self.pins.insert(number, since);
+    fn pin(&mut self, id: u64, time: Timestamp) {
+        self.pins_by_time.insert((time, id));
+        self.pins.insert(id, time);
     }
 
-    fn unpin(&mut self, number: u64) {
-        if let Some(since) = self.pins.remove(&number) {
-            self.since.remove(&(since, number));
+    fn unpin(&mut self, id: u64) {
+        if let Some(time) = self.pins.remove(&id) {
+            self.pins_by_time.remove(&(time, id));
         }
     }
 
-    /// Makes all pins protect the versions that a commit at `at` replaces. The commit is earlier than a pin
-    /// if the clock was set back.
+    /// Moves pins back so that they protect the versions replaced by a commit at `at`. A commit can be
+    /// earlier than a pin if the clock was set back.
     fn cover(&mut self, at: Timestamp) {
-        while let Some((_, number)) = self.since.last().copied().filter(|(since, _)| *since > at) {
-            self.unpin(number);
-            self.pin(number, at);
+        while let Some((_, id)) = self.pins_by_time.last().copied().filter(|(time, _)| *time > at) {
+            self.unpin(id);
+            self.pin(id, at);
         }
     }
 }
 
-/// A snapshot pin: no version that was current at any time since it was taken is purged while it lives.
+/// Protects versions from being purged. While the pin exists, every version that has been current since the
+/// pin was taken is retained.
 pub struct SnapshotPin {
     horizon: Horizon,
-    number: u64,
+    id: u64,
 }
 
-/// A commit in progress. The version that it replaces ends at the commit's time, and may still be read after
-/// that.
+/// A commit in progress. The version that it replaces is recorded as ending at the commit's time, but readers
+/// can still open that version until the commit has been applied.
 pub(crate) struct PendingCommit<'a> {
     horizon: &'a Horizon,
     key: (Timestamp, u64),
@@ -72,34 +73,34 @@ impl PendingCommit<'_> {
 
 impl Horizon {
     /// Pins all versions that are current now, and those that commits in progress are about to replace.
-    pub(crate) fn hold(&self, now: impl FnOnce() -> Timestamp) -> SnapshotPin {
-        let mut held = self.0.lock();
+    pub(crate) fn pin(&self, now: impl FnOnce() -> Timestamp) -> SnapshotPin {
+        let mut state = self.0.lock();
         let now = now();
-        let at = held.pending.first().map_or(now, |(oldest, _)| now.min(*oldest));
-        let number = held.number();
-        held.pin(number, at);
-        SnapshotPin { horizon: self.clone(), number }
+        let at = state.pending.first().map_or(now, |(oldest, _)| now.min(*oldest));
+        let id = state.next_id();
+        state.pin(id, at);
+        SnapshotPin { horizon: self.clone(), id }
     }
 
-    /// Registers a commit until the result is dropped, and chooses its time.
+    /// Assigns a commit its timestamp, and registers it as in progress until the guard is dropped.
     pub(crate) fn begin(&self, now: impl FnOnce() -> Timestamp) -> PendingCommit<'_> {
-        let mut held = self.0.lock();
-        let key = (now(), held.number());
-        held.cover(key.0);
-        held.pending.insert(key);
+        let mut state = self.0.lock();
+        let key = (now(), state.next_id());
+        state.cover(key.0);
+        state.pending.insert(key);
         PendingCommit { horizon: self, key }
     }
 
     /// Returns the earlier of `limit` and the start of the oldest pin.
-    pub(crate) fn at_most(&self, limit: Timestamp) -> Timestamp {
-        let held = self.0.lock();
-        held.since.first().map_or(limit, |(oldest, _)| limit.min(*oldest))
+    pub(crate) fn cap(&self, limit: Timestamp) -> Timestamp {
+        let state = self.0.lock();
+        state.pins_by_time.first().map_or(limit, |(oldest, _)| limit.min(*oldest))
     }
 }
 
 impl Drop for SnapshotPin {
     fn drop(&mut self) {
-        self.horizon.0.lock().unpin(self.number);
+        self.horizon.0.lock().unpin(self.id);
     }
 }
 
@@ -114,33 +115,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hold_covers_commits_in_progress() {
+    fn pin_covers_commits_in_progress() {
         let horizon = Horizon::default();
         let end = Timestamp(10);
         let slow = horizon.begin(|| Timestamp(3));
-        assert_eq!((slow.at(), horizon.at_most(end)), (Timestamp(3), end));
-        let hold = horizon.hold(|| Timestamp(5));
+        assert_eq!((slow.at(), horizon.cap(end)), (Timestamp(3), end));
+        let hold = horizon.pin(|| Timestamp(5));
         drop(slow);
-        assert_eq!(horizon.at_most(end), Timestamp(3), "the hold needs the replaced version");
+        assert_eq!(horizon.cap(end), Timestamp(3), "the pin protects the replaced version");
         drop(hold);
-        let hold = horizon.hold(|| Timestamp(6));
-        assert_eq!(horizon.at_most(end), Timestamp(6));
+        let hold = horizon.pin(|| Timestamp(6));
+        assert_eq!(horizon.cap(end), Timestamp(6));
         drop(hold);
-        assert_eq!(horizon.at_most(end), end);
+        assert_eq!(horizon.cap(end), end);
     }
 
     #[test]
-    fn a_hold_covers_commits_after_the_clock_was_set_back() {
+    fn pin_covers_commits_after_the_clock_is_set_back() {
         let horizon = Horizon::default();
-        let first = horizon.hold(|| Timestamp(5));
-        let second = horizon.hold(|| Timestamp(8));
+        let first = horizon.pin(|| Timestamp(5));
+        let second = horizon.pin(|| Timestamp(8));
         drop(horizon.begin(|| Timestamp(6)));
-        assert_eq!(horizon.at_most(Timestamp(10)), Timestamp(5));
+        assert_eq!(horizon.cap(Timestamp(10)), Timestamp(5));
         drop(first);
-        assert_eq!(horizon.at_most(Timestamp(10)), Timestamp(6), "the second hold needs what was replaced");
+        assert_eq!(horizon.cap(Timestamp(10)), Timestamp(6), "the second pin protects the replaced version");
         drop(horizon.begin(|| Timestamp(-3)));
-        assert_eq!(horizon.at_most(Timestamp(10)), Timestamp(-3));
+        assert_eq!(horizon.cap(Timestamp(10)), Timestamp(-3));
         drop(second);
-        assert_eq!(horizon.at_most(Timestamp(10)), Timestamp(10));
+        assert_eq!(horizon.cap(Timestamp(10)), Timestamp(10));
     }
 }

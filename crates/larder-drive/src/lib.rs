@@ -1,15 +1,40 @@
-//! The behaviour of a drive: reading, writing, committing, history and locks. Every door goes through this
-//! crate.
+//! The file system logic of Larder: reading and writing files, commits, history, locks and quotas. Every
+//! frontend (FUSE, WebDAV and the REST API) is built on this crate.
 //!
-//! There are two views of a drive. [`Drive`] shows committed versions only and serves WebDAV and the API. The
-//! live view in [`mount`] also shows unpublished changes of open files and serves one kernel mount. All calls
-//! block, so asynchronous callers run them on a blocking thread.
+//! A project's files can be accessed in two ways:
 //!
-//! A drive hands out services, such as [`Tree`], [`Commits`], [`History`] and [`Quota`]. Each owns its state,
-//! and gets its parts when it is made. None of them refers back to the drive.
+//! - [`Drive`] sees only committed versions, and backs WebDAV and the API. Start reading here.
+//! - [`Mount`] adds the uncommitted changes of open files, and backs one kernel mount. See [`mount`].
 //!
-//! This crate knows neither HTTP nor FUSE: adapters translate for it. It checks locks, privileges and quotas,
-//! but not who may open a project, which `larder-team` decides.
+//! A drive is opened over a chunk store and a catalog ([`DriveDeps`]), and exposes services such as
+//! [`Tree`], [`Commits`], [`History`] and [`Quota`]. Each service owns its state and receives its
+//! dependencies on construction, so none refers back to the drive. Every change is made on behalf of an
+//! [`Actor`]. On a device, [`Fetcher`] downloads missing chunks on demand.
+//!
+//! The API is blocking, so async callers should use a blocking thread pool. This crate has no knowledge of
+//! HTTP or FUSE. It enforces locks, privileges and quotas, while `larder-services` decides who may open a
+//! project.
+//!
+//! # Example
+//! ```rust
+//! use larder_core::{DrivePath, Name, NodeId, Result};
+//! use larder_drive::{Actor, Frontend, Drive, WriteTarget};
+//! use std::sync::Arc;
+//!
+//! fn write_and_read(drive: &Arc<Drive>) -> Result<()> {
+//!     let actor = Actor::new(Frontend::Api, 1000, 1000, "anna");
+//!     let name = Name::new("notes.txt")?;
+//!     let target = WriteTarget { parent: NodeId::ROOT, name, expect: Vec::new(), mtime: None, mode: 0o644 };
+//!
+//!     let mut upload = drive.upload();
+//!     upload.write(b"hello")?;
+//!     upload.finish(&actor, target)?;
+//!
+//!     let node = drive.resolve(&DrivePath::parse("/notes.txt")?)?;
+//!     assert_eq!(drive.reader(&node)?.read(0, usize::MAX)?, "hello");
+//!     Ok(())
+//! }
+//! ```
 
 pub mod acl;
 pub mod actor;
@@ -31,50 +56,52 @@ pub mod maintenance;
 mod maintenance_lock;
 pub mod mount;
 mod names;
+mod node_snapshot;
 pub mod privileges;
-mod reach;
+mod reachability;
 mod rechunk;
-mod seen_node;
 mod unsaved;
 mod worker;
 
-pub use actor::{Actor, Door};
+pub use actor::{Actor, Frontend};
 pub use cache::CacheCounts;
 pub use clock::Clock;
-pub use components::{DriveParts, DriveSettings};
+pub use components::{DriveDeps, DriveSettings};
 pub use device_rules::{DeviceRules, FilteredCatalog, NodePath, Placements, Subtree};
 pub use drive::changes::Destination;
 pub use drive::commits::Commits;
 pub use drive::content::Contents;
 pub use drive::copy::{Copier, CopyDepth};
-pub use drive::favourites::Favourites;
-pub use drive::hashes::{Hashes, store_hash};
-pub use drive::held::{FindCopy, HeldContents, HeldStates};
+pub use drive::favorites::Favorites;
+pub use drive::hashes::{Hashes, store_hash_op};
+pub use drive::hosted::{AvailabilityEstimator, ChunkFinder, HostedContents};
 pub use drive::purge::{Purged, Retention};
-pub use drive::quota::{NO_QUOTA, Quota, QuotaExcess, SeenBy, SharedQuota, UploadSpace, Usage};
+pub use drive::quota::{Audience, NO_QUOTA, Quota, QuotaExcess, SharedQuota, UploadReservation, Usage};
 pub use drive::read::FileReader;
 pub use drive::rules_update::RulesUpdate;
-pub use drive::search::{FoundEntry, FoundPage, Search};
+pub use drive::search::{Search, SearchHit, SearchPage};
 pub use drive::services::{Drive, ProjectSettings};
 pub use drive::sorted::{ListStart, Listing, SortBy, SortOrder, SortedPage};
 pub use drive::tree::{Tree, retry_on_conflict};
-pub use drive::upload::{FileUpload, Published, SealedUpload, WriteTarget, unchanged, unless_awaited};
+pub use drive::upload::{
+    FileUpload, FinalizedUpload, Published, WriteTarget, expect_unchanged, preconditions_if_disconnected,
+};
 pub use events::{CommitEvent, Subscribers, Subscription};
-pub use fetch::{ChunkSource, Fetch, FileResidency, LocalState, Pinned};
-pub use files_in_use::{FilesInUse, WriteMark};
+pub use fetch::{ChunkSource, Fetcher, FileResidency, LocalState, PinOutcome};
+pub use files_in_use::{FilesInUse, WriteGuard};
 pub use history::{
-    DeletedEntry, DeletedPage, DeletionFilter, FoundDeletion, History, Moment, PastPage, RestorePoint,
-    Restored, RestoredMany, VersionEntry,
+    BulkRestore, DeletedEntry, DeletedPage, DeletionFilter, DeletionMatch, History, Moment, PastPage,
+    RestorePoint, Restored, VersionEntry,
 };
 pub use horizon::SnapshotPin;
 pub use keyed_locks::{KeyedLock, KeyedLocks};
-pub use larder_policy::rules::Placement;
-pub use locks::{Lock, LockRequest, Locks, OWNER_MAX_BYTES as LOCK_OWNER_MAX_BYTES};
+pub use larder_policy::selective_sync::Placement;
+pub use locks::{Lock, LockRequest, Locks, MAX_LOCK_OWNER_BYTES};
 pub use mount::{
     Allocate, FileOffset, Handle, Inode, InodeTarget, Inodes, MakeKind, Mount, NewMode, OpenFlags,
     PartialRead, RenameFlags, Seek, StartedRead, Xattr,
 };
-pub use reach::{is_in_tree, is_purged, is_within};
-pub use seen_node::SeenNode;
+pub use node_snapshot::NodeSnapshot;
+pub use reachability::{is_in_tree, is_purged, is_within};
 pub use unsaved::UnsavedFiles;
 pub use worker::{Stoppable, Worker};

@@ -1,7 +1,8 @@
-//! Maintenance jobs of a log with all projects in it: garbage collection, scrub, rebuild and statistics.
+//! Maintenance jobs that cover a log and all its projects: garbage collection, scrub, index rebuild and
+//! statistics.
 //!
-//! One job runs at a time, while files are read and written. Only a scrub, which may take hours, lets others
-//! run in between.
+//! Jobs run one at a time while the drive stays online. The exception is a scrub, which can take hours and
+//! lets other jobs run in the meantime.
 
 use crate::{Drive, Purged, Usage};
 use larder_core::{ChunkId, DrivePath, NodeId, ProjectNumber, Result, name, stop};
@@ -18,13 +19,13 @@ pub use crate::maintenance_lock::MaintenanceLock;
 
 /// Default read rate of a scrub, low enough that users do not notice it.
 pub const SCRUB_RATE: Rate = Rate::mib_per_s(256);
-/// Progress is reported each time after this many bytes.
+/// Number of bytes between progress reports.
 const PROGRESS_STEP_BYTES: u64 = 16 << 20;
 
 /// Progress of a long job.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct TaskProgress {
-    /// Name of the current step.
+    /// The name of the current step.
     pub what: String,
     /// Amount done.
     pub done: u64,
@@ -37,7 +38,7 @@ pub struct TaskProgress {
 /// The result of a garbage collection.
 #[derive(Clone, Debug)]
 pub struct GcReport {
-    /// The history that was purged before.
+    /// The history purged before the collection.
     pub purged: Purged,
     /// The deleted chunks and segments.
     pub garbage: log::GcStats,
@@ -45,29 +46,29 @@ pub struct GcReport {
     pub freed_bytes: u64,
 }
 
-/// Usage counters that were wrong: their values before and after the correction. Those of several projects
-/// are added up.
+/// Usage counters before and after correction, summed over the affected projects. `None` if they were
+/// correct.
 pub type Correction = Option<(Counts, Counts)>;
 
 /// A file that uses damaged chunks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DamagedFile {
-    /// Its project.
+    /// The project that contains the file.
     pub project: ProjectNumber,
-    /// Its path. The file may be deleted.
+    /// The file's path. The file may have been deleted.
     pub path: String,
 }
 
 /// The result of a scrub.
 #[derive(Clone, Debug)]
 pub struct ScrubReport {
-    /// The result of the store.
-    pub found: log::ScrubStats,
-    /// Number of damaged chunks that devices have replaced. They are not counted elsewhere.
+    /// The store's scrub statistics.
+    pub stats: log::ScrubStats,
+    /// Number of damaged chunks repaired from devices. These are not included in the other counts.
     pub healed_chunks: usize,
     /// Number of damaged chunks.
     pub damaged_chunks: usize,
-    /// The files that use them.
+    /// The files that use the damaged chunks.
     pub damaged: Vec<DamagedFile>,
     /// Set if usage counters were wrong.
     pub recounted: Correction,
@@ -75,37 +76,37 @@ pub struct ScrubReport {
 
 /// The result of a rebuild.
 #[derive(Clone, Copy, Debug)]
-pub struct Rebuilt {
+pub struct RebuildReport {
     /// Chunks in the new index.
     pub chunks: u64,
     /// The duration of the rebuild.
-    pub took: Duration,
+    pub elapsed: Duration,
     /// Set if usage counters were wrong.
     pub recounted: Correction,
 }
 
-/// Runs the maintenance jobs. Clones share everything.
+/// Runs maintenance jobs. Clones share the same state.
 #[derive(Clone)]
 pub struct Maintenance {
     /// The drive of the first project, or of a mirror.
     pub drive: Arc<Drive>,
-    /// Chunks and the log.
+    /// The log store, which holds all chunks and commits.
     pub store: Arc<LogStore>,
-    /// Nodes and names of that drive.
+    /// The catalog of `drive`.
     pub catalog: Arc<KvCatalog>,
-    /// All projects in the store. Their chunks stay, too.
+    /// All projects in the store. Garbage collection keeps the chunks that any of them references.
     pub projects: Arc<Projects<LogStore>>,
     /// Lets one job run at a time.
     pub lock: Arc<MaintenanceLock>,
 }
 
-/// Counts the bytes of a job, keeps it at its rate, and reports progress.
+/// Rate limits a job and reports its progress.
 struct PacedJob<'a> {
-    jobs: &'a Maintenance,
+    maintenance: &'a Maintenance,
     rate: Option<Rate>,
     started: Duration,
     progress: &'a dyn Fn(TaskProgress),
-    what: &'static str,
+    label: &'static str,
     done_bytes: u64,
     reported_bytes: u64,
     total_bytes: u64,
@@ -118,11 +119,13 @@ impl PacedJob<'_> {
             self.reported_bytes = self.done_bytes;
             let done = self.done_bytes;
             let total = self.total_bytes.max(self.done_bytes);
-            (self.progress)(TaskProgress { what: self.what.into(), done, total, bytes: true });
+            (self.progress)(TaskProgress { what: self.label.into(), done, total, bytes: true });
         }
         if let Some(rate) = self.rate {
             let due = Duration::from_secs_f64(self.done_bytes as f64 / rate.bytes_per_s() as f64);
-            self.jobs.lock.pause(due.saturating_sub(self.jobs.now().saturating_sub(self.started)));
+            self.maintenance
+                .lock
+                .pause(due.saturating_sub(self.maintenance.now().saturating_sub(self.started)));
         }
     }
 }
@@ -134,19 +137,19 @@ impl Maintenance {
 
     fn pacer<'a>(
         &'a self,
-        what: &'static str,
+        label: &'static str,
         rate: Option<Rate>,
         progress: &'a dyn Fn(TaskProgress),
     ) -> Result<PacedJob<'a>> {
-        progress(TaskProgress { what: what.into(), ..TaskProgress::default() });
+        progress(TaskProgress { what: label.into(), ..TaskProgress::default() });
         let total_bytes = self.store.stats()?.log_bytes;
         let started = self.now();
         Ok(PacedJob {
-            jobs: self,
+            maintenance: self,
             rate,
             started,
             progress,
-            what,
+            label,
             done_bytes: 0,
             reported_bytes: 0,
             total_bytes,
@@ -155,53 +158,60 @@ impl Maintenance {
 
     /// Purges old history of the drive, and then collects the garbage of all projects. With `accept_clock`,
     /// the clock is trusted even if it is far ahead of known time.
-    pub fn collect(&self, accept_clock: bool, progress: &dyn Fn(TaskProgress)) -> Result<GcReport> {
+    pub fn collect_garbage(&self, accept_clock: bool, progress: &dyn Fn(TaskProgress)) -> Result<GcReport> {
         let _guard = self.lock.acquire();
         if accept_clock {
             self.drive.retention().accept_clock()?;
         }
-        // This check must come before the purge, too: a record that cannot be read may have restored what now
-        // seems deleted.
+        // Check this before purging too, because an unreadable record may have restored something that now
+        // appears deleted.
         self.store.check_complete()?;
-        let before = self.store.stats()?;
+        let stats_before = self.store.stats()?;
         let purged = match self.drive.retention().purge_history() {
             Err(error) if error.kind().is_full() => {
-                tracing::warn!(%error, "history not purged");
+                tracing::warn!(%error, "failed to purge history");
                 Purged::default()
             }
             purged => purged?,
         };
-        self.projects.evict_held();
+        self.projects.evict_hosted();
         let mut pacer = self.pacer("Collecting", None, progress)?;
-        let mark = |live: log::Mark<'_>| self.projects.mark(|id| live(id));
+        let mark = |live: log::MarkFn<'_>| self.projects.mark(|id| live(id));
         let garbage = self.store.collect(mark, &mut |bytes| pacer.step(bytes))?;
         match self.projects.forget_deleted_chunks() {
-            // The next collection does it.
-            Err(error) if error.kind().is_full() => tracing::debug!(%error, "deleted chunks not forgotten"),
+            // The next collection retries this.
+            Err(error) if error.kind().is_full() => {
+                tracing::debug!(%error, "failed to drop the records of deleted chunks")
+            }
             forgotten => forgotten?,
         }
-        if garbage.unread_pages > 0 {
-            let pages = garbage.unread_pages;
-            tracing::warn!(pages, "no chunk deleted: manifest pages unreadable; run `larder admin scrub`");
+        if garbage.unreadable_pages > 0 {
+            let pages = garbage.unreadable_pages;
+            tracing::warn!(
+                pages,
+                "no chunks were deleted because some manifest pages are unreadable; run `larder admin \
+                 scrub`"
+            );
         }
-        if garbage.lacking_bytes > 0 {
-            let lacking_bytes = garbage.lacking_bytes;
+        if garbage.shortfall_bytes > 0 {
+            let lacking_bytes = garbage.shortfall_bytes;
             tracing::warn!(lacking_bytes, "disk full; segments not compacted");
         }
-        let freed_bytes = before.log_bytes.saturating_sub(self.store.stats()?.log_bytes);
+        let freed_bytes = stats_before.log_bytes.saturating_sub(self.store.stats()?.log_bytes);
         Ok(GcReport { purged, garbage, freed_bytes })
     }
 
-    /// Waits until a full disk requests a collection. Returns `false` once the process is shutting down.
-    pub fn await_shortage(&self) -> bool {
-        self.store.leases().shortage().wait()
+    /// Waits until a write that found the disk full requests a garbage collection. Returns `false` once the
+    /// process is shutting down.
+    pub fn wait_for_disk_full(&self) -> bool {
+        self.store.leases().shortage().wait_for_request()
     }
 
-    /// Verifies every stored byte against its hash, at most at `rate`. Calls `heal` for each damaged chunk,
-    /// with each project that uses it, until it is stored again.
+    /// Verifies every stored byte against its hash, reading no faster than `rate`. For each damaged chunk,
+    /// calls `heal` with each project that uses the chunk until it is repaired.
     ///
     /// # Errors
-    /// Errors of the index. Damage is part of the result, not an error.
+    /// Index errors. Damage is reported in the result, not as an error.
     pub fn scrub(
         &self,
         rate: Option<Rate>,
@@ -209,47 +219,49 @@ impl Maintenance {
         heal: &dyn Fn(ProjectNumber, &ChunkId),
     ) -> Result<ScrubReport> {
         let mut pacer = self.pacer("Scrubbing", rate, progress)?;
-        let mut found = self.store.scrub(&mut |bytes| pacer.step(bytes))?;
-        let mut nodes = self.referring(&found.damaged)?;
+        let mut stats = self.store.scrub(&mut |bytes| pacer.step(bytes))?;
+        let mut nodes = self.nodes_using(&stats.damaged)?;
         for project in nodes.iter().map(|(project, _)| *project).collect::<BTreeSet<_>>() {
-            for id in self.store.missing(&found.damaged)? {
+            for id in self.store.missing(&stats.damaged)? {
                 stop::check()?;
-                // Devices must not learn the hashes of other projects.
+                // Only ask the devices of a project that possesses the chunk, because devices must not learn
+                // the chunk hashes of other projects.
                 if self.projects.possesses(project, &id)? {
                     heal(project, &id);
                 }
             }
         }
-        let damaged = self.store.missing(&found.damaged)?;
-        let healed_chunks = found.damaged.len() - damaged.len();
-        found.damaged = damaged;
+        let damaged = self.store.missing(&stats.damaged)?;
+        let healed_chunks = stats.damaged.len() - damaged.len();
+        stats.damaged = damaged;
         if healed_chunks > 0 {
-            if found.damaged.is_empty() && found.missing_segments.is_some() {
-                // Only a scrub without damage gives up the missing segments.
-                found = self.store.scrub(&mut |bytes| pacer.step(bytes))?;
+            if stats.damaged.is_empty() && stats.missing_segments.is_some() {
+                // Scrub again, because the store only stops reporting missing segments after a scrub that
+                // finds no damage.
+                stats = self.store.scrub(&mut |bytes| pacer.step(bytes))?;
             }
-            nodes = self.referring(&found.damaged)?;
+            nodes = self.nodes_using(&stats.damaged)?;
         }
         let _guard = self.lock.acquire();
         let recounted = self.recount()?;
-        let damaged_chunks = found.damaged.len();
-        let file = |(project, id)| DamagedFile { project, path: self.shown_path(project, id) };
+        let damaged_chunks = stats.damaged.len();
+        let file = |(project, id)| DamagedFile { project, path: self.display_path(project, id) };
         let damaged = nodes.into_iter().map(file).collect();
-        Ok(ScrubReport { found, healed_chunks, damaged_chunks, damaged, recounted })
+        Ok(ScrubReport { stats, healed_chunks, damaged_chunks, damaged, recounted })
     }
 
     /// Returns the nodes that use any of these chunks.
-    fn referring(&self, ids: &[ChunkId]) -> Result<Vec<(ProjectNumber, NodeId)>> {
+    fn nodes_using(&self, ids: &[ChunkId]) -> Result<Vec<(ProjectNumber, NodeId)>> {
         if ids.is_empty() {
             return Ok(Vec::new());
         }
         let _guard = self.lock.acquire();
         let ids: HashSet<&ChunkId> = ids.iter().collect();
-        self.catalog.referring(&*self.store, |id| ids.contains(id))
+        self.catalog.find_referencing_nodes(&*self.store, |id| ids.contains(id))
     }
 
     /// Returns the path of a node, which may be deleted.
-    fn shown_path(&self, project: ProjectNumber, id: NodeId) -> String {
+    fn display_path(&self, project: ProjectNumber, id: NodeId) -> String {
         if project != ProjectNumber::HOME {
             let catalog = self.projects.catalog(project, self.drive.now());
             let path = catalog.and_then(|catalog| newest_path(&*catalog, id));
@@ -264,30 +276,31 @@ impl Maintenance {
         }
     }
 
-    /// Rebuilds the index from the log; with `accept_loss` even if the log contains less than the index.
-    pub fn rebuild(&self, accept_loss: bool, progress: &dyn Fn(TaskProgress)) -> Result<Rebuilt> {
+    /// Rebuilds the index from the log. With `accept_loss`, proceeds even if the log contains less than the
+    /// index.
+    pub fn rebuild(&self, accept_loss: bool, progress: &dyn Fn(TaskProgress)) -> Result<RebuildReport> {
         let _guard = self.lock.acquire();
         progress(TaskProgress { what: "Rebuilding the index".into(), ..TaskProgress::default() });
         let started = self.now();
         if accept_loss { self.store.rebuild_accepting_loss() } else { self.store.rebuild() }?;
         let recounted = self.recount()?;
-        let took = self.now().saturating_sub(started);
-        Ok(Rebuilt { chunks: self.store.stats()?.chunks, took, recounted })
+        let elapsed = self.now().saturating_sub(started);
+        Ok(RebuildReport { chunks: self.store.stats()?.chunks, elapsed, recounted })
     }
 
     /// Counts the nodes and bytes of each project again.
     fn recount(&self) -> Result<Correction> {
         let corrected = self.projects.recount(self.drive.now())?;
-        for (project, (before, now)) in &corrected {
-            tracing::warn!(%project, ?before, ?now, "usage counters corrected");
+        for (project, (before, after)) in &corrected {
+            tracing::warn!(%project, ?before, ?after, "usage counters corrected");
         }
-        let all = corrected.into_iter().map(|(_, counts)| counts);
-        let (before, now): (Vec<Counts>, Vec<Counts>) = all.unzip();
-        Ok((!before.is_empty()).then(|| (before.into_iter().sum(), now.into_iter().sum())))
+        let counts_by_project = corrected.into_iter().map(|(_, counts)| counts);
+        let (before, after): (Vec<Counts>, Vec<Counts>) = counts_by_project.unzip();
+        Ok((!before.is_empty()).then(|| (before.into_iter().sum(), after.into_iter().sum())))
     }
 
     /// Returns the usage of all projects together, and of the log.
-    pub fn stats(&self) -> Result<(Usage, log::Stats)> {
+    pub fn stats(&self) -> Result<(Usage, log::StoreStats)> {
         let Counts { nodes, allocated_bytes } = self.projects.counts()?;
         let available_bytes = self.drive.quota().free_bytes()?;
         Ok((Usage { used_bytes: allocated_bytes, available_bytes, nodes }, self.store.stats()?))
@@ -298,7 +311,7 @@ impl Maintenance {
 fn newest_path(catalog: &dyn Catalog, id: NodeId) -> Result<DrivePath> {
     let mut names = Vec::new();
     let mut node = catalog.node(id)?;
-    while node.id != NodeId::ROOT && names.len() < name::DEPTH_MAX {
+    while node.id != NodeId::ROOT && names.len() < name::MAX_PATH_DEPTH {
         names.extend(node.name);
         node = catalog.node(node.parent)?;
     }

@@ -1,33 +1,33 @@
-//! Files and folders as they were when they were read. A move to another project makes a copy there, and then
-//! deletes the source, but only if that is still as it was copied.
+//! Conditional deletion for moves between projects. Such a move copies the source, and then deletes it only
+//! if it has not changed since.
 
 use crate::{Actor, Drive};
 use larder_core::{Error, Location, Node, Result};
 use larder_store::catalog::Unlink;
 use larder_store::{Durability, Expect, Op};
 
-/// A file or folder as it was when it was read.
-pub struct SeenNode<'a> {
+/// Remembers the state of a file or folder, so that it can be deleted only if unchanged.
+pub struct NodeSnapshot<'a> {
     drive: &'a Drive,
     node: Node,
-    place: Location,
-    stamps: Vec<u64>,
+    location: Location,
+    change_tokens: Vec<u64>,
 }
 
-impl<'a> SeenNode<'a> {
-    /// Notes the present state of the node at `place`.
+impl<'a> NodeSnapshot<'a> {
+    /// Records the current state of the node at `location`.
     ///
     /// # Errors
-    /// Same as [`Drive::stamps`].
-    pub fn new(drive: &'a Drive, node: Node, place: Location) -> Result<Self> {
-        // The version of a folder does not change with the contents of its subfolders.
-        let stamps = drive.stamps(&[node.id])?;
-        Ok(Self { drive, node, place, stamps })
+    /// Same as [`Drive::change_tokens`].
+    pub fn new(drive: &'a Drive, node: Node, location: Location) -> Result<Self> {
+        // A folder's version does not reflect changes in its subfolders, but its change token does.
+        let change_tokens = drive.change_tokens(&[node.id])?;
+        Ok(Self { drive, node, location, change_tokens })
     }
 
-    /// Returns true if the node is still at its place.
-    pub fn is_there(&self) -> bool {
-        self.drive.lookup(self.place.0, &self.place.1).is_ok_and(|now| now.id == self.node.id)
+    /// Returns true if the node is still at its original location.
+    pub fn still_exists(&self) -> bool {
+        self.drive.lookup(self.location.0, &self.location.1).is_ok_and(|current| current.id == self.node.id)
     }
 
     /// Deletes the node with its contents.
@@ -36,12 +36,12 @@ impl<'a> SeenNode<'a> {
     /// `Conflict` if anything has changed since it was read; `Locked`; errors of the catalog.
     pub fn remove(&self, actor: &Actor) -> Result<()> {
         let Node { id, version, .. } = self.node;
-        let (parent, name) = self.place.clone();
-        if self.drive.stamps(&[id])? != self.stamps {
-            return Err(Error::conflict(format!("{name} was changed while it was copied")));
+        let (parent, name) = self.location.clone();
+        if self.drive.change_tokens(&[id])? != self.change_tokens {
+            return Err(Error::conflict(format!("{name} changed while it was being copied")));
         }
         let expect = vec![Expect::Name(parent, name.clone(), Some(id)), Expect::Version(id, version)];
-        let op = Op::Unlink { parent, name, what: Unlink::Tree };
+        let op = Op::Unlink { parent, name, mode: Unlink::Tree };
         self.drive.commit(actor, expect, vec![op], Durability::Power).map(drop)
     }
 }
@@ -49,33 +49,33 @@ impl<'a> SeenNode<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Clock, Door, DriveParts, DriveSettings};
+    use crate::{Clock, DriveDeps, DriveSettings, Frontend};
     use larder_core::{ErrorKind, Name, NodeId};
     use larder_store::KvCatalog;
     use larder_store::memory::{MemoryChunks, MemoryKv};
     use std::sync::Arc;
 
     #[test]
-    fn a_folder_stays_if_anything_in_it_has_changed() {
+    fn remove_fails_if_anything_in_the_folder_changed() {
         let clock = Clock::system();
         let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
         let chunks = Arc::new(MemoryChunks::default());
-        let parts = DriveParts { chunks, catalog: Arc::new(catalog), clock, random: |bytes| bytes.fill(7) };
-        let drive = Drive::open(parts, DriveSettings::default()).expect("the drive opens");
-        let actor = Actor::new(Door::Dav, 0, 0, "ann");
+        let deps = DriveDeps { chunks, catalog: Arc::new(catalog), clock, random: |bytes| bytes.fill(7) };
+        let drive = Drive::open(deps, DriveSettings::default()).expect("the drive opens");
+        let actor = Actor::new(Frontend::Dav, 0, 0, "ann");
         let name = Name::new("name").expect("the name is valid");
-        let make = |parent| drive.make_folder(&actor, parent, name.clone(), 0o755).expect("it is made");
+        let make = |parent| drive.make_folder(&actor, parent, name.clone(), 0o755).expect("it is created");
         let top = make(NodeId::ROOT);
         let inner = make(top.id);
-        let seen = || {
-            let now = drive.node(top.id).expect("the folder exists");
-            SeenNode::new(&drive, now, (NodeId::ROOT, name.clone())).expect("the folder is read")
+        let snapshot = || {
+            let current = drive.node(top.id).expect("the folder exists");
+            NodeSnapshot::new(&drive, current, (NodeId::ROOT, name.clone())).expect("the folder is read")
         };
-        let before = seen();
+        let before = snapshot();
         make(inner.id);
         assert_eq!(before.remove(&actor).expect_err("it has changed").kind(), ErrorKind::Conflict);
-        assert!(before.is_there());
-        seen().remove(&actor).expect("nothing has changed since");
-        assert!(!before.is_there());
+        assert!(before.still_exists());
+        snapshot().remove(&actor).expect("nothing has changed since");
+        assert!(!before.still_exists());
     }
 }

@@ -1,25 +1,25 @@
-//! Files whose written bytes could not be stored, because the disk is full or fails.
+//! Tracks files whose writes could not be stored because the disk is full or failing.
 //!
-//! Their mount still reads the bytes as they were written, for as long as it lasts. No other door has them,
-//! and tools report such a file as not stored.
+//! The written data remains readable through the mount until it is unmounted. Other frontends cannot see it,
+//! and tools report the file as not stored.
 
 use larder_core::{Error, NodeId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
 /// Tries again to store a mount's closed files. Returns false once the mount is gone.
-type Retry = Box<dyn Fn() -> bool + Send + Sync>;
+type RetryFn = Box<dyn Fn() -> bool + Send + Sync>;
 
-/// The most files that the list names.
-const FILES_MAX: usize = 10_000;
+/// Maximum number of tracked files.
+const MAX_FILES: usize = 10_000;
 
-/// The files that mounts could not store: open ones, closed ones that a mount will retry, and those that it
-/// gave up.
+/// The files that mounts failed to store, whether still open, awaiting a retry, or abandoned.
 #[derive(Default)]
 pub struct UnsavedFiles {
-    /// Keyed by node and open file, because a node has several open files after a replacement.
+    /// The error message for each file, keyed by node and by open file. A node can have several open files
+    /// after its content was replaced.
     files: Mutex<BTreeMap<(NodeId, usize), String>>,
-    retries: Mutex<Vec<Retry>>,
+    retries: Mutex<Vec<RetryFn>>,
 }
 
 impl UnsavedFiles {
@@ -29,13 +29,14 @@ impl UnsavedFiles {
     }
 
     /// Returns true if this file has bytes that are not stored.
-    pub fn has(&self, id: NodeId) -> bool {
+    pub fn contains(&self, id: NodeId) -> bool {
         self.files.lock().range((id, 0)..=(id, usize::MAX)).next().is_some()
     }
 
     /// Returns the files, each with the error that kept it from being stored.
     pub fn list(&self) -> Vec<(NodeId, String)> {
-        let mut files: Vec<_> = self.files.lock().iter().map(|((id, _), why)| (*id, why.clone())).collect();
+        let mut files: Vec<_> =
+            self.files.lock().iter().map(|((id, _), error)| (*id, error.clone())).collect();
         files.dedup_by_key(|(id, _)| *id);
         files
     }
@@ -48,25 +49,26 @@ impl UnsavedFiles {
     }
 
     /// Registers the function that [`UnsavedFiles::retry`] calls for a mount.
-    pub(crate) fn add_retry(&self, retry: Retry) {
+    pub(crate) fn add_retry(&self, retry: RetryFn) {
         self.retries.lock().push(retry);
     }
 
-    /// Drops everything that is recorded of a node, because its last name was removed here.
-    pub(crate) fn forget(&self, id: NodeId) {
+    /// Removes all entries for a node, because its last name was removed locally.
+    pub(crate) fn remove(&self, id: NodeId) {
         self.files.lock().retain(|(unsaved, _), _| *unsaved != id);
     }
 
-    /// Records the outcome of the commit of the open file `file`, a number of the caller: `None` for success.
-    pub(crate) fn note(&self, id: NodeId, file: usize, failure: Option<&Error>) {
+    /// Records the outcome of a commit, where `None` means success. `open_file_id` is a caller-chosen id for
+    /// the open file.
+    pub(crate) fn record(&self, id: NodeId, open_file_id: usize, failure: Option<&Error>) {
         match failure {
             Some(error) => {
                 let mut files = self.files.lock();
-                if files.len() < FILES_MAX {
-                    files.insert((id, file), error.to_string());
+                if files.len() < MAX_FILES {
+                    files.insert((id, open_file_id), error.to_string());
                 }
             }
-            None => drop(self.files.lock().remove(&(id, file))),
+            None => drop(self.files.lock().remove(&(id, open_file_id))),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Background threads. A [`Worker`] has a name and a stop signal, is joined when it is dropped, and logs a
-//! panic.
+//! Background threads. A [`Worker`] has a name and a stop signal. Its thread is joined when the worker is
+//! dropped, and a panic in the thread is logged.
 
 use larder_core::{Error, Result, Stop};
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ impl Stoppable for Stop {
     }
 }
 
-/// A thread that works on shared state until it is ended.
+/// A background thread that works on shared state until it is stopped.
 pub struct Worker<T: Stoppable> {
     state: Arc<T>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -42,13 +42,13 @@ impl<T: Stoppable + Send + Sync + 'static> Worker<T> {
 }
 
 impl<T: Stoppable> Worker<T> {
-    /// Stops the thread and waits until it has ended, unless it is the calling thread.
-    pub fn end(&self) {
+    /// Stops the thread and joins it, unless called from that thread.
+    pub fn shut_down(&self) {
         self.state.stop();
         if let Some(thread) = self.thread.lock().take()
             && thread.thread().id() != std::thread::current().id()
         {
-            // It has logged its panic itself.
+            // The thread has already logged any panic.
             let _ = thread.join();
         }
     }
@@ -56,7 +56,7 @@ impl<T: Stoppable> Worker<T> {
 
 impl<T: Stoppable> Drop for Worker<T> {
     fn drop(&mut self) {
-        self.end();
+        self.shut_down();
     }
 }
 
@@ -67,21 +67,21 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     #[derive(Default)]
-    struct Waiting {
+    struct TestState {
         stopped: Mutex<bool>,
         changed: Condvar,
-        ended: AtomicUsize,
+        exited: AtomicUsize,
     }
 
-    impl Waiting {
+    impl TestState {
         fn run(&self) {
             let mut stopped = self.stopped.lock();
             self.changed.wait_while(&mut stopped, |stopped| !*stopped);
-            self.ended.fetch_add(1, Ordering::Relaxed);
+            self.exited.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    impl Stoppable for Waiting {
+    impl Stoppable for TestState {
         fn stop(&self) {
             *self.stopped.lock() = true;
             self.changed.notify_all();
@@ -89,42 +89,42 @@ mod tests {
     }
 
     #[test]
-    fn dropping_a_worker_ends_its_thread() {
-        let state = Arc::new(Waiting::default());
-        drop(Worker::spawn("test", &state, Waiting::run).expect("thread starts"));
-        assert_eq!(state.ended.load(Ordering::Relaxed), 1);
+    fn dropping_a_worker_stops_its_thread() {
+        let state = Arc::new(TestState::default());
+        drop(Worker::spawn("test", &state, TestState::run).expect("thread starts"));
+        assert_eq!(state.exited.load(Ordering::Relaxed), 1);
         assert_eq!(Arc::strong_count(&state), 1, "nothing else refers to the state");
     }
 
     #[test]
-    fn workers_of_one_state_end_together() {
-        let state = Arc::new(Waiting::default());
-        let workers = [0; 3].map(|_| Worker::spawn("test", &state, Waiting::run).expect("thread starts"));
+    fn workers_that_share_state_stop_together() {
+        let state = Arc::new(TestState::default());
+        let workers = [0; 3].map(|_| Worker::spawn("test", &state, TestState::run).expect("thread starts"));
         state.stop();
-        workers.iter().for_each(Worker::end);
-        assert_eq!(state.ended.load(Ordering::Relaxed), 3);
+        workers.iter().for_each(Worker::shut_down);
+        assert_eq!(state.exited.load(Ordering::Relaxed), 3);
     }
 
     #[test]
     fn a_thread_may_drop_its_own_worker() {
-        let state = Arc::new(Waiting::default());
-        let (sender, receiver) = std::sync::mpsc::channel::<Worker<Waiting>>();
-        let (done, is_done) = std::sync::mpsc::channel();
-        let run = move |_: &Waiting| {
+        let state = Arc::new(TestState::default());
+        let (sender, receiver) = std::sync::mpsc::channel::<Worker<TestState>>();
+        let (done_sender, done_receiver) = std::sync::mpsc::channel();
+        let run = move |_: &TestState| {
             drop(receiver.recv());
-            done.send(()).expect("the test waits");
+            done_sender.send(()).expect("the test waits");
         };
         sender.send(Worker::spawn("test", &state, run).expect("thread starts")).expect("the thread runs");
-        is_done.recv().expect("the thread did not panic");
+        done_receiver.recv().expect("the thread did not panic");
         assert!(*state.stopped.lock());
     }
 
     #[test]
-    fn a_worker_that_panicked_can_be_ended() {
-        let state = Arc::new(Waiting::default());
+    fn panicked_worker_can_be_shut_down() {
+        let state = Arc::new(TestState::default());
         let worker = Worker::spawn("test", &state, |_| panic!("on purpose")).expect("thread starts");
-        worker.end();
-        worker.end();
+        worker.shut_down();
+        worker.shut_down();
         assert_eq!(Arc::strong_count(&state), 2, "the thread has released the state");
     }
 }

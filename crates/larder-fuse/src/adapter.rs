@@ -1,12 +1,12 @@
-//! Implements fuser's callbacks. Each one converts the kernel's arguments, has [`Dispatcher`] call the view,
-//! and sends the reply. Nothing is decided here.
+//! Implements fuser's callbacks. Each callback only converts the kernel's arguments, calls the view through
+//! [`Dispatcher`], and sends the reply.
 
 use crate::attributes::SetattrArgs;
 use crate::content::{ReadRequest, WriteRequest};
 use crate::mount::kernel;
-use crate::names::{WantedNode, new_mode};
+use crate::names::{MknodArgs, new_mode};
 use crate::operation::Dispatcher;
-use crate::replies::{ReplyWith, file_flags, value};
+use crate::replies::{ReplyWith, bytes, reply_to_ioctl};
 use crate::requests::Op;
 use crate::view::View;
 use crate::xattrs::SetxattrArgs;
@@ -22,8 +22,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::SystemTime;
 
-/// The file system object that fuser calls. It has no `tmpfile`, because overlayfs would use it, and fail on
-/// many kernels. It has no `interrupt`, because the kernel sends none for reads through the page cache.
+/// The file system object that fuser calls. `tmpfile` is not implemented, because overlayfs would use it and
+/// fail on many kernels. `interrupt` is not implemented, because the kernel does not interrupt reads that go
+/// through the page cache.
 pub(crate) struct Adapter(pub(crate) Dispatcher);
 
 impl Filesystem for Adapter {
@@ -33,10 +34,10 @@ impl Filesystem for Adapter {
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let own = name.to_owned();
+        let owned_name = name.to_owned();
         let op = self.0.operation(Op::Lookup, parent, req);
-        let quick = |view: &View| view.look_up_here(parent.0, name);
-        self.0.reply_quickly(op, reply, quick, move |view| view.look_up(parent.0, &own));
+        let fast_path = |view: &View| view.try_look_up(parent.0, name);
+        self.0.reply_with_fast_path(op, reply, fast_path, move |view| view.look_up(parent.0, &owned_name));
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, _: u64) {
@@ -80,11 +81,11 @@ impl Filesystem for Adapter {
         _: bool,
         reply: ReplyAttr,
     ) {
-        let wanted = SetattrArgs { mode, uid, gid, size, atime, mtime };
+        let args = SetattrArgs { mode, uid, gid, size, atime, mtime };
         let caller = self.0.caller(req);
         let fh = fh.map(u64::from);
         let op = self.0.operation(Op::Setattr, ino, req);
-        self.0.reply(op, reply, move |view| view.set_attributes(&caller, ino.0, wanted, fh));
+        self.0.reply(op, reply, move |view| view.set_attributes(&caller, ino.0, args, fh));
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
@@ -103,10 +104,10 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let by = self.0.named(req, parent, name).owned_by(Some(owner));
-        let wanted = WantedNode { mode, umask, device: rdev };
+        let entry = self.0.name_args(req, parent, name).owned_by(Some(owner));
+        let args = MknodArgs { mode, umask, device: rdev };
         let op = self.0.operation(Op::Mknod, parent, req);
-        self.0.reply(op, reply, move |view| view.make_node(&by, wanted));
+        self.0.reply(op, reply, move |view| view.make_node(&entry, args));
     }
 
     fn mkdir(
@@ -119,36 +120,44 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        let by = self.0.named(req, parent, name).owned_by(Some(owner));
+        let entry = self.0.name_args(req, parent, name).owned_by(Some(owner));
         let mode = new_mode(mode, umask);
         let op = self.0.operation(Op::Mkdir, parent, req);
-        self.0.reply(op, reply, move |view| view.make(&by, MakeKind::Folder, mode));
+        self.0.reply(op, reply, move |view| view.make(&entry, MakeKind::Folder, mode));
     }
 
-    fn symlink(&self, req: &Request, ino: INodeNo, name: &OsStr, to: &Path, user: Owner, reply: ReplyEntry) {
-        let by = self.0.named(req, ino, name).owned_by(Some(user));
-        let kind = MakeKind::Symlink(to.as_os_str().as_bytes().to_vec());
+    fn symlink(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let entry = self.0.name_args(req, ino, name).owned_by(Some(owner));
+        let kind = MakeKind::Symlink(target.as_os_str().as_bytes().to_vec());
         let op = self.0.operation(Op::Symlink, ino, req);
         let mode = new_mode(0o777, 0);
-        self.0.reply(op, reply, move |view| view.make(&by, kind, mode));
+        self.0.reply(op, reply, move |view| view.make(&entry, kind, mode));
     }
 
     fn link(&self, req: &Request, ino: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let by = self.0.named(req, parent, name);
+        let entry = self.0.name_args(req, parent, name);
         let op = self.0.operation(Op::Link, parent, req);
-        self.0.reply(op, reply, move |view| view.link(&by, ino.0));
+        self.0.reply(op, reply, move |view| view.link(&entry, ino.0));
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let by = self.0.named(req, parent, name);
+        let entry = self.0.name_args(req, parent, name);
         let op = self.0.operation(Op::Unlink, parent, req);
-        self.0.reply(op, reply, move |view| view.unlink(&by));
+        self.0.reply(op, reply, move |view| view.unlink(&entry));
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let by = self.0.named(req, parent, name);
+        let entry = self.0.name_args(req, parent, name);
         let op = self.0.operation(Op::Rmdir, parent, req);
-        self.0.reply(op, reply, move |view| view.rmdir(&by));
+        self.0.reply(op, reply, move |view| view.rmdir(&entry));
     }
 
     fn rename(
@@ -162,11 +171,11 @@ impl Filesystem for Adapter {
         owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let by = self.0.named(req, from, name).owned_by(owner);
+        let entry = self.0.name_args(req, from, name).owned_by(owner);
         let new_name = new_name.to_owned();
         let op = self.0.operation(Op::Rename, from, req);
         let flags = flags.bits();
-        self.0.reply(op, reply, move |view| view.rename(&by, to.0, &new_name, flags));
+        self.0.reply(op, reply, move |view| view.rename(&entry, to.0, &new_name, flags));
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
@@ -178,7 +187,8 @@ impl Filesystem for Adapter {
     }
 
     fn access(&self, _: &Request, _: INodeNo, _: AccessFlags, reply: ReplyEmpty) {
-        // Comes only if the kernel checks no permissions. From now on it grants all, without asking.
+        // The kernel sends this request only if it does not check permissions itself. After receiving ENOSYS,
+        // it grants all access without further requests.
         reply.error(Errno::ENOSYS);
     }
 
@@ -194,10 +204,10 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let by = self.0.named(req, parent, name).owned_by(Some(owner));
+        let entry = self.0.name_args(req, parent, name).owned_by(Some(owner));
         let op = self.0.operation(Op::Create, parent, req);
         let mode = new_mode(mode, umask);
-        self.0.reply(op, reply, move |view| view.create(&by, mode, flags));
+        self.0.reply(op, reply, move |view| view.create(&entry, mode, flags));
     }
 
     fn read(
@@ -211,12 +221,12 @@ impl Filesystem for Adapter {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let reading = self.0.reading(ino);
+        let pending_read = self.0.begin_read(ino);
         let op = self.0.operation(Op::Read, ino, req);
         let read = ReadRequest { at: Handle(fh.0).at(offset), len: size as usize };
-        self.0.read(op, read, move |pieces| {
-            reply.send(pieces);
-            drop(reading);
+        self.0.read(op, read, move |parts| {
+            reply.send(parts);
+            drop(pending_read);
         });
     }
 
@@ -227,13 +237,13 @@ impl Filesystem for Adapter {
         fh: FileHandle,
         offset: u64,
         data: &[u8],
-        how: WriteFlags,
+        write_flags: WriteFlags,
         flags: OpenFlags,
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
         let caller = self.0.caller(req);
-        let write = WriteRequest { id: ino.0, at: Handle(fh.0).at(offset), how, flags: flags.0 };
+        let write = WriteRequest { ino: ino.0, at: Handle(fh.0).at(offset), write_flags, flags: flags.0 };
         let may_wait = |mount: &Mount| write.may_wait(mount);
         self.0.write(self.0.operation(Op::Write, ino, req), may_wait, data, move |view, op, data| {
             reply.send(op.run(|| view.write(&caller, &write, data)));
@@ -256,8 +266,8 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let op = self.0.operation(Op::Release, ino, req);
-        let quick = |view: &View| view.release_reader(ino.0, fh.0);
-        self.0.reply_quickly(op, reply, quick, move |view| view.release(ino.0, fh.0));
+        let fast_path = |view: &View| view.try_release_reader(ino.0, fh.0);
+        self.0.reply_with_fast_path(op, reply, fast_path, move |view| view.release(ino.0, fh.0));
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
@@ -319,28 +329,28 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let caller = self.0.caller(req);
-        let wanted = SetxattrArgs { name: name.to_owned(), value: data.to_vec(), flags };
+        let args = SetxattrArgs { name: name.to_owned(), value: data.to_vec(), flags };
         let op = self.0.operation(Op::Setxattr, ino, req);
-        self.0.reply(op, reply, move |view| view.set_xattr(&caller, ino.0, &wanted));
+        self.0.reply(op, reply, move |view| view.set_xattr(&caller, ino.0, &args));
     }
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        let op = self.0.operation(Op::of_xattr(name), ino, req);
+        let op = self.0.operation(Op::for_xattr(name), ino, req);
         let name = name.to_owned();
         let caller = self.0.caller(req);
-        self.0.run(op, move |view, op| value(reply, size, op.run(|| view.xattr(&caller, ino.0, &name))));
+        self.0.run(op, move |view, op| bytes(reply, size, op.run(|| view.xattr(&caller, ino.0, &name))));
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let op = self.0.operation(Op::Listxattr, ino, req);
-        let by_root = self.0.actor(req).uid == 0;
-        self.0.run(op, move |view, op| value(reply, size, op.run(|| view.xattrs(ino.0, by_root))));
+        let is_root = self.0.actor(req).uid == 0;
+        self.0.run(op, move |view, op| bytes(reply, size, op.run(|| view.xattrs(ino.0, is_root))));
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let by = self.0.named(req, ino, name);
+        let entry = self.0.name_args(req, ino, name);
         let op = self.0.operation(Op::Removexattr, ino, req);
-        self.0.reply(op, reply, move |view| view.remove_xattr(&by.actor, by.ino, &by.name));
+        self.0.reply(op, reply, move |view| view.remove_xattr(&entry.actor, entry.ino, &entry.name));
     }
 
     fn fallocate(
@@ -357,10 +367,18 @@ impl Filesystem for Adapter {
         self.0.reply(op, reply, move |view| view.allocate(Handle(fh.0).at(offset), length, mode));
     }
 
-    fn lseek(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: i64, what: i32, reply: ReplyLseek) {
+    fn lseek(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: i64,
+        whence: i32,
+        reply: ReplyLseek,
+    ) {
         let op = self.0.operation(Op::Lseek, ino, req);
         let context = op.context();
-        self.0.reply(op, reply, move |view| view.seek(fh.0, offset, what, context));
+        self.0.reply(op, reply, move |view| view.seek(fh.0, offset, whence, context));
     }
 
     fn copy_file_range(
@@ -390,9 +408,9 @@ impl Filesystem for Adapter {
         _: IoctlFlags,
         command: u32,
         _: &[u8],
-        answer_bytes: u32,
+        response_bytes: u32,
         reply: ReplyIoctl,
     ) {
-        file_flags(reply, command, answer_bytes);
+        reply_to_ioctl(reply, command, response_bytes);
     }
 }

@@ -1,6 +1,5 @@
-//! Reads and changes the attributes of nodes. The kernel leaves the removal of set-id bits and capabilities
-//! to this crate, so `content` calls `end_privileges` before it writes or truncates a file that may have
-//! them.
+//! Reads and changes node attributes. The kernel delegates clearing set-id bits and capabilities to this
+//! crate, so `content` calls `clear_privileges` before writing to or truncating a file that may have them.
 
 use crate::errno::FuseResult;
 use crate::procfs;
@@ -33,22 +32,22 @@ pub(crate) struct CallingProcess {
 
 impl CallingProcess {
     /// Returns true if the process may keep the set-gid bit of a file that belongs to `group`.
-    pub(crate) fn is_in(&self, group: u32) -> bool {
+    pub(crate) fn is_in_group(&self, group: u32) -> bool {
         let Actor { uid, gid, .. } = self.actor;
         uid == 0 || gid == group || procfs::has_group(self.thread, group)
     }
 }
 
 impl SetattrArgs {
-    /// Returns true if the change must remove set-id bits and capabilities. With FUSE_HANDLE_KILLPRIV_V2, the
-    /// file system does this: on every change of owner, and on a truncation by any user but root. An empty
-    /// request is chown(path, -1, -1), or the kernel's own "remove privileges" before a write. Source:
-    /// include/uapi/linux/fuse.h.
-    fn ends_privileges(&self, by_root: bool) -> bool {
-        let owner = self.uid.is_some() || self.gid.is_some();
-        let nothing =
+    /// Returns true if the change must remove set-id bits and capabilities. With `FUSE_HANDLE_KILLPRIV_V2`,
+    /// the file system must remove them on every change of owner, and on a truncation by any user but root.
+    /// It must also do so for an empty request, which is either chown(path, -1, -1) or the kernel asking for
+    /// privileges to be removed before a write. Source: include/uapi/linux/fuse.h.
+    fn clears_privileges(&self, is_root: bool) -> bool {
+        let changes_owner = self.uid.is_some() || self.gid.is_some();
+        let is_empty =
             self.mode.is_none() && self.size.is_none() && self.atime.is_none() && self.mtime.is_none();
-        owner || nothing || (self.size.is_some() && !by_root)
+        changes_owner || is_empty || (self.size.is_some() && !is_root)
     }
 }
 
@@ -62,12 +61,13 @@ fn timestamp(time: TimeOrNow, now: Timestamp) -> Timestamp {
 }
 
 impl View {
-    /// Returns the user who makes the request. The kernel leaves the ids out if the mount allows ID-mapped
-    /// ones. A user who is not found then has no rights beyond those that the kernel has checked.
+    /// Returns the user behind a request. If ID-mapped mounts are allowed, the kernel omits the ids and they
+    /// are looked up in /proc. A user who cannot be identified gets no rights beyond those that the kernel
+    /// has checked.
     pub(crate) fn actor(&self, req: &Request) -> Actor {
-        let ids = req.uid().zip(req.gid()).or_else(|| procfs::ids_of(req.pid()));
+        let ids = req.uid().zip(req.gid()).or_else(|| procfs::fs_ids(req.pid()));
         let (uid, gid) = ids.unwrap_or((NO_ID, NO_ID));
-        Actor::of_mount(self.mount.number(), uid, gid)
+        Actor::for_mount(self.mount.number(), uid, gid)
     }
 
     /// Returns the process that makes the request.
@@ -82,8 +82,8 @@ impl View {
     }
 
     pub(crate) fn attributes(&self, id: u64) -> FuseResult<FileAttr> {
-        match self.mount.node_at(Inode(id)) {
-            Ok(node) => Ok(self.attr_as(&node, Inode(id))),
+        match self.mount.inode_node(Inode(id)) {
+            Ok(node) => Ok(self.attr_with_inode(&node, Inode(id))),
             Err(error) => self.unlinked_inodes.stat(id).ok_or_else(|| error.into()),
         }
     }
@@ -92,65 +92,67 @@ impl View {
         &self,
         caller: &CallingProcess,
         id: u64,
-        wanted: SetattrArgs,
+        args: SetattrArgs,
         fh: Option<u64>,
     ) -> FuseResult<FileAttr> {
         let inode = Inode(id);
-        if let (Some(size), Some(fh), true) = (wanted.size, fh, self.is_replaced(inode)) {
-            // Its writers continue in the replaced content. The other attributes belong to the file that has
-            // the name now, and are not changed.
-            let node = self.mount.resize_at(inode, Handle(fh), size)?;
-            return Ok(self.attr_as(&node, inode));
+        if let (Some(size), Some(fh), true) = (args.size, fh, self.is_replaced(inode)) {
+            // The file was replaced while open, and open handles keep writing to the old content. The other
+            // attributes belong to the file that now has the name, so leave them unchanged.
+            let node = self.mount.resize_inode(inode, Handle(fh), size)?;
+            return Ok(self.attr_with_inode(&node, inode));
         }
         let now = self.drive.clock().now();
-        let id = self.changeable(id)?;
+        let id = self.node_for_write(id)?;
         let actor = &caller.actor;
         let mut attrs = Attrs {
-            mode: wanted.mode.map(|mode| (mode & 0o7777) as u16),
-            // `cp -a` and `tar -x` of root set the owner, and must not fail.
-            uid: wanted.uid.filter(|_| self.owners.are_checked()),
-            gid: wanted.gid.filter(|_| self.owners.are_checked()),
-            atime: wanted.atime.map(|time| timestamp(time, now)),
-            mtime: wanted.mtime.map(|time| timestamp(time, now)),
+            mode: args.mode.map(|mode| (mode & 0o7777) as u16),
+            // If this mount does not check owners, ignore owner changes instead of rejecting them. When run
+            // as root, `cp -a` and `tar -x` set the owner, and that must not fail.
+            uid: args.uid.filter(|_| self.owners.are_checked()),
+            gid: args.gid.filter(|_| self.owners.are_checked()),
+            atime: args.atime.map(|time| timestamp(time, now)),
+            mtime: args.mtime.map(|time| timestamp(time, now)),
             btime: None,
         };
-        let ends_privileges = wanted.ends_privileges(actor.uid == 0);
-        if attrs.mode.is_none() && ends_privileges {
+        let clears_privileges = args.clears_privileges(actor.uid == 0);
+        if attrs.mode.is_none() && clears_privileges {
             let node = self.mount.node(id)?;
-            attrs.mode = privileges::ended_mode(&node, || caller.is_in(node.gid));
+            attrs.mode = privileges::mode_without_set_id(&node, || caller.is_in_group(node.gid));
         }
-        if ends_privileges {
-            self.end_capabilities(actor, id)?;
+        if clears_privileges {
+            self.clear_capabilities(actor, id)?;
         }
-        if let Some(size) = wanted.size {
+        if let Some(size) = args.size {
             self.mount.set_size(actor, id, size, fh.map(Handle))?;
         }
         let node = self.mount.set_attrs(actor, id, attrs)?;
-        Ok(self.attr_of(&node))
+        Ok(self.attr(&node))
     }
 
     /// Removes set-id bits and capabilities before a write by a user who may not keep them.
-    pub(crate) fn end_privileges(&self, caller: &CallingProcess, id: u64) -> FuseResult<()> {
+    pub(crate) fn clear_privileges(&self, caller: &CallingProcess, id: u64) -> FuseResult<()> {
         if self.is_replaced(Inode(id)) {
-            // Content written there is published without them.
+            // Writes to replaced content are published as a separate file, which has no set-id bits or
+            // capabilities.
             return Ok(());
         }
-        let node = self.mount.node(self.changeable(id)?)?;
-        if let Some(mode) = privileges::ended_mode(&node, || caller.is_in(node.gid)) {
+        let node = self.mount.node(self.node_for_write(id)?)?;
+        if let Some(mode) = privileges::mode_without_set_id(&node, || caller.is_in_group(node.gid)) {
             let attrs = Attrs { mode: Some(mode), ..Attrs::default() };
             self.mount.set_attrs(&caller.actor, node.id, attrs)?;
         }
-        self.end_capabilities(&caller.actor, node.id)
+        self.clear_capabilities(&caller.actor, node.id)
     }
 
-    /// Returns true if `inode` stands for a content that was replaced.
+    /// Returns true if `inode` refers to replaced content.
     pub(crate) fn is_replaced(&self, inode: Inode) -> bool {
         matches!(self.mount.inodes().find(inode), InodeTarget::Replaced(_))
     }
 
-    /// Removes the capabilities of a file, if it has any. The kernel removes those that it has cached, but
-    /// others may have been set through another door.
-    fn end_capabilities(&self, actor: &Actor, id: NodeId) -> FuseResult<()> {
+    /// Removes a file's capabilities, if any. The kernel removes the capabilities that it has cached, but
+    /// other capabilities may have been set through another frontend.
+    fn clear_capabilities(&self, actor: &Actor, id: NodeId) -> FuseResult<()> {
         match self.mount.xattr(id, privileges::CAPABILITY) {
             Ok(_) => Ok(self.mount.remove_xattr(actor, id, privileges::CAPABILITY)?),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
@@ -175,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn now_is_the_time_of_the_drive() {
+    fn now_uses_the_drive_clock() {
         assert_eq!(timestamp(TimeOrNow::Now, Timestamp(7)), Timestamp(7));
     }
 }

@@ -1,25 +1,25 @@
-//! Requests about the content of files. `larder_drive::Mount` decides what they do. Reads are in `operation`,
-//! because the thread that receives their last chunk answers them.
+//! Handles requests for file content, with the semantics defined by `larder_drive::Mount`. Reads are handled
+//! in the `operation` module, because the thread that receives the last missing chunk sends the reply.
 //!
-//! See `docs/decisions/0521-an-append-is-never-taken-for-an-overwrite.md`.
+//! See `docs/decisions/0521-o-append-always-appends.md`.
 
 use crate::attributes::CallingProcess;
 use crate::errno::{self, Failure, FuseResult};
-use crate::names::{NameArguments, name_of};
+use crate::names::{NameArgs, to_name};
 use crate::view::View;
 use fuser::{Errno, FileAttr, FopenFlags, WriteFlags};
 use larder_core::NodeId;
 use larder_drive::fetch::ReadContext;
 use larder_drive::{Allocate, FileOffset, Handle, Inode, Mount, NewMode, OpenFlags, Seek};
 
-/// The most bytes that one copy_file_range copies. Its reply has 32 bits; callers continue after a short
-/// copy.
-const COPY_MAX: u64 = 1 << 30;
+/// Maximum number of bytes per copy_file_range request. The reply's length field has 32 bits, and callers
+/// continue after a short copy.
+const MAX_COPY_BYTES: u64 = 1 << 30;
 
 /// The arguments of a read.
 pub(crate) struct ReadRequest {
     pub(crate) at: FileOffset,
-    /// The most bytes to return.
+    /// Maximum number of bytes to return.
     pub(crate) len: usize,
 }
 
@@ -27,22 +27,22 @@ pub(crate) struct ReadRequest {
 #[derive(Clone, Copy)]
 pub(crate) struct WriteRequest {
     /// The inode.
-    pub(crate) id: u64,
+    pub(crate) ino: u64,
     pub(crate) at: FileOffset,
-    pub(crate) how: WriteFlags,
+    pub(crate) write_flags: WriteFlags,
     /// The current flags of the handle, which fcntl(2) may have changed.
     pub(crate) flags: i32,
 }
 
 impl WriteRequest {
-    /// Returns true if the write appends to the current end of the file. Written-back pages keep their
-    /// offset.
+    /// Returns true if the write appends to the current end of the file. Pages that the kernel writes back
+    /// from its cache are never appended, and keep their offset.
     fn appends(&self) -> bool {
-        self.flags & libc::O_APPEND != 0 && !self.how.contains(WriteFlags::FUSE_WRITE_CACHE)
+        self.flags & libc::O_APPEND != 0 && !self.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE)
     }
 
-    /// Returns true if the write must be durable before it returns. The kernel requests an fsync after such a
-    /// write, but not if the file bypasses its page cache.
+    /// Returns true if the write must be durable before it returns. The kernel normally sends an fsync after
+    /// such a write, but not if the file bypasses the page cache.
     fn is_synchronous(&self) -> bool {
         self.flags & libc::O_DSYNC != 0
     }
@@ -55,7 +55,7 @@ impl WriteRequest {
 }
 
 /// Converts the flags of open(2).
-fn flags_of(flags: i32) -> OpenFlags {
+fn parse_open_flags(flags: i32) -> OpenFlags {
     let access = flags & libc::O_ACCMODE;
     OpenFlags {
         read: access != libc::O_WRONLY,
@@ -65,87 +65,89 @@ fn flags_of(flags: i32) -> OpenFlags {
 }
 
 /// Returns true if open(2) with these flags neither changes the file nor allows writing.
-pub(crate) fn only_reads(flags: i32) -> bool {
-    let flags = flags_of(flags);
+pub(crate) fn is_read_only(flags: i32) -> bool {
+    let flags = parse_open_flags(flags);
     !flags.write && !flags.truncate
 }
 
 impl View {
-    /// Returns the flags for an open file: they allow the kernel to keep its cached pages, and to close a
-    /// read-only file without a request. If a change through another door has not reached the kernel yet, its
-    /// pages and its size may be outdated. Then this handle bypasses the page cache, and fstat(2) requests
-    /// the attributes. The pages are kept all the same, because dropping them here would wait for the reads
-    /// that hold them.
+    /// Returns the flags for a newly opened file. They let the kernel keep its cached pages, and skip the
+    /// flush request when closing a read-only file.
+    ///
+    /// If a change from another frontend has not reached the kernel yet, the cached pages and size may be
+    /// stale. The handle then bypasses the page cache, and fstat(2) refetches the attributes. The pages are
+    /// still kept, because dropping them here would block on reads that hold them.
     fn open_flags(&self, id: NodeId, flags: OpenFlags) -> FopenFlags {
-        let mut answer = FopenFlags::FOPEN_KEEP_CACHE;
+        let mut response = FopenFlags::FOPEN_KEEP_CACHE;
         if self.is_stale(id) {
             self.invalidator.expire_attributes(id);
-            answer |= FopenFlags::FOPEN_DIRECT_IO;
+            response |= FopenFlags::FOPEN_DIRECT_IO;
         }
         if !flags.write && !flags.truncate {
-            answer |= FopenFlags::FOPEN_NOFLUSH;
+            response |= FopenFlags::FOPEN_NOFLUSH;
         }
-        answer
+        response
     }
 
     pub(crate) fn open(
         &self,
         caller: &CallingProcess,
         id: u64,
-        raw: i32,
+        raw_flags: i32,
     ) -> FuseResult<(Handle, FopenFlags)> {
         let inode = Inode(id);
         let node = self.node_id(id)?;
-        if self.running_executables.forbid(inode, raw) {
+        if self.running_executables.would_truncate(inode, raw_flags) {
             return Err(Errno::ETXTBSY.into());
         }
-        let flags = flags_of(raw);
+        let flags = parse_open_flags(raw_flags);
         if flags.write {
-            self.look_for_capabilities(node);
+            self.detect_capabilities(node);
         }
-        // Before the file is opened: if this fails, it must not have been truncated.
+        // Do this before opening, so that a failure does not leave the file truncated.
         if flags.truncate && caller.actor.uid != 0 && self.may_have_privileges() {
-            self.end_privileges(caller, id)?;
+            self.clear_privileges(caller, id)?;
         }
-        // The kernel repeats a refused open once, on the same thread.
-        let is_repeated = self.refused_threads.lock().remove(&caller.thread);
-        let handle = self.mount.open_at(&caller.actor, inode, flags)?;
-        if !is_repeated && only_reads(raw) && self.may_have_new_content(caller, inode) {
-            self.refused_threads.lock().insert(caller.thread);
+        // The kernel retries a rejected open once, on the same thread.
+        let is_retry = self.rejected_threads.lock().remove(&caller.thread);
+        let handle = self.mount.open_inode(&caller.actor, inode, flags)?;
+        if !is_retry && is_read_only(raw_flags) && self.may_have_new_content(caller, inode) {
+            self.rejected_threads.lock().insert(caller.thread);
             let _ = self.mount.release(handle);
             return Err(Errno::ESTALE.into());
         }
-        self.invalidator.opened(inode);
-        self.running_executables.opened(inode, handle, raw);
+        self.invalidator.on_open(inode);
+        self.running_executables.on_open(inode, handle, raw_flags);
         Ok((handle, self.open_flags(node, flags)))
     }
 
     /// Returns true if the path that is being opened may lead to newer content than `inode`, because the
-    /// notification about its name has not reached the kernel yet. After ESTALE, the kernel looks up the path
-    /// again. If the file is opened through a descriptor, as in /proc/self/fd, that leads to the same inode.
+    /// kernel has not yet been told to invalidate the directory entry. The open is then rejected with ESTALE,
+    /// which makes the kernel look up the path again. If the file is opened through a descriptor, as in
+    /// /proc/self/fd, the retry leads to the same inode.
     fn may_have_new_content(&self, caller: &CallingProcess, inode: Inode) -> bool {
-        // Without the number of the thread, a repeated open would be refused, too.
+        // Without the thread id, the retry could not be recognized and would be rejected too.
         caller.thread != 0 && self.is_replaced(inode)
     }
 
     pub(crate) fn create(
         &self,
-        by: &NameArguments,
+        args: &NameArgs,
         mode: NewMode,
         flags: i32,
     ) -> FuseResult<(FileAttr, Handle, FopenFlags)> {
         let is_exclusive = flags & libc::O_EXCL != 0;
-        let flags = flags_of(flags);
-        let (actor, mode) = self.creation(by, mode);
-        let created = self.mount.create(&actor, (self.folder(by.ino), name_of(&by.name)?), mode, flags);
+        let flags = parse_open_flags(flags);
+        let (actor, mode) = self.creator_and_mode(args, mode);
+        let created = self.mount.create(&actor, (self.folder(args.ino), to_name(&args.name)?), mode, flags);
         let (node, handle) = created.map_err(|error| match error.kind() {
-            // Another door created the file after the kernel looked. ESTALE makes the kernel look again,
-            // check permissions, and open it.
+            // Another frontend created the file after the kernel's lookup. ESTALE makes the kernel look it up
+            // again, check permissions, and open it.
             larder_core::ErrorKind::Exists if !is_exclusive => Failure::from(Errno::ESTALE),
-            _ => self.creation_failure(self.folder(by.ino), error),
+            _ => self.creation_failure(self.folder(args.ino), error),
         })?;
-        let stat = self.attr_of(&node);
-        self.invalidator.opened(Inode(stat.ino.0));
+        let stat = self.attr(&node);
+        self.invalidator.on_open(Inode(stat.ino.0));
         Ok((stat, handle, self.open_flags(node.id, flags)))
     }
 
@@ -156,8 +158,8 @@ impl View {
         data: &[u8],
     ) -> FuseResult<u32> {
         let FileOffset { handle, offset } = request.at;
-        if request.how.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) && self.may_have_privileges() {
-            self.end_privileges(caller, request.id)?;
+        if request.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) && self.may_have_privileges() {
+            self.clear_privileges(caller, request.ino)?;
         }
         let written = if request.appends() {
             self.mount.append(handle, data)?
@@ -175,18 +177,18 @@ impl View {
     }
 
     pub(crate) fn release(&self, id: u64, handle: u64) -> FuseResult<()> {
-        self.closed(id, handle);
+        self.on_close(id, handle);
         Ok(self.mount.release(Handle(handle))?)
     }
 
     /// Closes a handle without waiting for a server. Returns `None` if only [`View::release`] can do it.
-    pub(crate) fn release_reader(&self, id: u64, handle: u64) -> Option<()> {
-        self.mount.close_reader(Handle(handle)).then(|| self.closed(id, handle))
+    pub(crate) fn try_release_reader(&self, id: u64, handle: u64) -> Option<()> {
+        self.mount.try_close_reader(Handle(handle)).then(|| self.on_close(id, handle))
     }
 
-    fn closed(&self, id: u64, handle: u64) {
-        self.invalidator.closed(Inode(id));
-        self.running_executables.closed(handle);
+    fn on_close(&self, id: u64, handle: u64) {
+        self.invalidator.on_close(Inode(id));
+        self.running_executables.on_close(handle);
     }
 
     pub(crate) fn fsync(&self, handle: u64) -> FuseResult<()> {
@@ -200,7 +202,7 @@ impl View {
     pub(crate) fn allocate(&self, at: FileOffset, len: u64, mode: i32) -> FuseResult<()> {
         const ZERO_KEEP: i32 = libc::FALLOC_FL_ZERO_RANGE | libc::FALLOC_FL_KEEP_SIZE;
         const PUNCH_KEEP: i32 = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
-        let how = match mode {
+        let operation = match mode {
             0 => Allocate::Extend,
             libc::FALLOC_FL_KEEP_SIZE => Allocate::KeepSize,
             PUNCH_KEEP => Allocate::PunchHole,
@@ -208,7 +210,7 @@ impl View {
             ZERO_KEEP => Allocate::ZeroRange { keep_size: true },
             _ => return Err(Errno::EOPNOTSUPP.into()),
         };
-        Ok(self.mount.allocate(at.handle, at.offset, len, how)?)
+        Ok(self.mount.allocate(at.handle, at.offset, len, operation)?)
     }
 
     pub(crate) fn seek(
@@ -218,19 +220,22 @@ impl View {
         whence: i32,
         context: ReadContext,
     ) -> FuseResult<i64> {
-        let what = match whence {
+        let target = match whence {
             libc::SEEK_DATA => Seek::Data,
             libc::SEEK_HOLE => Seek::Hole,
             _ => return Err(Errno::EINVAL.into()),
         };
         let offset = u64::try_from(offset).map_err(|_| Errno::ENXIO)?;
-        let found = self.mount.seek_in(Handle(handle), offset, what, context).map_err(errno::of_seek)?;
+        let found = self
+            .mount
+            .seek_with_context(Handle(handle), offset, target, context)
+            .map_err(errno::from_seek_error)?;
         i64::try_from(found).map_err(|_| Errno::EOVERFLOW.into())
     }
 
     pub(crate) fn copy(&self, from: FileOffset, to: FileOffset, len: u64) -> FuseResult<u32> {
-        let copied = self.mount.copy_range(from, to, len.min(COPY_MAX))?;
-        Ok(u32::try_from(copied).expect("COPY_MAX fits u32"))
+        let copied = self.mount.copy_range(from, to, len.min(MAX_COPY_BYTES))?;
+        Ok(u32::try_from(copied).expect("MAX_COPY_BYTES fits in a u32"))
     }
 }
 
@@ -240,11 +245,11 @@ mod tests {
     use crate::FuseOptions;
     use larder_core::{DrivePath, ErrorKind, Timestamp};
     use larder_drive::{
-        Actor, Clock, CommitEvent, Door, Drive, DriveParts, DriveSettings, MakeKind, WriteTarget,
+        Actor, Clock, CommitEvent, Drive, DriveDeps, DriveSettings, Frontend, MakeKind, WriteTarget,
     };
-    use larder_store::faulty::{Faults, Faulty, StoreCall};
     use larder_store::memory::{MemoryChunks, MemoryKv};
     use larder_store::{CatalogChange, KvCatalog};
+    use larder_testkit::faulty::{Faults, Faulty, StoreCall};
     use std::ffi::OsStr;
     use std::sync::Arc;
 
@@ -256,17 +261,21 @@ mod tests {
             write(&view, (id, handle), libc::O_WRONLY | flags);
             view.drive.resolve(&DrivePath::parse("/file").expect("the path is valid")).is_ok()
         };
-        assert_eq!([0, libc::O_DSYNC].map(is_committed_after), [false, true], "other doors see no drafts");
+        assert_eq!(
+            [0, libc::O_DSYNC].map(is_committed_after),
+            [false, true],
+            "other frontends do not see drafts"
+        );
     }
 
     #[test]
-    fn a_refused_truncation_leaves_the_content() {
+    fn failed_truncation_keeps_the_content() {
         let (view, faults) = view();
         let (id, handle) = create(&view, 0o4755);
         write(&view, (id, handle), libc::O_WRONLY);
         view.release(id, handle).expect("the file is published");
-        let user = CallingProcess { actor: Actor::of_mount(view.mount.number(), 1000, 1000), thread: 0 };
-        // The open removes the set-id bit with a commit of its own, which fails.
+        let user = CallingProcess { actor: Actor::for_mount(view.mount.number(), 1000, 1000), thread: 0 };
+        // Opening clears the set-id bit in a separate commit, which fails.
         faults.fail(StoreCall::Commit, 0, 1, ErrorKind::NoSpace);
         let opened = view.open(&user, id, libc::O_WRONLY | libc::O_TRUNC);
         assert_eq!(opened.expect_err("the disk is full").errno, Errno::ENOSPC);
@@ -274,99 +283,100 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_looks_its_file_up_once() {
+    fn unlink_looks_up_the_file_only_once() {
         let (view, faults) = view();
         let (id, handle) = create(&view, 0o644);
         view.release(id, handle).expect("the file is published");
-        // The second read prepares the commit.
+        // Unlink may read twice (the lookup, and preparing the commit), so fail the third read.
         faults.fail(StoreCall::Read, 2, 1, ErrorKind::NoSpace);
-        view.unlink(&by_root(&view)).expect("the name is removed");
+        view.unlink(&root_args(&view)).expect("the name is removed");
         let next = view.mount.node(NodeId::ROOT).expect_err("the third read fails");
         assert_eq!(next.kind(), ErrorKind::NoSpace);
     }
 
     #[test]
-    fn a_name_gets_new_content_before_the_kernel_is_notified() {
+    fn open_gets_new_content_before_the_kernel_is_notified() {
         let (view, _) = view();
         put(&view, b"old");
-        let reader = CallingProcess { actor: Actor::of_mount(view.mount.number(), 0, 0), thread: 7 };
+        let reader = CallingProcess { actor: Actor::for_mount(view.mount.number(), 0, 0), thread: 7 };
         let look_up = || view.look_up(NodeId::ROOT.0, OsStr::new("file")).expect("the file exists").ino.0;
         let open = |ino| view.open(&reader, ino, libc::O_RDONLY).map(|(handle, _)| handle);
         let read = |handle| view.mount.read(handle, 0, 100).expect("the file is read").concat();
         let old = look_up();
-        let held = open(old).expect("the file opens");
+        let old_handle = open(old).expect("the file opens");
         put(&view, b"new");
         // The kernel still has the old inode for the name.
         assert_eq!(open(old).expect_err("the content was replaced").errno, Errno::ESTALE);
         assert_eq!(read(open(look_up()).expect("the file opens")), b"new");
-        // An open through a descriptor leads to the same inode when the kernel repeats it.
+        // Opening through a descriptor leads to the same inode when the kernel retries.
         assert_eq!(open(old).expect_err("the content was replaced").errno, Errno::ESTALE);
         assert_eq!(read(open(old).expect("the old content opens")), b"old");
-        assert_eq!(read(held), b"old");
+        assert_eq!(read(old_handle), b"old");
     }
 
     #[test]
     fn the_path_of_a_replaced_folder_is_looked_up_again() {
         let (view, _) = view();
-        let made = view.make(&by_root(&view), MakeKind::Folder, 0o755_u16.into());
-        let id = made.expect("the folder is created").ino.0;
-        let in_folder = NameArguments { ino: id, ..by_root(&view) };
+        let result = view.make(&root_args(&view), MakeKind::Folder, 0o755_u16.into());
+        let id = result.expect("the folder is created").ino.0;
+        let in_folder = NameArgs { ino: id, ..root_args(&view) };
         let look_up = || view.look_up(id, OsStr::new("file")).map(|stat| stat.ino.0);
         let change = [CatalogChange::Attrs(NodeId(id))];
-        view.invalidator.note(&CommitEvent { door: Door::Dav, mount: 0, changes: &change });
+        view.invalidator.record_commit(&CommitEvent { frontend: Frontend::Dav, mount: 0, changes: &change });
         assert_eq!(look_up().expect("the folder is there"), 0);
-        view.rmdir(&by_root(&view)).expect("the folder is removed");
+        view.rmdir(&root_args(&view)).expect("the folder is removed");
         assert_eq!(look_up().expect_err("the path may lead to another folder").errno, Errno::ESTALE);
-        let made = view.make(&in_folder, MakeKind::Folder, 0o755_u16.into());
-        assert_eq!(made.expect_err("the folder is deleted").errno, Errno::ESTALE);
+        let result = view.make(&in_folder, MakeKind::Folder, 0o755_u16.into());
+        assert_eq!(result.expect_err("the folder is deleted").errno, Errno::ESTALE);
         let created = view.create(&in_folder, 0o644_u16.into(), libc::O_WRONLY);
         assert_eq!(created.map(drop).expect_err("the folder is deleted").errno, Errno::ESTALE);
     }
 
-    /// Returns a mount of an empty drive, without a kernel, and the faults of its catalog.
+    /// Returns a view of an empty drive without a kernel, and the fault injector of its catalog.
     fn view() -> (View, Faults) {
         let clock = Clock::manual(Timestamp(0));
         let faults = Faults::default();
         let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
         let catalog = Arc::new(Faulty::new(catalog, faults.clone()));
         let chunks = Arc::new(MemoryChunks::default());
-        let parts = DriveParts { chunks, catalog, clock, random: |_| {} };
-        let drive = Drive::open(parts, DriveSettings::default()).expect("drive opens");
+        let deps = DriveDeps { chunks, catalog, clock, random: |_| {} };
+        let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
         (View::new(drive, &FuseOptions::default()), faults)
     }
 
-    /// Returns the arguments of a request by root for the name of the file.
-    fn by_root(view: &View) -> NameArguments {
-        let actor = Actor::of_mount(view.mount.number(), 0, 0);
-        NameArguments { actor, ino: NodeId::ROOT.0, name: "file".into() }
+    /// Returns `NameArgs` for `/file`, as uid 0.
+    fn root_args(view: &View) -> NameArgs {
+        let actor = Actor::for_mount(view.mount.number(), 0, 0);
+        NameArgs { actor, ino: NodeId::ROOT.0, name: "file".into() }
     }
 
-    /// Stores the file through another door. No kernel is notified.
+    /// Stores the file through another frontend, without notifying a kernel.
     fn put(view: &View, bytes: &[u8]) {
         let mut upload = view.drive.upload();
-        upload.write(bytes).expect("bytes are taken");
-        let name = name_of(OsStr::new("file")).expect("the name is valid");
+        upload.write(bytes).expect("the bytes are written");
+        let name = to_name(OsStr::new("file")).expect("the name is valid");
         let target = WriteTarget { parent: NodeId::ROOT, name, expect: Vec::new(), mtime: None, mode: 0o644 };
-        upload.finish(&Actor::new(Door::Dav, 0, 0, "ann"), target).expect("the upload is published");
+        upload.finish(&Actor::new(Frontend::Dav, 0, 0, "ann"), target).expect("the upload is published");
     }
 
     /// Creates and opens a file as root.
     fn create(view: &View, mode: u16) -> (u64, u64) {
-        let created = view.create(&by_root(view), mode.into(), libc::O_WRONLY);
+        let created = view.create(&root_args(view), mode.into(), libc::O_WRONLY);
         let (stat, handle, _) = created.expect("the file is created");
         (stat.ino.0, handle.0)
     }
 
     fn write(view: &View, file: (u64, u64), flags: i32) {
-        let root = CallingProcess { actor: Actor::of_mount(view.mount.number(), 0, 0), thread: 0 };
-        let (id, handle) = file;
-        let request = WriteRequest { id, at: Handle(handle).at(0), how: WriteFlags::empty(), flags };
+        let root = CallingProcess { actor: Actor::for_mount(view.mount.number(), 0, 0), thread: 0 };
+        let (ino, handle) = file;
+        let request = WriteRequest { ino, at: Handle(handle).at(0), write_flags: WriteFlags::empty(), flags };
         view.write(&root, &request, b"bytes").expect("the file is written");
     }
 
     #[test]
     fn direct_writes_append_and_cached_pages_keep_their_offset() {
-        let appends = |how, flags| WriteRequest { id: 1, at: Handle(1).at(0), how, flags }.appends();
+        let appends =
+            |write_flags, flags| WriteRequest { ino: 1, at: Handle(1).at(0), write_flags, flags }.appends();
         let call = WriteFlags::empty();
         let page = WriteFlags::FUSE_WRITE_CACHE;
         assert!(appends(call, libc::O_WRONLY | libc::O_APPEND));
@@ -376,13 +386,13 @@ mod tests {
     #[test]
     fn access_modes_are_read_from_the_flags() {
         let flags = |flags| {
-            let flags = flags_of(flags);
+            let flags = parse_open_flags(flags);
             (flags.read, flags.write)
         };
         assert_eq!(flags(libc::O_RDONLY), (true, false));
         assert_eq!(flags(libc::O_WRONLY), (false, true));
         assert_eq!(flags(libc::O_RDWR | libc::O_APPEND), (true, true));
         let reads = [libc::O_RDONLY | libc::O_NONBLOCK, libc::O_TRUNC, libc::O_WRONLY, libc::O_RDWR];
-        assert_eq!(reads.map(only_reads), [true, false, false, false]);
+        assert_eq!(reads.map(is_read_only), [true, false, false, false]);
     }
 }

@@ -1,11 +1,11 @@
-//! Open folders and their cursors. A folder may have a million names, and names may be added or removed
-//! during a listing.
+//! Open folders and their readdir cursors. A folder may have a million entries, and entries may be added or
+//! removed during a listing.
 //!
-//! The kernel identifies a position in a listing by a number, the drive by the previous name. The number is a
-//! hash of that name. It has 31 bits, because 32-bit programs get an error for larger ones. Each open folder
-//! keeps the names that it listed last. For an older position, and for one in a listing that the kernel had
-//! cached from another handle, `listing` searches the folder for the hash. So names that were added or
-//! removed in the meantime cause no gaps.
+//! The kernel identifies a position in a listing by a numeric cookie, while the drive uses the previous name.
+//! The cookie is a hash of that name, limited to 31 bits because 32-bit applications fail on larger values.
+//! Each open folder remembers the names that it listed most recently. For an older cookie, or one from a
+//! listing that the kernel cached through another handle, `listing` scans the folder for the hash. Concurrent
+//! changes therefore never cause entries to be skipped.
 
 use crate::errno::FuseResult;
 use fuser::{FileAttr, FileType};
@@ -16,19 +16,20 @@ use std::ffi::OsStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The most names that an open folder keeps, unless its last reply had more.
-const KEPT_MAX: usize = 4096;
-/// The numbers of `.` and `..`.
-pub(crate) const DOTS: [u64; 2] = [1, 2];
-/// The numbers of names begin after those.
-const NAMES_FROM: u64 = 3;
-/// The largest number that a 32-bit program can get.
-const NUMBER_MAX: u64 = (1 << 31) - 1;
+/// Maximum number of names that an open folder remembers. The names of its last reply are always remembered,
+/// even if there are more.
+const MAX_REMEMBERED_NAMES: usize = 4096;
+/// The cookies of `.` and `..`.
+pub(crate) const DOT_COOKIES: [u64; 2] = [1, 2];
+/// The lowest cookie for a regular name.
+const FIRST_NAME_COOKIE: u64 = 3;
+/// The largest cookie that a 32-bit application can handle.
+const MAX_COOKIE: u64 = (1 << 31) - 1;
 
 /// The open folders of a mount, by file handle.
 #[derive(Default)]
 pub(crate) struct OpenFolders {
-    next: AtomicU64,
+    next_handle: AtomicU64,
     open: Mutex<HashMap<u64, Arc<Folder>>>,
 }
 
@@ -39,7 +40,7 @@ pub(crate) struct Folder {
 
 impl OpenFolders {
     pub(crate) fn open(&self, id: NodeId) -> u64 {
-        let fh = self.next.fetch_add(1, Ordering::Relaxed);
+        let fh = self.next_handle.fetch_add(1, Ordering::Relaxed);
         self.open.lock().insert(fh, Arc::new(Folder { id, cursor: Mutex::default() }));
         fh
     }
@@ -53,43 +54,43 @@ impl OpenFolders {
     }
 }
 
-/// The names that an open folder has listed last.
+/// The names that an open folder listed most recently.
 #[derive(Default)]
 pub(crate) struct DirCursor {
-    /// The names with their numbers, the last one at the end.
+    /// Cookies and names, newest last.
     names: VecDeque<(u64, Name)>,
     /// The number of names in the last reply.
-    pub(crate) last_reply: usize,
+    pub(crate) last_reply_len: usize,
 }
 
-/// Returns the number of the position behind `name`.
-pub(crate) fn number(name: &Name) -> u64 {
-    // FNV-1a, folded.
+/// Returns the cookie for the position after `name`.
+pub(crate) fn cookie(name: &Name) -> u64 {
+    // A 64-bit FNV-1a hash, whose two halves are then combined.
     let hash = name.as_bytes().iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     });
-    NAMES_FROM + (hash ^ (hash >> 32)) % (NUMBER_MAX - NAMES_FROM)
+    FIRST_NAME_COOKIE + (hash ^ (hash >> 32)) % (MAX_COOKIE - FIRST_NAME_COOKIE)
 }
 
 impl DirCursor {
-    /// Returns the name with this number, if it was listed recently.
-    pub(crate) fn find(&self, number: u64) -> Option<&Name> {
-        self.names.iter().rev().find(|(listed, _)| *listed == number).map(|(_, name)| name)
+    /// Returns the name for a cookie, if it was listed recently.
+    pub(crate) fn find(&self, cookie: u64) -> Option<&Name> {
+        self.names.iter().rev().find(|(listed, _)| *listed == cookie).map(|(_, name)| name)
     }
 
     /// Records a reply with these `names`.
-    pub(crate) fn replied(&mut self, names: Vec<Name>) {
-        self.last_reply = names.len();
-        self.names.extend(names.into_iter().map(|name| (number(&name), name)));
-        let surplus = self.names.len().saturating_sub(KEPT_MAX.max(self.last_reply));
+    pub(crate) fn record_reply(&mut self, names: Vec<Name>) {
+        self.last_reply_len = names.len();
+        self.names.extend(names.into_iter().map(|name| (cookie(&name), name)));
+        let surplus = self.names.len().saturating_sub(MAX_REMEMBERED_NAMES.max(self.last_reply_len));
         self.names.drain(..surplus);
     }
 }
 
-/// A reply that takes the entries of a folder, with or without attributes.
+/// A readdir or readdirplus reply buffer.
 pub(crate) trait DirectoryReply {
-    /// Adds an entry. Returns true if the reply is full and did not take it.
-    fn add(&mut self, number: u64, name: &OsStr, kind: FileType, stat: &FileAttr) -> bool;
+    /// Adds an entry. Returns true if the buffer is full and the entry was not added.
+    fn add(&mut self, cookie: u64, name: &OsStr, kind: FileType, stat: &FileAttr) -> bool;
 }
 
 #[cfg(test)]
@@ -102,24 +103,24 @@ mod tests {
     }
 
     #[test]
-    fn names_of_the_last_replies_are_found() {
+    fn remembers_the_names_of_recent_replies() {
         let mut cursor = DirCursor::default();
         for reply in 0..200 {
-            cursor.replied((reply * 50..(reply + 1) * 50).map(name).collect());
+            cursor.record_reply((reply * 50..(reply + 1) * 50).map(name).collect());
         }
-        assert_eq!(cursor.names.len(), KEPT_MAX);
+        assert_eq!(cursor.names.len(), MAX_REMEMBERED_NAMES);
         for i in [9999, 9950, 9000] {
-            assert_eq!(cursor.find(number(&name(i))), Some(&name(i)));
+            assert_eq!(cursor.find(cookie(&name(i))), Some(&name(i)));
         }
-        assert_eq!(cursor.find(number(&name(0))), None);
-        cursor.replied((0..5000).map(name).collect());
-        assert_eq!(cursor.find(number(&name(0))), Some(&name(0)), "the last reply is kept as a whole");
+        assert_eq!(cursor.find(cookie(&name(0))), None);
+        cursor.record_reply((0..5000).map(name).collect());
+        assert_eq!(cursor.find(cookie(&name(0))), Some(&name(0)), "the last reply is kept in full");
     }
 
     #[test]
-    fn positions_fit_into_32_bit_programs() {
-        let numbers: HashSet<u64> = (0..20_000).map(|i| number(&name(i))).collect();
-        assert!(numbers.iter().all(|number| !DOTS.contains(number) && (3..1 << 31).contains(number)));
-        assert!(numbers.len() > 19_990, "{}", numbers.len());
+    fn cookies_fit_in_31_bits() {
+        let cookies: HashSet<u64> = (0..20_000).map(|i| cookie(&name(i))).collect();
+        assert!(cookies.iter().all(|cookie| !DOT_COOKIES.contains(cookie) && (3..1 << 31).contains(cookie)));
+        assert!(cookies.len() > 19_990, "{}", cookies.len());
     }
 }

@@ -1,7 +1,7 @@
-//! Converts errors of the drive to errno values.
+//! Converts drive errors to errno values.
 //!
-//! No operation that works on another file may return ENOSYS, because the kernel then stops sending it for
-//! the whole connection.
+//! Never return ENOSYS for an operation that is supported on other files, because the kernel then stops
+//! sending that operation for the whole connection.
 
 use fuser::Errno;
 use larder_core::{Error, ErrorKind};
@@ -18,7 +18,7 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// Returns true for errors that only an operator can fix, unless the log names their cause already.
+    /// Returns true for errors that need an operator's attention and have not been logged yet.
     pub(crate) fn is_fault(&self) -> bool {
         let is_logged = self.cause.as_ref().is_some_and(Error::is_logged);
         !is_logged && (self.errno == Errno::EIO || self.errno == Errno::ETIMEDOUT)
@@ -46,25 +46,26 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Converts an error about an extended attribute: a missing one is ENODATA.
-pub(crate) fn of_xattr(error: Error) -> Failure {
+/// Converts an extended attribute error, mapping a missing attribute to ENODATA.
+pub(crate) fn from_xattr_error(error: Error) -> Failure {
     match error.kind() {
         ErrorKind::NotFound => Errno::ENODATA.into(),
         _ => error.into(),
     }
 }
 
-/// Converts an error of lseek(2): without data at or after the offset it is ENXIO. The kernel has checked the
-/// other arguments.
-pub(crate) fn of_seek(error: Error) -> Failure {
+/// Converts an lseek(2) error. `Invalid` can only mean that there is no data at or after the offset (ENXIO),
+/// because the kernel has checked the other arguments.
+pub(crate) fn from_seek_error(error: Error) -> Failure {
     match error.kind() {
         ErrorKind::Invalid => Errno::ENXIO.into(),
         _ => error.into(),
     }
 }
 
-/// Converts an error of read(2): content that is missing everywhere is EIO, because the file itself exists.
-pub(crate) fn of_read(error: Error) -> Failure {
+/// Converts an error of read(2). If the content cannot be found anywhere, returns EIO instead of ENOENT,
+/// because the file itself exists.
+pub(crate) fn from_read_error(error: Error) -> Failure {
     match error.kind() {
         ErrorKind::NotFound => Failure { errno: Errno::EIO, cause: Some(error) },
         _ => error.into(),
@@ -100,8 +101,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_map_to_the_errnos_that_programs_expect() {
-        let of_kind = |kind| i32::from(from_error(&Error::new(kind, "x")));
+    fn error_kinds_map_to_the_expected_errnos() {
+        let errno_for = |kind| i32::from(from_error(&Error::new(kind, "x")));
         let expected = [
             (ErrorKind::NotFound, libc::ENOENT),
             (ErrorKind::Exists, libc::EEXIST),
@@ -125,18 +126,18 @@ mod tests {
             (ErrorKind::Internal, libc::EIO),
             (ErrorKind::Unsupported, libc::EOPNOTSUPP),
         ];
-        expected.iter().for_each(|(kind, errno)| assert_eq!(of_kind(*kind), *errno, "{kind:?}"));
+        expected.iter().for_each(|(kind, errno)| assert_eq!(errno_for(*kind), *errno, "{kind:?}"));
     }
 
     #[test]
     fn a_read_never_reports_that_the_name_is_missing() {
-        let failure = of_read(Error::not_found("chunk"));
+        let failure = from_read_error(Error::not_found("chunk"));
         assert!(i32::from(failure.errno) == libc::EIO && failure.is_fault());
-        assert_eq!(i32::from(of_read(Error::denied("an indexer")).errno), libc::EACCES);
+        assert_eq!(i32::from(from_read_error(Error::denied("an indexer")).errno), libc::EACCES);
     }
 
     #[test]
-    fn a_state_that_the_log_names_already_is_not_a_fault() {
+    fn already_logged_error_is_not_a_fault() {
         let is_fault = |error: Error| Failure::from(error).is_fault();
         assert!(is_fault(Error::unavailable("the server is silent")));
         assert!(!is_fault(Error::unavailable("the server has granted no ids yet").logged()));
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_see_why_the_disk_refuses_a_change() {
+    fn disk_errnos_are_passed_through() {
         for errno in [libc::ENOMEM, libc::EDQUOT, libc::EFBIG, libc::EROFS, libc::ENOSPC] {
             let source = std::io::Error::from_raw_os_error(errno);
             assert_eq!(i32::from(from_error(&Error::io("x", source))), errno);
@@ -158,6 +159,6 @@ mod tests {
 
     #[test]
     fn a_missing_attribute_is_enodata() {
-        assert_eq!(i32::from(of_xattr(Error::not_found("user.x")).errno), libc::ENODATA);
+        assert_eq!(i32::from(from_xattr_error(Error::not_found("user.x")).errno), libc::ENODATA);
     }
 }

@@ -1,11 +1,34 @@
-//! Mounts a drive into the local file system through FUSE.
+//! Mounts a Larder drive into the local file system through FUSE.
 //!
-//! This crate is an adapter only. `larder_drive::Mount` defines the semantics. The kernel checks permissions,
-//! or no one does, see [`FuseOptions::default_permissions`]. The threads that take requests must never wait
-//! for anything but the local disk, and an answer must never be ENOSYS if the kernel would then stop sending
-//! the operation. [`spawn`] mounts; [`FuseMount`] represents the mount while it exists.
+//! This crate is only an adapter between the kernel and `larder_drive::Mount`, which defines the file system
+//! semantics. Start with [`spawn`], which mounts a drive with the given [`FuseOptions`] and returns a
+//! [`FuseMount`] that unmounts on drop. A server that is not allowed to mount can instead receive a
+//! [`PassedMount`] from root and call [`serve_passed`].
+//!
+//! Permissions are checked by the kernel or not at all (see [`FuseOptions::default_permissions`]).
+//!
+//! Request handlers follow two rules. The threads that read kernel requests must never block on anything but
+//! the local disk. And a handler must not return ENOSYS for a supported operation, because the kernel would
+//! stop sending it.
 //!
 //! See `docs/design/mounts.md`.
+//!
+//! # Example
+//! ```rust
+//! use larder_drive::Drive;
+//! use larder_fuse::FuseOptions;
+//! use std::path::Path;
+//! use std::sync::Arc;
+//!
+//! fn serve(drive: &Arc<Drive>) -> larder_core::Result<()> {
+//!     let options = FuseOptions::new("larder");
+//!     let mount = larder_fuse::spawn(drive, Path::new("/mnt/larder"), &options)?;
+//!
+//!     // Block until someone runs `umount`, then save any remaining changes.
+//!     mount.wait(None);
+//!     mount.unmount()
+//! }
+//! ```
 
 mod adapter;
 mod attributes;
@@ -15,7 +38,6 @@ mod dir_cursor;
 mod errno;
 mod listing;
 mod mount;
-mod mounted;
 mod names;
 mod operation;
 mod owners;
@@ -23,6 +45,7 @@ mod procfs;
 mod replies;
 mod requests;
 mod running_executables;
+mod session;
 mod stat;
 mod threads;
 mod unlinked_inodes;
@@ -30,73 +53,77 @@ mod view;
 mod xattrs;
 
 pub use mount::attach::{is_available, may_mount};
-pub use mount::further::mount_also;
-pub use mount::mount_stack::{HIDDEN_MAX, cover, hidden_below, is_abandoned, is_cover, mount_point};
-pub use mount::mountinfo::{KIND, listed_path};
-pub use mount::passed_mount::{MountRequest, PassedMount, peer};
+pub use mount::bind::bind_mount;
+pub use mount::mount_stack::{
+    MAX_HIDDEN_ENTRIES, count_hidden_entries, is_abandoned, is_cover, mount_cover, resolve_mount_point,
+};
+pub use mount::mountinfo::{FS_TYPE, unescape_path};
+pub use mount::passed_mount::{MountRequest, PassedMount, credentials};
 pub use mount::supervisor::supervise;
-pub use mounted::{FuseMount, serve_passed, spawn};
 pub use procfs::is_stopped;
-pub use requests::{OperationCounts, Requests};
+pub use requests::{OperationCounts, RequestMetrics};
+pub use session::{FuseMount, serve_passed, spawn};
 
 use larder_core::{Node, NodeId};
 use larder_drive::Drive;
 use mount::{attach, mount_stack};
 use std::sync::Arc;
 
-/// The number of threads that take requests. A thread that waits for the disk does not hold up requests while
-/// others are free. An idle thread costs only its stack.
-pub const THREADS: usize = 8;
+/// Default number of threads that read kernel requests. With several threads, one that waits for the disk
+/// does not block other requests. An idle thread costs only its stack.
+pub const DEFAULT_THREADS: usize = 8;
 
-/// The attribute of a file or folder through which users run commands about it, such as a restore. A thread
-/// sets it to the command, and then reads the answer, with room for 64 KiB. So the kernel checks that the
-/// user may write there.
-pub const COMMAND: &str = "user.larder.command";
+/// The extended attribute through which users run commands, such as a restore, on a file or folder. A thread
+/// sets the attribute to the command, and then reads the response back into a 64 KiB buffer. Using an
+/// attribute makes the kernel check that the user has write access.
+pub const COMMAND_XATTR: &str = "user.larder.command";
 
-/// Carries out a command about a file or folder, and returns its answer. The last argument returns true
-/// for nodes that the user may read: the kernel has not checked those that the command finds in the history.
+/// Runs a command on a file or folder and returns the response. The last argument is a callback that tells
+/// whether the user may read a node. It is needed because the kernel has not checked the permissions of nodes
+/// that the command finds in the history.
 pub type FolderCommand = fn(&Drive, NodeId, &[u8], &dyn Fn(&Node) -> bool) -> Vec<u8>;
 
 /// The mount options.
 #[derive(Clone, Debug)]
 pub struct FuseOptions {
-    /// The source that `/proc/mounts` shows, unchanged.
+    /// The source string, shown verbatim in `/proc/mounts`.
     pub source: String,
-    /// Other users than the one who mounts have access, too, with the usual permission checks. A user other
-    /// than root needs `user_allow_other` in /etc/fuse.conf.
+    /// Allows access by users other than the mounting user, subject to the usual permission checks. Non-root
+    /// users need `user_allow_other` in /etc/fuse.conf to set this.
     pub allow_other: bool,
-    /// The mount shows who owns a file, and the kernel checks owners, modes and access control lists.
-    /// Otherwise, everything belongs to the user who mounts, and everyone with access to the mount may do
-    /// whatever the drive accepts.
+    /// Shows the stored owners, and has the kernel enforce owners, modes and ACLs. If false, everything
+    /// appears to belong to the mounting user, and anyone with access to the mount may do whatever the drive
+    /// allows.
     pub default_permissions: bool,
-    /// ID-mapped mounts can be made of this one, with `default_permissions` and since Linux 6.12. The kernel
-    /// then no longer names the user of a request, who is looked up in /proc.
+    /// Allows ID-mapped mounts of this mount. Requires `default_permissions` and Linux 6.12. The kernel then
+    /// omits the user from requests, so the user is looked up in /proc.
     pub allow_idmap: bool,
     /// The mount is read-only.
     pub read_only: bool,
-    /// Set-id bits and file capabilities take effect, as on a local disk. Requires root. Safe only if
-    /// everyone who may write to the drive is trusted with this machine.
+    /// Honors set-id bits and file capabilities, as on a local disk. Requires root. Safe only if everyone who
+    /// can write to the drive is trusted with this machine.
     pub suid: bool,
-    /// Device nodes take effect. Requires root.
+    /// Honors device nodes. Requires root.
     pub dev: bool,
-    /// Programs can be executed from the mount.
+    /// Allows executing files from the mount.
     pub exec: bool,
-    /// The mount may hide the content of a folder that is not empty. Otherwise the folder must be empty.
+    /// Allows mounting over a folder that is not empty, which hides its contents.
     pub nonempty: bool,
-    /// Mounts only over a mount of the same source that this user made and whose server died. The folder is
-    /// held open, so that it cannot be swapped for another one in the meantime.
-    pub again: bool,
-    /// Each write is durable before it returns.
+    /// If true, mounting succeeds only if it replaces a dead mount (one whose server process has died) that
+    /// has the same source and was made by this user. The folder is held open, so it cannot be swapped in the
+    /// meantime.
+    pub replace_dead: bool,
+    /// Makes every write durable before it returns.
     pub sync: bool,
-    /// Starts this program once more, to end the connection if this process is killed and hangs. Only for a
-    /// program that calls [`supervise`] first.
+    /// Starts a second instance of this binary as a supervisor, which aborts the connection if this process
+    /// hangs after being killed. The binary must call [`supervise`] at startup.
     pub supervised: bool,
-    /// Carries out the commands of users about what they may change, see [`COMMAND`].
+    /// The handler for user commands sent through [`COMMAND_XATTR`].
     pub command: Option<FolderCommand>,
-    /// The number of threads that take requests, at least 1.
+    /// Number of threads that read kernel requests. At least 1.
     pub threads: usize,
-    /// Counts the requests. Several mounts may share it.
-    pub requests: Arc<Requests>,
+    /// Request metrics, which several mounts may share.
+    pub requests: Arc<RequestMetrics>,
 }
 
 impl FuseOptions {
@@ -107,14 +134,14 @@ impl FuseOptions {
 }
 
 impl Default for FuseOptions {
-    /// Returns the options that suit the user who mounts: root shares the mount with other users. Files in
-    /// the drive grant no privileges on this machine.
+    /// Returns defaults for the current user. A mount made by root is shared with other users. Files in the
+    /// drive grant no privileges on this machine.
     fn default() -> Self {
-        let root = rustix::process::geteuid().is_root();
+        let is_root = rustix::process::geteuid().is_root();
         let source = "larder".to_owned();
         Self {
             source,
-            allow_other: root,
+            allow_other: is_root,
             default_permissions: true,
             allow_idmap: false,
             read_only: false,
@@ -122,11 +149,11 @@ impl Default for FuseOptions {
             dev: false,
             exec: true,
             nonempty: false,
-            again: false,
+            replace_dead: false,
             sync: false,
             supervised: false,
             command: None,
-            threads: THREADS,
+            threads: DEFAULT_THREADS,
             requests: Arc::default(),
         }
     }
@@ -135,22 +162,22 @@ impl Default for FuseOptions {
 /// Changes the options of an existing mount, except `allow_other` and `sync`. Requires root.
 ///
 /// # Errors
-/// `Denied` without root, or if this user did not mount `options.source` there; `Locked` if the mount becomes
-/// read-only while files are open for writing; other errors of mount(2).
+/// `Denied` without root, or if this user did not mount `options.source` there; `Locked` if the mount would
+/// become read-only while files are open for writing; other errors from mount(2).
 pub fn remount(mountpoint: &std::path::Path, options: &FuseOptions) -> larder_core::Result<()> {
     attach::remount(mountpoint, options)
 }
 
-/// Unmounts a mount of another process. If the mount is in use, it is detached: it disappears at once and
-/// ends with its last user. Also unmounts dead mounts below it.
+/// Unmounts a mount that another process serves. A busy mount is detached, so it disappears immediately and
+/// is released when its last user is done. Also removes any dead mounts stacked underneath.
 ///
 /// # Errors
-/// `Denied`, and errors of umount(2).
+/// `Denied`; errors from umount(2).
 pub fn unmount(mountpoint: &std::path::Path) -> larder_core::Result<()> {
     match attach::unmount(mountpoint, false) {
         Err(error) if error.kind() == larder_core::ErrorKind::Conflict => attach::unmount(mountpoint, true)?,
-        done => done?,
+        result => result?,
     }
-    mount_stack::sweep(mountpoint);
+    mount_stack::remove_dead_mounts(mountpoint);
     Ok(())
 }

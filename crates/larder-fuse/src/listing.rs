@@ -1,7 +1,6 @@
-//! Lists folders. The kernel may continue at any earlier position: `dir_cursor` finds the name that belongs
-//! to it.
+//! Lists folders. The kernel may resume at any earlier cookie, which `dir_cursor` maps back to a name.
 
-use crate::dir_cursor::{DOTS, DirCursor, DirectoryReply, Folder, number};
+use crate::dir_cursor::{DOT_COOKIES, DirCursor, DirectoryReply, Folder, cookie};
 use crate::errno::FuseResult;
 use crate::mount::kernel;
 use crate::stat::file_type;
@@ -13,17 +12,18 @@ use larder_store::DirEntry;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
-/// The number of entries requested from the drive at first. Later, it follows the size of the last reply.
-const BATCH_FIRST: usize = 64;
+/// The number of entries to request from the drive for the first reply. For later replies, the batch size
+/// follows the size of the previous reply.
+const INITIAL_BATCH: usize = 64;
 /// Entries requested beyond the size of the last reply, in case shorter names leave room for a few more.
 const BATCH_SLACK: usize = 8;
-/// The most entries requested at once: about as many as fit into a reply of 1 MiB.
-const BATCH_MAX: usize = 8192;
+/// Maximum batch size, roughly the number of entries that fit in a 1 MiB reply.
+const MAX_BATCH: usize = 8192;
 
 impl View {
     /// Opens a folder. Returns its handle, and the flags for the kernel's cache.
     pub(crate) fn open_folder(&self, id: u64) -> (Handle, FopenFlags) {
-        self.invalidator.opened(Inode(id));
+        self.invalidator.on_open(Inode(id));
         let folder = self.folder(id);
         let flags = kernel::folder_flags(self.invalidator.mark_listed(folder));
         (Handle(self.folders.open(folder)), flags)
@@ -31,83 +31,83 @@ impl View {
 
     pub(crate) fn close_folder(&self, id: u64, fh: u64) -> FuseResult<()> {
         self.folders.close(fh);
-        self.invalidator.closed(Inode(id));
+        self.invalidator.on_close(Inode(id));
         Ok(())
     }
 
-    /// Fills `sink` with the entries after the one with this number, 0 for all.
+    /// Fills `sink` with the entries that follow the cookie `after`. 0 starts from the beginning.
     pub(crate) fn list(&self, fh: u64, after: u64, sink: &mut dyn DirectoryReply) -> FuseResult<()> {
         let folder = self.folders.find(fh)?;
         let mut cursor = folder.cursor.lock();
         if after == 0 {
             *cursor = DirCursor::default();
         }
-        if self.dots(&folder, after, sink)? {
+        if self.add_dots(&folder, after, sink)? {
             return Ok(());
         }
         let mut after = match cursor.find(after) {
             Some(name) => Some(name.clone()),
-            None if after <= DOTS[1] => None,
-            None => self.search(folder.id, after)?,
+            None if after <= DOT_COOKIES[1] => None,
+            None => self.find_by_cookie(folder.id, after)?,
         };
-        let steady = cursor.last_reply > 0;
-        let mut batch = (cursor.last_reply + BATCH_SLACK).clamp(BATCH_FIRST, BATCH_MAX);
-        let mut names = Vec::with_capacity(batch);
+        let has_previous_reply = cursor.last_reply_len > 0;
+        let mut batch_size = (cursor.last_reply_len + BATCH_SLACK).clamp(INITIAL_BATCH, MAX_BATCH);
+        let mut names = Vec::with_capacity(batch_size);
         'reply: loop {
-            let entries = self.entries(folder.id, after.as_ref(), batch)?;
-            let ended = entries.len() < batch;
+            let entries = self.entries(folder.id, after.as_ref(), batch_size)?;
+            let is_last_batch = entries.len() < batch_size;
             for DirEntry { name, node } in entries {
-                if self.add(sink, &name, &node) {
+                if self.add_entry(sink, &name, &node) {
                     break 'reply;
                 }
                 names.push(name);
             }
-            if ended {
+            if is_last_batch {
                 break;
             }
             after = names.last().cloned();
-            batch = if steady { BATCH_FIRST } else { (batch * 2).min(BATCH_MAX) };
+            batch_size = if has_previous_reply { INITIAL_BATCH } else { (batch_size * 2).min(MAX_BATCH) };
         }
-        cursor.replied(names);
+        cursor.record_reply(names);
         Ok(())
     }
 
-    fn add(&self, sink: &mut dyn DirectoryReply, name: &Name, node: &Node) -> bool {
-        let stat = self.attr_of(node);
+    fn add_entry(&self, sink: &mut dyn DirectoryReply, name: &Name, node: &Node) -> bool {
+        let stat = self.attr(node);
         let os_name = OsStr::from_bytes(name.as_bytes());
-        sink.add(number(name), os_name, file_type(node.kind), &stat)
+        sink.add(cookie(name), os_name, file_type(node.kind), &stat)
     }
 
     /// Adds `.` and `..` if the listing starts before them. Returns true if the reply is complete.
-    fn dots(&self, folder: &Folder, after: u64, sink: &mut dyn DirectoryReply) -> FuseResult<bool> {
-        let [own_number, parent_number] = DOTS;
-        if after >= parent_number {
+    fn add_dots(&self, folder: &Folder, after: u64, sink: &mut dyn DirectoryReply) -> FuseResult<bool> {
+        let [dot_cookie, dot_dot_cookie] = DOT_COOKIES;
+        if after >= dot_dot_cookie {
             return Ok(false);
         }
-        let own = match self.mount.node(folder.id) {
+        let folder_node = match self.mount.node(folder.id) {
             Ok(node) => node,
-            // A removed folder lists nothing, not even these.
+            // A removed folder has no entries at all, not even `.` and `..`.
             Err(_) if self.is_removed(folder.id) => return Ok(true),
             Err(error) => return Err(error.into()),
         };
-        let mut stat = self.attr_of(&own);
-        if after == 0 && sink.add(own_number, OsStr::new("."), FileType::Directory, &stat) {
+        let mut stat = self.attr(&folder_node);
+        if after == 0 && sink.add(dot_cookie, OsStr::new("."), FileType::Directory, &stat) {
             return Ok(true);
         }
-        stat.ino = fuser::INodeNo(self.mount.inodes().current(own.parent).0);
-        Ok(sink.add(parent_number, OsStr::new(".."), FileType::Directory, &stat))
+        stat.ino = fuser::INodeNo(self.mount.inodes().current(folder_node.parent).0);
+        Ok(sink.add(dot_dot_cookie, OsStr::new(".."), FileType::Directory, &stat))
     }
 
-    /// Returns the first name with this number. If there is none, it was removed since it was listed. Then
-    /// the listing starts again, because listing entries twice is better than missing some.
-    fn search(&self, folder: NodeId, wanted: u64) -> FuseResult<Option<Name>> {
+    /// Scans for the first name with this cookie. If there is none, the entry has been removed and the
+    /// listing starts over, because repeating entries is better than missing some.
+    fn find_by_cookie(&self, folder: NodeId, target: u64) -> FuseResult<Option<Name>> {
         let mut after = None;
         loop {
-            let entries = self.entries(folder, after.as_ref(), BATCH_MAX)?;
-            if let Some(found) = entries.iter().find(|entry| number(&entry.name) == wanted) {
+            let entries = self.entries(folder, after.as_ref(), MAX_BATCH)?;
+            if let Some(found) = entries.iter().find(|entry| cookie(&entry.name) == target) {
                 return Ok(Some(found.name.clone()));
             }
-            if entries.len() < BATCH_MAX {
+            if entries.len() < MAX_BATCH {
                 return Ok(None);
             }
             after = entries.into_iter().next_back().map(|entry| entry.name);

@@ -1,14 +1,14 @@
-//! Carries out a request of the kernel: chooses its thread, counts it, and logs its failure. The kernel gets
-//! only a number, so only the log can name the failed operation and the reason.
+//! Dispatches kernel requests: picks a thread, records metrics, and logs failures. The kernel only gets an
+//! errno, so the log is the only record of which operation failed and why.
 
 use crate::attributes::CallingProcess;
 use crate::cache::pages::PendingRead;
-use crate::content::{ReadRequest, only_reads};
+use crate::content::{ReadRequest, is_read_only};
 use crate::errno::{self, FuseResult};
-use crate::names::NameArguments;
+use crate::names::NameArgs;
 use crate::procfs::PROCFS;
 use crate::replies::ReplyWith;
-use crate::requests::{Op, Requests};
+use crate::requests::{Op, RequestMetrics};
 use crate::threads::blocking_pool::BlockingPool;
 use crate::threads::request_readers::RequestReaders;
 use crate::view::View;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// A request of the kernel that has no answer yet.
+/// A kernel request that has not been replied to yet.
 pub(crate) struct Operation {
     op: Op,
     /// The inode of the file, or of the folder if the request is about a name in it.
@@ -33,15 +33,16 @@ pub(crate) struct Operation {
     user: u32,
     /// The thread that made the system call; 0 if the kernel acts on its own.
     pid: u32,
-    requests: Arc<Requests>,
+    requests: Arc<RequestMetrics>,
     clock: Clock,
     /// Arrival time on the monotonic clock.
-    arrived: Duration,
+    arrived_at: Duration,
 }
 
 impl Operation {
-    /// Returns the context of a read: the process that makes the request. Fetches of other operations are not
-    /// attributed: indexers may not fetch for reads, but must be able to save their own files.
+    /// Returns the read context that identifies the calling process. Only reads use it, because file
+    /// indexers, such as desktop search services, are not allowed to trigger fetches by reading but must
+    /// still be able to save their own files.
     pub(crate) fn context(&self) -> ReadContext {
         ReadContext::new(self.pid, &PROCFS)
     }
@@ -71,19 +72,19 @@ impl Operation {
         let outcome = catch_unwind(AssertUnwindSafe(work));
         let counts = self.requests.counts_for(self.op);
         let now = self.clock.monotonic();
-        counts.durations.record(now.saturating_sub(self.arrived));
+        counts.durations.record(now.saturating_sub(self.arrived_at));
         match outcome {
-            Ok(Ok(answer)) => Ok(answer),
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) if error.is_fault() => {
                 counts.failed.fetch_add(1, Ordering::Relaxed);
-                if error.errno != Errno::ETIMEDOUT || self.requests.logs_timeout(now) {
+                if error.errno != Errno::ETIMEDOUT || self.requests.should_log_timeout(now) {
                     tracing::error!(op, ino, pid, %error, "mount request failed");
                 }
                 Err(error.errno)
             }
             Ok(Err(error)) => {
-                counts.refused.fetch_add(1, Ordering::Relaxed);
-                tracing::trace!(op, ino, pid, %error, "mount request refused");
+                counts.rejected.fetch_add(1, Ordering::Relaxed);
+                tracing::trace!(op, ino, pid, %error, "mount request rejected");
                 Err(error.errno)
             }
             Err(panic) => {
@@ -97,42 +98,42 @@ impl Operation {
 
 /// Returns the message of a panic.
 fn panic_message(panic: &(dyn Any + Send)) -> &str {
-    let what = panic.downcast_ref::<String>().map(String::as_str);
-    what.or(panic.downcast_ref::<&str>().copied()).unwrap_or("unknown")
+    let message = panic.downcast_ref::<String>().map(String::as_str);
+    message.or(panic.downcast_ref::<&str>().copied()).unwrap_or("unknown")
 }
 
 impl Drop for Operation {
     fn drop(&mut self) {
-        self.requests.end();
+        self.requests.finish();
     }
 }
 
-/// The drive as fuser's callbacks see it. They reach it only through [`Dispatcher::run`], so that none of
-/// them makes a thread that takes requests wait for a server.
+/// The interface between fuser's callbacks and the drive. Callbacks go through [`Dispatcher::run`] and its
+/// variants, so that a request reader thread never waits for a server.
 pub(crate) struct Dispatcher {
     pub(crate) view: Arc<View>,
     readers: Arc<RequestReaders>,
 }
 
 impl Dispatcher {
-    /// Returns the dispatcher of a mount whose requests `readers` take.
+    /// Creates the dispatcher for a mount whose requests are read by `readers`.
     pub(crate) fn new(view: Arc<View>, readers: Arc<RequestReaders>) -> Self {
         Self { view, readers }
     }
 
-    /// Registers a request that this thread has just taken. Pass the result to one of the methods below as
-    /// the last step of the callback: they return when the thread is to take the next request.
+    /// Registers a request that this thread has just read. Pass the result to one of the methods below as the
+    /// last step of the callback. They return when the thread should read the next request.
     pub(crate) fn operation(&self, op: Op, ino: INodeNo, req: &Request) -> Operation {
         let requests = self.view.requests.clone();
         let clock = self.view.drive.clock().clone();
         requests.begin();
-        self.readers.take();
-        let arrived = clock.monotonic();
+        self.readers.begin();
+        let arrived_at = clock.monotonic();
         let user = req.uid().unwrap_or(u32::MAX);
-        Operation { op, ino: ino.0, user, pid: req.pid(), requests, clock, arrived }
+        Operation { op, ino: ino.0, user, pid: req.pid(), requests, clock, arrived_at }
     }
 
-    /// Records that the kernel forgot an inode. That has no answer.
+    /// Records that the kernel forgot an inode. This request has no reply.
     pub(crate) fn forget(&self, ino: INodeNo) {
         self.view.forget(ino.0);
     }
@@ -142,9 +143,9 @@ impl Dispatcher {
         self.view.actor(req)
     }
 
-    /// Returns the values that a request for a name in `ino` needs on another thread.
-    pub(crate) fn named(&self, req: &Request, ino: INodeNo, name: &OsStr) -> NameArguments {
-        NameArguments { actor: self.actor(req), ino: ino.0, name: name.to_owned() }
+    /// Copies the arguments of a request for `name` in `ino`, so that the request can run on another thread.
+    pub(crate) fn name_args(&self, req: &Request, ino: INodeNo, name: &OsStr) -> NameArgs {
+        NameArgs { actor: self.actor(req), ino: ino.0, name: name.to_owned() }
     }
 
     /// Returns the process that makes the request.
@@ -152,12 +153,12 @@ impl Dispatcher {
         self.view.caller(req)
     }
 
-    /// Records a read. Drop the result after the reply.
-    pub(crate) fn reading(&self, ino: INodeNo) -> PendingRead {
-        self.view.invalidator.pages.reading(Inode(ino.0))
+    /// Records a pending read. Drop the returned guard after sending the reply.
+    pub(crate) fn begin_read(&self, ino: INodeNo) -> PendingRead {
+        self.view.invalidator.pages.begin_read(Inode(ino.0))
     }
 
-    /// Carries out a request: on this thread if it never needs another machine, otherwise in a pool.
+    /// Runs a request on this thread if it never needs another machine, and in a pool otherwise.
     pub(crate) fn run(&self, op: Operation, work: impl FnOnce(&View, Operation) + Send + 'static) {
         self.dispatch(op, work);
         self.readers.finish();
@@ -167,15 +168,15 @@ impl Dispatcher {
         if !self.view.may_fetch() {
             return work(&self.view, op);
         }
-        let names = &self.view.names_pool;
-        let content = &self.view.content_pool;
+        let names_pool = &self.view.names_pool;
+        let content_pool = &self.view.content_pool;
         match op.op {
-            // Only the server may know whether a hidden node has the name.
+            // With selective sync rules, a hidden node may already have the name, and checking that may
+            // require the server.
             Op::Create | Op::Mkdir | Op::Mknod | Op::Symlink if self.view.drive.has_rules() => {
-                self.run_in(names, op, work);
+                self.run_in(names_pool, op, work);
             }
-            // This machine has all that these need. They are answered even while all threads of the pools
-            // wait.
+            // These need only local data, so they are served even when all pool threads are blocked.
             Op::Getattr
             | Op::Statx
             | Op::Readlink
@@ -191,10 +192,16 @@ impl Dispatcher {
             | Op::Opendir
             | Op::Releasedir
             | Op::Fsyncdir => work(&self.view, op),
-            Op::Lookup | Op::Readdir | Op::Readdirplus | Op::Unlink | Op::Rmdir | Op::Rename | Op::HeldBy => {
-                self.run_in(names, op, work);
+            Op::Lookup
+            | Op::Readdir
+            | Op::Readdirplus
+            | Op::Unlink
+            | Op::Rmdir
+            | Op::Rename
+            | Op::RemoteGetxattr => {
+                self.run_in(names_pool, op, work);
             }
-            // An operation that changes or saves a file may have to fetch the rest of it.
+            // An operation that changes or saves a file may have to fetch the rest of its content.
             Op::Read
             | Op::Lseek
             | Op::Setattr
@@ -205,11 +212,11 @@ impl Dispatcher {
             | Op::Release
             | Op::Fsync
             | Op::Fallocate
-            | Op::CopyFileRange => self.run_in(content, op, work),
+            | Op::CopyFileRange => self.run_in(content_pool, op, work),
         }
     }
 
-    /// Carries out a request like [`Dispatcher::run`], and sends its answer.
+    /// Runs a request like [`Dispatcher::run`], and sends the reply.
     pub(crate) fn reply<T: 'static>(
         &self,
         op: Operation,
@@ -219,32 +226,32 @@ impl Dispatcher {
         self.run(op, move |view, op| reply.send(op.run(|| work(view))));
     }
 
-    /// Does the same as [`Dispatcher::reply`], but on this thread if `quick` returns the answer. `quick` must
-    /// not wait for a server. It returns `None` where `work` may have to.
-    pub(crate) fn reply_quickly<T: 'static>(
+    /// Like [`Dispatcher::reply`], with a fast path on this thread. `fast_path` must not wait for a server,
+    /// and returns `None` to fall back to `work`.
+    pub(crate) fn reply_with_fast_path<T: 'static>(
         &self,
         op: Operation,
         reply: impl ReplyWith<T>,
-        quick: impl FnOnce(&View) -> Option<T>,
+        fast_path: impl FnOnce(&View) -> Option<T>,
         work: impl FnOnce(&View) -> FuseResult<T> + Send + 'static,
     ) {
-        // If nothing is on other machines, `work` does not change threads either.
-        match self.view.may_fetch().then(|| op.begin(|| Ok(quick(&self.view)))) {
-            Some(Ok(Some(answer))) => reply.send(op.run(|| Ok(answer))),
+        // If everything is local, `work` runs on this thread anyway.
+        match self.view.may_fetch().then(|| op.begin(|| Ok(fast_path(&self.view)))) {
+            Some(Ok(Some(response))) => reply.send(op.run(|| Ok(response))),
             _ => self.dispatch(op, move |view, op| reply.send(op.run(|| work(view)))),
         }
         self.readers.finish();
     }
 
-    /// Carries out an open with the flags of open(2): on this thread if the file is only read, because that
-    /// needs no server.
+    /// Runs an open request with the given open(2) flags. A read-only open needs no server, so it runs on
+    /// this thread.
     pub(crate) fn open(
         &self,
         op: Operation,
         flags: i32,
         work: impl FnOnce(&View, Operation) + Send + 'static,
     ) {
-        if only_reads(flags) {
+        if is_read_only(flags) {
             work(&self.view, op)
         } else {
             self.dispatch(op, work)
@@ -252,9 +259,9 @@ impl Dispatcher {
         self.readers.finish();
     }
 
-    /// Carries out a read. Calls `reply` on this thread if all of them are
-    /// on this device, and otherwise on the thread that received the last of them. A thread of a pool waits
-    /// only if the manifest has to be read first.
+    /// Runs a read request. Calls `reply` on this thread if all chunks are local, and otherwise on the thread
+    /// that receives the last chunk. A pool thread is used only if the read has to block, for example to load
+    /// the manifest first.
     pub(crate) fn read(
         &self,
         op: Operation,
@@ -263,20 +270,26 @@ impl Dispatcher {
     ) {
         let ReadRequest { at: FileOffset { handle, offset }, len } = request;
         let context = op.context();
-        match op.begin(|| self.view.mount.start_read(handle, offset, len, context).map_err(errno::of_read)) {
-            Ok(StartedRead::Done(pieces)) => reply(op.run(|| Ok(pieces))),
+        match op.begin(|| {
+            self.view.mount.start_read(handle, offset, len, context).map_err(errno::from_read_error)
+        }) {
+            Ok(StartedRead::Done(parts)) => reply(op.run(|| Ok(parts))),
             Ok(StartedRead::Partial(read)) => {
-                read.fetch(context, move |pieces| reply(op.run(|| pieces.map_err(errno::of_read))));
+                read.fetch_missing(context, move |parts| {
+                    reply(op.run(|| parts.map_err(errno::from_read_error)))
+                });
             }
             Ok(StartedRead::Blocked) => self.dispatch(op, move |view, op| {
-                reply(op.run(|| view.mount.read_in(handle, offset, len, context).map_err(errno::of_read)));
+                reply(op.run(|| {
+                    view.mount.read_with_context(handle, offset, len, context).map_err(errno::from_read_error)
+                }));
             }),
             Err(failure) => reply(op.run(|| Err(failure))),
         }
         self.readers.finish();
     }
 
-    /// Carries out a write: on this thread, unless something may have to be fetched for it.
+    /// Runs a write request on this thread, unless it may have to wait for a fetch.
     pub(crate) fn write(
         &self,
         op: Operation,
@@ -309,38 +322,42 @@ impl Dispatcher {
 mod tests {
     use super::*;
     use larder_core::{Error, Timestamp};
-    use larder_testkit::log::logged;
+    use larder_testkit::log::capture_logs;
     use tracing::Level;
 
     /// Returns a read that has just arrived, its counters and its clock.
-    fn read() -> (Operation, Arc<Requests>, Clock) {
-        let requests = Arc::<Requests>::default();
+    fn read() -> (Operation, Arc<RequestMetrics>, Clock) {
+        let requests = Arc::<RequestMetrics>::default();
         let clock = Clock::manual(Timestamp(0));
         requests.begin();
-        let counted = requests.clone();
-        let time = clock.clone();
-        let arrived = clock.monotonic();
-        (Operation { op: Op::Read, ino: 7, user: 1000, pid: 42, requests, clock, arrived }, counted, time)
+        let metrics = requests.clone();
+        let test_clock = clock.clone();
+        let arrived_at = clock.monotonic();
+        (
+            Operation { op: Op::Read, ino: 7, user: 1000, pid: 42, requests, clock, arrived_at },
+            metrics,
+            test_clock,
+        )
     }
 
     #[test]
-    fn the_log_names_a_failed_request() {
+    fn logs_a_failed_request() {
         let (op, ..) = read();
         let work = || -> FuseResult<()> { Err(Error::corrupt("damaged chunk").into()) };
-        let log = logged(Level::WARN, || assert_eq!(op.run(work), Err(Errno::EIO)));
+        let log = capture_logs(Level::WARN, || assert_eq!(op.run(work), Err(Errno::EIO)));
         assert!(log.contains(r#"op="read" ino=7 pid=42 error=damaged chunk"#), "{log}");
     }
 
     #[test]
-    fn time_outs_are_logged_once_a_second() {
+    fn timeouts_are_logged_once_a_second() {
         let (first, requests, clock) = read();
         let next = || {
             requests.begin();
-            let (requests, clock, arrived) = (requests.clone(), clock.clone(), clock.monotonic());
-            Operation { op: Op::Read, ino: 7, user: 1000, pid: 42, requests, clock, arrived }
+            let (requests, clock, arrived_at) = (requests.clone(), clock.clone(), clock.monotonic());
+            Operation { op: Op::Read, ino: 7, user: 1000, pid: 42, requests, clock, arrived_at }
         };
         let work = || -> FuseResult<()> { Err(Error::unavailable("the server is silent").into()) };
-        let log = logged(Level::WARN, || {
+        let log = capture_logs(Level::WARN, || {
             for op in [first, next(), next()] {
                 assert_eq!(op.run(work), Err(Errno::ETIMEDOUT));
             }
@@ -354,7 +371,7 @@ mod tests {
     fn a_panic_fails_only_its_own_request() {
         let (op, ..) = read();
         let work = || -> FuseResult<()> { panic!("on purpose") };
-        let log = logged(Level::WARN, || assert_eq!(op.run(work), Err(Errno::EIO)));
+        let log = capture_logs(Level::WARN, || assert_eq!(op.run(work), Err(Errno::EIO)));
         assert!(log.contains(r#"op="read" ino=7 pid=42 panic="on purpose""#), "{log}");
     }
 
@@ -362,36 +379,37 @@ mod tests {
     fn a_missing_file_is_not_logged() {
         let (op, ..) = read();
         let work = || -> FuseResult<()> { Err(Error::not_found("x").into()) };
-        let log = logged(Level::DEBUG, || assert_eq!(op.run(work), Err(Errno::ENOENT)));
+        let log = capture_logs(Level::DEBUG, || assert_eq!(op.run(work), Err(Errno::ENOENT)));
         assert_eq!(log, "");
     }
 
     #[test]
-    fn a_line_within_a_request_names_operation_user_and_process() {
+    fn request_span_has_operation_user_and_pid() {
         let (op, ..) = read();
         let work = || -> FuseResult<()> {
             tracing::debug!("inside");
             Ok(())
         };
-        let log = logged(Level::DEBUG, || op.run(work).expect("the operation succeeds"));
+        let log = capture_logs(Level::DEBUG, || op.run(work).expect("the operation succeeds"));
         assert!(log.contains(r#"request{op="read" ino=7 user=1000 pid=42}"#), "{log}");
     }
 
     #[test]
-    fn a_request_is_counted_with_its_wait_and_its_outcome() {
-        let (op, counted, time) = read();
+    fn records_the_duration_and_outcome_of_a_request() {
+        let (op, metrics, test_clock) = read();
         let counts = || {
-            let read = counted.counts_for(Op::Read);
-            let [refused, failed] = [&read.refused, &read.failed].map(|count| count.load(Ordering::Relaxed));
-            (read.durations.counts().total(), refused, failed, counted.in_flight())
+            let read = metrics.counts_for(Op::Read);
+            let [rejected, failed] =
+                [&read.rejected, &read.failed].map(|count| count.load(Ordering::Relaxed));
+            (read.durations.counts().total(), rejected, failed, metrics.in_flight())
         };
         assert_eq!(counts(), (0, 0, 0, 1));
-        time.advance(3_000_000);
+        test_clock.advance(3_000_000);
         assert_eq!(op.run(|| -> FuseResult<()> { Err(Errno::ENOENT.into()) }), Err(Errno::ENOENT));
         assert_eq!(counts(), (1, 1, 0, 0));
-        assert_eq!(counted.counts_for(Op::Read).durations.counts().sum, Duration::from_millis(3));
-        let (dropped, counted, _) = read();
+        assert_eq!(metrics.counts_for(Op::Read).durations.counts().sum, Duration::from_millis(3));
+        let (dropped, metrics, _) = read();
         drop(dropped);
-        assert_eq!((counted.in_flight(), counted.counts_for(Op::Read).durations.counts().total()), (0, 0));
+        assert_eq!((metrics.in_flight(), metrics.counts_for(Op::Read).durations.counts().total()), (0, 0));
     }
 }

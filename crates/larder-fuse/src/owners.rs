@@ -1,27 +1,27 @@
-//! The owners that a mount shows, and those of new files. It must never store the number of a user on another
-//! machine, unless both machines share their accounts: on the server, it may be that of someone else.
+//! Determines the owners that a mount shows, and the owners of new files. A uid from one machine must never
+//! be stored on another unless they share accounts, because on the server it may belong to someone else.
 //!
-//! See `docs/decisions/0430-in-a-mount-of-a-project-the-role-decides.md`.
+//! See `docs/decisions/0430-roles-control-mount-access.md`.
 
 use crate::FuseOptions;
 use fuser::FileAttr;
 use larder_core::Node;
 use larder_drive::{Actor, NewMode};
 
-/// The permission of the group to read.
-const GROUP_READS: u16 = 0o040;
-/// The permission of the group to write.
-const GROUP_WRITES: u16 = 0o020;
+/// The group read permission bit.
+const GROUP_READ: u16 = 0o040;
+/// The group write permission bit.
+const GROUP_WRITE: u16 = 0o020;
 
 /// The owners that a mount shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owners {
-    /// Those that are stored. The kernel checks permissions.
+    /// The stored owners. The kernel checks permissions.
     Stored,
-    /// The same, but the group of the server's user may change what belongs to that user, whatever the mode:
-    /// files that came through other doors.
+    /// Like `Stored`, but files owned by the server's user are writable by that user's group, regardless of
+    /// their mode. These are the files that came through other frontends.
     Shared { uid: u32, gid: u32 },
-    /// This user and group own everything, and the kernel checks nothing.
+    /// Everything appears to belong to the mounting user and group, and the kernel checks no permissions.
     Mounter { uid: u32, gid: u32 },
 }
 
@@ -44,32 +44,39 @@ impl Owners {
     }
 
     /// Returns the attributes of a stored node as the mount shows them.
-    pub(crate) fn shown(self, stat: FileAttr) -> FileAttr {
+    pub(crate) fn apply(self, stat: FileAttr) -> FileAttr {
         match self {
             Self::Shared { uid, gid } if (stat.uid, stat.gid) == (uid, gid) => {
-                // Who may write in a folder has to enter it, too.
-                let enters = if stat.kind == fuser::FileType::Directory { 0o010 } else { 0 };
-                FileAttr { perm: stat.perm | GROUP_READS | GROUP_WRITES | enters, ..stat }
+                // Writing in a folder also requires search permission.
+                let search_bit = if stat.kind == fuser::FileType::Directory { 0o010 } else { 0 };
+                FileAttr { perm: stat.perm | GROUP_READ | GROUP_WRITE | search_bit, ..stat }
             }
             Self::Stored | Self::Shared { .. } => stat,
             Self::Mounter { uid, gid } => FileAttr { uid, gid, ..stat },
         }
     }
 
-    /// Returns the actor and the mode for a new node in `folder`. `root` is that of the drive.
-    pub(crate) fn of_new(self, actor: &Actor, mode: NewMode, folder: &Node, root: &Node) -> (Actor, NewMode) {
+    /// Returns the actor and mode for a new node in `folder`. `root` is the drive's root folder.
+    pub(crate) fn for_new_node(
+        self,
+        actor: &Actor,
+        mode: NewMode,
+        folder: &Node,
+        root: &Node,
+    ) -> (Actor, NewMode) {
         match self {
-            // Otherwise, the members of the group could not change each other's files.
+            // Give the node the shared group and let the group write to it. Otherwise, the members of the
+            // group could not change each other's files.
             Self::Shared { uid, gid }
-                if folder.gid == gid && (folder.uid == uid || folder.mode & GROUP_WRITES != 0) =>
+                if folder.gid == gid && (folder.uid == uid || folder.mode & GROUP_WRITE != 0) =>
             {
                 let actor = Actor { gid, ..actor.clone() };
-                // A umask such as 077 keeps files private.
-                let widened = if mode.umask & GROUP_READS == 0 { GROUP_WRITES } else { 0 };
-                (actor, NewMode { umask: mode.umask & !widened, ..mode })
+                // Do not add group write permission if the umask, such as 077, keeps files private.
+                let unmasked_bits = if mode.umask & GROUP_READ == 0 { GROUP_WRITE } else { 0 };
+                (actor, NewMode { umask: mode.umask & !unmasked_bits, ..mode })
             }
             Self::Stored | Self::Shared { .. } => (actor.clone(), mode),
-            // Like files that arrive over the REST API.
+            // The node gets the owner of the root folder, like files that arrive over the REST API.
             Self::Mounter { .. } => (Actor { uid: root.uid, gid: root.gid, ..actor.clone() }, mode),
         }
     }

@@ -1,5 +1,5 @@
-//! Converts answers to fuser's replies. A new kind of answer needs a line in `replies!`. `errno` has
-//! converted the errors before.
+//! Converts handler results to fuser replies. Each result type needs a line in `replies!`. Errors have
+//! already been converted by `errno`.
 
 use crate::dir_cursor::DirectoryReply;
 use bytes::Bytes;
@@ -13,43 +13,44 @@ use std::ffi::OsStr;
 use std::io::IoSlice;
 use std::time::{Duration, SystemTime};
 
-/// The time for which the kernel may cache names and attributes. It is notified of changes through other
-/// doors at once, so this only limits the harm of a notification that it refused.
+/// How long the kernel may cache names and attributes. It is notified of outside changes immediately, so this
+/// only limits the damage from a rejected notification.
 pub(crate) const TTL: Duration = Duration::from_secs(3600);
-/// Ids are never reused, so one generation is enough. This also makes NFS file handles stable.
+/// The inode generation number. Node ids are never reused, so one generation is enough. This also makes NFS
+/// file handles stable.
 const GENERATION: Generation = Generation(0);
 /// The block size that statfs(2) reports.
 const BLOCK_BYTES: u32 = 4096;
 /// The number of free inodes that statfs(2) reports. There is no limit.
 const FREE_FILES: u64 = 1 << 40;
 
-/// FS_IOC_GETFLAGS and FS_IOC_FSGETXATTR, with which lsattr asks for flags such as "immutable". No file has
-/// any. Source: include/uapi/linux/fs.h.
+/// `FS_IOC_GETFLAGS` and `FS_IOC_FSGETXATTR`, which lsattr uses to query flags such as "immutable". No file
+/// has any flags. See include/uapi/linux/fs.h.
 const GET_FLAGS: [u32; 2] = [0x8008_6601, 0x801c_581f];
 
-/// Answers an ioctl: a file has no flags, and no others are supported.
-pub(crate) fn file_flags(reply: ReplyIoctl, command: u32, answer_bytes: u32) {
+/// Replies to an ioctl. Flag queries return no flags, and all other ioctls are unsupported.
+pub(crate) fn reply_to_ioctl(reply: ReplyIoctl, command: u32, response_bytes: u32) {
     if GET_FLAGS.contains(&command) {
-        reply.ioctl(0, &vec![0; answer_bytes as usize]);
+        reply.ioctl(0, &vec![0; response_bytes as usize]);
     } else {
         // The default, ENOSYS, would make the kernel reject every ioctl on this mount.
         reply.error(Errno::ENOTTY);
     }
 }
 
-/// A reply to a request whose answer is a `T`.
+/// A fuser reply that can be sent from a result of type `T`.
 pub(crate) trait ReplyWith<T>: Send + 'static {
-    /// Sends the answer, or its errno.
-    fn send(self, answer: Result<T, Errno>);
+    /// Sends the value or the errno.
+    fn send(self, response: Result<T, Errno>);
 }
 
-/// Implements [`ReplyWith`] for replies, each with its answer and the call that sends it.
+/// Implements [`ReplyWith`] for each reply type, given its value type and the call that sends it.
 macro_rules! replies {
-    ($($kind:ident($answer:ty): $reply:ident, $value:pat => $send:expr;)*) => {
-        $(impl ReplyWith<$answer> for $kind {
-            fn send(self, answer: Result<$answer, Errno>) {
+    ($($kind:ident($response:ty): $reply:ident, $value:pat => $send:expr;)*) => {
+        $(impl ReplyWith<$response> for $kind {
+            fn send(self, response: Result<$response, Errno>) {
                 let $reply = self;
-                match answer {
+                match response {
                     Ok($value) => $send,
                     Err(errno) => $reply.error(errno),
                 }
@@ -65,7 +66,7 @@ replies! {
     ReplyStatx(FileAttr): reply, stat =>
         reply.statx(&TTL, &StatxAttr { btime: Some(stat.crtime), ..stat.into() });
     ReplyData(Vec<u8>): reply, bytes => reply.data(&bytes);
-    // The kernel copies each piece from where it is.
+    // A vectored reply lets the kernel copy each part directly.
     ReplyData(Vec<Bytes>): reply, pieces => {
         let slices: Vec<IoSlice<'_>> = pieces.iter().map(|piece| IoSlice::new(piece)).collect();
         reply.data_vectored(&slices);
@@ -83,31 +84,32 @@ replies! {
     };
 }
 
-/// Replies with a value of at most `size` bytes. A `size` of 0 requests only the length. Source: getxattr(2).
-pub(crate) fn value(reply: ReplyXattr, size: u32, answer: Result<Vec<u8>, Errno>) {
-    match answer {
-        Ok(value) if size == 0 => reply.size(u32::try_from(value.len()).unwrap_or(u32::MAX)),
-        Ok(value) if value.len() > size as usize => reply.error(Errno::ERANGE),
-        Ok(value) => reply.data(&value),
+/// Replies to a getxattr or listxattr request with a value of at most `size` bytes. A `size` of 0 requests
+/// only the length. Source: getxattr(2).
+pub(crate) fn bytes(reply: ReplyXattr, size: u32, response: Result<Vec<u8>, Errno>) {
+    match response {
+        Ok(bytes) if size == 0 => reply.size(u32::try_from(bytes.len()).unwrap_or(u32::MAX)),
+        Ok(bytes) if bytes.len() > size as usize => reply.error(Errno::ERANGE),
+        Ok(bytes) => reply.data(&bytes),
         Err(errno) => reply.error(errno),
     }
 }
 
 impl DirectoryReply for ReplyDirectory {
-    fn add(&mut self, number: u64, name: &OsStr, kind: FileType, stat: &FileAttr) -> bool {
-        ReplyDirectory::add(self, stat.ino, number, kind, name)
+    fn add(&mut self, cookie: u64, name: &OsStr, kind: FileType, stat: &FileAttr) -> bool {
+        ReplyDirectory::add(self, stat.ino, cookie, kind, name)
     }
 }
 
 impl DirectoryReply for ReplyDirectoryPlus {
-    fn add(&mut self, number: u64, name: &OsStr, _: FileType, stat: &FileAttr) -> bool {
-        ReplyDirectoryPlus::add(self, stat.ino, number, name, &TTL, stat, GENERATION)
+    fn add(&mut self, cookie: u64, name: &OsStr, _: FileType, stat: &FileAttr) -> bool {
+        ReplyDirectoryPlus::add(self, stat.ino, cookie, name, &TTL, stat, GENERATION)
     }
 }
 
-/// Returns the reply for a name that does not exist, which the kernel caches like an existing one. Source:
-/// fuse_lookup_name, nodeid 0.
-pub(crate) fn nothing() -> FileAttr {
+/// Returns a negative lookup entry, which the kernel caches like a positive entry. See nodeid 0 in
+/// `fuse_lookup_name`.
+pub(crate) fn negative_entry() -> FileAttr {
     let ino = INodeNo(0);
     let time = SystemTime::UNIX_EPOCH;
     let kind = FileType::RegularFile;

@@ -1,6 +1,6 @@
-//! Counts the requests of the kernel: how many of each operation, how long they took, and how many failed.
+//! Per-operation metrics for kernel requests: counts, latencies and failures.
 
-use crate::COMMAND;
+use crate::COMMAND_XATTR;
 use larder_core::DurationHistogram;
 use std::ffi::OsStr;
 use std::fmt;
@@ -10,10 +10,11 @@ use std::time::Duration;
 /// Defines [`Op`], and the name of each operation in the log and in metrics.
 macro_rules! operations {
     ($($op:ident $name:literal,)*) => {
-        /// An operation of the kernel. `forget`, which has no answer, and `ioctl`, which is always refused,
-        /// are not among them. Source: include/uapi/linux/fuse.h, fuse_opcode.
+        /// A FUSE operation (see `fuse_opcode` in include/uapi/linux/fuse.h). Excludes `forget`, which has no
+        /// reply, and `ioctl`, which never reaches the drive.
         ///
-        /// `HeldBy` is a `getxattr` that may have to wait for a server, also for the answer to a command.
+        /// `RemoteGetxattr` is a `getxattr` that may have to wait for a server, because it reads
+        /// `user.larder.held_by` or `COMMAND_XATTR`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(crate) enum Op {
             $($op,)*
@@ -52,7 +53,7 @@ operations! {
     Statfs "statfs",
     Setxattr "setxattr",
     Getxattr "getxattr",
-    HeldBy "getxattr_held_by",
+    RemoteGetxattr "getxattr_held_by",
     Listxattr "listxattr",
     Removexattr "removexattr",
     Fallocate "fallocate",
@@ -62,51 +63,51 @@ operations! {
 
 impl Op {
     /// Returns the operation that reads the extended attribute `name`.
-    pub(crate) fn of_xattr(name: &OsStr) -> Self {
-        if name == "user.larder.held_by" || name == COMMAND { Op::HeldBy } else { Op::Getxattr }
+    pub(crate) fn for_xattr(name: &OsStr) -> Self {
+        if name == "user.larder.held_by" || name == COMMAND_XATTR { Op::RemoteGetxattr } else { Op::Getxattr }
     }
 
-    /// Returns the name in the log and in metrics.
+    /// Returns the name of the operation as it appears in the log and in metrics.
     pub(crate) fn name(self) -> &'static str {
         NAMES[self as usize]
     }
 }
 
-/// Counters of the requests of any number of mounts.
-pub struct Requests {
+/// Request metrics, which any number of mounts can share.
+pub struct RequestMetrics {
     in_flight: AtomicU64,
     operations: [OperationCounts; NAMES.len()],
-    /// The second in which a time-out was logged last.
-    logged_s: AtomicU64,
+    /// The second in which a timeout was last logged.
+    last_timeout_log_s: AtomicU64,
 }
 
 /// Counters of one operation.
 #[derive(Default)]
 pub struct OperationCounts {
-    /// Times from the arrival of a request until its answer is known, including the wait for a thread.
+    /// Time from a request's arrival until its result is known, including any wait for a thread.
     pub durations: DurationHistogram,
-    /// Requests that were refused for a reason that programs expect, such as ENOENT.
-    pub refused: AtomicU64,
-    /// Requests that failed through a fault, such as EIO.
+    /// Requests rejected with an error that applications expect, such as ENOENT.
+    pub rejected: AtomicU64,
+    /// Requests that failed with an unexpected error, such as EIO.
     pub failed: AtomicU64,
 }
 
-impl Default for Requests {
+impl Default for RequestMetrics {
     fn default() -> Self {
         let operations = std::array::from_fn(|_| OperationCounts::default());
-        Self { in_flight: AtomicU64::new(0), operations, logged_s: AtomicU64::new(u64::MAX) }
+        Self { in_flight: AtomicU64::new(0), operations, last_timeout_log_s: AtomicU64::new(u64::MAX) }
     }
 }
 
-/// Shows no counters: they would hide the other options of a mount.
-impl fmt::Debug for Requests {
+/// Omits the counters, which would drown out the other mount options.
+impl fmt::Debug for RequestMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Requests").finish_non_exhaustive()
+        f.debug_struct("RequestMetrics").finish_non_exhaustive()
     }
 }
 
-impl Requests {
-    /// Returns how many requests wait for an answer.
+impl RequestMetrics {
+    /// Returns the number of requests awaiting a reply.
     pub fn in_flight(&self) -> u64 {
         self.in_flight.load(Ordering::Relaxed)
     }
@@ -116,10 +117,10 @@ impl Requests {
         NAMES.iter().copied().zip(&self.operations)
     }
 
-    /// Returns true for the first time-out in a second. Without its server, a device refuses thousands of
-    /// reads in that time.
-    pub(crate) fn logs_timeout(&self, now: Duration) -> bool {
-        self.logged_s.swap(now.as_secs(), Ordering::Relaxed) != now.as_secs()
+    /// Returns true for the first timeout in each second. This rate limits logging, because a device that has
+    /// lost its server can fail thousands of reads per second.
+    pub(crate) fn should_log_timeout(&self, now: Duration) -> bool {
+        self.last_timeout_log_s.swap(now.as_secs(), Ordering::Relaxed) != now.as_secs()
     }
 
     pub(crate) fn counts_for(&self, op: Op) -> &OperationCounts {
@@ -130,7 +131,7 @@ impl Requests {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn end(&self) {
+    pub(crate) fn finish(&self) {
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -1,13 +1,13 @@
-//! A mount from its start to its end: its threads, notifications and unmounting.
+//! The lifecycle of a mount: starting its threads, subscribing to changes, and unmounting.
 
 use crate::FuseOptions;
 use crate::adapter::Adapter;
 use crate::cache::invalidator::DriveAccess;
-use crate::cache::notices::Notices;
+use crate::cache::notifier::KernelNotifier;
+use crate::mount::mount_point::MountPoint;
 use crate::mount::mount_stack::Attached;
 use crate::mount::mountinfo::DeviceNumber;
 use crate::mount::passed_mount::PassedMount;
-use crate::mount::point::Point;
 use crate::mount::supervisor::{SupervisedMount, Supervisor};
 use crate::mount::{attach, mount_stack, mountinfo};
 use crate::operation::Dispatcher;
@@ -25,17 +25,17 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Grace period for processes that use a mount when it ends. After that, their requests are aborted. A
-/// program that is asked to stop has 5 s in total.
-const BUSY_WAIT: Duration = Duration::from_secs(2);
-/// Time limit for the threads to end after the connection was aborted.
-const CUT_WAIT: Duration = Duration::from_secs(30);
-/// The maximum time that a change through another door waits until the kernel has been notified of names and
-/// attributes, and the same again for pages. A notification takes some 20 µs; if one takes longer, a process
-/// is holding it up.
-const NOTIFY_WAIT: Duration = Duration::from_millis(100);
-/// The most names in the root that are dropped one by one when all caches are invalidated.
-const ROOT_NAMES_MAX: usize = 100_000;
+/// Grace period for processes still using a mount when it is unmounted, after which their requests are
+/// aborted. The whole shutdown has to finish within 5 s.
+const BUSY_GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// How long to wait for the threads to exit after the connection is aborted.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a commit from another frontend waits for the kernel to be notified of names and attributes, and
+/// again for pages. A notification normally takes about 20 µs, so a longer delay means that a process is
+/// blocking it.
+const NOTIFY_TIMEOUT: Duration = Duration::from_millis(100);
+/// Maximum number of root entries to invalidate individually when all caches are dropped.
+const MAX_ROOT_NAMES: usize = 100_000;
 
 /// A mounted drive. It can have several mount points. Dropping it unmounts all of them.
 pub struct FuseMount {
@@ -45,38 +45,37 @@ pub struct FuseMount {
     /// The source in the table of mounts.
     source: PathBuf,
     /// The folder that the mount hides; `None` if it is unknown.
-    bare: Option<OwnedFd>,
+    underlying: Option<OwnedFd>,
     supervisor: Option<Arc<Supervisor>>,
     view: Arc<View>,
     readers: Arc<RequestReaders>,
-    ended: Arc<EndFlag>,
+    closed: Arc<ClosedFlag>,
     threads: Vec<JoinHandle<()>>,
     subscription: Option<Subscription>,
 }
 
-/// A flag that is set when the connection ends: by [`FuseMount::unmount`], by umount(8), or because it was
-/// aborted.
+/// Set when the connection closes, whether through [`FuseMount::unmount`], umount(8) or an abort.
 #[derive(Default)]
-struct EndFlag {
-    ended: Mutex<bool>,
+struct ClosedFlag {
+    closed: Mutex<bool>,
     changed: Condvar,
 }
 
-impl EndFlag {
+impl ClosedFlag {
     fn set(&self) {
-        *self.ended.lock() = true;
+        *self.closed.lock() = true;
         self.changed.notify_all();
     }
 
-    fn wait(&self, limit: Option<Duration>) -> bool {
-        let mut ended = self.ended.lock();
-        match limit {
-            None => self.changed.wait_while(&mut ended, |ended| !*ended),
-            Some(limit) => {
-                self.changed.wait_while_for(&mut ended, |ended| !*ended, limit);
+    fn wait(&self, timeout: Option<Duration>) -> bool {
+        let mut closed = self.closed.lock();
+        match timeout {
+            None => self.changed.wait_while(&mut closed, |closed| !*closed),
+            Some(timeout) => {
+                self.changed.wait_while_for(&mut closed, |closed| !*closed, timeout);
             }
         }
-        *ended
+        *closed
     }
 }
 
@@ -86,7 +85,7 @@ impl EndFlag {
 /// `Unsupported` if FUSE is not available (see [`crate::is_available`]); `Exists` if a live mount is there;
 /// `NotEmpty` if the mount would hide files; errors of mount(2).
 pub fn spawn(drive: &Arc<Drive>, mountpoint: &Path, options: &FuseOptions) -> Result<FuseMount> {
-    let point = Point::for_mount(mountpoint)?;
+    let point = MountPoint::for_mount(mountpoint)?;
     let attached = mount_stack::mount(&point, options)?;
     let mountpoint = point.path().to_path_buf();
     drop(point);
@@ -107,70 +106,72 @@ pub fn serve_passed(
     serve(attached, Some(supervisor), view, mountpoint, options)
 }
 
-/// Serves a connection. `of_root` is the supervisor that came with it, if root has mounted.
+/// Serves a connection. If root made the mount, `root_supervisor` is the supervisor that root passed along
+/// with the connection.
 fn serve(
     attached: Attached,
-    of_root: Option<Supervisor>,
+    root_supervisor: Option<Supervisor>,
     view: View,
     mountpoint: PathBuf,
     options: &FuseOptions,
 ) -> Result<FuseMount> {
-    let Attached { connection, bare } = attached;
+    let Attached { connection, underlying } = attached;
     let view = Arc::new(view);
-    let failed = |e| Error::io(format!("serve the mount at {}", mountpoint.display()), e);
+    let to_error = |e| Error::io(format!("serve the mount at {}", mountpoint.display()), e);
     let readers = Arc::new(RequestReaders::new(options.threads));
     let adapter = Adapter(Dispatcher::new(view.clone(), readers.clone()));
-    let session = open_session(adapter, connection, options.threads).map_err(failed)?;
-    let entry = mountinfo::mounted_at(&mountpoint).map_err(failed)?;
+    let session = open_session(adapter, connection, options.threads).map_err(to_error)?;
+    let entry = mountinfo::mounted_at(&mountpoint).map_err(to_error)?;
     let (device, source) = entry.map(|entry| (entry.device, entry.source)).unwrap_or_default();
-    let notices = Notices::new(session.notifier(), view.mount.inodes().clone(), device);
-    view.invalidator.connect(notices.clone());
-    // Before the first request is answered, because the kernel keeps the answer until it is notified.
+    let notifier = KernelNotifier::new(session.notifier(), view.mount.inodes().clone(), device);
+    view.invalidator.connect(notifier.clone());
+    // Subscribe before handling the first request, because the kernel caches replies until it is notified.
     let subscription = Some(subscribe(&view));
-    let session = session.spawn().map_err(failed)?;
-    let is_passed = of_root.is_some();
-    let mut supervisor = of_root.map(Arc::new);
+    let session = session.spawn().map_err(to_error)?;
+    let is_passed = root_supervisor.is_some();
+    let mut supervisor = root_supervisor.map(Arc::new);
     if !is_passed {
-        attach::widen_read_ahead(device);
+        attach::raise_read_ahead(device);
     }
     if !is_passed && options.supervised {
         let [source, mountpoint] = [&source, &mountpoint].map(PathBuf::clone);
-        let server = std::process::id();
-        let mount = SupervisedMount { server, minor: device.minor, source, mountpoint, again: Vec::new() };
+        let server_pid = std::process::id();
+        let mount =
+            SupervisedMount { server_pid, minor: device.minor, source, mountpoint, remount_args: Vec::new() };
         supervisor = Some(Arc::new(Supervisor::start(&mount)?));
     }
-    let ended = Arc::new(EndFlag::default());
-    let end = ended.clone();
-    let ending = view.clone();
-    let supervising = supervisor.clone();
-    let place = mountpoint.clone();
+    let closed = Arc::new(ClosedFlag::default());
+    let closed_flag = closed.clone();
+    let session_view = view.clone();
+    let session_supervisor = supervisor.clone();
+    let path = mountpoint.clone();
     let mut threads = vec![thread("larder-mount", move || {
         if let Err(error) = session.join() {
             tracing::error!(%error, "mount connection failed");
         }
-        ending.end();
-        if let Some(supervisor) = supervising {
-            supervisor.end();
+        session_view.shut_down();
+        if let Some(supervisor) = session_supervisor {
+            supervisor.shut_down();
         }
-        // An aborted mount stays in place. If it was unmounted, the dead mounts that it covered go, too. For
-        // a server that may not unmount, root's supervisor has done this.
-        let top = mountinfo::mounted_at(&place).ok().flatten();
+        // An aborted mount stays in place. After an unmount, also remove the dead mounts that it covered. For
+        // an unprivileged server, root's supervisor has already done this.
+        let top = mountinfo::mounted_at(&path).ok().flatten();
         if !is_passed && top.is_some_and(|top| top.device != device) {
-            mount_stack::sweep(&place);
+            mount_stack::remove_dead_mounts(&path);
         }
-        end.set();
+        closed_flag.set();
     })?];
-    threads.extend(start_notifiers(&view, notices)?);
-    probe_locks(&view, device);
+    threads.extend(start_notifiers(&view, notifier)?);
+    register_lock_probe(&view, device);
     Ok(FuseMount {
         mountpoint,
         device,
         source,
-        bare,
+        underlying,
         supervisor,
         view,
         readers,
-        ended,
+        closed,
         threads,
         subscription,
     })
@@ -184,26 +185,27 @@ fn open_session(adapter: Adapter, connection: OwnedFd, threads: usize) -> std::i
     Session::from_fd(adapter, connection, fuser::SessionACL::All, config)
 }
 
-/// Queues notifications of changes through other doors, which then wait for the kernel.
+/// Subscribes the invalidator to commits. Commits from other frontends then wait until the kernel has been
+/// notified.
 fn subscribe(view: &View) -> Subscription {
-    let noting = view.invalidator.clone();
-    let settling = view.invalidator.clone();
+    let recording_invalidator = view.invalidator.clone();
+    let flushing_invalidator = view.invalidator.clone();
     let settle = move || {
-        if !settling.flush(NOTIFY_WAIT) {
+        if !flushing_invalidator.flush(NOTIFY_TIMEOUT) {
             tracing::debug!("kernel notification timed out");
         }
     };
-    let note = Box::new(move |event: &CommitEvent<'_>| noting.note(event));
-    view.drive.subscribers().subscribe(note, Some(Arc::new(settle)))
+    let on_commit = Box::new(move |event: &CommitEvent<'_>| recording_invalidator.record_commit(event));
+    view.drive.subscribers().subscribe(on_commit, Some(Arc::new(settle)))
 }
 
-/// Starts the threads that notify the kernel of changes through other doors.
-fn start_notifiers(view: &Arc<View>, notices: Notices) -> Result<[JoinHandle<()>; 2]> {
-    let notifying = view.clone();
-    let dropping = view.clone();
+/// Starts the threads that notify the kernel of changes from other frontends.
+fn start_notifiers(view: &Arc<View>, notifier: KernelNotifier) -> Result<[JoinHandle<()>; 2]> {
+    let notify_view = view.clone();
+    let pages_view = view.clone();
     Ok([
-        thread("larder-notify", move || notifying.notify_kernel())?,
-        thread("larder-pages", move || dropping.drop_pages(&notices))?,
+        thread("larder-notify", move || notify_view.notify_kernel())?,
+        thread("larder-pages", move || pages_view.drop_pages(&notifier))?,
     ])
 }
 
@@ -212,42 +214,44 @@ fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> Result<JoinHandle
     started.map_err(|e| Error::io(format!("start thread {name}"), e))
 }
 
-/// Lets other doors check whether processes hold a lock on a file. The kernel manages these locks and lists
-/// them.
-fn probe_locks(view: &Arc<View>, device: DeviceNumber) {
+/// Lets other frontends check whether a process holds a lock on a file. The kernel manages these locks and
+/// lists them in /proc/locks.
+fn register_lock_probe(view: &Arc<View>, device: DeviceNumber) {
     let invalidator = Arc::downgrade(&view.invalidator);
     let inodes = view.mount.inodes().clone();
     view.drive.files_in_use().add_probe(move |id| {
         let Some(invalidator) = invalidator.upgrade() else { return false };
-        // A lock on a replaced content does not cover the current one.
+        // A lock on replaced content does not cover the current content.
         let inode = inodes.current(id);
         invalidator.is_open(inode) && mountinfo::is_locked(device, inode.0)
     });
 }
 
 impl View {
-    /// Makes the threads return after the mount has ended.
-    fn end(&self) {
-        self.invalidator.end();
-        self.names_pool.end();
-        self.content_pool.end();
+    /// Stops the background threads after the connection has closed.
+    fn shut_down(&self) {
+        self.invalidator.shut_down();
+        self.names_pool.shut_down();
+        self.content_pool.shut_down();
     }
 
-    /// Notifies the kernel of changes through other doors, until the mount ends.
+    /// Notifies the kernel of changes from other frontends, until unmount.
     fn notify_kernel(&self) {
         let catalog: &dyn Catalog = self.drive.catalog();
         let find = |id| catalog.node(id).ok();
         let refresh = |id| self.mount.refresh(id);
         let entries = |id| {
-            let listed = catalog.list(id, None, ROOT_NAMES_MAX).unwrap_or_default();
+            let listed = catalog.list(id, None, MAX_ROOT_NAMES).unwrap_or_default();
             listed.into_iter().map(|entry| entry.name).collect()
         };
-        self.invalidator.send(&DriveAccess { find: &find, entries: &entries, refresh: &refresh });
+        self.invalidator.run(&DriveAccess { find: &find, entries: &entries, refresh: &refresh });
     }
 
-    /// Drops outdated pages from the kernel's cache, until the mount ends.
-    fn drop_pages(&self, notices: &Notices) {
-        self.invalidator.pages.run(|id| self.mount.inodes().current(id), |inode| notices.pages(inode));
+    /// Drops stale pages from the kernel's cache, until unmount.
+    fn drop_pages(&self, notifier: &KernelNotifier) {
+        self.invalidator
+            .pages
+            .run(|id| self.mount.inodes().current(id), |inode| notifier.invalidate_pages(inode));
     }
 }
 
@@ -257,15 +261,16 @@ impl FuseMount {
         &self.mountpoint
     }
 
-    /// Returns the paths at which the drive is mounted now. None are left after umount(8), although programs
-    /// may still use the mount.
-    pub fn places(&self) -> Result<Vec<PathBuf>> {
-        mountinfo::places(self.device, &self.source).map_err(|e| Error::io("read /proc/self/mountinfo", e))
+    /// Returns the drive's current mount points. The list is empty after umount(8), even if processes are
+    /// still using the mount.
+    pub fn mount_points(&self) -> Result<Vec<PathBuf>> {
+        mountinfo::mount_points(self.device, &self.source)
+            .map_err(|e| Error::io("read /proc/self/mountinfo", e))
     }
 
     /// Returns true if root made the mount for this process.
     pub fn is_passed(&self) -> bool {
-        self.supervisor.as_deref().is_some_and(Supervisor::is_of_root)
+        self.supervisor.as_deref().is_some_and(Supervisor::is_started_by_root)
     }
 
     /// Returns the minor device number. Writing to `/sys/fs/fuse/connections/<minor>/abort` aborts the
@@ -274,27 +279,27 @@ impl FuseMount {
         self.device.minor
     }
 
-    /// Counts the entries of the folder that the mount at `place` hides, up to [`crate::HIDDEN_MAX`]; `None`
-    /// if unknown.
-    pub fn hidden(&self, place: &Path) -> Option<usize> {
-        match &self.bare {
-            Some(bare) if place == self.mountpoint => {
-                mount_stack::entries(bare).ok().map(|names| names.len())
+    /// Counts the entries of the folder that the mount at `path` hides, up to [`crate::MAX_HIDDEN_ENTRIES`];
+    /// `None` if unknown.
+    pub fn hidden_entries(&self, path: &Path) -> Option<usize> {
+        match &self.underlying {
+            Some(underlying) if path == self.mountpoint => {
+                mount_stack::entries(underlying).ok().map(|names| names.len())
             }
-            _ => mount_stack::hidden_below(place),
+            _ => mount_stack::count_hidden_entries(path),
         }
     }
 
-    /// Waits until the mount has ended by [`FuseMount::unmount`], umount(8) or an aborted connection, or
-    /// until `limit` has passed. Returns true if the mount has ended.
-    pub fn wait(&self, limit: Option<Duration>) -> bool {
-        self.ended.wait(limit)
+    /// Waits until the connection is closed by [`FuseMount::unmount`], umount(8) or an abort. Returns false
+    /// if `timeout` passes first.
+    pub fn wait(&self, timeout: Option<Duration>) -> bool {
+        self.closed.wait(timeout)
     }
 
-    /// Waits until the kernel has been notified of every earlier commit through another door. Returns false
-    /// after `limit`.
-    pub fn wait_notified(&self, limit: Duration) -> bool {
-        self.view.invalidator.flush(limit)
+    /// Waits until the kernel has been notified of every earlier commit from other frontends. Returns false
+    /// if `timeout` passes first.
+    pub fn wait_notified(&self, timeout: Duration) -> bool {
+        self.view.invalidator.flush(timeout)
     }
 
     /// Commits everything written so far.
@@ -305,20 +310,20 @@ impl FuseMount {
     /// Unmounts, and commits everything that was written. If processes still use the mount, it disappears at
     /// once, and their requests fail after 2 s.
     pub fn unmount(mut self) -> Result<()> {
-        self.end()
+        self.shut_down()
     }
 
-    fn end(&mut self) -> Result<()> {
+    fn shut_down(&mut self) -> Result<()> {
         let Some(subscription) = self.subscription.take() else { return Ok(()) };
         drop(subscription);
-        self.readers.end();
-        if !self.ended.wait(Some(Duration::ZERO)) {
+        self.readers.shut_down();
+        if !self.closed.wait(Some(Duration::ZERO)) {
             self.detach();
         }
         if let Some(supervisor) = &self.supervisor {
-            supervisor.end();
+            supervisor.shut_down();
         }
-        if self.ended.wait(Some(Duration::ZERO)) || self.ended.wait(Some(CUT_WAIT)) {
+        if self.closed.wait(Some(Duration::ZERO)) || self.closed.wait(Some(ABORT_TIMEOUT)) {
             let pools = [&self.view.names_pool, &self.view.content_pool];
             let pooled = pools.into_iter().flat_map(|pool| pool.take_threads());
             for thread in self.threads.drain(..).chain(pooled) {
@@ -329,36 +334,36 @@ impl FuseMount {
         } else {
             tracing::error!(mountpoint = %self.mountpoint.display(), "mount threads did not stop");
         }
-        self.view.mount.save_last()
+        self.view.mount.final_sync()
     }
 
-    /// Unmounts. If the mount is still in use after a while, here or in a container that has a copy of it,
-    /// aborts the connection.
+    /// Unmounts. If the mount is still in use after a grace period, aborts the connection. It may be in use
+    /// by local processes, or by a container that has a copy of the mount.
     fn detach(&self) {
-        let switch = attach::Switch::open(self.device.minor);
-        match self.supervisor.as_ref().filter(|supervisor| supervisor.is_of_root()) {
-            // If the mount stays in use, `Supervisor::end` aborts the connection.
+        let abort_file = attach::AbortFile::open(self.device.minor);
+        match self.supervisor.as_ref().filter(|supervisor| supervisor.is_started_by_root()) {
+            // If the mount stays in use, `Supervisor::shut_down` aborts the connection.
             Some(supervisor) => supervisor.unmount(),
             None => {
-                for place in self.places().unwrap_or_default() {
-                    if let Err(error) = crate::unmount(&place) {
-                        tracing::error!(%error, "unmounting failed");
+                for path in self.mount_points().unwrap_or_default() {
+                    if let Err(error) = crate::unmount(&path) {
+                        tracing::error!(%error, "failed to unmount");
                     }
                 }
             }
         }
-        if !self.ended.wait(Some(BUSY_WAIT))
-            && let Some(switch) = switch
+        if !self.closed.wait(Some(BUSY_GRACE_PERIOD))
+            && let Some(abort_file) = abort_file
         {
-            switch.cut();
+            abort_file.abort();
         }
     }
 }
 
 impl Drop for FuseMount {
     fn drop(&mut self) {
-        if let Err(error) = self.end() {
-            tracing::error!(%error, "saving the last changes failed");
+        if let Err(error) = self.shut_down() {
+            tracing::error!(%error, "failed to save the last changes");
         }
     }
 }

@@ -1,22 +1,23 @@
-//! Converts nodes to `struct stat`. Answers go through `View::attr_of`, which sets the inode number: a file
-//! gets another one if its content is replaced while it is open.
+//! Converts nodes to `struct stat`. Replies should use `View::attr`, which also sets the right inode
+//! number, because a file is renumbered if its content is replaced while it is open.
 
 use fuser::{FileAttr, FileType, INodeNo};
-use larder_core::{FILE_MAX_BYTES, Node, NodeContent, NodeKind, Timestamp};
+use larder_core::{MAX_FILE_BYTES, Node, NodeContent, NodeKind, Timestamp};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The value of st_blksize. stdio and cp write in pieces of this size, and each piece is one request.
+/// The value of st_blksize. stdio and cp use it as their write size, and each write is one request.
 const BLOCK_BYTES: u32 = 64 * 1024;
-/// The size of a folder, as on ext4. Some programs take 0 for "does not exist".
+/// The reported size of a folder, as on ext4. Some applications treat 0 as "does not exist".
 const FOLDER_BYTES: u64 = 4096;
 /// The unit of st_blocks. Source: stat(2).
 const SECTOR_BYTES: u64 = 512;
 
 /// Returns the attributes of `node` for stat(2).
-pub(crate) fn stat_of(node: &Node) -> FileAttr {
+pub(crate) fn to_file_attr(node: &Node) -> FileAttr {
     let (size, allocated) = match &node.content {
-        // The kernel fails every call on a larger file, even its removal, and a server may report one.
-        NodeContent::File(head) => (head.size_bytes.min(FILE_MAX_BYTES), head.allocated_bytes),
+        // Clamp the size. A server may report a larger file, and the kernel would fail every call on it, even
+        // unlink.
+        NodeContent::File(root) => (root.size_bytes.min(MAX_FILE_BYTES), root.allocated_bytes),
         _ if node.is_folder() => (FOLDER_BYTES, 0),
         _ => (node.size_bytes(), 0),
     };
@@ -59,10 +60,10 @@ pub(crate) fn system_time(time: Timestamp) -> SystemTime {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_core::{Head, NodeId};
+    use larder_core::{ManifestRoot, NodeId};
 
     #[test]
-    fn sizes_are_capped_at_the_maximum_of_the_kernel() {
+    fn sizes_are_capped_at_the_kernel_maximum() {
         let time = Timestamp(0);
         let node = |size_bytes| Node {
             id: NodeId(2),
@@ -79,8 +80,8 @@ mod tests {
             parent: NodeId::ROOT,
             name: None,
             draft: false,
-            content: NodeContent::File(Head { size_bytes, ..Head::default() }),
+            content: NodeContent::File(ManifestRoot { size_bytes, ..ManifestRoot::default() }),
         };
-        assert_eq!([5, u64::MAX].map(|size| stat_of(&node(size)).size), [5, i64::MAX as u64]);
+        assert_eq!([5, u64::MAX].map(|size| to_file_attr(&node(size)).size), [5, i64::MAX as u64]);
     }
 }

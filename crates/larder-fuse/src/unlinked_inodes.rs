@@ -9,15 +9,15 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The most nodes that are kept; beyond that, the one with the lowest id is dropped. The kernel releases most
-/// within a millisecond.
-const INODES_MAX: usize = 65_536;
+/// Maximum number of retained nodes. Beyond this, the lowest inode number is dropped. The kernel forgets most
+/// unlinked inodes within a millisecond.
+const MAX_INODES: usize = 65_536;
 
 #[derive(Default)]
 pub(crate) struct UnlinkedInodes {
     stats: Mutex<BTreeMap<u64, FileAttr>>,
-    /// The size of `stats`. It lets [`UnlinkedInodes::forget`], which is called for each removed file, return
-    /// without the lock.
+    /// The number of entries in `stats`. While it is 0, [`UnlinkedInodes::forget`], which is called for each
+    /// removed file, can return without taking the lock.
     len: AtomicUsize,
 }
 
@@ -26,7 +26,7 @@ impl UnlinkedInodes {
     pub(crate) fn add(&self, stat: FileAttr, now: Timestamp) {
         let mut stats = self.stats.lock();
         stats.insert(stat.ino.0, FileAttr { nlink: 0, ctime: system_time(now), ..stat });
-        if stats.len() > INODES_MAX {
+        if stats.len() > MAX_INODES {
             stats.pop_first();
         }
         self.len.store(stats.len(), Ordering::Release);

@@ -1,13 +1,13 @@
-//! The state that all requests of a mount share. `names`, `content`, `attributes`, `listing` and `xattrs` add
-//! the requests as methods.
+//! The state shared by all requests of a mount. `names`, `content`, `attributes`, `listing` and `xattrs`
+//! implement the request handlers as methods on `View`.
 
 use crate::cache::invalidator::Invalidator;
 use crate::dir_cursor::OpenFolders;
 use crate::errno::{Failure, FuseResult};
 use crate::owners::Owners;
-use crate::requests::Requests;
+use crate::requests::RequestMetrics;
 use crate::running_executables::RunningExecutables;
-use crate::stat::stat_of;
+use crate::stat::to_file_attr;
 use crate::threads::blocking_pool::{self, BlockingPool};
 use crate::unlinked_inodes::UnlinkedInodes;
 use crate::{FolderCommand, FuseOptions};
@@ -25,7 +25,7 @@ pub(crate) struct SentCommand {
     pub(crate) command: Vec<u8>,
 }
 
-/// A mounted drive, with the state that FUSE needs in addition.
+/// A mounted drive plus its FUSE-specific state.
 pub(crate) struct View {
     pub(crate) drive: Arc<Drive>,
     pub(crate) mount: Mount,
@@ -37,15 +37,15 @@ pub(crate) struct View {
     /// The threads for requests about content that may wait for another machine.
     pub(crate) content_pool: Arc<BlockingPool>,
     pub(crate) running_executables: RunningExecutables,
-    /// The threads whose last open was refused because the content was replaced.
-    pub(crate) refused_threads: Mutex<HashSet<u32>>,
-    pub(crate) requests: Arc<Requests>,
+    /// Threads whose last open was rejected because the content had been replaced.
+    pub(crate) rejected_threads: Mutex<HashSet<u32>>,
+    pub(crate) requests: Arc<RequestMetrics>,
     pub(crate) owners: Owners,
     /// See [`FuseOptions::allow_idmap`].
     pub(crate) allows_idmap: bool,
-    /// Carries out the commands of users.
+    /// The handler for user commands.
     pub(crate) command: Option<FolderCommand>,
-    /// Commands whose answers were not read yet, by the user and the thread.
+    /// Commands whose responses have not been read yet, keyed by uid and thread.
     pub(crate) commands: Mutex<BTreeMap<(u32, u32), SentCommand>>,
     /// True once a file with set-id bits or capabilities was found. Until then, writes need not check for
     /// them.
@@ -66,10 +66,10 @@ impl View {
             folders,
             unlinked_inodes,
             invalidator,
-            names_pool: BlockingPool::new(blocking_pool::NAMES_MAX),
-            content_pool: BlockingPool::new(blocking_pool::CONTENT_MAX),
+            names_pool: BlockingPool::new(blocking_pool::MAX_NAME_THREADS),
+            content_pool: BlockingPool::new(blocking_pool::MAX_CONTENT_THREADS),
             running_executables,
-            refused_threads: Mutex::default(),
+            rejected_threads: Mutex::default(),
             requests: options.requests.clone(),
             owners: Owners::from_options(options),
             allows_idmap: options.allow_idmap,
@@ -79,28 +79,29 @@ impl View {
         }
     }
 
-    /// Returns true if a part of the drive may be on other machines. On a server, that begins with the first
-    /// published file.
+    /// Returns true if some of the drive's data may be on other machines. On a server, this becomes true once
+    /// the project has device-hosted content.
     pub(crate) fn may_fetch(&self) -> bool {
-        self.drive.fetches() || self.drive.held().any()
+        self.drive.is_remote() || self.drive.hosted().is_enabled()
     }
 
     /// Returns the attributes of `node`, to be sent to the kernel.
-    pub(crate) fn attr_of(&self, node: &Node) -> FileAttr {
-        self.attr_as(node, self.mount.inodes().current(node.id))
+    pub(crate) fn attr(&self, node: &Node) -> FileAttr {
+        self.attr_with_inode(node, self.mount.inodes().current(node.id))
     }
 
-    /// Returns the attributes of `node` under the number `inode`.
-    pub(crate) fn attr_as(&self, node: &Node, inode: Inode) -> FileAttr {
+    /// Returns the attributes of `node`, reported with the inode number `inode`.
+    pub(crate) fn attr_with_inode(&self, node: &Node, inode: Inode) -> FileAttr {
         if node.mode & 0o6000 != 0 && !self.may_have_privileges() {
             self.has_privileges.store(true, Ordering::Relaxed);
         }
-        self.owners.shown(FileAttr { ino: INodeNo(inode.0), ..stat_of(node) })
+        self.owners.apply(FileAttr { ino: INodeNo(inode.0), ..to_file_attr(node) })
     }
 
-    /// Returns the node of `inode` for a change. Fails for an inode whose content was replaced.
-    pub(crate) fn changeable(&self, inode: u64) -> FuseResult<NodeId> {
-        Ok(self.mount.changeable(Inode(inode))?)
+    /// Returns the node of `inode` for a request that modifies it. Fails for an inode whose content was
+    /// replaced.
+    pub(crate) fn node_for_write(&self, inode: u64) -> FuseResult<NodeId> {
+        Ok(self.mount.node_for_write(Inode(inode))?)
     }
 
     /// Returns the folder with this inode number.
@@ -108,23 +109,24 @@ impl View {
         self.mount.inodes().folder(Inode(inode))
     }
 
-    /// Returns the node of `inode`, also if the inode stands for a replaced content of that node.
+    /// Returns the node of `inode`, even if the inode refers to replaced content.
     pub(crate) fn node_id(&self, inode: u64) -> FuseResult<NodeId> {
         match self.mount.inodes().find(Inode(inode)) {
             InodeTarget::Current(id) | InodeTarget::Replaced(id) => Ok(id),
-            InodeTarget::Gone => Err(fuser::Errno::ESTALE.into()),
+            InodeTarget::Unknown => Err(fuser::Errno::ESTALE.into()),
         }
     }
 
     /// Returns true if the kernel may not know the newest change of a node yet.
     pub(crate) fn is_stale(&self, id: NodeId) -> bool {
-        // Check the drive first: a commit that it no longer reports has reached `invalidator` by then.
+        // Check the drive first. Once it no longer reports a commit as pending, that commit has reached
+        // `invalidator`.
         self.drive.subscribers().has_pending_notification() || self.invalidator.is_stale(id)
     }
 
-    /// Returns true if a folder was deleted and the kernel may not know that yet. After ESTALE, the kernel
-    /// looks up the path again. It may lead to another folder by now: folders of one name that two devices
-    /// have created become one.
+    /// Returns true if a folder was deleted and the kernel may not know that yet. Callers then return ESTALE,
+    /// so that the kernel looks up the path again. The path may now refer to another folder, because
+    /// same-named folders created on two devices are merged.
     pub(crate) fn is_outdated_folder(&self, id: NodeId) -> bool {
         self.is_stale(id) && self.mount.node(id).is_ok_and(|folder| folder.nlink == 0)
     }
@@ -137,8 +139,9 @@ impl View {
         error.into()
     }
 
-    /// Checks whether a file that is opened for writing has capabilities, which its attributes do not show.
-    pub(crate) fn look_for_capabilities(&self, id: NodeId) {
+    /// Sets `has_privileges` if a file being opened for writing has capabilities, which its mode does not
+    /// reveal.
+    pub(crate) fn detect_capabilities(&self, id: NodeId) {
         let has_capabilities = || privileges::has_capabilities(self.drive.catalog(), id).unwrap_or(true);
         if !self.may_have_privileges() && has_capabilities() {
             self.has_privileges.store(true, Ordering::Relaxed);

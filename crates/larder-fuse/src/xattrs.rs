@@ -1,9 +1,9 @@
 //! Extended attributes, and the virtual ones that describe a file to tools: `user.larder.*`.
 
-use crate::COMMAND;
+use crate::COMMAND_XATTR;
 use crate::attributes::CallingProcess;
 use crate::errno::{self, FuseResult};
-use crate::stat::stat_of;
+use crate::stat::to_file_attr;
 use crate::view::{SentCommand, View};
 use fuser::{Errno, FileAttr};
 use larder_core::{ErrorKind, Node, NodeId, name};
@@ -13,23 +13,23 @@ use larder_store::catalog::{Attrs, XattrMode, versions};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
-/// The supported namespaces. Of a fourth one, `system.`, only POSIX ACLs are supported. Source: xattr(7).
+/// The supported namespaces. In the `system.` namespace, only POSIX ACLs are supported. See xattr(7).
 const NAMESPACES: [&[u8]; 3] = [b"user.", b"trusted.", b"security."];
 /// The set-gid bit of a mode. Source: inode(7).
 const SET_GID: u16 = 0o2000;
 /// The permission bits of a mode.
 const PERMISSIONS: u16 = 0o777;
-/// The rights to read a file, and to enter a folder, in one digit of a mode.
+/// The read and search permission bits within one octal digit of a mode.
 const READ: u16 = 0o4;
-const ENTER: u16 = 0o1;
+const SEARCH: u16 = 0o1;
 /// The prefix of the virtual attributes. They are not listed, so that tools which copy a tree do not try to
 /// copy them.
 const VIRTUAL_PREFIX: &[u8] = b"user.larder.";
 
-/// The most commands whose answers were not read yet. Each has up to 64 KiB.
-const COMMANDS_MAX: usize = 1024;
-/// The most of them that the same user has sent.
-const COMMANDS_OF_USER_MAX: usize = 16;
+/// Maximum number of commands whose responses have not been read yet. Each takes up to 64 KiB.
+const MAX_COMMANDS: usize = 1024;
+/// Maximum number of such commands per user.
+const MAX_COMMANDS_PER_USER: usize = 16;
 
 /// The arguments of setxattr(2).
 pub(crate) struct SetxattrArgs {
@@ -38,9 +38,9 @@ pub(crate) struct SetxattrArgs {
     pub(crate) flags: i32,
 }
 
-/// Checks that an attribute is in a supported namespace, and returns its name. A mount whose permissions no
-/// one checks has no ACLs.
-fn supported(name: &OsStr, has_acls: bool) -> FuseResult<&[u8]> {
+/// Checks that an attribute is in a supported namespace, and returns its name. ACLs are unsupported in a
+/// mount without permission checks.
+fn check_supported(name: &OsStr, has_acls: bool) -> FuseResult<&[u8]> {
     let name = name.as_bytes();
     let is_acl = has_acls && [acl::ACCESS, acl::DEFAULT].contains(&name);
     if is_acl || NAMESPACES.iter().any(|space| name.len() > space.len() && name.starts_with(space)) {
@@ -52,147 +52,149 @@ fn supported(name: &OsStr, has_acls: bool) -> FuseResult<&[u8]> {
     }
 }
 
-fn settable(name: &OsStr, has_acls: bool) -> FuseResult<&[u8]> {
-    let name = supported(name, has_acls)?;
+fn check_settable(name: &OsStr, has_acls: bool) -> FuseResult<&[u8]> {
+    let name = check_supported(name, has_acls)?;
     if name.starts_with(VIRTUAL_PREFIX) { Err(Errno::EPERM.into()) } else { Ok(name) }
 }
 
 impl View {
     pub(crate) fn xattr(&self, caller: &CallingProcess, id: u64, name: &OsStr) -> FuseResult<Vec<u8>> {
-        if name == COMMAND {
-            return self.answer(caller, id);
+        if name == COMMAND_XATTR {
+            return self.run_command(caller, id);
         }
-        let name = supported(name, self.owners.are_checked())?;
+        let name = check_supported(name, self.owners.are_checked())?;
         if let Some(virtual_name) = name.strip_prefix(VIRTUAL_PREFIX) {
             return self.virtual_xattr(Inode(id), virtual_name);
         }
-        let value = self.mount.xattr(self.node_id(id)?, name).map_err(errno::of_xattr)?;
+        let value = self.mount.xattr(self.node_id(id)?, name).map_err(errno::from_xattr_error)?;
         if name != acl::ACCESS {
             return Ok(value);
         }
-        // The kernel also enforces what this returns.
-        Ok(Acl::decode(&value)?.shown(self.mount.node_at(Inode(id))?.mode).encode())
+        // Apply the current mode to the stored ACL, because the kernel enforces the ACL that is returned
+        // here.
+        Ok(Acl::decode(&value)?.with_mode(self.mount.inode_node(Inode(id))?.mode).encode())
     }
 
     /// Returns the names, each followed by a NUL, as in listxattr(2).
-    pub(crate) fn xattrs(&self, id: u64, by_root: bool) -> FuseResult<Vec<u8>> {
+    pub(crate) fn xattrs(&self, id: u64, is_root: bool) -> FuseResult<Vec<u8>> {
         let names = self.mount.xattrs(self.node_id(id)?)?;
-        let is_shown = |name: &[u8]| supported(OsStr::from_bytes(name), self.owners.are_checked()).is_ok();
-        let mut answer = Vec::new();
+        let is_shown =
+            |name: &[u8]| check_supported(OsStr::from_bytes(name), self.owners.are_checked()).is_ok();
+        let mut listing = Vec::new();
         for name in names.iter().filter(|name| is_shown(name)) {
-            if by_root || !name.starts_with(b"trusted.") {
-                answer.extend_from_slice(name);
-                answer.push(0);
+            if is_root || !name.starts_with(b"trusted.") {
+                listing.extend_from_slice(name);
+                listing.push(0);
             }
         }
-        Ok(answer)
+        Ok(listing)
     }
 
-    pub(crate) fn set_xattr(
-        &self,
-        caller: &CallingProcess,
-        id: u64,
-        wanted: &SetxattrArgs,
-    ) -> FuseResult<()> {
-        let mode = match wanted.flags {
+    pub(crate) fn set_xattr(&self, caller: &CallingProcess, id: u64, args: &SetxattrArgs) -> FuseResult<()> {
+        let mode = match args.flags {
             0 => XattrMode::Any,
             libc::XATTR_CREATE => XattrMode::Create,
             libc::XATTR_REPLACE => XattrMode::Replace,
             _ => return Err(Errno::EINVAL.into()),
         };
-        if wanted.name == COMMAND {
-            return self.keep_command(caller, id, &wanted.value);
+        if args.name == COMMAND_XATTR {
+            return self.store_command(caller, id, &args.value);
         }
-        let name = settable(&wanted.name, self.owners.are_checked())?;
+        let name = check_settable(&args.name, self.owners.are_checked())?;
         if name == acl::ACCESS {
-            return self.set_acl(caller, id, &wanted.value);
+            return self.set_acl(caller, id, &args.value);
         }
         self.record_xattr(name);
-        let xattr = Xattr { mode, ..Xattr::new(name, &wanted.value) };
-        let set = self.mount.set_xattr(&caller.actor, self.changeable(id)?, xattr);
-        set.map_err(errno::of_xattr)
+        let xattr = Xattr { mode, ..Xattr::new(name, &args.value) };
+        let result = self.mount.set_xattr(&caller.actor, self.node_for_write(id)?, xattr);
+        result.map_err(errno::from_xattr_error)
     }
 
-    /// Keeps a command until its caller reads the answer. It cannot be carried out here: the kernel has the
-    /// folder locked, and would learn of changes in it too late.
-    fn keep_command(&self, caller: &CallingProcess, folder: u64, command: &[u8]) -> FuseResult<()> {
+    /// Stores a command until its caller reads the response. The command cannot run now, because the kernel
+    /// holds the folder's lock during setxattr, and so could not be notified in time of the changes that the
+    /// command makes in the folder.
+    fn store_command(&self, caller: &CallingProcess, folder: u64, command: &[u8]) -> FuseResult<()> {
         let uid = caller.actor.uid;
         let mut commands = self.commands.lock();
-        // Who never reads the answers takes places only from own commands.
-        let own: Vec<(u32, u32)> = commands.range((uid, 0)..=(uid, u32::MAX)).map(|(key, _)| *key).collect();
-        if own.len() >= COMMANDS_OF_USER_MAX {
-            commands.remove(&own[0]);
-        } else if commands.len() >= COMMANDS_MAX {
+        // A user who never reads responses displaces only their own commands once they reach the per-user
+        // limit.
+        let own_commands: Vec<(u32, u32)> =
+            commands.range((uid, 0)..=(uid, u32::MAX)).map(|(key, _)| *key).collect();
+        if own_commands.len() >= MAX_COMMANDS_PER_USER {
+            commands.remove(&own_commands[0]);
+        } else if commands.len() >= MAX_COMMANDS {
             commands.pop_first();
         }
         commands.insert((uid, caller.thread), SentCommand { folder, command: command.to_vec() });
         Ok(())
     }
 
-    /// Carries out the command that the caller has sent to `folder`.
-    fn answer(&self, caller: &CallingProcess, folder: u64) -> FuseResult<Vec<u8>> {
+    /// Runs the command that the caller previously sent to `folder`, and returns its response.
+    fn run_command(&self, caller: &CallingProcess, folder: u64) -> FuseResult<Vec<u8>> {
         let sent = self.commands.lock().remove(&(caller.actor.uid, caller.thread));
         match (self.command, sent) {
-            (Some(carry_out), Some(sent)) if sent.folder == folder => {
+            (Some(handler), Some(sent)) if sent.folder == folder => {
                 let may_read = |node: &Node| self.may_read(caller, node);
-                Ok(carry_out(&self.drive, self.changeable(folder)?, &sent.command, &may_read))
+                Ok(handler(&self.drive, self.node_for_write(folder)?, &sent.command, &may_read))
             }
             _ => Err(Errno::ENODATA.into()),
         }
     }
 
-    /// Returns true if the caller may read `node`, and enter the folders above it. It may be deleted, or at
-    /// any place. Of a node with an access control list, only the owner is sure to have the right.
+    /// Returns true if the caller may read `node` and search all its ancestors. The node may be deleted or
+    /// anywhere in the tree. ACLs are not evaluated, so only the owner is granted access to a node that has
+    /// an ACL.
     fn may_read(&self, caller: &CallingProcess, node: &Node) -> bool {
         if !self.owners.are_checked() || caller.actor.uid == 0 {
             return true;
         }
-        let has = |node: &Node, right: u16| {
-            let FileAttr { perm, uid, gid, .. } = self.owners.shown(stat_of(node));
+        let has_permission = |node: &Node, permission: u16| {
+            let FileAttr { perm, uid, gid, .. } = self.owners.apply(to_file_attr(node));
             if uid == caller.actor.uid {
-                return perm >> 6 & right != 0;
+                return perm >> 6 & permission != 0;
             }
-            let list = self.mount.xattr(node.id, acl::ACCESS);
-            let has_none = list.is_err_and(|error| error.kind() == ErrorKind::NotFound);
-            let granted = if caller.is_in(gid) { perm >> 3 } else { perm };
-            has_none && granted & right != 0
+            let stored_acl = self.mount.xattr(node.id, acl::ACCESS);
+            let has_no_acl = stored_acl.is_err_and(|error| error.kind() == ErrorKind::NotFound);
+            let granted = if caller.is_in_group(gid) { perm >> 3 } else { perm };
+            has_no_acl && granted & permission != 0
         };
-        if !has(node, READ) {
+        if !has_permission(node, READ) {
             return false;
         }
-        let mut above = node.parent;
-        for _ in 0..name::DEPTH_MAX {
-            if above == NodeId::ROOT {
+        let mut ancestor = node.parent;
+        for _ in 0..name::MAX_PATH_DEPTH {
+            if ancestor == NodeId::ROOT {
                 return true;
             }
-            match self.drive.catalog().node(above) {
-                Ok(folder) if has(&folder, ENTER) => above = folder.parent,
+            match self.drive.catalog().node(ancestor) {
+                Ok(folder) if has_permission(&folder, SEARCH) => ancestor = folder.parent,
                 _ => return false,
             }
         }
         false
     }
 
-    /// Sets the ACL of a file, and the mode that goes with it. The kernel has checked that the caller may.
+    /// Sets a file's ACL and the corresponding mode. The kernel has already checked that the caller is
+    /// allowed to.
     fn set_acl(&self, caller: &CallingProcess, id: u64, value: &[u8]) -> FuseResult<()> {
         let acl = Acl::decode(value)?;
-        let node = self.mount.node(self.changeable(id)?)?;
+        let node = self.mount.node(self.node_for_write(id)?)?;
         let mut mode = node.mode & !PERMISSIONS | acl.permissions();
-        // Source: posix_acl_update_mode of the kernel.
-        if !caller.is_in(node.gid) {
+        // Clear the set-gid bit as the kernel's `posix_acl_update_mode` does.
+        if !caller.is_in_group(node.gid) {
             mode &= !SET_GID;
         }
         let actor = &caller.actor;
         let attrs = Attrs { mode: Some(mode), ..Attrs::default() };
         let set_mode = || self.mount.set_attrs(actor, node.id, attrs).map(drop);
-        // In this order, no user gets more rights in between.
-        if !acl.is_mode() {
+        // The order in which the ACL and the mode are set ensures that no user temporarily gains permissions.
+        if !acl.is_minimal() {
             self.mount.set_xattr(actor, node.id, Xattr::new(acl::ACCESS, &acl.encode()))?;
             return Ok(set_mode()?);
         }
         set_mode()?;
-        // `cp -a` sets an ACL without entries on every file. Most have none, and looking is cheaper than a
-        // commit.
+        // `cp -a` sets a minimal ACL on every file. Most files have no stored ACL to remove, and a lookup is
+        // cheaper than a commit.
         let found = self.mount.xattr(node.id, acl::ACCESS);
         match found.and_then(|_| self.mount.remove_xattr(actor, node.id, acl::ACCESS)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
@@ -201,28 +203,31 @@ impl View {
     }
 
     pub(crate) fn remove_xattr(&self, actor: &Actor, id: u64, name: &OsStr) -> FuseResult<()> {
-        let removed =
-            self.mount.remove_xattr(actor, self.changeable(id)?, settable(name, self.owners.are_checked())?);
-        removed.map_err(errno::of_xattr)
+        let removed = self.mount.remove_xattr(
+            actor,
+            self.node_for_write(id)?,
+            check_settable(name, self.owners.are_checked())?,
+        );
+        removed.map_err(errno::from_xattr_error)
     }
 
     fn virtual_xattr(&self, inode: Inode, name: &[u8]) -> FuseResult<Vec<u8>> {
-        let node = self.mount.node_at(inode)?;
+        let node = self.mount.inode_node(inode)?;
         if let (b"pinned" | b"why", Some(placements)) = (name, self.drive.placements()) {
             let decision = placements.decide(self.drive.catalog(), &node)?;
             return Ok(match name {
                 b"pinned" if decision.placement == Placement::Pinned => b"yes".to_vec(),
                 b"pinned" => b"no".to_vec(),
-                _ => placements.why(decision).into_bytes(),
+                _ => placements.explain(decision).into_bytes(),
             });
         }
-        let text = match (name, node.head()) {
-            (b"state", _) => self.drive.local_state(&node)?.0.word().to_owned(),
+        let text = match (name, node.manifest_root()) {
+            (b"state", _) => self.drive.local_state(&node)?.0.label().to_owned(),
             (b"percent", Some(_)) => self.drive.local_state(&node)?.1.to_string(),
             (b"why", _) => "stored in this drive".to_owned(),
-            (b"hash", Some(head)) => head.etag(),
+            (b"hash", Some(root)) => root.etag(),
             (b"held_by", Some(_)) => {
-                let devices = self.drive.held_by(&node)?;
+                let devices = self.drive.host_names(&node)?;
                 if devices.is_empty() {
                     return Err(Errno::ENODATA.into());
                 }
@@ -231,7 +236,7 @@ impl View {
             (b"versions", Some(_)) => {
                 let mut count = 0_usize;
                 for old in versions(self.drive.catalog(), node.id) {
-                    // Of a version that was deleted for good, only the time remains.
+                    // A permanently deleted version leaves only its timestamp behind, so do not count it.
                     count += usize::from(!old?.is_expired());
                 }
                 count.to_string()
@@ -248,21 +253,21 @@ mod tests {
 
     #[test]
     fn unknown_namespaces_are_not_supported() {
-        let empty = supported(OsStr::new("user."), true).expect_err("it names no attribute");
+        let empty = check_supported(OsStr::new("user."), true).expect_err("it names no attribute");
         assert_eq!(i32::from(empty.errno), libc::EINVAL);
         for name in ["system.other", "system.posix_acl", "plain", "os2.x"] {
-            let refused = supported(OsStr::new(name), true).expect_err(name);
-            assert_eq!(i32::from(refused.errno), libc::EOPNOTSUPP, "{name}");
+            let rejected = check_supported(OsStr::new(name), true).expect_err(name);
+            assert_eq!(i32::from(rejected.errno), libc::EOPNOTSUPP, "{name}");
         }
-        let is_supported = |name, has_acls| supported(OsStr::new(name), has_acls).is_ok();
+        let is_supported = |name, has_acls| check_supported(OsStr::new(name), has_acls).is_ok();
         assert!(is_supported("user.x", false) && is_supported("system.posix_acl_access", true));
         assert!(!is_supported("system.posix_acl_access", false));
     }
 
     #[test]
     fn virtual_attributes_cannot_be_set() {
-        let refused =
-            settable(OsStr::new("user.larder.hash"), true).expect_err("a virtual attribute is read-only");
-        assert_eq!(i32::from(refused.errno), libc::EPERM);
+        let rejected = check_settable(OsStr::new("user.larder.hash"), true)
+            .expect_err("a virtual attribute is read-only");
+        assert_eq!(i32::from(rejected.errno), libc::EPERM);
     }
 }

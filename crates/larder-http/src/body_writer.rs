@@ -1,22 +1,22 @@
-//! Writes the body of a request while it arrives.
+//! Streams a request body into a blocking sink.
 //!
-//! The arriving bytes are collected into batches. A job on a blocking thread writes each batch while the next
-//! one arrives. So at most two batches are in memory, and a slow client never occupies a thread.
+//! Incoming bytes are collected into batches. A job on a blocking thread writes each batch while the next one
+//! is being received, so at most two batches are in memory and a slow client never ties up a thread.
 
-use crate::{Job, Lane};
+use crate::{Job, UserQueue};
 use bytes::Bytes;
 use larder_core::{Error, Result};
 
-/// Memory that such a body needs: one batch that arrives, one that is written, and the bytes that the sink
-/// keeps, such as a chunk that is being cut.
-pub const INTAKE_BYTES: usize = 3 * BATCH_BYTES;
+/// The memory needed to stream one body: the batch being received, the batch being written, and whatever the
+/// sink buffers, such as an incomplete chunk.
+pub const BODY_WRITER_BYTES: usize = 3 * BATCH_BYTES;
 /// The size at which a batch is handed to a job, in bytes.
 const BATCH_BYTES: usize = 1 << 20;
-/// The number of fragments at which a batch is handed over even if it is smaller: a client can send single
-/// bytes.
-const FRAGMENTS_MAX: usize = 4096;
-/// Shorter fragments are copied.
-const SHORT_BYTES: usize = 4096;
+/// The number of fragments (pieces of the body as they arrive from the connection) at which a batch is handed
+/// over regardless of its size, because a client could send one byte at a time.
+const MAX_FRAGMENTS: usize = 4096;
+/// Fragments shorter than this are copied, so that they do not keep their whole receive buffer alive.
+const COPY_THRESHOLD_BYTES: usize = 4096;
 
 /// A destination for a body.
 pub trait Sink: Send + 'static {
@@ -24,60 +24,65 @@ pub trait Sink: Send + 'static {
     fn write(&mut self, batch: &[Bytes]) -> Result<()>;
 }
 
-/// A body that is arriving.
-pub struct Intake<S> {
-    lane: Lane,
+/// Receives a request body and writes it to a [`Sink`] in batches.
+pub struct BodyWriter<S> {
+    queue: UserQueue,
     batch: Vec<Bytes>,
     batch_bytes: usize,
     received_bytes: u64,
     sink: SinkState<S>,
 }
 
-/// The sink, or the job that has it. The sink is boxed, because it moves to a thread and back for each batch.
+/// Where the sink currently is. The sink is boxed because it moves to a thread and back for each batch.
 enum SinkState<S> {
-    Here(Box<S>),
+    Idle(Box<S>),
     InJob(Job<Box<S>, Error>),
-    /// After an error.
-    Lost,
+    /// The sink was dropped after an error.
+    Failed,
 }
 
-/// A body that has arrived.
+/// A fully received body whose last batch has yet to be written.
 pub struct ReceivedBody<S> {
     sink: Box<S>,
-    /// The last batch, which is not written yet, so that a short body needs only one job.
-    rest: Vec<Bytes>,
+    /// The last batch. Writing it is left to the caller's job, so that a short body needs only one job.
+    last_batch: Vec<Bytes>,
 }
 
-impl<S: Sink> Intake<S> {
-    /// Begins to fill `sink`, with jobs of `lane`.
-    pub fn new(lane: &Lane, sink: S) -> Self {
-        let sink = SinkState::Here(Box::new(sink));
-        Self { lane: lane.clone(), batch: Vec::new(), batch_bytes: 0, received_bytes: 0, sink }
+impl<S: Sink> BodyWriter<S> {
+    /// Creates a writer for `sink` that runs its jobs on `queue`.
+    pub fn new(queue: &UserQueue, sink: S) -> Self {
+        let sink = SinkState::Idle(Box::new(sink));
+        Self { queue: queue.clone(), batch: Vec::new(), batch_bytes: 0, received_bytes: 0, sink }
     }
 
-    /// Returns how much has arrived.
+    /// Returns the number of bytes received so far.
     pub fn received_bytes(&self) -> u64 {
         self.received_bytes
     }
 
-    /// Adds the next bytes. Waits if the batch before the present one is not written yet.
+    /// Appends bytes to the current batch. If that fills the batch, waits until the previous batch has been
+    /// written.
     ///
     /// # Errors
-    /// Errors of [`Sink::write`] for earlier bytes; `Denied` if the user or the device has lost access;
-    /// errors of [`Lane::call`].
-    pub async fn take(&mut self, bytes: Bytes) -> Result<()> {
+    /// Errors from [`Sink::write`] for earlier bytes; `Denied` if the user or the device has lost access;
+    /// errors from [`UserQueue::call`].
+    pub async fn push(&mut self, bytes: Bytes) -> Result<()> {
         self.received_bytes += bytes.len() as u64;
         self.batch_bytes += bytes.len();
-        // A short fragment would keep the whole buffer in which it was received.
-        self.batch.push(if bytes.len() < SHORT_BYTES { Bytes::copy_from_slice(&bytes) } else { bytes });
-        if self.batch_bytes < BATCH_BYTES && self.batch.len() < FRAGMENTS_MAX {
+        // Copy short fragments, which would otherwise keep their whole receive buffer alive.
+        self.batch.push(if bytes.len() < COPY_THRESHOLD_BYTES {
+            Bytes::copy_from_slice(&bytes)
+        } else {
+            bytes
+        });
+        if self.batch_bytes < BATCH_BYTES && self.batch.len() < MAX_FRAGMENTS {
             return Ok(());
         }
         let mut sink = self.sink().await?;
         let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
-        let account_check = self.lane.account_check.clone();
-        self.sink = SinkState::InJob(self.lane.spawn(move || {
+        let account_check = self.queue.account_check.clone();
+        self.sink = SinkState::InJob(self.queue.spawn(move || {
             account_check.check()?;
             sink.write(&batch)?;
             Ok(sink)
@@ -85,20 +90,20 @@ impl<S: Sink> Intake<S> {
         Ok(())
     }
 
-    /// Waits for the last job.
+    /// Marks the end of the body and waits for the write in progress, if any.
     ///
     /// # Errors
-    /// Same as [`Intake::take`].
-    pub async fn end(mut self) -> Result<ReceivedBody<S>> {
+    /// Same as [`BodyWriter::push`].
+    pub async fn finish(mut self) -> Result<ReceivedBody<S>> {
         let sink = self.sink().await?;
-        Ok(ReceivedBody { sink, rest: self.batch })
+        Ok(ReceivedBody { sink, last_batch: self.batch })
     }
 
     async fn sink(&mut self) -> Result<Box<S>> {
-        match std::mem::replace(&mut self.sink, SinkState::Lost) {
-            SinkState::Here(sink) => Ok(sink),
+        match std::mem::replace(&mut self.sink, SinkState::Failed) {
+            SinkState::Idle(sink) => Ok(sink),
             SinkState::InJob(job) => job.await,
-            SinkState::Lost => Err(Error::internal("the body was lost after an error")),
+            SinkState::Failed => Err(Error::internal("the body was lost after an error")),
         }
     }
 }
@@ -108,8 +113,8 @@ impl<S: Sink> ReceivedBody<S> {
     ///
     /// # Errors
     /// Errors of [`Sink::write`].
-    pub fn written(mut self) -> Result<S> {
-        self.sink.write(&self.rest)?;
+    pub fn into_sink(mut self) -> Result<S> {
+        self.sink.write(&self.last_batch)?;
         Ok(*self.sink)
     }
 }

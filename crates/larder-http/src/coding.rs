@@ -1,5 +1,5 @@
-//! Compresses listings for clients that accept it: gzip or Zstandard, at their fastest levels. Files are
-//! never compressed, because clients request parts of them.
+//! Compresses listings with gzip or Zstandard, at their fastest levels, for clients that accept it. File
+//! contents are never compressed, because clients request byte ranges of them.
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -7,10 +7,10 @@ use larder_core::{Error, Result};
 use std::io::Write;
 
 /// Bodies up to this length, in bytes, are not compressed: they fit into one packet anyway.
-pub const PLAIN_MAX_BYTES: usize = 1400;
+pub const MAX_UNCOMPRESSED_BYTES: usize = 1400;
 /// The fastest regular level of Zstandard.
 const ZSTD_LEVEL: i32 = 1;
-/// The window of Zstandard, as a power of two: 128 KiB. By default it would take 1 MB of memory.
+/// The Zstandard window size as a power of two (128 KiB). The default would use 1 MB of memory.
 const ZSTD_WINDOW_LOG: u32 = 17;
 
 /// A content coding.
@@ -23,19 +23,20 @@ pub enum Coding {
 }
 
 impl Coding {
-    /// Returns the coding that a client with these values of Accept-Encoding prefers, or `None` if it prefers
-    /// plain bytes or does not name a coding that is known here. Source: RFC 9110 § 12.5.3.
-    pub fn accepted<'a>(values: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
+    /// Picks the coding that the client prefers, given the values of its Accept-Encoding headers. Returns
+    /// `None` if the client prefers no compression or lists no supported coding. See RFC 9110 § 12.5.3.
+    pub fn negotiate<'a>(values: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
         let values = values.filter_map(|value| std::str::from_utf8(value).ok());
         let mut plain = 0.0;
         let mut gzip = 0.0;
         let mut zstd = 0.0;
-        for (name, weight) in values.flat_map(|value| value.split(',')).map(weighted) {
+        for (name, weight) in values.flat_map(|value| value.split(',')).map(parse_weight) {
             match name.to_ascii_lowercase().as_str() {
                 "identity" => plain = weight,
                 "gzip" | "x-gzip" => gzip = weight,
                 "zstd" => zstd = weight,
-                // `*` includes codings that the client may not know.
+                // Ignore other codings. `*` is ignored too, because it would include codings that the client
+                // may not know.
                 _ => {}
             }
         }
@@ -55,7 +56,7 @@ impl Coding {
     ///
     /// # Errors
     /// Same as [`Encoder::new`].
-    pub fn compressed(self, body: &[u8]) -> Result<Vec<u8>> {
+    pub fn compress(self, body: &[u8]) -> Result<Vec<u8>> {
         let mut encoder = Encoder::new(self)?;
         encoder.write(body)?;
         encoder.finish()?;
@@ -64,7 +65,7 @@ impl Coding {
 }
 
 /// Splits `gzip;q=0.5` into the name and the weight, which is 1 by default and 0 if it is not a number.
-fn weighted(offer: &str) -> (&str, f32) {
+fn parse_weight(offer: &str) -> (&str, f32) {
     let (name, parameter) = offer.split_once(';').unwrap_or((offer, "q=1"));
     let weight =
         parameter.trim().strip_prefix(['q', 'Q']).and_then(|rest| rest.trim_start().strip_prefix('='));
@@ -80,16 +81,16 @@ enum Stream {
 }
 
 impl Encoder {
-    /// Begins a stream.
+    /// Creates an encoder for a new stream.
     ///
     /// # Errors
-    /// `Unavailable` if there is too little memory.
+    /// `Unavailable` if there is not enough memory.
     pub fn new(coding: Coding) -> Result<Self> {
         Ok(Self(match coding {
             Coding::Gzip => Stream::Gzip(GzEncoder::new(Vec::new(), Compression::fast())),
             Coding::Zstd => {
-                let mut encoder = zstd::Encoder::new(Vec::new(), ZSTD_LEVEL).map_err(failed)?;
-                encoder.window_log(ZSTD_WINDOW_LOG).map_err(failed)?;
+                let mut encoder = zstd::Encoder::new(Vec::new(), ZSTD_LEVEL).map_err(compression_error)?;
+                encoder.window_log(ZSTD_WINDOW_LOG).map_err(compression_error)?;
                 Stream::Zstd(encoder)
             }
         }))
@@ -104,10 +105,10 @@ impl Encoder {
             Stream::Gzip(encoder) => encoder.write_all(bytes),
             Stream::Zstd(encoder) => encoder.write_all(bytes),
         };
-        written.map_err(failed)
+        written.map_err(compression_error)
     }
 
-    /// Ends the stream.
+    /// Finishes the stream.
     ///
     /// # Errors
     /// Same as [`Encoder::new`].
@@ -116,10 +117,10 @@ impl Encoder {
             Stream::Gzip(encoder) => encoder.try_finish(),
             Stream::Zstd(encoder) => encoder.do_finish(),
         };
-        finished.map_err(failed)
+        finished.map_err(compression_error)
     }
 
-    /// Takes the compressed bytes so far.
+    /// Removes and returns the compressed output produced so far.
     pub fn take(&mut self) -> Vec<u8> {
         std::mem::take(match &mut self.0 {
             Stream::Gzip(encoder) => encoder.get_mut(),
@@ -128,7 +129,7 @@ impl Encoder {
     }
 }
 
-fn failed(error: std::io::Error) -> Error {
+fn compression_error(error: std::io::Error) -> Error {
     Error::io("compressing a response", error)
 }
 
@@ -139,12 +140,12 @@ mod tests {
     use std::io::Read;
 
     fn accepted(value: &str) -> Option<Coding> {
-        Coding::accepted([value.as_bytes()].into_iter())
+        Coding::negotiate([value.as_bytes()].into_iter())
     }
 
     #[test]
-    fn the_coding_with_the_highest_weight_is_chosen() {
-        assert_eq!(Coding::accepted(std::iter::empty()), None);
+    fn picks_the_coding_with_the_highest_weight() {
+        assert_eq!(Coding::negotiate(std::iter::empty()), None);
         for plain in
             ["", "identity", "deflate, br", "*", "gzip;q=0", "gzip; q=0.0, zstd;q=x", "gzip;q=0.5, identity"]
         {
@@ -159,23 +160,23 @@ mod tests {
     }
 
     #[test]
-    fn no_list_of_codings_panics_or_yields_another_one() {
+    fn negotiation_never_panics_or_picks_an_unlisted_coding() {
         fuzz(&["gzip;q=0.5, identity;q=0.1", "deflate, ZSTD ; Q = 1.0, *;q=0"], |value| {
-            let Some(coding) = Coding::accepted([value].into_iter()) else { return };
+            let Some(coding) = Coding::negotiate([value].into_iter()) else { return };
             let list = value.to_ascii_lowercase();
             assert!(list.windows(4).any(|name| name == coding.name().as_bytes()), "{coding:?}");
         });
     }
 
     #[test]
-    fn compressed_bodies_come_back() {
+    fn compressed_bodies_round_trip() {
         let body = b"{\"name\":\"beach.jpg\"}".repeat(1000);
-        let packed = Coding::Zstd.compressed(&body).expect("there is memory");
-        assert!(packed.len() < body.len() / 10);
-        assert_eq!(zstd::decode_all(&packed[..]).expect("it is complete"), body);
-        let packed = Coding::Gzip.compressed(&body).expect("there is memory");
+        let compressed = Coding::Zstd.compress(&body).expect("there is memory");
+        assert!(compressed.len() < body.len() / 10);
+        assert_eq!(zstd::decode_all(&compressed[..]).expect("it is complete"), body);
+        let compressed = Coding::Gzip.compress(&body).expect("there is memory");
         let mut plain = Vec::new();
-        flate2::read::GzDecoder::new(&packed[..]).read_to_end(&mut plain).expect("it is complete");
+        flate2::read::GzDecoder::new(&compressed[..]).read_to_end(&mut plain).expect("it is complete");
         assert_eq!(plain, body);
     }
 }

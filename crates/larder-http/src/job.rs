@@ -1,7 +1,7 @@
-//! The future of a job that runs on a blocking thread. `queue` decides when the job begins. If the job
-//! panics, its caller gets an error, and the thread goes on.
+//! The future for a job that runs on a blocking thread. The `queue` module decides when the job starts. If
+//! the job panics, the caller gets an error and the thread continues with the next job.
 
-use crate::Lane;
+use crate::UserQueue;
 use larder_core::{Error, Result, Stop};
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -13,21 +13,22 @@ use tracing::Span;
 /// The closure that runs on the thread. It never panics.
 pub(crate) type Work = Box<dyn FnOnce() + Send>;
 
-/// The result of a job, to be awaited once. Dropping it before the job has finished stops the job.
+/// A future that resolves to the result of a job. Dropping it before the job has finished cancels the job.
 #[must_use = "dropping a job stops it"]
 pub struct Job<T, E> {
-    lane: Lane,
+    queue: UserQueue,
     stop: Stop,
     state: JobState<T, E>,
 }
 
 enum JobState<T, E> {
     Running(oneshot::Receiver<Result<T, E>>),
-    Refused,
+    Rejected,
     Done,
 }
 
-/// Returns a closure that runs `job` in `span` and under `stop`, and the channel that receives its result.
+/// Returns a closure that runs `job` inside `span` with `stop` as its cancellation flag, and a channel that
+/// receives the result.
 pub(crate) fn work<T: Send + 'static, E: Send + 'static>(
     span: Span,
     stop: Stop,
@@ -35,20 +36,23 @@ pub(crate) fn work<T: Send + 'static, E: Send + 'static>(
 ) -> (Work, oneshot::Receiver<Result<T, E>>) {
     let (sender, receiver) = oneshot::channel();
     let work = move || {
-        // A panic drops the sender, which ends the wait with an error. The thread continues with
-        // the next job.
-        if let Ok(done) = catch_unwind(AssertUnwindSafe(|| span.in_scope(|| stop.during(job)))) {
-            let _ = sender.send(done);
+        // A panic drops the sender, so the receiver gets an error. The thread continues with the next job.
+        if let Ok(result) = catch_unwind(AssertUnwindSafe(|| span.in_scope(|| stop.scope(job)))) {
+            let _ = sender.send(result);
         }
     };
     (Box::new(work), receiver)
 }
 
 impl<T, E> Job<T, E> {
-    /// Creates the future of a job of `lane`. Without a channel for the result, the job was refused.
-    pub(crate) fn new(lane: Lane, stop: Stop, answer: Option<oneshot::Receiver<Result<T, E>>>) -> Self {
-        let state = answer.map_or(JobState::Refused, JobState::Running);
-        Self { lane, stop, state }
+    /// Creates the future for a job on `queue`. `receiver` is `None` if the job was rejected.
+    pub(crate) fn new(
+        queue: UserQueue,
+        stop: Stop,
+        receiver: Option<oneshot::Receiver<Result<T, E>>>,
+    ) -> Self {
+        let state = receiver.map_or(JobState::Rejected, JobState::Running);
+        Self { queue, stop, state }
     }
 }
 
@@ -57,16 +61,16 @@ impl<T, E: From<Error>> Future for Job<T, E> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
-        let answer = match &mut this.state {
+        let response = match &mut this.state {
             JobState::Running(receiver) => match ready!(Pin::new(receiver).poll(cx)) {
-                Ok(done) => done,
+                Ok(result) => result,
                 Err(_) => Err(Error::internal("the thread that handled this request panicked").into()),
             },
-            JobState::Refused => Err(Error::unavailable("too many requests of this user are waiting").into()),
+            JobState::Rejected => Err(Error::unavailable("this user has too many queued requests").into()),
             JobState::Done => Err(Error::internal("the result of this job was already returned").into()),
         };
         this.state = JobState::Done;
-        Poll::Ready(answer)
+        Poll::Ready(response)
     }
 }
 
@@ -79,7 +83,7 @@ impl<T, E> Drop for Job<T, E> {
             && matches!(receiver.try_recv(), Err(oneshot::error::TryRecvError::Empty))
         {
             self.stop.set();
-            self.lane.forget_stopped();
+            self.queue.remove_canceled();
         }
     }
 }

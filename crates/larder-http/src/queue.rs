@@ -1,6 +1,6 @@
 //! The queues of waiting jobs: one per user, served round-robin.
 
-use crate::WAITING_MAX;
+use crate::MAX_QUEUED_JOBS;
 use crate::job::Work;
 use larder_core::Stop;
 use parking_lot::Condvar;
@@ -9,35 +9,37 @@ use std::sync::{Arc, Weak};
 
 /// The running and waiting jobs of each user.
 pub(crate) struct Queue {
-    /// The most jobs that run at a time, and the most that pause.
-    places: usize,
-    /// The most jobs of one user that run or pause.
-    own: usize,
-    /// The jobs that run now. There may be more than `places`, because paused jobs go on at once.
+    /// The maximum number of running jobs, and also the maximum number of paused jobs.
+    slots: usize,
+    /// The maximum number of running or paused jobs per user.
+    slots_per_user: usize,
+    /// The number of running jobs. It can exceed `slots`, because paused jobs resume without waiting for a
+    /// slot.
     running: usize,
-    /// The jobs that pause. Their threads sleep.
+    /// The number of paused jobs, whose threads are asleep.
     paused: usize,
-    /// The jobs of each user that has some.
-    lanes: HashMap<Arc<str>, Jobs>,
+    /// The jobs by user. Users without jobs have no entry.
+    queues: HashMap<Arc<str>, UserJobs>,
     /// Users with waiting jobs, each once, in the order in which they get a thread.
-    turns: VecDeque<Arc<str>>,
+    round_robin: VecDeque<Arc<str>>,
 }
 
 /// The jobs of one user.
 #[derive(Default)]
-struct Jobs {
-    /// The jobs that run or pause.
+struct UserJobs {
+    /// The number of running or paused jobs.
     running: usize,
     waiting: VecDeque<WaitingJob>,
-    /// Wakes the job that goes on without its client. It is gone once that job has ended.
-    finishing: Weak<Condvar>,
+    /// Wakes the job that is continuing without its client. The weak reference can no longer be upgraded once
+    /// that job has finished.
+    detached: Weak<Condvar>,
 }
 
-impl Jobs {
-    /// Resumes the job that goes on without its client, because there is another one.
+impl UserJobs {
+    /// Wakes the job that is continuing without its client. Called when the user gets another job.
     fn resume(&self) {
-        if let Some(finishing) = self.finishing.upgrade() {
-            finishing.notify_one();
+        if let Some(detached) = self.detached.upgrade() {
+            detached.notify_one();
         }
     }
 }
@@ -48,63 +50,71 @@ struct WaitingJob {
 }
 
 impl Queue {
-    /// Creates a queue for `places` jobs at a time, of which one user gets at most `own`.
-    pub(crate) fn new(places: usize, own: usize) -> Self {
-        Self { places, own, running: 0, paused: 0, lanes: HashMap::new(), turns: VecDeque::new() }
+    /// Creates a queue for `slots` jobs at a time, of which one user gets at most `slots_per_user`.
+    pub(crate) fn new(slots: usize, slots_per_user: usize) -> Self {
+        Self {
+            slots,
+            slots_per_user,
+            running: 0,
+            paused: 0,
+            queues: HashMap::new(),
+            round_robin: VecDeque::new(),
+        }
     }
 
-    /// Takes a place for `user` and returns true, if one is free for that user now.
-    pub(crate) fn enter(&mut self, user: &Arc<str>) -> bool {
-        let (running, waits) =
-            self.lanes.get(user).map_or((0, false), |l| (l.running, !l.waiting.is_empty()));
-        if self.running >= self.places || running >= self.own || waits {
+    /// Tries to acquire a slot for `user` without waiting. Returns true on success.
+    pub(crate) fn try_acquire(&mut self, user: &Arc<str>) -> bool {
+        let (running, has_waiting) =
+            self.queues.get(user).map_or((0, false), |jobs| (jobs.running, !jobs.waiting.is_empty()));
+        if self.running >= self.slots || running >= self.slots_per_user || has_waiting {
             return false;
         }
-        self.take_place(user);
+        self.acquire_slot(user);
         true
     }
 
-    fn take_place(&mut self, user: &Arc<str>) {
+    fn acquire_slot(&mut self, user: &Arc<str>) {
         self.running += 1;
-        let jobs = self.lanes.entry(user.clone()).or_default();
+        let jobs = self.queues.entry(user.clone()).or_default();
         jobs.running += 1;
         jobs.resume();
     }
 
-    /// Queues work of `user`. Returns the work if the queue is full.
-    pub(crate) fn wait(&mut self, user: &Arc<str>, stop: Stop, work: Work) -> Option<Work> {
-        let jobs = self.lanes.entry(user.clone()).or_default();
-        if jobs.waiting.len() >= WAITING_MAX {
+    /// Queues work for `user`. Hands the work back if the user's queue is full.
+    pub(crate) fn enqueue(&mut self, user: &Arc<str>, stop: Stop, work: Work) -> Option<Work> {
+        let jobs = self.queues.entry(user.clone()).or_default();
+        if jobs.waiting.len() >= MAX_QUEUED_JOBS {
             return Some(work);
         }
         if jobs.waiting.is_empty() {
-            self.turns.push_back(user.clone());
+            self.round_robin.push_back(user.clone());
         }
         jobs.waiting.push_back(WaitingJob { stop, work });
         jobs.resume();
         None
     }
 
-    /// Returns true if this running job of `user` is the one that may go on without its client: the first
-    /// that asks, until it ends. `resumed` identifies it, and is signalled when the user gets another job.
-    pub(crate) fn take_turn(&mut self, user: &Arc<str>, resumed: &Arc<Condvar>) -> bool {
-        let Some(jobs) = self.lanes.get_mut(user) else { return false };
-        if let Some(finishing) = jobs.finishing.upgrade() {
-            return Arc::ptr_eq(&finishing, resumed);
+    /// Returns true if this running job may continue without its client. The first of the user's jobs to ask
+    /// holds that right until it finishes. `resumed` identifies the job and is signaled when the user gets
+    /// another job.
+    pub(crate) fn claim_detached(&mut self, user: &Arc<str>, resumed: &Arc<Condvar>) -> bool {
+        let Some(jobs) = self.queues.get_mut(user) else { return false };
+        if let Some(detached) = jobs.detached.upgrade() {
+            return Arc::ptr_eq(&detached, resumed);
         }
-        jobs.finishing = Arc::downgrade(resumed);
+        jobs.detached = Arc::downgrade(resumed);
         true
     }
 
-    /// Returns true if one job of `user` runs, and none waits.
+    /// Returns true if `user` has at most one running job and no queued jobs.
     pub(crate) fn has_one_job(&self, user: &str) -> bool {
-        self.lanes.get(user).is_none_or(|jobs| jobs.running <= 1 && jobs.waiting.is_empty())
+        self.queues.get(user).is_none_or(|jobs| jobs.running <= 1 && jobs.waiting.is_empty())
     }
 
-    /// Frees the place of a running job that pauses until [`Queue::end_pause`]. It still counts against the
-    /// share of its user. Returns false if too many jobs pause already.
+    /// Releases the slot of a running job that is pausing until [`Queue::end_pause`]. The job still counts
+    /// against its user's share. Returns false if too many jobs are already paused.
     pub(crate) fn begin_pause(&mut self) -> bool {
-        if self.paused >= self.places {
+        if self.paused >= self.slots {
             return false;
         }
         self.paused += 1;
@@ -112,74 +122,74 @@ impl Queue {
         true
     }
 
-    /// Gives a paused job a place again, even if none is free.
+    /// Counts a paused job as running again, even if no slot is free.
     pub(crate) fn end_pause(&mut self) {
         self.paused -= 1;
         self.running += 1;
     }
 
-    /// Frees the place of a finished job of `user`, and returns the next job to run on its thread.
+    /// Releases the slot of a finished job of `user`, and returns the next job to run on the same thread.
     pub(crate) fn next_after(&mut self, user: &Arc<str>) -> Option<(Arc<str>, Work)> {
         self.running -= 1;
-        if let Some(jobs) = self.lanes.get_mut(user) {
+        if let Some(jobs) = self.queues.get_mut(user) {
             jobs.running -= 1;
         }
         let next = self.next();
-        self.forget_idle(user);
+        self.remove_if_idle(user);
         next
     }
 
-    /// Takes a place for the next waiting job and returns it, if one is free. Must be called each time that a
-    /// place becomes free.
+    /// If a slot is free, acquires it for the next queued job and returns that job. Must be called whenever a
+    /// slot is released.
     pub(crate) fn next(&mut self) -> Option<(Arc<str>, Work)> {
-        if self.running >= self.places {
+        if self.running >= self.slots {
             return None;
         }
-        for _ in 0..self.turns.len() {
-            let user = self.turns.pop_front()?;
-            let Some(jobs) = self.lanes.get_mut(&user) else { continue };
-            let work = if jobs.running < self.own { jobs.waiting.pop_front() } else { None };
+        for _ in 0..self.round_robin.len() {
+            let user = self.round_robin.pop_front()?;
+            let Some(jobs) = self.queues.get_mut(&user) else { continue };
+            let work = if jobs.running < self.slots_per_user { jobs.waiting.pop_front() } else { None };
             if !jobs.waiting.is_empty() {
-                self.turns.push_back(user.clone());
+                self.round_robin.push_back(user.clone());
             }
             if let Some(WaitingJob { work, .. }) = work {
-                self.take_place(&user);
+                self.acquire_slot(&user);
                 return Some((user, work));
             }
         }
         None
     }
 
-    /// Removes the waiting jobs of `user` that were stopped, and returns them.
-    pub(crate) fn take_stopped(&mut self, user: &Arc<str>) -> Vec<Work> {
-        let Some(jobs) = self.lanes.get_mut(user) else { return Vec::new() };
-        let (stopped, kept): (Vec<_>, Vec<_>) =
+    /// Removes and returns the queued jobs of `user` that were canceled.
+    pub(crate) fn take_canceled(&mut self, user: &Arc<str>) -> Vec<Work> {
+        let Some(jobs) = self.queues.get_mut(user) else { return Vec::new() };
+        let (canceled, kept): (Vec<_>, Vec<_>) =
             std::mem::take(&mut jobs.waiting).into_iter().partition(|waiting| waiting.stop.is_set());
         jobs.waiting = kept.into();
         if jobs.waiting.is_empty() {
-            self.turns.retain(|waiting| waiting != user);
+            self.round_robin.retain(|waiting| waiting != user);
         }
-        self.forget_idle(user);
-        stopped.into_iter().map(|waiting| waiting.work).collect()
+        self.remove_if_idle(user);
+        canceled.into_iter().map(|waiting| waiting.work).collect()
     }
 
-    /// Returns true if no job runs or waits.
+    /// Returns true if no job is running or queued.
     #[cfg(test)]
     pub(crate) fn is_idle(&self) -> bool {
-        self.lanes.is_empty() && self.turns.is_empty()
+        self.queues.is_empty() && self.round_robin.is_empty()
     }
 
-    /// Returns true if a job of `user` pauses, because its client has left.
+    /// Returns true if a job of `user` is paused because its client has disconnected.
     #[cfg(test)]
     pub(crate) fn has_paused_job(&self, user: &str) -> bool {
-        // Only a paused job is notified. It then pauses again.
-        let finishing = self.lanes.get(user).and_then(|jobs| jobs.finishing.upgrade());
-        finishing.is_some_and(|finishing| finishing.notify_one())
+        // `notify_one` returns true only if the job is paused. The woken job then pauses again.
+        let detached = self.queues.get(user).and_then(|jobs| jobs.detached.upgrade());
+        detached.is_some_and(|detached| detached.notify_one())
     }
 
-    fn forget_idle(&mut self, user: &Arc<str>) {
-        if self.lanes.get(user).is_some_and(|jobs| jobs.running == 0 && jobs.waiting.is_empty()) {
-            self.lanes.remove(user);
+    fn remove_if_idle(&mut self, user: &Arc<str>) {
+        if self.queues.get(user).is_some_and(|jobs| jobs.running == 0 && jobs.waiting.is_empty()) {
+            self.queues.remove(user);
         }
     }
 }

@@ -14,36 +14,37 @@ pub enum RequestedRange {
     Unsatisfiable,
 }
 
-/// Returns the Range header, unless If-Range names another entity tag than `tag`. Source: RFC 9110 § 13.1.5.
+/// Returns the Range header, unless there is an If-Range header that does not match the entity tag `tag`. See
+/// RFC 9110 § 13.1.5.
 pub fn header_for<'a>(headers: &'a HeaderMap, tag: &str) -> Option<&'a str> {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
     text(header::RANGE).filter(|_| text(header::IF_RANGE).is_none_or(|wanted| wanted.trim() == tag))
 }
 
-/// Parses `header` for a file of `size` bytes. More than `limit` ranges are unsatisfiable.
+/// Parses `header` for a file of `size` bytes. A header with more than `max_ranges` ranges is unsatisfiable.
 ///
-/// The header is ignored if its unit is not bytes or if it violates the grammar. Overlapping ranges whose
-/// total length exceeds the file's are answered with the whole file. Sources: RFC 9110 § 14.2, § 17.15.
-pub fn parse(header: &str, size: u64, limit: usize) -> RequestedRange {
-    let Some((unit, set)) = header.split_once('=') else { return RequestedRange::Whole };
+/// The header is ignored if it is malformed or its unit is not bytes. If overlapping ranges add up to more
+/// than the file's size, the whole file is returned instead. See RFC 9110 § 14.2 and § 17.15.
+pub fn parse(header: &str, size: u64, max_ranges: usize) -> RequestedRange {
+    let Some((unit, range_set)) = header.split_once('=') else { return RequestedRange::Whole };
     if !unit.trim().eq_ignore_ascii_case("bytes") {
         return RequestedRange::Whole;
     }
-    // Count before allocating anything.
-    if set.bytes().filter(|byte| *byte == b',').count() >= limit {
+    // Count the ranges before allocating anything.
+    if range_set.bytes().filter(|byte| *byte == b',').count() >= max_ranges {
         return RequestedRange::Unsatisfiable;
     }
     let mut parts = Vec::new();
-    let mut any = false;
-    for spec in set.split(',').map(str::trim).filter(|spec| !spec.is_empty()) {
-        any = true;
-        match one(spec, size) {
+    let mut has_spec = false;
+    for spec in range_set.split(',').map(str::trim).filter(|spec| !spec.is_empty()) {
+        has_spec = true;
+        match parse_range(spec, size) {
             Some(range) if range.is_empty() => {}
             Some(range) => parts.push(range),
             None => return RequestedRange::Whole,
         }
     }
-    if !any {
+    if !has_spec {
         return RequestedRange::Whole;
     }
     if parts.is_empty() {
@@ -62,19 +63,19 @@ pub fn parse(header: &str, size: u64, limit: usize) -> RequestedRange {
 
 /// Parses one range. The result is empty if the range lies outside the file, and `None` if it violates the
 /// grammar.
-fn one(spec: &str, size: u64) -> Option<Range<u64>> {
+fn parse_range(spec: &str, size: u64) -> Option<Range<u64>> {
     let (first, last) = spec.split_once('-')?;
     let first = first.trim();
     let last = last.trim();
     if first.is_empty() {
-        let suffix = number(last)?;
+        let suffix = parse_number(last)?;
         return Some(size - suffix.min(size)..size);
     }
-    let start = number(first)?;
+    let start = parse_number(first)?;
     let end = if last.is_empty() {
         size
     } else {
-        let last = number(last)?;
+        let last = parse_number(last)?;
         if last < start {
             return None;
         }
@@ -84,7 +85,7 @@ fn one(spec: &str, size: u64) -> Option<Range<u64>> {
 }
 
 /// Parses digits. A number that does not fit becomes [`u64::MAX`], which is larger than any file.
-fn number(digits: &str) -> Option<u64> {
+fn parse_number(digits: &str) -> Option<u64> {
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
@@ -139,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn no_range_panics_or_leaves_the_file() {
+    fn parsing_never_panics_and_ranges_stay_in_bounds() {
         fuzz_text(&["bytes=0-499, 500-,-5", "Bytes = 0-0,-1"], |header| {
             let RequestedRange::Parts(parts) = parse(header, 1000, 8) else { return };
             assert!(parts.len() <= 8 && parts.iter().all(|part| part.start < part.end && part.end <= 1000));

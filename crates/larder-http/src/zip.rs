@@ -1,147 +1,186 @@
-//! The records of a zip archive. Source: PKWARE APPNOTE 6.3.10, § 4.3 to § 4.5.
+//! Encodes the records of a zip archive. See PKWARE APPNOTE 6.3.10, § 4.3 to § 4.5.
 //!
-//! Files are stored without compression, and their checksum follows them. So the length of each record is
-//! known before the first byte of a file is read.
+//! Files are stored uncompressed and their checksums follow the content, so the length of every record is
+//! known before any file is read.
 
+use jiff::tz::Offset;
 use larder_core::Timestamp;
 use std::ops::Range;
 
-/// The value of a 32-bit field whose number is too large for it, and is in the zip64 field instead.
-const LARGE: u32 = u32::MAX;
-/// The same for a field of 16 bits.
-const MANY: u16 = u16::MAX;
+/// The sentinel in a 32-bit field whose real value is too large and is stored in the zip64 field.
+const ZIP64_U32: u32 = u32::MAX;
+/// The zip64 sentinel for a 16-bit field.
+const ZIP64_U16: u16 = u16::MAX;
 /// The version of the format that a reader needs: 4.5, for zip64.
 const VERSION: u16 = 45;
-/// The same, with the number of Unix, whose permissions the archive has.
+/// The "version made by" field: the format version, with Unix as the host system because entries carry Unix
+/// permissions.
 const MADE_BY: u16 = (3 << 8) | VERSION;
-/// The flag of names in UTF-8.
+/// The flag for UTF-8 names.
 const UTF8: u16 = 1 << 11;
-/// The flag of files whose checksum follows them.
-const SUM_FOLLOWS: u16 = 1 << 3;
+/// The flag for entries whose checksum follows the content in a data descriptor.
+const HAS_DATA_DESCRIPTOR: u16 = 1 << 3;
 
-/// A file or folder of an archive.
+/// The range of MS-DOS timestamps: from the start of 1980 to the end of 2107.
+const DOS_FIRST_S: i64 = 315_532_800;
+const DOS_LAST_S: i64 = 4_354_819_198;
+
+/// A file or folder in an archive.
 pub struct ZipEntry {
-    /// Its path in the archive; that of a folder ends with a slash. At most 65,535 bytes.
+    /// The path within the archive, at most 65,535 bytes long. A folder's path ends with a slash.
     pub path: Box<str>,
     /// The size of its content; 0 for a folder.
     pub size_bytes: u64,
-    /// The time of its last change.
+    /// The modification time.
     pub mtime: Timestamp,
-    /// True for a file that may be executed.
-    pub is_program: bool,
-    /// The CRC-32 of its content, once that is known. Until then, records have 0 in its place.
+    /// True if the file is executable.
+    pub is_executable: bool,
+    /// The CRC-32 of the content, once known. Until then, records contain 0 instead.
     pub crc: Option<u32>,
-    /// The position of its first record.
+    /// The offset of the entry's local header in the archive.
     pub start: u64,
 }
 
 impl ZipEntry {
-    /// Returns the position of its content.
+    /// Returns the offset of the entry's content.
     pub fn content_start(&self) -> u64 {
         self.start.saturating_add(self.header().len() as u64)
     }
 
-    /// Returns the position of the next entry, or `u64::MAX` if that is too large.
-    pub fn end(&self) -> u64 {
+    /// Returns the offset of the next entry, saturating at `u64::MAX`.
+    pub fn end_offset(&self) -> u64 {
         self.content_start().saturating_add(self.size_bytes).saturating_add(self.trailer().len() as u64)
     }
 
-    /// Returns the record before the content.
+    /// Returns the local file header, which precedes the content.
     pub fn header(&self) -> Vec<u8> {
         let size = self.size_bytes;
-        let large = if small(size) == LARGE { zip64(&[size, size]) } else { Vec::new() };
-        let extra = [self.time_field(), large].concat();
-        [&b"PK\x03\x04"[..], &self.description(0, &extra), self.path.as_bytes(), &extra].concat()
+        let zip64_field = if to_u32_field(size) == ZIP64_U32 { zip64(&[size, size]) } else { Vec::new() };
+        let extra = [self.time_field(), zip64_field].concat();
+        [&b"PK\x03\x04"[..], &self.common_fields(0, &extra), self.path.as_bytes(), &extra].concat()
     }
 
-    /// Returns the record after the content, with its checksum. It is empty if there is no content.
+    /// Returns the data descriptor, which follows the content and holds the checksum. It is empty if there is
+    /// no content.
     pub fn trailer(&self) -> Vec<u8> {
         let size = self.size_bytes;
-        let sizes = match small(size) {
+        let sizes = match to_u32_field(size) {
             0 => return Vec::new(),
-            LARGE => [size.to_le_bytes(); 2].concat(),
+            ZIP64_U32 => [size.to_le_bytes(); 2].concat(),
             bytes => [bytes.to_le_bytes(); 2].concat(),
         };
         [&b"PK\x07\x08"[..], &self.crc.unwrap_or_default().to_le_bytes(), &sizes].concat()
     }
 
-    /// Returns the record in the directory at the end of the archive.
-    pub fn listing(&self) -> Vec<u8> {
+    /// Returns the entry's record in the central directory.
+    pub fn directory_record(&self) -> Vec<u8> {
         let size = self.size_bytes;
         let numbers = [size, size, self.start];
-        let large: Vec<u64> = numbers.into_iter().filter(|number| small(*number) == LARGE).collect();
-        let large = if large.is_empty() { Vec::new() } else { zip64(&large) };
-        let extra = [self.time_field(), large].concat();
+        let zip64_field: Vec<u64> =
+            numbers.into_iter().filter(|number| to_u32_field(*number) == ZIP64_U32).collect();
+        let zip64_field = if zip64_field.is_empty() { Vec::new() } else { zip64(&zip64_field) };
+        let extra = [self.time_field(), zip64_field].concat();
         [
             &b"PK\x01\x02"[..],
             &MADE_BY.to_le_bytes(),
-            &self.description(self.crc.unwrap_or_default(), &extra),
+            &self.common_fields(self.crc.unwrap_or_default(), &extra),
             // There is no comment, and only one disk.
             &[0; 6],
             &self.attributes().to_le_bytes(),
-            &small(self.start).to_le_bytes(),
+            &to_u32_field(self.start).to_le_bytes(),
             self.path.as_bytes(),
             &extra,
         ]
         .concat()
     }
 
-    /// Returns the kind of the node and its permissions, as in Unix, and the flag of MS-DOS for folders.
+    /// Returns the external attributes: the Unix file type and permissions, plus the MS-DOS directory flag.
     fn attributes(&self) -> u32 {
         if self.path.ends_with('/') {
             return (0o040_755 << 16) | (1 << 4);
         }
-        (if self.is_program { 0o100_755 } else { 0o100_644 }) << 16
+        (if self.is_executable { 0o100_755 } else { 0o100_644 }) << 16
     }
 
-    /// Returns the common fields of the first and the last record.
-    fn description(&self, crc: u32, extra: &[u8]) -> Vec<u8> {
-        let size = small(self.size_bytes);
-        let flags = if size == 0 { UTF8 } else { UTF8 | SUM_FOLLOWS };
-        let [time, date] = crate::date::dos(self.mtime);
+    /// Returns the fields shared by the local header and the central directory record.
+    fn common_fields(&self, crc: u32, extra: &[u8]) -> Vec<u8> {
+        let size = to_u32_field(self.size_bytes);
+        let flags = if size == 0 { UTF8 } else { UTF8 | HAS_DATA_DESCRIPTOR };
+        let [time, date] = dos_time(self.mtime);
         let lengths = [self.path.len() as u16, extra.len() as u16];
-        // The third number says that nothing is compressed.
-        let short = [VERSION, flags, 0, time, date].map(u16::to_le_bytes).concat();
-        // The format would allow 0 for the sizes before the content. But some programs read only that record.
-        let long = [crc, size, size].map(u32::to_le_bytes).concat();
-        [short, long, lengths.map(u16::to_le_bytes).concat()].concat()
+        // The third field is the compression method, where 0 means stored.
+        let u16_fields = [VERSION, flags, 0, time, date].map(u16::to_le_bytes).concat();
+        // The local header also gets the real sizes. The format allows them to be 0 there, but some
+        // applications read only that header.
+        let u32_fields = [crc, size, size].map(u32::to_le_bytes).concat();
+        [u16_fields, u32_fields, lengths.map(u16::to_le_bytes).concat()].concat()
     }
 
-    /// Returns the field with the time of the last change, in seconds and in UTC. Each record has it: for a
-    /// record without fields, Info-ZIP would use the fields of the previous record.
+    /// Returns the extended timestamp field, with the modification time in UTC seconds. Every record includes
+    /// it, because Info-ZIP reuses the previous record's extra fields for a record that has none.
     fn time_field(&self) -> Vec<u8> {
         let secs = self.mtime.secs().clamp(i32::MIN.into(), i32::MAX.into()) as i32;
         [&b"UT\x05\0\x01"[..], &secs.to_le_bytes()].concat()
     }
 }
 
-/// Returns the end of an archive with `count` entries, whose directory is at `directory`.
-pub fn end(count: usize, directory: &Range<u64>) -> Vec<u8> {
+/// Returns the end-of-central-directory records for an archive with `count` entries, whose central directory
+/// occupies the byte range `directory`.
+pub fn end_records(count: usize, directory: &Range<u64>) -> Vec<u8> {
     let size = directory.end - directory.start;
-    let few = u16::try_from(count).unwrap_or(MANY);
+    let short_count = u16::try_from(count).unwrap_or(ZIP64_U16);
     let count = count as u64;
-    let is_large = few == MANY || small(size) == LARGE || small(directory.start) == LARGE;
-    let large = if is_large {
+    let needs_zip64 = short_count == ZIP64_U16
+        || to_u32_field(size) == ZIP64_U32
+        || to_u32_field(directory.start) == ZIP64_U32;
+    let zip64_records = if needs_zip64 {
         let versions = [MADE_BY, VERSION].map(u16::to_le_bytes).concat();
         let numbers = [count, count, size, directory.start].map(u64::to_le_bytes).concat();
         let record = [&b"PK\x06\x06"[..], &44_u64.to_le_bytes(), &versions, &[0; 8], &numbers].concat();
-        let place = directory.end.to_le_bytes();
-        [&record[..], b"PK\x06\x07", &[0; 4], &place, &1_u32.to_le_bytes()].concat()
+        let locator_offset = directory.end.to_le_bytes();
+        [&record[..], b"PK\x06\x07", &[0; 4], &locator_offset, &1_u32.to_le_bytes()].concat()
     } else {
         Vec::new()
     };
-    let counts = [few, few].map(u16::to_le_bytes).concat();
-    let places = [small(size), small(directory.start)].map(u32::to_le_bytes).concat();
-    [&large[..], b"PK\x05\x06", &[0; 4], &counts, &places, &[0; 2]].concat()
+    let counts = [short_count, short_count].map(u16::to_le_bytes).concat();
+    let offsets = [to_u32_field(size), to_u32_field(directory.start)].map(u32::to_le_bytes).concat();
+    [&zip64_records[..], b"PK\x05\x06", &[0; 4], &counts, &offsets, &[0; 2]].concat()
 }
 
-/// Returns a number for a field of 32 bits.
-fn small(number: u64) -> u32 {
-    u32::try_from(number).unwrap_or(LARGE)
+/// Returns the value for a 32-bit field, or the zip64 sentinel if `number` does not fit.
+fn to_u32_field(number: u64) -> u32 {
+    u32::try_from(number).unwrap_or(ZIP64_U32)
 }
 
-/// Returns the field of zip64 with the numbers that are too large for their own fields.
+/// Returns the zip64 extra field, which holds the numbers that are too large for their regular fields.
 fn zip64(numbers: &[u64]) -> Vec<u8> {
     let bytes: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();
     [&1_u16.to_le_bytes()[..], &(bytes.len() as u16).to_le_bytes(), &bytes].concat()
+}
+
+/// Returns the MS-DOS time and date, which have a resolution of two seconds. Times outside the years 1980 to
+/// 2107 are clamped. See PKWARE APPNOTE § 4.4.6.
+fn dos_time(time: Timestamp) -> [u16; 2] {
+    let secs = time.secs().clamp(DOS_FIRST_S, DOS_LAST_S);
+    let date = Offset::UTC.to_datetime(jiff::Timestamp::from_second(secs).unwrap_or_default());
+    let clock = ((date.hour() as u16) << 11) | ((date.minute() as u16) << 5) | (date.second() as u16 / 2);
+    let day = ((date.year() as u16 - 1980) << 9) | ((date.month() as u16) << 5) | date.day() as u16;
+    [clock, day]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dos_times_are_clamped_to_their_range() {
+        for (secs, expected) in [
+            (784_111_777, [17_970, 7526]),
+            (-1, [0, 33]),
+            (DOS_LAST_S, [49_021, 65_439]),
+            (9_000_000_000, [49_021, 65_439]),
+        ] {
+            assert_eq!(dos_time(Timestamp::new(secs, 0)), expected, "{secs}");
+        }
+    }
 }

@@ -1,50 +1,52 @@
-//! Reads the manifests of files at a server, and makes the errors of downloads.
+//! Fetches file manifests from a server, and defines the errors that downloads return.
 
-use larder_core::{ChunkId, Error, ErrorKind, Head, LazyManifest, NodeId, Result};
-use larder_protocol::{Cancel, FETCHED_MAX, Origin};
+use larder_core::{ChunkId, Error, ErrorKind, LazyManifest, ManifestRoot, NodeId, Result};
+use larder_device_proto::{Cancel, MAX_FETCH_CHUNKS, Origin};
 use std::collections::HashMap;
 
-/// Returns the whole manifest of a file at the server.
+/// Fetches the complete manifest of a file from the server.
 ///
 /// # Errors
-/// `Conflict` if the server no longer has a page of it; `Corrupt` for a wrong one; errors from the server.
-pub(crate) fn fetch_manifest(origin: &dyn Origin, node: NodeId, head: &Head) -> Result<LazyManifest> {
-    let mut manifest = LazyManifest::new(head)?;
-    let all = 0..head.size_bytes;
+/// `Conflict` if the server no longer has one of its pages, `Corrupt` if a page fails verification, or any
+/// error from the server.
+pub(crate) fn fetch_manifest(origin: &dyn Origin, node: NodeId, root: &ManifestRoot) -> Result<LazyManifest> {
+    let mut manifest = LazyManifest::new(root)?;
+    let whole_file = 0..root.size_bytes;
     loop {
-        let wanted = manifest.pages(&all, FETCHED_MAX);
+        let wanted = manifest.unread_pages(&whole_file, MAX_FETCH_CHUNKS);
         if wanted.is_empty() {
             return Ok(manifest);
         }
         let mut pages = HashMap::new();
-        origin.chunks(node, &wanted, &Cancel::new(), &mut |at, body| {
-            let body = body.ok_or_else(replaced)?;
-            if ChunkId::from_body(&body) != wanted[at] {
-                return Err(wrong_bytes());
+        origin.chunks(node, &wanted, &Cancel::new(), &mut |index, body| {
+            let body = body.ok_or_else(version_gone_error)?;
+            if ChunkId::from_body(&body) != wanted[index] {
+                return Err(hash_mismatch_error());
             }
-            pages.insert(wanted[at], body);
+            pages.insert(wanted[index], body);
             Ok(())
         })?;
-        manifest.expand_pages(&all, |id| Ok(pages.get(id).cloned()))?;
+        manifest.expand_pages(&whole_file, |id| Ok(pages.get(id).cloned()))?;
     }
 }
 
-/// Returns the error for a chunk that is gone: the server keeps those of earlier versions only as long as
-/// their history.
-pub(crate) fn replaced() -> Error {
-    Error::conflict("the server no longer has this version of the file").advise("run the command again")
+/// Returns the error for a chunk that no longer exists. The server keeps chunks of old versions only until
+/// their history expires.
+pub(crate) fn version_gone_error() -> Error {
+    Error::conflict("the server no longer has this version of the file").with_hint("run the command again")
 }
 
-/// Returns the error for a chunk that has arrived with other bytes than its id says.
-pub(crate) fn wrong_bytes() -> Error {
-    Error::corrupt("the server sent a wrong chunk")
+/// Returns the error for a chunk whose data does not match its id.
+pub(crate) fn hash_mismatch_error() -> Error {
+    Error::corrupt("the server sent a corrupt chunk")
 }
 
-/// Converts an error of the disk about `what`. It is never `Unavailable`, which stands for the server.
-pub(crate) fn disk_error(what: impl Into<String>, e: std::io::Error) -> Error {
+/// /// Converts a local I/O error, using `description` as the message. The kind is never `Unavailable`, which
+/// is reserved for server failures.
+pub(crate) fn disk_error(description: impl Into<String>, e: std::io::Error) -> Error {
     let kind = match Error::io("", e.kind().into()).kind() {
         ErrorKind::Unavailable => ErrorKind::Unsupported,
         kind => kind,
     };
-    Error::new(kind, what).with_source(e)
+    Error::new(kind, description).with_source(e)
 }

@@ -1,17 +1,17 @@
-//! Lists all folders of a server's project in the background, so that the mirror knows every name before the
-//! device goes offline. It only lists the mirror, which requests what it lacks. `follower` starts it, and
-//! adds folders that appear later.
+//! Crawls all folders of a project in the background, so that the mirror knows every name before the device
+//! goes offline. The crawler simply lists folders through the mirror, which fetches whatever is missing.
+//! `follower` starts the crawler and feeds it new folders.
 
 use larder_core::{ErrorKind, NodeId, Result};
 use larder_drive::{Stoppable, Worker};
-use larder_policy::retry::{Retry, SYNC_CEILING};
+use larder_policy::retry::{MAX_SYNC_DELAY, Retry};
 use larder_store::catalog::entries;
 use larder_store::{Catalog, CatalogChange};
 use parking_lot::{Condvar, Mutex};
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
-/// Lists the folders of a project on a thread of its own until it is ended.
+/// Crawls the folders of a project on a dedicated thread until stopped.
 pub(crate) struct NamespaceCrawler {
     shared: Arc<CrawlTask>,
     worker: Worker<CrawlTask>,
@@ -25,16 +25,17 @@ struct CrawlTask {
 
 #[derive(Default)]
 struct CrawlState {
-    /// The folders to list, 8 bytes each. New files are among them until they are looked at.
+    /// The ids of the folders to list, which take only 8 bytes each. New files are queued here too, and are
+    /// dropped when listing them shows that they are not folders.
     folders: VecDeque<NodeId>,
-    /// The folders that were listed. Without them the walk might not end: while changes arrive one by one,
-    /// folders can briefly form a cycle.
+    /// The folders already listed. This guarantees termination, because folders can briefly form a cycle
+    /// while changes arrive one at a time.
     seen: HashSet<NodeId>,
-    ended: bool,
+    stopped: bool,
 }
 
 impl NamespaceCrawler {
-    /// Starts at the root of `mirror`. `jitter` returns random numbers, for the pauses after failures.
+    /// Starts crawling at the root of `mirror`. `jitter` supplies random numbers for the retry backoff.
     pub(crate) fn start(mirror: Arc<dyn Catalog>, jitter: impl Fn() -> u32 + Send + 'static) -> Result<Self> {
         let state =
             Mutex::new(CrawlState { folders: VecDeque::from([NodeId::ROOT]), ..CrawlState::default() });
@@ -45,33 +46,33 @@ impl NamespaceCrawler {
 
     /// Queues the new folders among `changes`.
     pub(crate) fn add_folders(&self, changes: &[CatalogChange]) {
-        let named = changes.iter().filter_map(|change| match change {
-            CatalogChange::Named { node, .. } => Some(*node),
+        let new_nodes = changes.iter().filter_map(|change| match change {
+            CatalogChange::Linked { node, .. } => Some(*node),
             _ => None,
         });
-        self.shared.state.lock().folders.extend(named);
+        self.shared.state.lock().folders.extend(new_nodes);
         self.shared.changed.notify_all();
     }
 
-    /// Ends the thread. The caller has to end a running request to the server.
-    pub(crate) fn end(&self) {
-        self.worker.end();
+    /// Stops the thread. The caller must abort any server request in progress.
+    pub(crate) fn stop(&self) {
+        self.worker.shut_down();
     }
 }
 
 impl Stoppable for CrawlTask {
     fn stop(&self) {
-        self.state.lock().ended = true;
+        self.state.lock().stopped = true;
         self.changed.notify_all();
     }
 }
 
 impl CrawlTask {
     fn run(&self, jitter: impl Fn() -> u32) {
-        let mut retry = Retry::new(SYNC_CEILING);
-        while let Some(folder) = self.next() {
+        let mut retry = Retry::new(MAX_SYNC_DELAY);
+        while let Some(folder) = self.next_folder() {
             let _span = tracing::debug_span!("crawl", %folder).entered();
-            let Err(error) = self.look_into(folder) else {
+            let Err(error) = self.visit(folder) else {
                 retry.succeeded();
                 continue;
             };
@@ -83,19 +84,19 @@ impl CrawlTask {
             let mut state = self.state.lock();
             // Retry it after all others.
             state.folders.push_front(folder);
-            self.changed.wait_while_for(&mut state, |state| !state.ended, retry.next_delay(jitter()));
+            self.changed.wait_while_for(&mut state, |state| !state.stopped, retry.next_delay(jitter()));
         }
     }
 
-    /// Waits for the next folder; returns `None` once the walk is ended.
-    fn next(&self) -> Option<NodeId> {
+    /// Waits for the next folder. Returns `None` once the crawler is stopped.
+    fn next_folder(&self) -> Option<NodeId> {
         let mut state = self.state.lock();
-        self.changed.wait_while(&mut state, |state| state.folders.is_empty() && !state.ended);
-        if state.ended { None } else { state.folders.pop_back() }
+        self.changed.wait_while(&mut state, |state| state.folders.is_empty() && !state.stopped);
+        if state.stopped { None } else { state.folders.pop_back() }
     }
 
     /// Lists a folder, unless that was done before, and queues the folders in it.
-    fn look_into(&self, folder: NodeId) -> Result<()> {
+    fn visit(&self, folder: NodeId) -> Result<()> {
         if !self.state.lock().seen.insert(folder) {
             return Ok(());
         }
@@ -108,7 +109,7 @@ impl CrawlTask {
         for entry in entries(&*self.mirror, folder) {
             let node = entry?.node;
             let mut state = self.state.lock();
-            if state.ended {
+            if state.stopped {
                 break;
             }
             state.folders.extend(node.is_folder().then_some(node.id));
@@ -144,15 +145,12 @@ mod tests {
         let ops = vec![Op::Create { parent: NodeId::ROOT, name, node: Box::new(node) }];
         let at = Timestamp(1);
         catalog
-            .commit(Commit { at, op_id: None, expect: vec![], ops, durability: Durability::Process })
+            .commit(Commit { at, op_id: None, preconditions: vec![], ops, durability: Durability::Process })
             .expect("the change is committed");
         let shared =
             CrawlTask { mirror: Arc::new(catalog), state: Mutex::default(), changed: Condvar::new() };
-        assert_eq!(
-            shared.look_into(id).expect_err("a file is not a folder").kind(),
-            ErrorKind::NotADirectory
-        );
-        shared.look_into(NodeId::ROOT).expect("the folder is listed");
+        assert_eq!(shared.visit(id).expect_err("a file is not a folder").kind(), ErrorKind::NotADirectory);
+        shared.visit(NodeId::ROOT).expect("the folder is listed");
         assert_eq!(shared.state.lock().seen, HashSet::from([NodeId::ROOT]));
     }
 }

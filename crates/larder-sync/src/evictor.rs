@@ -1,99 +1,100 @@
-//! Keeps the local copy of a server's files within its size limit.
+//! Keeps a device's local cache within its size limit.
 //!
-//! Only chunks that the server has, too, are evicted; unsent changes stay. One thread does this, in turn with
-//! the maintenance jobs.
+//! Only chunks that the server also has are evicted, so unsent changes are never lost. Eviction runs on a
+//! single thread, and never at the same time as a maintenance job.
 
 use crate::outbox::MirrorStore;
 use larder_core::{ChunkId, DrivePath, Error, ErrorKind, MINUTE_NS, NodeId, NodeKind, Result};
 use larder_drive::maintenance::{Maintenance, MaintenanceLock};
-use larder_drive::{DeviceRules, Drive, Pinned, Stoppable, Subtree, Worker};
-use larder_policy::rules::{Decision, Placement};
+use larder_drive::{DeviceRules, Drive, PinOutcome, Stoppable, Subtree, Worker};
+use larder_policy::selective_sync::{Decision, Placement};
 use larder_store::capacity::EvictionReason;
 use larder_store::catalog::{CatalogFeed, Cursor};
-use larder_store::log::{self, Evicted, EvictionTarget, LogStore};
+use larder_store::log::{self, EvictionStats, EvictionTarget, LogStore};
 use larder_store::{Capacity, CatalogChange, ChunkStore, KvCatalog};
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The default limit is this fraction of the disk.
-const SHARE_OF_DISK: u64 = 10;
-/// Minimum of the default limit.
-const LIMIT_MIN_BYTES: u64 = 1 << 30;
-/// Maximum size of a segment, as a fraction of the limit: space in the segment that is being written cannot
-/// be freed.
-const SEGMENT_SHARE: u64 = 16;
+/// The default limit is the disk size divided by this number.
+const DISK_DIVISOR: u64 = 10;
+/// Lower bound for the default limit.
+const MIN_LIMIT_BYTES: u64 = 1 << 30;
+/// The size of a segment is at most the cache's size limit divided by this number, because space in the
+/// active segment cannot be freed.
+const SEGMENT_DIVISOR: u64 = 16;
 /// Minimum size of a segment.
-const SEGMENT_MIN_BYTES: u64 = 4 << 20;
-/// The memtable of a device in bytes. While a device learns the names of a large project, it can have two
-/// full ones.
+const MIN_SEGMENT_BYTES: u64 = 4 << 20;
+/// Memtable size on a device, in bytes. Two full memtables can exist while a device crawls a large project.
 const MEMTABLE_BYTES: usize = 12 << 20;
-/// The block cache of a device's index in bytes: the blocks of some 30,000 files. The kernel caches the
-/// others.
+/// Block cache size for a device's index, in bytes. This covers about 30,000 files, and the kernel caches the
+/// rest.
 const INDEX_CACHE_BYTES: u64 = 8 << 20;
-/// Interval at which the evictor checks whether data that had to stay may go now.
-const CHECK: Duration = Duration::from_secs(1);
-/// Maximum number of times that an eviction on a full disk waits for another maintenance job, each time for
-/// [`CHECK`]. Writers wait for the eviction for 20 s, and then get an error.
-const LOCK_WAITS_MAX: u32 = 15;
-/// After each attempt, the checks pause for this many times its duration.
-const CHECK_SHARE: u32 = 10;
-/// If nothing else may go, local history is purged in steps: each keeps an eighth of the previous age.
-const HISTORY_STEP: i64 = 8;
-/// From this age on, the next step purges all history.
-const HISTORY_MIN_NS: i64 = MINUTE_NS;
-/// Maximum number of changes during an eviction that are examined one by one.
-const CHANGED_MAX: usize = 10_000;
+/// How often the evictor checks whether protected data has become evictable.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How many [`CHECK_INTERVAL`] intervals an eviction on a full disk waits for another maintenance job to
+/// finish. Writers wait 20 s for the eviction before failing.
+const MAX_LOCK_WAITS: u32 = 15;
+/// After each attempt, periodic checks pause for this multiple of the attempt's duration.
+const IDLE_FACTOR: u32 = 10;
+/// If nothing else can be evicted, local history is purged in steps, each of which divides the retention
+/// period by this number.
+const HISTORY_DIVISOR: i64 = 8;
+/// Once the retention period is this short, the next step purges all history.
+const MIN_HISTORY_NS: i64 = MINUTE_NS;
+/// Maximum number of concurrent changes that are examined individually after an eviction.
+const MAX_TRACKED_CHANGES: usize = 10_000;
 
-/// Returns the default size limit of a mirror's log in the directory `data`: a part of the disk.
+/// Returns the default size limit for a mirror's log in the directory `data`: a tenth of the disk, and at
+/// least 1 GiB.
 pub fn default_limit_bytes(data: &Path) -> Result<u64> {
     let disk =
         rustix::fs::statvfs(data).map_err(|e| Error::io(format!("statvfs {}", data.display()), e.into()))?;
-    Ok((disk.f_blocks.saturating_mul(disk.f_frsize) / SHARE_OF_DISK).max(LIMIT_MIN_BYTES))
+    Ok((disk.f_blocks.saturating_mul(disk.f_frsize) / DISK_DIVISOR).max(MIN_LIMIT_BYTES))
 }
 
-/// Returns the settings of a log with this limit.
+/// Returns log settings suited to a cache with the given size limit.
 pub fn log_settings(limit_bytes: u64) -> log::LogSettings {
-    let usual = log::LogSettings::default();
-    let fitting = (limit_bytes / SEGMENT_SHARE).max(SEGMENT_MIN_BYTES);
-    let segment_bytes = u32::try_from(fitting).unwrap_or(u32::MAX).min(usual.segment_bytes);
+    let defaults = log::LogSettings::default();
+    let proportional_bytes = (limit_bytes / SEGMENT_DIVISOR).max(MIN_SEGMENT_BYTES);
+    let segment_bytes = u32::try_from(proportional_bytes).unwrap_or(u32::MAX).min(defaults.segment_bytes);
     log::LogSettings {
         segment_bytes,
         memtable_bytes: MEMTABLE_BYTES,
         index_cache_bytes: INDEX_CACHE_BYTES,
         is_cache: true,
-        ..usual
+        ..defaults
     }
 }
 
 /// The result of dropping the local copy of some files.
 #[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
-pub struct Freed {
+pub struct FreeReport {
     /// Bytes that were dropped.
     pub freed_bytes: u64,
-    /// Bytes that stay because other files use them.
+    /// Bytes that were kept because other files use them.
     pub kept_bytes: u64,
-    /// Files that rules keep on this device.
+    /// Files skipped because a rule pins them to this device.
     pub pinned_files: u64,
-    /// Files with changes that are not sent yet.
+    /// Files skipped because they have unsent changes.
     #[serde(rename = "not_sent_files")]
     pub unsent_files: u64,
-    /// Files that programs have open for writing.
+    /// Files skipped because they are open for writing.
     pub open_files: u64,
-    /// Files that are being fetched.
+    /// Files skipped because they are being fetched.
     pub fetching_files: u64,
 }
 
 /// Evicts chunks in the background until it is stopped.
 pub struct Evictor {
-    evicting: Arc<EvictionTask>,
+    task: Arc<EvictionTask>,
     worker: Worker<EvictionTask>,
 }
 
 struct EvictionTask {
-    room: Arc<Capacity>,
+    capacity: Arc<Capacity>,
     store: Arc<LogStore>,
     catalog: Arc<KvCatalog>,
     outbox: MirrorStore,
@@ -102,67 +103,71 @@ struct EvictionTask {
     history_ns: i64,
 }
 
-/// The data that had to stay during the last eviction. If that is unchanged, another attempt is pointless.
+/// The data that an eviction must not remove. If this has not changed since the last eviction, another
+/// attempt is pointless.
 #[derive(Clone, Debug, Default)]
 struct ProtectedSet {
-    queued: u64,
-    requested: usize,
+    outbox_len: u64,
+    fetching_count: usize,
     in_use: HashSet<NodeId>,
-    since: Cursor,
+    cursor: Cursor,
 }
 
 impl ProtectedSet {
-    /// Returns true if the same data has to stay.
-    fn is_same(&self, then: &Self) -> bool {
-        (self.queued, self.requested, &self.in_use) == (then.queued, then.requested, &then.in_use)
+    /// Returns true if both sets protect the same data.
+    fn is_same(&self, other: &Self) -> bool {
+        (self.outbox_len, self.fetching_count, &self.in_use)
+            == (other.outbox_len, other.fetching_count, &other.in_use)
     }
 }
 
 impl Evictor {
-    /// Starts keeping a mirror within `room`. `jobs` are its maintenance jobs; history is kept for
-    /// `history_ns` if there is space.
-    pub fn start(room: Arc<Capacity>, jobs: &Maintenance, history_ns: i64) -> Result<Self> {
+    /// Starts a thread that keeps a mirror within the capacity `capacity`. `jobs` are the mirror's
+    /// maintenance jobs. History is retained for `history_ns`, space permitting.
+    pub fn start(capacity: Arc<Capacity>, jobs: &Maintenance, history_ns: i64) -> Result<Self> {
         let Maintenance { drive, store, catalog, lock, .. } = jobs.clone();
         let outbox = MirrorStore::new(catalog.clone());
-        let evicting = Arc::new(EvictionTask { room, store, catalog, outbox, drive, lock, history_ns });
-        let worker = Worker::spawn("larder-evict", &evicting, EvictionTask::run)?;
-        Ok(Self { evicting, worker })
+        let task = Arc::new(EvictionTask { capacity, store, catalog, outbox, drive, lock, history_ns });
+        let worker = Worker::spawn("larder-evict", &task, EvictionTask::run)?;
+        Ok(Self { task, worker })
     }
 
-    /// Drops the local copy of `path`, a file or all files in a folder. Keeps files that are pinned, not sent
-    /// yet or in use. First asks the server whether it still has what this device has sent.
+    /// Drops the local copy of the file at `path`, or of all files under the folder at `path`. Files that are
+    /// pinned, unsent or in use are kept. Before dropping anything, this confirms that the server still has
+    /// the changes that this device sent.
     ///
     /// # Errors
-    /// `Denied` if the path is pinned; `Conflict` if the server may lack changes of this device; errors from
-    /// the server and of the store.
-    pub fn free(&self, path: &DrivePath) -> Result<Freed> {
-        let drive = &*self.evicting.drive;
-        let known = &*self.evicting.catalog;
-        let (Some(placements), Some(fetch)) = (drive.placements(), drive.fetching()) else {
-            return Ok(Freed::default());
+    /// `Denied` if the path is pinned, `Conflict` if the server may be missing changes from this device, or
+    /// any error from the server or the store.
+    pub fn free(&self, path: &DrivePath) -> Result<FreeReport> {
+        let drive = &*self.task.drive;
+        let local_catalog = &*self.task.catalog;
+        let (Some(placements), Some(fetcher)) = (drive.placements(), drive.fetcher()) else {
+            return Ok(FreeReport::default());
         };
-        let top = drive.resolve(path)?;
+        let root = drive.resolve(path)?;
         let device_rules = placements.current();
-        let decision = device_rules.decide(path, top.kind);
+        let decision = device_rules.decide(path, root.kind);
         if decision.placement == Placement::Pinned {
-            return Err(pinned(&device_rules, path, decision));
+            return Err(pinned_error(&device_rules, path, decision));
         }
-        // The only copy may be here: the server may have been restored from an older backup.
+        // The server may have been restored from an older backup, which would make this the only copy.
         if let Some(outbox) = drive.catalog().outbox() {
-            outbox.verify_acknowledged().map_err(unconfirmed)?;
+            outbox.verify_acknowledged().map_err(unconfirmed_error)?;
         }
         let mut chunks = HashMap::new();
-        let mut freed = Freed::default();
+        let mut freed = FreeReport::default();
         let [open, fetching]: [HashSet<NodeId>; 2] =
-            [drive.files_in_use().writers(), fetch.unfinished()].map(|files| files.into_iter().collect());
-        // The server's state is enough: a file that the server has not reported has no fetched chunks.
-        Subtree { catalog: known, top, path: path.clone() }.each(
+            [drive.files_in_use().writers(), fetcher.unfinished()].map(|files| files.into_iter().collect());
+        // Walking the server's state is sufficient, because a file that the server has not reported has no
+        // fetched chunks.
+        Subtree { catalog: local_catalog, root, path: path.clone() }.for_each_file(
             |_| true,
-            |at, node| {
+            |file_path, node| {
                 if !node.is_file() {
                     return Ok(());
                 }
-                if device_rules.decide(at, NodeKind::File).placement == Placement::Pinned {
+                if device_rules.decide(file_path, NodeKind::File).placement == Placement::Pinned {
                     freed.pinned_files += 1;
                 } else if drive.is_unsent(node.id)? {
                     freed.unsent_files += 1;
@@ -171,151 +176,161 @@ impl Evictor {
                 } else if fetching.contains(&node.id) {
                     freed.fetching_files += 1;
                 } else {
-                    chunks.extend(fetch.resident_chunks(node.id)?);
+                    chunks.extend(fetcher.resident_chunks(node.id)?);
                 }
                 Ok(())
             },
         )?;
         self.release(&chunks.keys().copied().collect::<HashSet<ChunkId>>())?;
         let ids: Vec<ChunkId> = chunks.keys().copied().collect();
-        let gone = drive.chunks().missing(&ids)?;
-        freed.freed_bytes = gone.iter().map(|id| chunks[id]).sum();
+        let dropped = drive.chunks().missing(&ids)?;
+        freed.freed_bytes = dropped.iter().map(|id| chunks[id]).sum();
         freed.kept_bytes = chunks.values().sum::<u64>() - freed.freed_bytes;
         Ok(freed)
     }
 
-    /// Drops those of `chunks` that the server has, too, and that are neither in use nor pinned.
+    /// Drops the chunks in `chunks` that the server also has, unless they are in use or pinned.
     fn release(&self, chunks: &HashSet<ChunkId>) -> Result<()> {
-        let evicting = &*self.evicting;
-        let _guard = evicting.lock.acquire();
-        let protected_set = evicting.protected_set()?;
-        let mark = |live: log::Mark<'_>| evicting.mark(&protected_set, live);
-        let go_on = || !evicting.room.has_ended();
-        check(evicting.store.release(chunks, evicting.room.recent(), mark, &go_on)?)?;
-        evicting.keep_pinned(&protected_set)
+        let task = &*self.task;
+        let _guard = task.lock.acquire();
+        let protected_set = task.protected_set()?;
+        let mark = |live: log::MarkFn<'_>| task.mark_protected(&protected_set, live);
+        let should_continue = || !task.capacity.is_shut_down();
+        check_readable(task.store.evict_chunks(chunks, task.capacity.lru(), mark, &should_continue)?)?;
+        task.refetch_pinned(&protected_set)
     }
 
     /// Stops the thread.
-    pub fn end(&self) {
-        self.worker.end();
+    pub fn stop(&self) {
+        self.worker.shut_down();
     }
 }
 
 impl Stoppable for EvictionTask {
     fn stop(&self) {
-        self.room.end();
+        self.capacity.shut_down();
     }
 }
 
 impl EvictionTask {
     fn run(&self) {
-        let mut last = None;
-        let mut rests_until = Instant::now();
-        while let Some(reason) = self.room.next(CHECK) {
+        let mut last_protected_set = None;
+        let mut idle_until = Instant::now();
+        while let Some(reason) = self.capacity.next_request(CHECK_INTERVAL) {
             let _span = tracing::debug_span!("evict").entered();
-            let began = Instant::now();
+            let start = Instant::now();
             let outcome = self.store.log_bytes().and_then(|log_bytes| {
                 if reason == EvictionReason::Idle
-                    && (log_bytes <= self.room.limit_bytes() || began < rests_until)
+                    && (log_bytes <= self.capacity.limit_bytes() || start < idle_until)
                 {
                     return Ok(());
                 }
                 let protected_set = self.protected_set()?;
                 if reason != EvictionReason::Idle
-                    || !last.as_ref().is_some_and(|last| protected_set.is_same(last))
+                    || !last_protected_set
+                        .as_ref()
+                        .is_some_and(|last_protected_set| protected_set.is_same(last_protected_set))
                 {
-                    last = self.make_room(reason, &protected_set)?.then_some(protected_set);
-                    rests_until = Instant::now() + began.elapsed() * CHECK_SHARE;
+                    last_protected_set = self.free_space(reason, &protected_set)?.then_some(protected_set);
+                    idle_until = Instant::now() + start.elapsed() * IDLE_FACTOR;
                 }
                 Ok(())
             });
             if let Err(error) = outcome {
                 tracing::warn!(%error, "eviction failed");
-                self.room.made(None);
-                last = None;
-                rests_until = Instant::now() + CHECK * CHECK_SHARE;
+                self.capacity.finish_eviction(None);
+                last_protected_set = None;
+                idle_until = Instant::now() + CHECK_INTERVAL * IDLE_FACTOR;
             }
         }
     }
 
     fn protected_set(&self) -> Result<ProtectedSet> {
-        // The cursor comes first: later changes may be missing in the following reads.
-        let since = self.catalog.now()?;
-        let requested = self.drive.fetching().map(|fetch| fetch.unfinished()).unwrap_or_default();
-        let queued = self.outbox.queue_state()?.len;
+        // Take the cursor first, so that it covers any changes that the reads below miss.
+        let cursor = self.catalog.latest_cursor()?;
+        let fetching = self.drive.fetcher().map(|fetch| fetch.unfinished()).unwrap_or_default();
+        let outbox_len = self.outbox.queue_state()?.len;
         let mut in_use = HashSet::from_iter(self.drive.files_in_use().writers());
-        in_use.extend(requested.iter().copied());
+        in_use.extend(fetching.iter().copied());
         if let Some(placements) = self.drive.placements() {
             in_use.extend(placements.pinned(&*self.catalog)?);
         }
-        Ok(ProtectedSet { queued, requested: requested.len(), in_use, since })
+        Ok(ProtectedSet { outbox_len, fetching_count: fetching.len(), in_use, cursor })
     }
 
-    /// Frees space. Returns false if another maintenance job runs, on a full disk if that does not end soon.
-    fn make_room(&self, reason: EvictionReason, protected_set: &ProtectedSet) -> Result<bool> {
+    /// Frees space. Returns false if another maintenance job is running. On a full disk, first waits a while
+    /// for that job to finish.
+    fn free_space(&self, reason: EvictionReason, protected_set: &ProtectedSet) -> Result<bool> {
         let is_full = matches!(reason, EvictionReason::DiskFull { .. });
-        let mut guard = self.lock.acquire_within(Duration::ZERO);
-        let mut waits = if is_full { LOCK_WAITS_MAX } else { 0 };
-        while guard.is_none() && waits > 0 && !self.room.has_ended() {
-            guard = self.lock.acquire_within(CHECK);
+        let mut guard = self.lock.acquire_timeout(Duration::ZERO);
+        let mut waits = if is_full { MAX_LOCK_WAITS } else { 0 };
+        while guard.is_none() && waits > 0 && !self.capacity.is_shut_down() {
+            guard = self.lock.acquire_timeout(CHECK_INTERVAL);
             waits -= 1;
         }
         let Some(_guard) = guard else {
-            self.room.made(None);
+            self.capacity.finish_eviction(None);
             return Ok(false);
         };
         let before = self.store.log_bytes()?;
-        let target = self.room.target(reason, before);
-        let mut gone = self.evict(target, protected_set)?;
-        let goal_bytes = if is_full { target.log_bytes } else { self.room.limit_bytes() };
-        let is_short = || {
+        let target = self.capacity.target(reason, before);
+        let mut evicted = self.evict(target, protected_set)?;
+        let goal_bytes = if is_full { target.log_bytes } else { self.capacity.limit_bytes() };
+        let needs_more_space = || {
             let available_bytes = self.store.available_bytes()?.unwrap_or(u64::MAX);
             Ok::<bool, Error>(
                 self.store.log_bytes()? > goal_bytes || available_bytes < target.available_bytes,
             )
         };
         let mut age_ns = self.history_ns;
-        // The server has its own history, and what has to be sent stays. A file that is being fetched may
-        // exceed the limit, but on a full disk it needs the space, too.
-        let may_forget = is_full || protected_set.requested == 0;
-        while may_forget && age_ns > 0 && is_short()? && !self.room.has_ended() {
-            age_ns = if age_ns > HISTORY_MIN_NS { age_ns / HISTORY_STEP } else { 0 };
-            if self.drive.retention().purge_history_older(age_ns)?.count > 0 {
-                gone = self.evict(target, protected_set)?;
+        // Local history is expendable, because the server has its own, and a purge keeps unsent changes. A
+        // file that is being fetched is allowed to push the cache over its limit, so during a fetch, history
+        // is purged only if the disk is full.
+        let may_purge_history = is_full || protected_set.fetching_count == 0;
+        while may_purge_history && age_ns > 0 && needs_more_space()? && !self.capacity.is_shut_down() {
+            age_ns = if age_ns > MIN_HISTORY_NS { age_ns / HISTORY_DIVISOR } else { 0 };
+            if self.drive.retention().purge_history_older_than(age_ns)?.count > 0 {
+                evicted = self.evict(target, protected_set)?;
             }
         }
         let log_bytes = self.store.log_bytes()?;
-        tracing::debug!(?gone, before, log_bytes, "evicted");
+        tracing::debug!(?evicted, before, log_bytes, "evicted");
         // If nothing could be evicted, all remaining chunks have to stay, regardless of the estimate.
-        let is_stuck = gone.collected.chunks == 0 && gone.collected.segments == 0;
-        self.room.made(Some(if is_stuck { log_bytes } else { gone.left_bytes }));
+        let is_stuck = evicted.gc.chunks == 0 && evicted.gc.segments == 0;
+        self.capacity.finish_eviction(Some(if is_stuck { log_bytes } else { evicted.remaining_bytes }));
         Ok(true)
     }
 
-    fn evict(&self, target: EvictionTarget, protected_set: &ProtectedSet) -> Result<Evicted> {
-        let go_on = || !self.room.has_ended();
-        let mark = |live: log::Mark<'_>| self.mark(protected_set, live);
-        let gone = check(self.store.evict(target, self.room.recent(), mark, &go_on)?)?;
-        if gone.collected.chunks > 0 {
-            self.keep_pinned(protected_set)?;
+    fn evict(&self, target: EvictionTarget, protected_set: &ProtectedSet) -> Result<EvictionStats> {
+        let should_continue = || !self.capacity.is_shut_down();
+        let mark_protected = |live: log::MarkFn<'_>| self.mark_protected(protected_set, live);
+        let evicted = check_readable(self.store.evict(
+            target,
+            self.capacity.lru(),
+            mark_protected,
+            &should_continue,
+        )?)?;
+        if evicted.gc.chunks > 0 {
+            self.refetch_pinned(protected_set)?;
         }
-        Ok(gone)
+        Ok(evicted)
     }
 
-    /// Fetches pinned files again that may have been evicted: those that were not protected, and those that
-    /// changed since the protected files were listed.
-    fn keep_pinned(&self, protected_set: &ProtectedSet) -> Result<()> {
-        let (Some(placements), Some(fetch)) = (self.drive.placements(), self.drive.fetching()) else {
+    /// Refetches the pinned files that may have been evicted: those that were not in the protected set, and
+    /// those that changed after that set was computed.
+    fn refetch_pinned(&self, protected_set: &ProtectedSet) -> Result<()> {
+        let (Some(placements), Some(fetcher)) = (self.drive.placements(), self.drive.fetcher()) else {
             return Ok(());
         };
-        let Some(changed) = self.changed_since(&protected_set.since)? else {
+        let Some(changed) = self.changed_since(&protected_set.cursor)? else {
             self.drive.subscribers().notify_records();
             return Ok(());
         };
         for id in placements.pinned(&*self.catalog)? {
-            let was_kept = protected_set.in_use.contains(&id) && !changed.contains(&id);
-            if !was_kept && !matches!(fetch.pin(id), Ok(Pinned::Here | Pinned::Coming)) {
-                // The pinner checks all files, and fetches missing chunks.
+            let was_protected = protected_set.in_use.contains(&id) && !changed.contains(&id);
+            if !was_protected && !matches!(fetcher.pin(id), Ok(PinOutcome::Local | PinOutcome::Fetching)) {
+                // This notification wakes the pinner, which checks all pinned files and fetches their missing
+                // chunks.
                 self.drive.subscribers().notify_records();
                 return Ok(());
             }
@@ -325,17 +340,17 @@ impl EvictionTask {
 
     /// Returns the nodes that got a name or new content since `cursor`, or `None` if there are too many.
     fn changed_since(&self, cursor: &Cursor) -> Result<Option<HashSet<NodeId>>> {
-        let changes = match self.catalog.changes(cursor, CHANGED_MAX) {
+        let changes = match self.catalog.changes(cursor, MAX_TRACKED_CHANGES) {
             Ok((changes, _)) => changes,
             Err(error) if error.kind() == ErrorKind::Conflict => return Ok(None),
             Err(error) => return Err(error),
         };
-        if changes.len() >= CHANGED_MAX {
+        if changes.len() >= MAX_TRACKED_CHANGES {
             return Ok(None);
         }
         let node = |change: CatalogChange| match change {
-            CatalogChange::Named { node, .. } | CatalogChange::Content(node) => Some(node),
-            CatalogChange::Unnamed { .. }
+            CatalogChange::Linked { node, .. } | CatalogChange::Content(node) => Some(node),
+            CatalogChange::Unlinked { .. }
             | CatalogChange::Attrs(_)
             | CatalogChange::Record { .. }
             | CatalogChange::Lock(_) => None,
@@ -343,31 +358,31 @@ impl EvictionTask {
         Ok(Some(changes.into_iter().filter_map(node).collect()))
     }
 
-    fn mark(&self, protected_set: &ProtectedSet, live: log::Mark<'_>) -> Result<u64> {
-        let mut own = self.outbox.marked_nodes().collect::<Result<HashSet<NodeId>>>()?;
-        own.extend(&protected_set.in_use);
-        self.catalog.mark_own(&*self.store, &own, |id| live(id))
+    fn mark_protected(&self, protected_set: &ProtectedSet, live: log::MarkFn<'_>) -> Result<u64> {
+        let mut protected_nodes = self.outbox.dirty_nodes().collect::<Result<HashSet<NodeId>>>()?;
+        protected_nodes.extend(&protected_set.in_use);
+        self.catalog.mark_mirror(&*self.store, &protected_nodes, |id| live(id))
     }
 }
 
-/// Returns the error for a server that does not confirm that it has the files.
-fn unconfirmed(error: Error) -> Error {
+/// Returns the error used when the server cannot confirm that it has the files.
+fn unconfirmed_error(error: Error) -> Error {
     Error::new(error.kind(), "nothing was freed, because the server has not confirmed that it has the files")
         .with_source(error)
-        .advise("try again once this device is in sync with the server")
+        .with_hint("try again once this device is in sync with the server")
 }
 
-fn pinned(device_rules: &DeviceRules, path: &DrivePath, decision: Decision) -> Error {
+fn pinned_error(device_rules: &DeviceRules, path: &DrivePath, decision: Decision) -> Error {
     let rule = decision.rule.map_or_else(String::new, |rule| device_rules.rules.rules()[rule].to_string());
     Error::denied(format!(
         "{path} is kept on this device by the rule {rule:?}: `larder unpin` removes it, \
-         `larder admin rules` lists all"
+         `larder rules` lists all"
     ))
 }
 
-fn check(gone: Evicted) -> Result<Evicted> {
-    match gone.collected.unread_pages {
-        0 => Ok(gone),
+fn check_readable(evicted: EvictionStats) -> Result<EvictionStats> {
+    match evicted.gc.unreadable_pages {
+        0 => Ok(evicted),
         pages => {
             Err(Error::corrupt(format!("{pages} manifest pages cannot be read: run `larder admin scrub`")))
         }

@@ -1,55 +1,77 @@
-//! The device side of a drive whose files are at a server: keeps both in agreement.
+//! The sync engine that runs on a device and keeps it consistent with a project on a server.
 //!
-//! - [`Mirror`] is the catalog of the drive: a local copy of the server's, with an
-//!   [`outbox`] of local changes.
-//! - [`FeedFollower`] applies the server's changes, and [`Pusher`] sends those of the device.
-//! - [`conflict`] resolves conflicts when the server refuses changes.
-//! - [`Pinner`] fetches pinned files, and [`Evictor`] drops chunks when the cache is full.
-//! - [`Publication`] shows a local folder in a project, while its content stays on the device.
-//! - [`GivenChunks`] are those that the device gives to its peers.
-//! - [`PathResidency`] says how much of a path is on the device.
-//! - [`Download`] completes ordinary files, and [`folder`] synchronises ordinary folders, without a mirror.
-//!   [`FolderWatcher`] reports changes in them.
-//! - [`PartFile`] holds a file or folder that is being received, until it is complete.
+//! A mounted project is built around a [`Mirror`], which is the place to start reading:
 //!
-//! The drive itself ([`larder_drive`]) decides how files behave and fetches chunks for readers. This crate
-//! talks to a server through [`larder_protocol::Origin`] only.
+//! - [`Mirror`] is the drive's catalog: a local replica of the server's catalog, plus an [`outbox`] of local
+//!   changes.
+//! - [`FeedFollower`] applies the server's changes, and [`Pusher`] uploads the device's changes.
+//! - [`conflict`] rewrites changes that the server rejects.
+//! - [`Pinner`] prefetches pinned files, and [`Evictor`] drops chunks when the cache is full.
+//! - [`Publication`] exposes a local folder in a project while its content stays on the device.
+//! - [`ServedChunks`] serves chunks to peers.
+//! - [`PathResidency`] reports how much of a path is stored on the device.
+//!
+//! The rest of the crate works on ordinary files, without a mirror:
+//!
+//! - [`folder`] implements two-way folder sync, and [`FolderWatcher`] watches folders for changes.
+//! - [`Download`] downloads a single file, and [`PartFile`] stages a file or folder until it is complete.
+//!
+//! File semantics and fetching chunks for readers are handled by [`larder_drive`]. This crate talks to the
+//! server only through [`larder_device_proto::Origin`].
+//!
+//! # Example
+//! ```
+//! use larder_core::Result;
+//! use larder_sync::Mirror;
+//!
+//! /// Applies all pending server changes to a mirror, and returns how many there were.
+//! fn refresh(mirror: &Mirror) -> Result<usize> {
+//!     let mut count = 0;
+//!     loop {
+//!         let (changes, more) = mirror.follow(1000)?;
+//!         count += changes.len();
+//!         if !more {
+//!             return Ok(count);
+//!         }
+//!     }
+//! }
+//! ```
 
 #![warn(unreachable_pub)]
 
 mod chunks;
 pub mod conflict;
 mod crawler;
-mod cutter;
 mod download;
 pub mod evictor;
 pub mod folder;
 mod follower;
-mod given;
 pub mod mirror;
 pub mod outbox;
 mod parallel;
+mod parallel_chunker;
 mod part_file;
 mod pinner;
 mod publish;
 mod push;
 mod residency;
+mod served_chunks;
 mod shared_ids;
-mod sync_parts;
+mod sync_deps;
 mod watcher;
 
 pub use conflict::{ConflictPolicy, ResolveOptions, RetryStage};
 pub use download::Download;
 pub use evictor::Evictor;
 pub use follower::{FeedFollower, catch_up};
-pub use given::GivenChunks;
-pub use mirror::{Mirror, PushOutcome};
-pub use parallel::on_threads;
+pub use mirror::{Mirror, MirrorPush};
+pub use parallel::parallel_for_each;
 pub use part_file::{PartFile, supports_syncfs};
 pub use pinner::Pinner;
 pub use publish::{Publication, PublishSettings, PublishStatus};
-pub use push::{ConflictSettings, Label, PushStatus, Pusher, StepOutcome, UnsentFiles, Uploader};
+pub use push::{ConflictSettings, LabelFn, PushStatus, Pusher, StepOutcome, UnsentFiles, Uploader};
 pub use residency::PathResidency;
+pub use served_chunks::ServedChunks;
 pub use shared_ids::SharedIds;
-pub use sync_parts::SyncParts;
+pub use sync_deps::SyncDeps;
 pub use watcher::{ChangedFolders, FolderChanges, FolderWatcher};

@@ -1,5 +1,5 @@
-//! Work on several threads, for callers that wait for all of it. Work that goes on in the background has a
-//! `larder_drive::Worker` instead.
+//! Fork-join helpers for callers that wait for all of the work. Background work uses a `larder_drive::Worker`
+//! instead.
 
 use larder_core::Result;
 use parking_lot::Mutex;
@@ -7,31 +7,33 @@ use std::cmp::Reverse;
 use std::sync::OnceLock;
 use tracing::Span;
 
-/// Maximum number of threads. Disks and servers answer several requests at once, but not many.
-pub(crate) const THREADS: usize = 4;
-/// Bytes of small items that are sent or received together.
+/// Maximum number of threads. Disks and servers benefit from a few concurrent requests, but not from many.
+pub(crate) const MAX_THREADS: usize = 4;
+/// Maximum total size of the small items transferred as one group.
 const GROUP_BYTES: u64 = 8 << 20;
 
-/// Does `work` for all items, in any order and in the current span. Ends early if one of them fails.
+/// Runs `work` on all items in parallel, in any order, within the current tracing span. Stops early on
+/// failure.
 ///
 /// # Errors
-/// The first error of `work`.
-pub(crate) fn in_parallel<I: Send, O: Send>(
+/// The first error from `work`.
+pub(crate) fn parallel_map<I: Send, O: Send>(
     items: Vec<I>,
     work: impl Fn(I) -> Result<O> + Sync,
 ) -> Result<Vec<O>> {
-    let threads = items.len().min(THREADS);
+    let threads = items.len().min(MAX_THREADS);
     let results = Mutex::new(Vec::new());
-    on_threads("larder-files", threads, items.into_iter(), |item| {
-        work(item).map(|done| results.lock().push(done))
+    parallel_for_each("larder-files", threads, items.into_iter(), |item| {
+        work(item).map(|result| results.lock().push(result))
     })?;
     Ok(results.into_inner())
 }
 
-/// Does `work` for the items on up to `threads` threads, in the current span. The calling thread is one of
-/// them, and the others have this `name`. Each ends when it gets no item, or after the first error of
-/// `work`, which is then returned.
-pub fn on_threads<I>(
+/// Runs `work` on the items using up to `threads` threads, within the current tracing span.
+///
+/// The calling thread takes part, and the additional threads are called `name`. Each thread exits when the
+/// items run out, or after the first error from `work`, which is then returned.
+pub fn parallel_for_each<I>(
     name: &str,
     threads: usize,
     items: impl Iterator<Item = I> + Send,
@@ -51,7 +53,7 @@ pub fn on_threads<I>(
     std::thread::scope(|scope| {
         for _ in 1..threads {
             let thread = std::thread::Builder::new().name(name.into());
-            // Without it, the others do its work.
+            // If spawning fails, the other threads pick up the work.
             let _ = thread.spawn_scoped(scope, || span.in_scope(run));
         }
         run();
@@ -59,15 +61,15 @@ pub fn on_threads<I>(
     failure.into_inner().map_or(Ok(()), Err)
 }
 
-/// Divides items into groups that are worth a request each: of at most `count_max` items, and of
-/// [`GROUP_BYTES`] unless a single item has more. The largest come first, so that none is left alone at the
+/// Splits items into groups that are each worth one request: at most `max_count` items, and at most
+/// [`GROUP_BYTES`] unless a single item is larger. The largest groups come first, to avoid a straggler at the
 /// end.
-pub(crate) fn grouped<T>(items: Vec<T>, size: impl Fn(&T) -> u64, count_max: usize) -> Vec<Vec<T>> {
+pub(crate) fn group_by_size<T>(items: Vec<T>, size: impl Fn(&T) -> u64, max_count: usize) -> Vec<Vec<T>> {
     let mut groups: Vec<(u64, Vec<T>)> = Vec::new();
     for item in items {
         let bytes = size(&item);
         match groups.last_mut() {
-            Some((sum, group)) if group.len() < count_max && *sum + bytes <= GROUP_BYTES => {
+            Some((sum, group)) if group.len() < max_count && *sum + bytes <= GROUP_BYTES => {
                 *sum += bytes;
                 group.push(item);
             }
@@ -78,21 +80,21 @@ pub(crate) fn grouped<T>(items: Vec<T>, size: impl Fn(&T) -> u64, count_max: usi
     groups.into_iter().map(|(_, group)| group).collect()
 }
 
-/// Visits folders level by level, the folders of a level in parallel. `visit` returns the folders below one,
-/// and its result.
+/// Traverses folders breadth first, visiting each level in parallel. `visit` returns a folder's subfolders
+/// along with its result.
 ///
 /// # Errors
-/// The first error of `visit`.
-pub(crate) fn in_levels<F: Send, O: Send>(
-    first: Vec<F>,
+/// The first error from `visit`.
+pub(crate) fn walk_levels<F: Send, O: Send>(
+    roots: Vec<F>,
     visit: impl Fn(F) -> Result<(Vec<F>, O)> + Sync,
 ) -> Result<Vec<O>> {
-    let mut level = first;
-    let mut all = Vec::new();
+    let mut level = roots;
+    let mut results = Vec::new();
     while !level.is_empty() {
-        let (deeper, found): (Vec<Vec<F>>, Vec<O>) = in_parallel(level, &visit)?.into_iter().unzip();
-        level = deeper.into_iter().flatten().collect();
-        all.extend(found);
+        let (subfolders, found): (Vec<Vec<F>>, Vec<O>) = parallel_map(level, &visit)?.into_iter().unzip();
+        level = subfolders.into_iter().flatten().collect();
+        results.extend(found);
     }
-    Ok(all)
+    Ok(results)
 }

@@ -1,10 +1,11 @@
-//! Cuts local files into chunks on several threads, and faster where the chunks are known.
+//! Multithreaded chunking of local files, with a fast path for known chunks.
 //!
-//! The end of a chunk depends only on the bytes from its start on. So threads can begin at different places:
-//! after a few chunks, each finds the same boundaries as a single thread. No boundary is searched in a known
-//! chunk: if the hash is right, the bytes are the same. Hashing takes much less time than searching.
+//! A chunk's end depends only on the bytes from its start onward. Threads can therefore start at different
+//! offsets, and after a few chunks each converges on the boundaries that a single thread would find. A known
+//! chunk needs no boundary search: if its hash matches, the bytes are the same, and hashing is much faster
+//! than searching.
 
-use crate::parallel::{THREADS, in_parallel};
+use crate::parallel::{MAX_THREADS, parallel_map};
 use larder_core::chunker::{self, MAX_BYTES};
 use larder_core::{ChunkId, Error, Extent, LazyManifest, LocatedExtent, ManifestEntry, Result};
 use std::fs::File;
@@ -12,31 +13,33 @@ use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::LazyLock;
 
-/// Bytes for each thread at a time. In new content, a thread finds nothing in the first two or three chunks
-/// of each part but one.
+/// The number of bytes in the part of the buffer that one thread chunks per round. In new content, the first
+/// two or three chunks of every part except the first are wasted work.
 const PART_BYTES: usize = 4 << 20;
-/// Bytes that must follow the start of a chunk: a known chunk is certain only once the next one is found.
-const AHEAD_BYTES: usize = 2 * MAX_BYTES;
+/// The lookahead required after the start of a chunk, because a known chunk is confirmed only once the next
+/// chunk is found.
+const LOOKAHEAD_BYTES: usize = 2 * MAX_BYTES;
 
-/// Threads for one file. Counting the processors reads files of the system, so it is done once.
-static CORES: LazyLock<usize> =
-    LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from).min(THREADS));
+/// The number of threads per file. Cached, because counting processors reads system files.
+static THREADS_PER_FILE: LazyLock<usize> =
+    LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS));
 
-/// The chunks of a content with which a local file probably shares most bytes. Takes 64 bytes for each.
+/// The chunks of a file version that probably shares most of its data with a local file. Uses 64 bytes per
+/// chunk.
 #[derive(Default)]
 pub(crate) struct KnownChunks {
     manifest: LazyManifest,
-    /// The first bytes of each id, and where the chunk begins, in order.
-    places: Vec<(u64, u64)>,
+    /// Sorted pairs of chunk id prefix and start offset.
+    offsets: Vec<(u64, u64)>,
 }
 
 impl KnownChunks {
-    /// Returns the chunks of a manifest. Those on its unread pages are not known.
+    /// Indexes the chunks of a manifest. Chunks on pages that have not been loaded are omitted.
     pub(crate) fn new(manifest: LazyManifest) -> Self {
-        let place = |entry: ManifestEntry| Some((entry.chunk()?.prefix(), entry.located().start));
-        let mut places: Vec<(u64, u64)> = manifest.locate(0).filter_map(place).collect();
-        places.sort_unstable();
-        Self { manifest, places }
+        let offset_of = |entry: ManifestEntry| Some((entry.chunk()?.prefix(), entry.located().start));
+        let mut offsets: Vec<(u64, u64)> = manifest.locate(0).filter_map(offset_of).collect();
+        offsets.sort_unstable();
+        Self { manifest, offsets }
     }
 
     /// Returns the ids of the chunks, in file order.
@@ -44,48 +47,52 @@ impl KnownChunks {
         self.manifest.locate(0).filter_map(ManifestEntry::chunk)
     }
 
-    /// Returns true if a chunk is among them.
-    pub(crate) fn has(&self, id: &ChunkId) -> bool {
-        self.place(id).is_some()
+    /// Returns true if the chunk is known.
+    pub(crate) fn contains(&self, id: &ChunkId) -> bool {
+        self.offset_of(id).is_some()
     }
 
-    /// Reads a file of about `size_bytes` from its start, and passes its chunks to `keep`, in order. Known
-    /// chunks and holes are kept where the file has the same bytes. If a [`Chunker`](larder_core::Chunker)
-    /// has cut the known ones, the result is the same as if it had cut the file.
+    /// Chunks a file of roughly `size_bytes` from its start, and passes each chunk to `keep` in order.
+    ///
+    /// Known chunks and holes are reused wherever the file has the same bytes. If the known chunks came from
+    /// a [`Chunker`](larder_core::Chunker), the result is the same as running that chunker on the file.
     ///
     /// # Errors
-    /// `Conflict` if the file changes before its end is reached; errors from `keep`; errors of the disk as
-    /// `failed` describes them.
-    pub(crate) fn cut_file(
+    /// `Conflict` if the file changes before it has been read to the end. Errors from `keep` are passed
+    /// through, and I/O errors are converted by `map_error`.
+    pub(crate) fn chunk_file(
         &self,
         file: &File,
         size_bytes: u64,
-        failed: impl Fn(io::Error) -> Error,
+        map_error: impl Fn(io::Error) -> Error,
         mut keep: impl FnMut(ChunkId, &[u8]) -> Result<()>,
     ) -> Result<()> {
-        let state = || file.metadata().map(|found| (found.len(), found.modified().ok())).map_err(&failed);
-        let before = state()?;
-        let mut cutter = Cutter::new(self, size_bytes, *CORES);
-        while cutter.read(file).map_err(&failed)? {
-            cutter.cut(&mut keep)?;
-            // While a program writes a film, each attempt would otherwise read all that is there.
-            if !cutter.is_end && state()? != before {
-                return Err(Error::conflict("it was changed while it was read"));
+        let size_and_mtime =
+            || file.metadata().map(|found| (found.len(), found.modified().ok())).map_err(&map_error);
+        let before = size_and_mtime()?;
+        let mut parallel_chunker = ParallelChunker::new(self, size_bytes, *THREADS_PER_FILE);
+        while parallel_chunker.read(file).map_err(&map_error)? {
+            parallel_chunker.cut(&mut keep)?;
+            // Bail out early. Otherwise, every attempt would read the whole of a large file, such as a video,
+            // that is still being written.
+            if !parallel_chunker.at_eof && size_and_mtime()? != before {
+                return Err(Error::conflict("it changed while it was being read"));
             }
         }
         Ok(())
     }
 
-    /// Returns where a chunk begins; one of the places if there are several.
-    fn place(&self, id: &ChunkId) -> Option<u64> {
-        let from = self.places.partition_point(|(prefix, _)| *prefix < id.prefix());
-        let alike = self.places[from..].iter().take_while(|(prefix, _)| *prefix == id.prefix());
-        let mut starts = alike.map(|(_, start)| *start);
-        starts.find(|start| self.at(*start).is_some_and(|known| known.extent.id == *id))
+    /// Returns the offset of a chunk. If the chunk occurs several times, returns any of its offsets.
+    fn offset_of(&self, id: &ChunkId) -> Option<u64> {
+        let from = self.offsets.partition_point(|(prefix, _)| *prefix < id.prefix());
+        let same_prefix = self.offsets[from..].iter().take_while(|(prefix, _)| *prefix == id.prefix());
+        let mut starts = same_prefix.map(|(_, start)| *start);
+        starts.find(|start| self.extent_at(*start).is_some_and(|known| known.extent.id == *id))
     }
 
-    /// Returns the chunk or hole that contains byte `offset`. A long hole counts as several.
-    fn at(&self, offset: u64) -> Option<LocatedExtent> {
+    /// Returns the chunk or hole that contains byte `offset`. A hole longer than the maximum chunk size is
+    /// split into several holes.
+    fn extent_at(&self, offset: u64) -> Option<LocatedExtent> {
         let Some(ManifestEntry::Extent(known)) = self.manifest.locate(offset).next() else { return None };
         let longest = MAX_BYTES as u64;
         let skipped = (offset - known.start) / longest * longest;
@@ -94,57 +101,58 @@ impl KnownChunks {
     }
 }
 
-/// A chunk in the buffer of a [`Cutter`].
+/// A chunk in the buffer of a [`ParallelChunker`].
 #[derive(Clone, Copy, Debug)]
 struct ChunkCut {
-    at: usize,
+    offset: usize,
     len: usize,
     id: ChunkId,
-    /// [`Cutter::shift`] from this chunk on.
+    /// The value of [`ParallelChunker::shift`] that applies to this chunk and the following ones.
     shift: u64,
 }
 
 impl ChunkCut {
     fn end(&self) -> usize {
-        self.at + self.len
+        self.offset + self.len
     }
 }
 
-/// Cuts a stream, some megabytes at a time.
-struct Cutter<'a> {
+/// Chunks a stream, a few megabytes at a time.
+struct ParallelChunker<'a> {
     known: &'a KnownChunks,
     threads: usize,
-    /// Bytes that were read and not cut yet. They begin at a chunk boundary.
+    /// Bytes that have been read but not yet chunked. They start at a chunk boundary.
     bytes: Vec<u8>,
-    /// The stream ends with `bytes`.
-    is_end: bool,
-    /// The distance from a byte in the buffer to the same byte of the known content, modulo 2⁶⁴.
+    /// Whether `bytes` reaches the end of the stream.
+    at_eof: bool,
+    /// The number to add to an offset in the buffer, modulo 2⁶⁴, to get the offset of the same byte in the
+    /// known content.
     shift: u64,
 }
 
-impl<'a> Cutter<'a> {
+impl<'a> ParallelChunker<'a> {
     fn new(known: &'a KnownChunks, size_bytes: u64, threads: usize) -> Self {
-        let most = threads * PART_BYTES + AHEAD_BYTES;
-        let bytes = Vec::with_capacity(size_bytes.min(most as u64) as usize);
-        Self { known, threads, bytes, is_end: false, shift: 0 }
+        let max_bytes = threads * PART_BYTES + LOOKAHEAD_BYTES;
+        let bytes = Vec::with_capacity(size_bytes.min(max_bytes as u64) as usize);
+        Self { known, threads, bytes, at_eof: false, shift: 0 }
     }
 
-    /// Fills the buffer. Returns false if the stream has ended before.
+    /// Fills the buffer. Returns false if the end of the stream had already been reached.
     fn read(&mut self, stream: impl Read) -> io::Result<bool> {
-        if self.is_end {
+        if self.at_eof {
             return Ok(false);
         }
-        let wanted = self.threads * PART_BYTES + AHEAD_BYTES - self.bytes.len();
-        self.is_end = stream.take(wanted as u64).read_to_end(&mut self.bytes)? < wanted;
+        let wanted = self.threads * PART_BYTES + LOOKAHEAD_BYTES - self.bytes.len();
+        self.at_eof = stream.take(wanted as u64).read_to_end(&mut self.bytes)? < wanted;
         Ok(true)
     }
 
-    /// Passes the chunks to `keep` that no later byte can change, and removes them from the buffer.
+    /// Passes every chunk whose boundaries are final to `keep`, and removes those chunks from the buffer.
     fn cut(&mut self, mut keep: impl FnMut(ChunkId, &[u8]) -> Result<()>) -> Result<()> {
         let cuts = self.cuts()?;
         let Some(last) = cuts.last() else { return Ok(()) };
         for cut in &cuts {
-            keep(cut.id, &self.bytes[cut.at..cut.end()])?;
+            keep(cut.id, &self.bytes[cut.offset..cut.end()])?;
         }
         self.shift = last.shift.wrapping_add(last.end() as u64);
         self.bytes.drain(..last.end());
@@ -152,78 +160,92 @@ impl<'a> Cutter<'a> {
     }
 
     fn cuts(&self) -> Result<Vec<ChunkCut>> {
-        let until = if self.is_end { self.bytes.len() } else { self.bytes.len() - AHEAD_BYTES };
-        let parts = (until / PART_BYTES).clamp(1, self.threads);
-        let start = |part: usize| if part == parts { until } else { self.start_before(until / parts * part) };
+        let limit = if self.at_eof { self.bytes.len() } else { self.bytes.len() - LOOKAHEAD_BYTES };
+        let parts = (limit / PART_BYTES).clamp(1, self.threads);
+        let start = |part: usize| if part == parts { limit } else { self.start_before(limit / parts * part) };
         let ranges: Vec<Range<usize>> = (0..parts).map(|part| start(part)..start(part + 1)).collect();
-        let mut found = in_parallel(ranges, |range| Ok(self.search(range)))?;
-        found.sort_unstable_by_key(|part| part.first().map(|cut| cut.at));
+        let mut found = parallel_map(ranges, |range| Ok(self.search(range)))?;
+        found.sort_unstable_by_key(|part| part.first().map(|cut| cut.offset));
         let mut cuts: Vec<ChunkCut> = Vec::new();
         for part in found {
             let end = part.last().map_or(0, ChunkCut::end);
-            let mut at = cuts.last().map_or(0, ChunkCut::end);
-            while at < end {
-                match part.binary_search_by_key(&at, |cut| cut.at) {
-                    Ok(met) => cuts.extend(&part[met..]),
+            let mut offset = cuts.last().map_or(0, ChunkCut::end);
+            while offset < end {
+                match part.binary_search_by_key(&offset, |cut| cut.offset) {
+                    Ok(index) => cuts.extend(&part[index..]),
                     // The part began within a chunk, so its first boundaries are wrong.
-                    Err(_) => cuts.push(self.cut_at(at, cuts.last().map_or(self.shift, |cut| cut.shift))),
+                    Err(_) => cuts.push(self.cut_at(offset, cuts.last().map_or(self.shift, |cut| cut.shift))),
                 }
-                at = cuts.last().map_or(end, ChunkCut::end);
+                offset = cuts.last().map_or(end, ChunkCut::end);
             }
         }
         Ok(cuts)
     }
 
-    /// Returns where the known chunk begins that probably contains byte `at`; `at` itself without one.
-    fn start_before(&self, at: usize) -> usize {
-        let place = self.shift.wrapping_add(at as u64);
-        self.known.at(place).map_or(at, |known| at.saturating_sub((place - known.start) as usize))
+    /// Returns the start of the known chunk that probably contains byte `offset`, or `offset` itself if there
+    /// is none.
+    fn start_before(&self, offset: usize) -> usize {
+        let known_offset = self.shift.wrapping_add(offset as u64);
+        self.known
+            .extent_at(known_offset)
+            .map_or(offset, |known| offset.saturating_sub((known_offset - known.start) as usize))
     }
 
-    /// Returns the chunks from the start of `range` on. The last one reaches the end of `range`.
+    /// Returns consecutive chunks, starting at the start of `range`. The last chunk ends at or after the end
+    /// of `range`.
     fn search(&self, range: Range<usize>) -> Vec<ChunkCut> {
         let mut cuts: Vec<ChunkCut> = Vec::new();
         let mut shift = self.shift;
-        // A known chunk waits for the next one, because its end also depends on the first byte behind it.
-        let mut waiting: Option<ChunkCut> = None;
-        let mut at = range.start;
-        while waiting.map_or(at, |cut| cut.at) < range.end {
-            if let Some(next) = self.known_at(at, shift) {
-                cuts.extend(waiting.replace(next));
-                at = next.end();
-            } else if self.is_end && at == self.bytes.len() {
-                cuts.extend(waiting.take());
+        // Hold back a known chunk until the next one is found, because its end also depends on the first byte
+        // after it.
+        let mut unconfirmed: Option<ChunkCut> = None;
+        let mut offset = range.start;
+        while unconfirmed.map_or(offset, |cut| cut.offset) < range.end {
+            if let Some(next) = self.known_at(offset, shift) {
+                cuts.extend(unconfirmed.replace(next));
+                offset = next.end();
+            } else if self.at_eof && offset == self.bytes.len() {
+                cuts.extend(unconfirmed.take());
             } else {
-                let cut = self.cut_at(waiting.take().map_or(at, |cut| cut.at), shift);
+                let cut = self.cut_at(unconfirmed.take().map_or(offset, |cut| cut.offset), shift);
                 shift = cut.shift;
-                at = cut.end();
+                offset = cut.end();
                 cuts.push(cut);
             }
         }
         cuts
     }
 
-    /// Returns the chunk at `at` if it is the one that the known content has there.
-    fn known_at(&self, at: usize, shift: u64) -> Option<ChunkCut> {
-        let place = shift.wrapping_add(at as u64);
-        let Extent { id, len_bytes } = self.known.at(place).filter(|known| known.start == place)?.extent;
+    /// Returns the chunk at `offset` if the buffer has the same bytes there as the known content.
+    fn known_at(&self, offset: usize, shift: u64) -> Option<ChunkCut> {
+        let known_offset = shift.wrapping_add(offset as u64);
+        let Extent { id, len_bytes } =
+            self.known.extent_at(known_offset).filter(|known| known.start == known_offset)?.extent;
         let len = len_bytes as usize;
-        let body = self.bytes.get(at..at + len)?;
+        let body = self.bytes.get(offset..offset + len)?;
         let is_same =
             if id.is_hole() { body.iter().all(|byte| *byte == 0) } else { ChunkId::from_body(body) == id };
-        is_same.then_some(ChunkCut { at, len, id, shift })
+        is_same.then_some(ChunkCut { offset, len, id, shift })
     }
 
-    /// Searches for the end of the chunk at `at`.
-    fn cut_at(&self, at: usize, shift: u64) -> ChunkCut {
-        let len = chunker::cut(&self.bytes[at..]);
-        let id = ChunkId::from_body(&self.bytes[at..at + len]);
-        let place = shift.wrapping_add(at as u64);
-        let is_there =
-            self.known.at(place).is_some_and(|known| known.start == place && known.extent.id == id);
-        // Elsewhere, it has moved with all that follows, because bytes were inserted or removed before it.
-        let moved = if is_there { None } else { self.known.place(&id) };
-        ChunkCut { at, len, id, shift: moved.map_or(shift, |moved| moved.wrapping_sub(at as u64)) }
+    /// Searches for the end of the chunk at `offset`.
+    fn cut_at(&self, offset: usize, shift: u64) -> ChunkCut {
+        let len = chunker::first_chunk_len(&self.bytes[offset..]);
+        let id = ChunkId::from_body(&self.bytes[offset..offset + len]);
+        let known_offset = shift.wrapping_add(offset as u64);
+        let is_at_expected_offset = self
+            .known
+            .extent_at(known_offset)
+            .is_some_and(|known| known.start == known_offset && known.extent.id == id);
+        // If the chunk is known at another offset, bytes were inserted or removed before it, and everything
+        // after it has shifted too.
+        let known_start = if is_at_expected_offset { None } else { self.known.offset_of(&id) };
+        ChunkCut {
+            offset,
+            len,
+            id,
+            shift: known_start.map_or(shift, |known_start| known_start.wrapping_sub(offset as u64)),
+        }
     }
 }
 
@@ -237,7 +259,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     /// Returns the chunks that a new file with this content has.
-    fn chunked(content: &[u8]) -> Manifest {
+    fn chunk_sequentially(content: &[u8]) -> Manifest {
         let mut chunker = Chunker::new();
         chunker.push(content);
         let mut manifest = Manifest::default();
@@ -248,47 +270,47 @@ mod tests {
     }
 
     fn cut(known: &KnownChunks, threads: usize, mut content: &[u8]) -> Manifest {
-        let mut cutter = Cutter::new(known, content.len() as u64, threads);
+        let mut parallel_chunker = ParallelChunker::new(known, content.len() as u64, threads);
         let mut manifest = Manifest::default();
-        while cutter.read(&mut content).expect("bytes in memory") {
+        while parallel_chunker.read(&mut content).expect("bytes in memory") {
             let keep = |id, body: &[u8]| {
                 manifest.push(id, body.len() as u64);
                 Ok(())
             };
-            cutter.cut(keep).expect("nothing fails");
+            parallel_chunker.cut(keep).expect("nothing fails");
         }
         manifest
     }
 
-    /// Changes `content` somewhere, often where one of `chunks` begins.
+    /// Makes a random edit to `content`, often at the start of one of `chunks`.
     fn edit(content: &mut Vec<u8>, chunks: &Manifest, random: &mut Random) {
-        let mut at = random.below(content.len() as u64 + 1);
-        if random.once_in(2) {
-            at = chunks.locate(at).next().map_or(at, |chunk| chunk.start);
+        let mut offset = random.below(content.len() as u64 + 1);
+        if random.one_in(2) {
+            offset = chunks.locate(offset).next().map_or(offset, |chunk| chunk.start);
         }
-        let at = at as usize;
-        let length = if random.once_in(2) { 1 } else { random.below(2 * MIB as u64) as usize };
-        let end = content.len().min(at + length);
+        let offset = offset as usize;
+        let length = if random.one_in(2) { 1 } else { random.below(2 * MIB as u64) as usize };
+        let end = content.len().min(offset + length);
         match random.below(6) {
-            0 => drop(content.splice(at..end, random.bytes(end - at))),
-            1 => drop(content.splice(at..at, random.bytes(length))),
-            2 => drop(content.drain(at..end)),
-            3 => content[at..end].fill(0),
+            0 => drop(content.splice(offset..end, random.bytes(end - offset))),
+            1 => drop(content.splice(offset..offset, random.bytes(length))),
+            2 => drop(content.drain(offset..end)),
+            3 => content[offset..end].fill(0),
             4 => content.truncate(end),
             _ => content.extend(random.bytes(length)),
         }
     }
 
     #[test]
-    fn a_changed_file_gets_the_chunks_of_a_new_one() {
+    fn edited_file_chunks_the_same_as_a_new_file() {
         let mut random = Random::seeded();
         let old = [random.bytes(11 * MIB), vec![0; 5 * MIB], random.bytes(9 * MIB)].concat();
-        let chunks = Arc::new(chunked(&old));
+        let chunks = Arc::new(chunk_sequentially(&old));
         let known = KnownChunks::new(chunks.clone().into());
         for round in 0..12 {
             let mut new = old.clone();
             (0..round % 5).for_each(|_| edit(&mut new, &chunks, &mut random));
-            let expected = chunked(&new);
+            let expected = chunk_sequentially(&new);
             assert!(cut(&known, 1, &new) == expected, "round {round}, on one thread");
             assert!(cut(&known, 3, &new) == expected, "round {round}, on three threads");
             assert!(cut(&KnownChunks::default(), 3, &new) == expected, "round {round}, nothing is known");
@@ -296,9 +318,9 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_changes_is_not_read_to_its_end() {
-        // Twice what is read at once.
-        let size_bytes = 2 * (THREADS * PART_BYTES + AHEAD_BYTES) as u64;
+    fn stops_early_if_the_file_changes() {
+        // Twice the buffer size.
+        let size_bytes = 2 * (MAX_THREADS * PART_BYTES + LOOKAHEAD_BYTES) as u64;
         let file = tempfile::tempfile().expect("the temporary file is created");
         file.set_len(size_bytes).expect("the file grows");
         let mut kept_bytes = 0;
@@ -306,13 +328,13 @@ mod tests {
             kept_bytes += body.len() as u64;
             file.set_len(size_bytes + kept_bytes).map_err(|e| Error::io("the file", e))
         };
-        let cut = KnownChunks::default().cut_file(&file, size_bytes, |e| Error::io("the file", e), keep);
+        let cut = KnownChunks::default().chunk_file(&file, size_bytes, |e| Error::io("the file", e), keep);
         assert_eq!(cut.expect_err("it has changed").kind(), ErrorKind::Conflict);
         assert!(kept_bytes < size_bytes, "{kept_bytes} bytes");
     }
 
     #[test]
-    fn content_that_was_cut_elsewhere_keeps_its_chunks() {
+    fn keeps_boundaries_from_another_chunker() {
         let data = Random::seeded().bytes(20 * MIB);
         let mut chunks = Manifest::default();
         data.chunks(300_001).for_each(|body| chunks.push(ChunkId::from_body(body), body.len() as u64));

@@ -2,7 +2,7 @@
 //!
 //! Downloads, room transfers and folder sync all receive into a [`PartFile`].
 
-use larder_core::name::NAME_MAX_BYTES;
+use larder_core::name::MAX_NAME_BYTES;
 use larder_core::{ChunkId, Error, Result};
 use rustix::fd::{AsFd, OwnedFd};
 use rustix::fs::{self, AtFlags, FileType, FlockOperation, Mode, OFlags, RenameFlags};
@@ -13,17 +13,18 @@ use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-/// The end of the name of a part. Such names are neither synchronized nor published.
+/// The file name suffix of partial files. Such files are neither synced nor published.
 pub(crate) const PART_SUFFIX: &str = ".larder-part";
 /// The file system type of FUSE mounts. Source: statfs(2).
 const FUSE_MAGIC: fs::FsWord = 0x6573_5546;
 
-/// A file or folder that is being received.
+/// A file or folder that is being received, called a *part* below.
 ///
 /// - Only its owner can read it, and it is locked against other writers while it is open.
 /// - Opening it again resumes an interrupted transfer. A symlink, a hard link or another user's file in its
 ///   place is rejected, because other users may be able to write to the parent folder.
-/// - Publishing flushes the data before the rename, and the parent folder after it.
+/// - Publishing it, which renames it to its final name, flushes the data before the rename and the parent
+///   folder after it.
 /// - Dropping it removes it if it is empty, since there is nothing to resume.
 #[derive(Debug)]
 pub struct PartFile {
@@ -41,7 +42,7 @@ impl PartFile {
     pub fn path_for(target: &Path) -> PathBuf {
         let name = target.file_name().unwrap_or_default().as_bytes();
         let mut hidden = [&b"."[..], name, PART_SUFFIX.as_bytes()].concat();
-        if hidden.len() > NAME_MAX_BYTES {
+        if hidden.len() > MAX_NAME_BYTES {
             hidden = format!(".{}{PART_SUFFIX}", ChunkId::from_body(name)).into_bytes();
         }
         target.with_file_name(OsString::from_vec(hidden))
@@ -50,10 +51,10 @@ impl PartFile {
     /// Opens or creates the partial file for `target`.
     ///
     /// # Errors
-    /// `Conflict` if another command is writing it; `Denied` if something else is in its place; errors of
-    /// the disk.
+    /// `Conflict` if another command is writing it, `Denied` if something else is in its place, or any local
+    /// I/O error.
     pub fn open(target: &Path) -> Result<Self> {
-        Self::open_beside(target, FileType::RegularFile)
+        Self::open_for_target(target, FileType::RegularFile)
     }
 
     /// Opens or creates a private folder in which the caller assembles `target`.
@@ -61,22 +62,23 @@ impl PartFile {
     /// # Errors
     /// As for [`PartFile::open`].
     pub fn open_folder(target: &Path) -> Result<Self> {
-        Self::open_beside(target, FileType::Directory)
+        Self::open_for_target(target, FileType::Directory)
     }
 
-    fn open_beside(target: &Path, kind: FileType) -> Result<Self> {
+    fn open_for_target(target: &Path, kind: FileType) -> Result<Self> {
         let path = Self::path_for(target);
-        let shown = path.display();
+        let display_path = path.display();
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let parent = fs::open(parent, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
             .map_err(|e| Error::io(target.display().to_string(), e.into()))?;
         Self::open_at(parent, path.file_name().unwrap_or_default(), kind).map_err(|errno| match errno {
-            Errno::WOULDBLOCK => Error::conflict(format!("another command is writing {shown}")),
+            Errno::WOULDBLOCK => Error::conflict(format!("another command is writing {display_path}")),
             Errno::EXIST => {
-                let what = format!("{shown} is a link or a special file, or belongs to another user");
-                Error::denied(what).advise("remove it, or choose another folder")
+                let description =
+                    format!("{display_path} is a link or a special file, or belongs to another user");
+                Error::denied(description).with_hint("remove it, or choose another folder")
             }
-            _ => Error::io(shown.to_string(), errno.into()),
+            _ => Error::io(display_path.to_string(), errno.into()),
         })
     }
 
@@ -104,16 +106,17 @@ impl PartFile {
             Err(errno) => return Err(errno),
         };
         match fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
-            // Some file systems have no locks, and NFS has none for folders. Callers verify the content.
+            // Some file systems have no locks, and NFS has none for folders. Continue without the lock,
+            // because callers verify the content anyway.
             Ok(()) | Err(Errno::NOLCK | Errno::NOTSUP | Errno::NOSYS | Errno::BADF | Errno::ISDIR) => {}
             Err(errno) => return Err(errno),
         }
         let part = Self { parent, name: name.to_owned(), file: file.into(), kind, remove_if_empty: true };
         // The previous holder of the lock may have published the part since it was opened here.
-        if part.has_its_name() { Ok(part) } else { Err(Errno::WOULDBLOCK) }
+        if part.is_still_linked() { Ok(part) } else { Err(Errno::WOULDBLOCK) }
     }
 
-    fn has_its_name(&self) -> bool {
+    fn is_still_linked(&self) -> bool {
         match (fs::fstat(&self.file), fs::statat(&self.parent, &self.name, AtFlags::SYMLINK_NOFOLLOW)) {
             (Ok(open), Ok(named)) => open.st_ino == named.st_ino,
             _ => false,
@@ -125,7 +128,8 @@ impl PartFile {
         &self.file
     }
 
-    /// Gives the complete file the name `name` in its folder. Fails with `AlreadyExists` if that is taken.
+    /// Renames the completed file to `name` within its folder. Fails with `AlreadyExists` if that name is
+    /// taken.
     pub fn publish(&self, name: &OsStr) -> io::Result<()> {
         self.file.sync_all()?;
         rename_new(&self.parent, &self.name, &self.parent, name)?;
@@ -165,7 +169,7 @@ impl PartFile {
 impl Drop for PartFile {
     fn drop(&mut self) {
         // After publishing, the name may belong to the part of another command.
-        if !self.remove_if_empty || !self.has_its_name() {
+        if !self.remove_if_empty || !self.is_still_linked() {
             return;
         }
         // A leftover empty part is harmless, so errors are ignored.
@@ -189,7 +193,8 @@ fn open_existing(
         opened => opened?,
     };
     let stat = fs::fstat(&file)?;
-    // Some file systems, such as FAT, give all files the same owner.
+    // Also accept the owner of the parent folder, because some file systems, such as FAT, give all files the
+    // same owner.
     let owners = [rustix::process::geteuid().as_raw(), fs::fstat(parent)?.st_uid];
     let is_hard_link = kind == FileType::RegularFile && stat.st_nlink > 1;
     if FileType::from_raw_mode(stat.st_mode) != kind || is_hard_link || !owners.contains(&stat.st_uid) {
@@ -300,14 +305,14 @@ mod tests {
         let (dir, target) = setup();
         let (part, other) = (PartFile::path_for(&target), dir.path().join("other"));
         std::fs::write(&other, "private").expect("the file is written");
-        let plants: [&dyn Fn() -> io::Result<()>; 4] = [
+        let create_obstacles: [&dyn Fn() -> io::Result<()>; 4] = [
             &|| symlink(&other, &part),
             &|| symlink(dir.path(), &part),
             &|| std::fs::hard_link(&other, &part),
             &|| Ok(fs::mknodat(fs::CWD, &part, FileType::Fifo, Mode::RWXU, 0)?),
         ];
-        for plant in plants {
-            plant().expect("the entry is created");
+        for create_obstacle in create_obstacles {
+            create_obstacle().expect("the entry is created");
             assert_eq!(rejection(PartFile::open(&target)), ErrorKind::Denied);
             assert_eq!(rejection(PartFile::open_folder(&target)), ErrorKind::Denied);
             std::fs::remove_file(&part).expect("the entry is still there");
@@ -327,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_of_a_partial_folder_replaces_nothing() {
+    fn publishing_an_entry_never_overwrites() {
         let (dir, target) = setup();
         symlink("missing", &target).expect("the link is created");
         let part = PartFile::open_folder(&target).expect("the part opens");
@@ -340,9 +345,9 @@ mod tests {
     }
 
     #[test]
-    fn the_target_may_have_the_longest_name() {
+    fn target_may_have_a_maximum_length_name() {
         let (dir, _) = setup();
-        for length in [242, 243, NAME_MAX_BYTES] {
+        for length in [242, 243, MAX_NAME_BYTES] {
             let name = "x".repeat(length);
             let target = dir.path().join(&name);
             open_with(&target, "dear").publish(name.as_ref()).expect("the name is free");

@@ -1,27 +1,29 @@
-//! Keeps pinned files on a device, and stops fetching files that its rules exclude. Scans everything at the
-//! start and when rules change; otherwise looks only at changed nodes. A failed task never delays the others.
+//! Prefetches pinned files, and stops fetching files that the device's rules exclude.
+//!
+//! The whole tree is scanned at startup and whenever the rules change. Otherwise only changed nodes are
+//! examined. A failed task never delays the others.
 
 use larder_core::{DrivePath, Error, ErrorKind, Name, NodeId, Result, existing};
-use larder_drive::{CommitEvent, Drive, NodePath, Pinned, Placements, Stoppable, Subscription, Worker};
-use larder_policy::retry::{Retry, SYNC_CEILING};
-use larder_policy::rules::Placement;
-use larder_store::catalog::PAGE;
+use larder_drive::{CommitEvent, Drive, NodePath, PinOutcome, Placements, Stoppable, Subscription, Worker};
+use larder_policy::retry::{MAX_SYNC_DELAY, Retry};
+use larder_policy::selective_sync::Placement;
+use larder_store::catalog::PAGE_SIZE;
 use larder_store::{CatalogChange, DirEntry};
 use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The most changed nodes in the queue, and the most failures that wait for a retry. Beyond that, everything
-/// is scanned again.
-const CHANGED_MAX: usize = 65_536;
-/// The number of failures from which on the scan waits for their retries: the server or the disk is probably
-/// the cause of all.
-const FAILED_MAX: usize = 1000;
+/// Maximum number of queued changed nodes, and of failed tasks awaiting a retry. Beyond this, the whole tree
+/// is rescanned.
+const MAX_QUEUED_NODES: usize = 65_536;
+/// With this many failed tasks, the scan pauses until they are retried, because the server or the disk is
+/// probably the common cause.
+const MAX_FAILED_TASKS: usize = 1000;
 /// The pause before a retry when too many files are being fetched.
-const FULL: Duration = Duration::from_millis(250);
+const QUEUE_FULL_DELAY: Duration = Duration::from_millis(250);
 
-/// Fetches pinned files on a thread of its own until it is ended.
+/// Fetches pinned files on a dedicated thread until stopped.
 pub struct Pinner {
     worker: Worker<PinTask>,
     _changes: Subscription,
@@ -39,14 +41,14 @@ struct ScanQueue {
 }
 
 struct ScanState {
-    all: bool,
+    needs_full_scan: bool,
     nodes: VecDeque<NodeId>,
     /// Failed tasks. They are retried after all others.
-    failed: VecDeque<Next>,
+    failed: VecDeque<ScanTask>,
     retry: Retry,
     /// The time of the next retry; `None` if nothing has failed since the last one.
     retry_at: Option<Instant>,
-    ended: bool,
+    stopped: bool,
 }
 
 /// The unscanned rest of a folder: the entries after a name.
@@ -55,36 +57,36 @@ struct FolderCursor {
     after: Option<Name>,
 }
 
-/// The next thing to look at.
-enum Next {
-    Everything,
+/// The next scan task.
+enum ScanTask {
+    FullScan,
     Node(NodeId),
     Folder(FolderCursor),
 }
 
 /// The reason why a scan stopped early.
-enum Stop {
-    /// Everything has to be scanned again, or the pinner has ended.
+enum ScanAbort {
+    /// A full rescan is needed, or the pinner has been stopped.
     Restart,
     Failed(Error),
 }
 
-impl From<Error> for Stop {
+impl From<Error> for ScanAbort {
     fn from(error: Error) -> Self {
-        Stop::Failed(error)
+        ScanAbort::Failed(error)
     }
 }
 
 impl ScanQueue {
-    /// Creates a queue that begins with everything.
+    /// Creates a queue that starts with a full scan.
     fn new() -> Self {
         let state = ScanState {
-            all: true,
+            needs_full_scan: true,
             nodes: VecDeque::new(),
             failed: VecDeque::new(),
-            retry: Retry::new(SYNC_CEILING),
+            retry: Retry::new(MAX_SYNC_DELAY),
             retry_at: None,
-            ended: false,
+            stopped: false,
         };
         Self { state: Mutex::new(state), changed: Condvar::new() }
     }
@@ -92,47 +94,48 @@ impl ScanQueue {
     fn on_event(&self, event: &CommitEvent<'_>, placements: &Placements) {
         let mut state = self.state.lock();
         if event.changes.is_empty() {
-            state.all = true;
+            state.needs_full_scan = true;
         } else if placements.current().rules.may_pin_below(&DrivePath::default()) {
             state.nodes.extend(event.changes.iter().filter_map(|change| match change {
-                CatalogChange::Named { node, .. } | CatalogChange::Content(node) => Some(*node),
-                CatalogChange::Unnamed { .. }
+                CatalogChange::Linked { node, .. } | CatalogChange::Content(node) => Some(*node),
+                CatalogChange::Unlinked { .. }
                 | CatalogChange::Attrs(_)
                 | CatalogChange::Record { .. }
                 | CatalogChange::Lock(_) => None,
             }));
-            if state.nodes.len() > CHANGED_MAX {
+            if state.nodes.len() > MAX_QUEUED_NODES {
                 state.nodes.clear();
-                state.all = true;
+                state.needs_full_scan = true;
             }
         }
-        // Waking the thread for each of thousands of changes would cost as much as the changes.
-        let is_idle = !state.all && state.nodes.is_empty();
+        // Wake the thread only if there is work for it. Waking it for each of thousands of changes would cost
+        // as much as the changes themselves.
+        let is_idle = !state.needs_full_scan && state.nodes.is_empty();
         drop(state);
         if !is_idle {
             self.changed.notify_all();
         }
     }
 
-    /// Returns the next task: first the changed nodes, then the `rest`, then the failed tasks. Waits if there
-    /// is nothing; returns `None` once the pinner has ended.
-    fn next(&self, rest: &mut Vec<FolderCursor>) -> Option<Next> {
+    /// Returns the next task: changed nodes first, then the folders in `pending_folders`, then failed tasks.
+    /// Blocks if there is none, and returns `None` once the pinner has been stopped.
+    fn next(&self, pending_folders: &mut Vec<FolderCursor>) -> Option<ScanTask> {
         let mut state = self.state.lock();
         loop {
-            if state.ended {
+            if state.stopped {
                 return None;
             }
-            if std::mem::take(&mut state.all) {
+            if std::mem::take(&mut state.needs_full_scan) {
                 state.nodes.clear();
                 state.failed.clear();
                 state.retry_at = None;
                 state.retry.succeeded();
-                *rest = vec![FolderCursor { folder: NodeId::ROOT, after: None }];
-                return Some(Next::Everything);
+                *pending_folders = vec![FolderCursor { folder: NodeId::ROOT, after: None }];
+                return Some(ScanTask::FullScan);
             }
             let next = match state.nodes.pop_front() {
-                Some(node) => Some(Next::Node(node)),
-                None if state.failed.len() < FAILED_MAX => rest.pop().map(Next::Folder),
+                Some(node) => Some(ScanTask::Node(node)),
+                None if state.failed.len() < MAX_FAILED_TASKS => pending_folders.pop().map(ScanTask::Folder),
                 None => None,
             };
             if next.is_some() {
@@ -150,18 +153,18 @@ impl ScanQueue {
         }
     }
 
-    /// Queues a failed task for a retry. Tasks that fail before the retry share its pause.
-    fn set_aside(&self, next: Next, jitter: u32) {
+    /// Queues a failed task for a retry. Tasks that fail before that retry share the same delay.
+    fn retry_later(&self, task: ScanTask, jitter: u32) {
         let mut state = self.state.lock();
-        state.failed.push_back(next);
-        state.all |= state.failed.len() > CHANGED_MAX;
+        state.failed.push_back(task);
+        state.needs_full_scan |= state.failed.len() > MAX_QUEUED_NODES;
         if state.retry_at.is_none() {
             let pause = state.retry.next_delay(jitter);
             state.retry_at = Some(Instant::now() + pause);
         }
     }
 
-    /// Ends the back-off, unless something has failed since the last retry.
+    /// Resets the backoff, unless something has failed since the last retry.
     fn succeeded(&self) {
         let mut state = self.state.lock();
         if state.retry_at.is_none() {
@@ -171,12 +174,12 @@ impl ScanQueue {
 
     fn pause(&self, pause: Duration) {
         let mut state = self.state.lock();
-        self.changed.wait_while_for(&mut state, |state| !state.ended && !state.all, pause);
+        self.changed.wait_while_for(&mut state, |state| !state.stopped && !state.needs_full_scan, pause);
     }
 
-    fn check(&self) -> Result<(), Stop> {
+    fn check_interrupted(&self) -> Result<(), ScanAbort> {
         let state = self.state.lock();
-        if state.all || state.ended { Err(Stop::Restart) } else { Ok(()) }
+        if state.needs_full_scan || state.stopped { Err(ScanAbort::Restart) } else { Ok(()) }
     }
 }
 
@@ -194,48 +197,48 @@ impl Pinner {
         Ok(Some(Self { worker, _changes: changes }))
     }
 
-    /// Ends the thread. The caller has to end a running request to the server.
-    pub fn end(&self) {
-        self.worker.end();
+    /// Stops the thread. The caller must abort any server request in progress.
+    pub fn stop(&self) {
+        self.worker.shut_down();
     }
 }
 
 impl Stoppable for PinTask {
     fn stop(&self) {
-        self.queue.state.lock().ended = true;
+        self.queue.state.lock().stopped = true;
         self.queue.changed.notify_all();
     }
 }
 
 impl PinTask {
     fn run(&self) {
-        let mut rest = Vec::new();
-        while let Some(next) = self.queue.next(&mut rest) {
+        let mut pending_folders = Vec::new();
+        while let Some(task) = self.queue.next(&mut pending_folders) {
             let _span = tracing::debug_span!("pin").entered();
-            let outcome = match &next {
-                Next::Everything => self.let_go(),
-                Next::Node(id) => self.node(*id, &mut rest),
-                Next::Folder(part) => self.page(part, &mut rest),
+            let outcome = match &task {
+                ScanTask::FullScan => self.cancel_unwanted_fetches(),
+                ScanTask::Node(id) => self.scan_node(*id, &mut pending_folders),
+                ScanTask::Folder(cursor) => self.scan_page(cursor, &mut pending_folders),
             };
             match outcome {
-                Err(Stop::Failed(error)) => self.set_aside(next, &error),
-                Ok(()) | Err(Stop::Restart) => self.queue.succeeded(),
+                Err(ScanAbort::Failed(error)) => self.retry_later(task, &error),
+                Ok(()) | Err(ScanAbort::Restart) => self.queue.succeeded(),
             }
         }
     }
 
-    /// Retries only the failed tasks, and keeps the results of the scan: without the server this may fail for
-    /// days.
-    fn set_aside(&self, next: Next, error: &Error) {
-        tracing::debug!(%error, "applying the rules for pinned files failed");
-        self.queue.set_aside(next, self.drive.jitter());
+    /// Schedules a retry of just the failed task. The rest of the scan is not repeated, because the server
+    /// may be unreachable for days.
+    fn retry_later(&self, task: ScanTask, error: &Error) {
+        tracing::debug!(%error, "failed to apply the pin rules");
+        self.queue.retry_later(task, self.drive.jitter());
     }
 
-    /// Stops fetching excluded files, also those that a user requested, and files that were only pinned and
-    /// no longer are.
-    fn let_go(&self) -> Result<(), Stop> {
-        let Some(fetch) = self.drive.fetching() else { return Ok(()) };
-        fetch.let_go(|id, is_pinned| match self.placement(id) {
+    /// Stops fetching excluded files, even if a user requested them, and files that were being fetched only
+    /// for a pin that no longer applies.
+    fn cancel_unwanted_fetches(&self) -> Result<(), ScanAbort> {
+        let Some(fetcher) = self.drive.fetcher() else { return Ok(()) };
+        fetcher.retain(|id, is_pinned| match self.placement(id) {
             Ok(Placement::Excluded) => false,
             Ok(Placement::OnDemand) => !is_pinned,
             Ok(Placement::Pinned) | Err(_) => true,
@@ -248,46 +251,51 @@ impl PinTask {
         Ok(self.placements.decide(self.drive.catalog(), &node)?.placement)
     }
 
-    /// Looks at a new or changed node.
-    fn node(&self, id: NodeId, rest: &mut Vec<FolderCursor>) -> Result<(), Stop> {
+    /// Handles a new or changed node.
+    fn scan_node(&self, id: NodeId, pending_folders: &mut Vec<FolderCursor>) -> Result<(), ScanAbort> {
         let node = existing(self.drive.catalog().node(id))?.filter(|node| node.nlink > 0);
         let Some(node) = node else { return Ok(()) };
         if node.is_folder() {
-            rest.push(FolderCursor { folder: id, after: None });
+            pending_folders.push(FolderCursor { folder: id, after: None });
             return Ok(());
         }
         let is_pinned = node.is_file() && self.placement(id)? == Placement::Pinned;
         if is_pinned { self.queue_file(id) } else { Ok(()) }
     }
 
-    /// Fetches the pinned files among the next entries of a folder. Adds the rest of it and its subfolders to
-    /// `rest`.
-    fn page(&self, part: &FolderCursor, rest: &mut Vec<FolderCursor>) -> Result<(), Stop> {
-        let listed = self.pinned_in(part.folder, part.after.as_ref())?;
+    /// Fetches the pinned files in the next page of a folder, and adds the remainder of the folder and its
+    /// subfolders to `pending_folders`.
+    fn scan_page(
+        &self,
+        cursor: &FolderCursor,
+        pending_folders: &mut Vec<FolderCursor>,
+    ) -> Result<(), ScanAbort> {
+        let listed = self.list_with_pins(cursor.folder, cursor.after.as_ref())?;
         let Some((last, _)) = listed.last() else { return Ok(()) };
-        rest.push(FolderCursor { folder: part.folder, after: Some(last.name.clone()) });
+        pending_folders.push(FolderCursor { folder: cursor.folder, after: Some(last.name.clone()) });
         for (entry, is_pinned) in listed {
             let id = entry.node.id;
             if entry.node.is_folder() {
-                rest.push(FolderCursor { folder: id, after: None });
+                pending_folders.push(FolderCursor { folder: id, after: None });
             } else if is_pinned {
                 match self.queue_file(id) {
                     // A file that fails must not stop the others.
-                    Err(Stop::Failed(error)) => self.set_aside(Next::Node(id), &error),
-                    kept => kept?,
+                    Err(ScanAbort::Failed(error)) => self.retry_later(ScanTask::Node(id), &error),
+                    outcome => outcome?,
                 }
             }
         }
         Ok(())
     }
 
-    /// Returns the next entries of a folder, each with true if it is a pinned file. Empty at the end.
-    fn pinned_in(&self, folder: NodeId, after: Option<&Name>) -> Result<Vec<(DirEntry, bool)>> {
+    /// Returns the next page of a folder, with a flag on each entry that is a pinned file. Empty at the end
+    /// of the folder.
+    fn list_with_pins(&self, folder: NodeId, after: Option<&Name>) -> Result<Vec<(DirEntry, bool)>> {
         let device_rules = self.placements.current();
-        let listed = NodePath::of_folder(self.drive.catalog(), folder).and_then(|place| {
-            let path = place.path();
+        let listed = NodePath::for_folder(self.drive.catalog(), folder).and_then(|node_path| {
+            let path = node_path.into_path();
             if device_rules.rules.may_pin_below(&path) {
-                Ok((self.drive.tree().list(folder, after, PAGE)?, path))
+                Ok((self.drive.tree().list(folder, after, PAGE_SIZE)?, path))
             } else {
                 Ok((Vec::new(), path))
             }
@@ -307,11 +315,11 @@ impl PinTask {
     }
 
     /// Queues the missing chunks of a file for fetching. Waits while too many files are queued.
-    fn queue_file(&self, id: NodeId) -> Result<(), Stop> {
-        let Some(fetch) = self.drive.fetching() else { return Ok(()) };
-        while fetch.pin(id)? == Pinned::Full {
-            self.queue.pause(FULL);
-            self.queue.check()?;
+    fn queue_file(&self, id: NodeId) -> Result<(), ScanAbort> {
+        let Some(fetcher) = self.drive.fetcher() else { return Ok(()) };
+        while fetcher.pin(id)? == PinOutcome::QueueFull {
+            self.queue.pause(QUEUE_FULL_DELAY);
+            self.queue.check_interrupted()?;
         }
         Ok(())
     }
@@ -325,42 +333,45 @@ mod tests {
         FolderCursor { folder: NodeId(id), after: None }
     }
 
-    /// Returns the id of the next node or folder; 0 for everything.
-    fn next(queue: &ScanQueue, rest: &mut Vec<FolderCursor>) -> u64 {
-        match queue.next(rest).expect("the queue has not ended") {
-            Next::Everything => 0,
-            Next::Node(id) => id.0,
-            Next::Folder(part) => part.folder.0,
+    /// Returns the id of the next task's node or folder, or 0 for a full scan.
+    fn next(queue: &ScanQueue, pending_folders: &mut Vec<FolderCursor>) -> u64 {
+        match queue.next(pending_folders).expect("the queue is running") {
+            ScanTask::FullScan => 0,
+            ScanTask::Node(id) => id.0,
+            ScanTask::Folder(cursor) => cursor.folder.0,
         }
     }
 
     #[test]
-    fn a_failure_delays_nothing_but_its_own_retry() {
+    fn failed_task_does_not_delay_others() {
         let queue = ScanQueue::new();
-        let mut rest = Vec::new();
-        assert_eq!([next(&queue, &mut rest), next(&queue, &mut rest)], [0, NodeId::ROOT.0]);
-        queue.set_aside(Next::Folder(folder(7)), 0);
-        // No test waits that long.
+        let mut pending_folders = Vec::new();
+        assert_eq!(
+            [next(&queue, &mut pending_folders), next(&queue, &mut pending_folders)],
+            [0, NodeId::ROOT.0]
+        );
+        queue.retry_later(ScanTask::Folder(folder(7)), 0);
+        // Far enough in the future that the retry never happens during the test.
         queue.state.lock().retry_at = Some(Instant::now() + Duration::from_secs(3600));
-        rest.push(folder(8));
-        assert_eq!(next(&queue, &mut rest), 8, "the scan goes on");
+        pending_folders.push(folder(8));
+        assert_eq!(next(&queue, &mut pending_folders), 8, "the scan continues");
         queue.state.lock().nodes.push_back(NodeId(9));
-        assert_eq!(next(&queue, &mut rest), 9, "a new file does not wait");
+        assert_eq!(next(&queue, &mut pending_folders), 9, "a new file does not wait");
         queue.state.lock().retry_at = Some(Instant::now());
-        assert_eq!(next(&queue, &mut rest), 7, "it is retried when nothing else is left");
-        queue.set_aside(Next::Folder(folder(7)), u32::MAX);
-        queue.state.lock().all = true;
-        assert_eq!(next(&queue, &mut rest), 0, "new rules do not wait");
+        assert_eq!(next(&queue, &mut pending_folders), 7, "it is retried when nothing else is left");
+        queue.retry_later(ScanTask::Folder(folder(7)), u32::MAX);
+        queue.state.lock().needs_full_scan = true;
+        assert_eq!(next(&queue, &mut pending_folders), 0, "new rules do not wait");
     }
 
     #[test]
     fn the_scan_waits_for_retries_after_many_failures() {
         let queue = ScanQueue::new();
-        let mut rest = Vec::new();
-        assert_eq!(next(&queue, &mut rest), 0);
-        rest = vec![folder(8)];
-        (0..FAILED_MAX as u64).for_each(|id| queue.set_aside(Next::Node(NodeId(100 + id)), 0));
-        assert_eq!(next(&queue, &mut rest), 100);
-        assert_eq!(next(&queue, &mut rest), 8, "one less has failed");
+        let mut pending_folders = Vec::new();
+        assert_eq!(next(&queue, &mut pending_folders), 0);
+        pending_folders = vec![folder(8)];
+        (0..MAX_FAILED_TASKS as u64).for_each(|id| queue.retry_later(ScanTask::Node(NodeId(100 + id)), 0));
+        assert_eq!(next(&queue, &mut pending_folders), 100);
+        assert_eq!(next(&queue, &mut pending_folders), 8, "the number of failures is below the limit again");
     }
 }

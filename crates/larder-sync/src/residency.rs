@@ -2,46 +2,46 @@
 
 use larder_core::{DrivePath, Error, Node, NodeId, Result, existing};
 use larder_drive::{DeviceRules, Drive, Subtree};
-use larder_policy::rules::Decision;
+use larder_policy::selective_sync::Decision;
 use larder_store::Catalog;
 
-/// The residency of the files at and below a path, and the rule that decides it.
+/// How much of the data at and below a path is stored locally, and the rule that applies.
 #[derive(Clone, Copy, Debug)]
 pub struct PathResidency {
-    /// The decision of the rules about the path.
+    /// The selective sync decision for the path.
     pub decision: Decision,
-    /// Files at and below the path.
+    /// The number of files at and below the path.
     pub files: u64,
-    /// Their size.
+    /// The total size of those files.
     pub total_bytes: u64,
-    /// The number of their bytes that are on this device.
-    pub here_bytes: u64,
+    /// How many of those bytes are stored on this device.
+    pub local_bytes: u64,
 }
 
 impl PathResidency {
-    /// Returns the residency of `path` under `device_rules`, even if they hide it. `known` is the local
-    /// catalog of the server's names.
+    /// Computes the residency of `path` under `device_rules`, even if the rules hide the path. `catalog` is
+    /// the local replica of the server's catalog.
     ///
     /// # Errors
-    /// `NotFound` if there is no such path; errors of the store.
+    /// `NotFound` if the path does not exist, or any error from the store.
     pub fn read(
         drive: &Drive,
-        known: &dyn Catalog,
+        catalog: &dyn Catalog,
         device_rules: &DeviceRules,
         path: &DrivePath,
     ) -> Result<Self> {
-        let node = existing(drive.resolve(path))?.map_or_else(|| find_hidden(known, path), Ok)?;
+        let node = existing(drive.resolve(path))?.map_or_else(|| find_hidden(catalog, path), Ok)?;
         let decision = device_rules.decide(path, node.kind);
-        let mut residency = Self { decision, files: 0, total_bytes: 0, here_bytes: 0 };
-        Subtree { catalog: known, top: node, path: path.clone() }.each(
+        let mut residency = Self { decision, files: 0, total_bytes: 0, local_bytes: 0 };
+        Subtree { catalog, root: node, path: path.clone() }.for_each_file(
             |_| true,
             |_, node| {
                 if node.is_file() {
                     residency.files += 1;
-                    // Three files with huge holes can have more than 2^64 bytes.
-                    let here_bytes = drive.contents().residency(&node)?.bytes;
+                    // Saturate, because three huge sparse files can add up to more than 2^64 bytes.
+                    let local_bytes = drive.contents().residency(&node)?.bytes;
                     residency.total_bytes = residency.total_bytes.saturating_add(node.size_bytes());
-                    residency.here_bytes = residency.here_bytes.saturating_add(here_bytes);
+                    residency.local_bytes = residency.local_bytes.saturating_add(local_bytes);
                 }
                 Ok(())
             },
@@ -51,10 +51,10 @@ impl PathResidency {
 }
 
 /// Returns the node at `path`, even if the rules hide it.
-fn find_hidden(known: &dyn Catalog, path: &DrivePath) -> Result<Node> {
-    let mut node = known.node(NodeId::ROOT)?;
+fn find_hidden(catalog: &dyn Catalog, path: &DrivePath) -> Result<Node> {
+    let mut node = catalog.node(NodeId::ROOT)?;
     for name in path.names() {
-        node = known.lookup(node.id, name).map_err(|_| Error::not_found(path.to_string()))?;
+        node = catalog.lookup(node.id, name).map_err(|_| Error::not_found(path.to_string()))?;
     }
     Ok(node)
 }

@@ -1,20 +1,21 @@
-//! The chunks that a device gives to others: those of its cache that have come from the server or were sent
-//! there, and those of its published folder.
+//! Serves chunks to peers: cached chunks that were downloaded from or uploaded to the server, and the chunks
+//! of the device's published folder.
 //!
-//! It must never give or mention a chunk that only an unsent change has: a peer could check a guess of its
-//! content. So it gives only what it has listed, and lists again after changes. A mirror has a store of its
-//! own, so all of this belongs to one project.
+//! A chunk that belongs only to an unsent change must never be served or advertised, because a peer could use
+//! that to confirm a guess about its content. Only chunks on an explicit list are therefore served, and the
+//! list is rebuilt after changes. Each mirror has its own store, so all of these chunks belong to one
+//! project.
 
 use crate::Publication;
 use crate::outbox::MirrorStore;
 use crate::publish::{FindChunk, published_files};
 use bytes::Bytes;
 use larder_core::{ChunkId, NodeId, Result};
+use larder_device_proto::{SendingPause, SliceCipher, SliceRequest, file_marker};
 use larder_drive::Drive;
 use larder_drive::maintenance::Maintenance;
 use larder_policy::NetworkMode;
-use larder_policy::peers::Summary;
-use larder_protocol::{SealedFile, SendingPause, SliceRequest, file_mark};
+use larder_policy::peers::BloomFilter;
 use larder_store::log::LogStore;
 use larder_store::{ChunkStore, KvCatalog};
 use parking_lot::Mutex;
@@ -22,130 +23,141 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The chunks that this device gives.
-pub struct GivenChunks {
+/// The chunks that this device serves to peers.
+pub struct ServedChunks {
     store: Arc<LogStore>,
     catalog: Arc<KvCatalog>,
     drive: Arc<Drive>,
-    published: Option<FindChunk>,
+    find_published: Option<FindChunk>,
     random: fn(&mut [u8]),
     list: Mutex<ChunkList>,
-    /// Locked while a list is made.
-    last: Mutex<Option<ListAttempt>>,
+    /// Locked while the list is being rebuilt.
+    last_attempt: Mutex<Option<ListAttempt>>,
 }
 
 #[derive(Default)]
 struct ChunkList {
     /// The first eight bytes of each id, in ascending order.
     prefixes: Vec<u64>,
-    /// The encoded [`Summary`].
-    summary: Option<Bytes>,
+    /// The encoded [`BloomFilter`].
+    bloom_filter: Option<Bytes>,
 }
 
-/// The last attempt to make a list.
+/// The last attempt to rebuild the list.
 #[derive(Clone, Copy)]
 struct ListAttempt {
-    /// The length of the log before it. Each change makes that another one.
+    /// The log size before the attempt. Any change to the store changes this size.
     log_bytes: Option<u64>,
-    ended: Instant,
-    took: Duration,
+    finished_at: Instant,
+    duration: Duration,
 }
 
-impl GivenChunks {
-    /// Gives the chunks of the mirror that `jobs` maintain, and those of its publication.
+impl ServedChunks {
+    /// Serves the chunks of the mirror that `jobs` maintain, and those of its published folder.
     pub fn new(jobs: &Maintenance, publication: Option<&Publication>, random: fn(&mut [u8])) -> Self {
         let Maintenance { drive, store, catalog, .. } = jobs.clone();
-        let published = publication.map(Publication::finder);
-        Self { store, catalog, drive, published, random, list: Mutex::default(), last: Mutex::default() }
+        let find_published = publication.map(Publication::finder);
+        Self {
+            store,
+            catalog,
+            drive,
+            find_published,
+            random,
+            list: Mutex::default(),
+            last_attempt: Mutex::default(),
+        }
     }
 
-    /// Returns true if some chunks are those of a published folder.
-    pub fn publishes(&self) -> bool {
-        self.published.is_some()
+    /// Returns true if the device also serves a published folder.
+    pub fn is_publishing(&self) -> bool {
+        self.find_published.is_some()
     }
 
-    /// Returns the present pause: sending is paused, or the network is metered or not to be used.
+    /// Returns the current pause, if uploads are paused or the network mode is metered or offline.
     pub fn pause(&self) -> Option<SendingPause> {
-        let fetch = self.drive.fetching()?;
-        let is_online = fetch.network_mode() == NetworkMode::Online;
-        if is_online { fetch.sending_pause() } else { Some(SendingPause { until: None }) }
+        let fetcher = self.drive.fetcher()?;
+        let is_online = fetcher.network_mode() == NetworkMode::Online;
+        if is_online { fetcher.sending_pause() } else { Some(SendingPause { until: None }) }
     }
 
-    /// Appends a chunk, or nothing if this device does not give it now. Only a published chunk needs its
-    /// `file`. May wait for the disk.
-    pub fn find(&self, file: NodeId, id: &ChunkId, into: &mut Vec<u8>) {
+    /// Appends a chunk to `buffer`, or nothing if the chunk is not currently served. `file` is only needed
+    /// for published chunks. May block on disk I/O.
+    pub fn find(&self, file: NodeId, id: &ChunkId, buffer: &mut Vec<u8>) {
         if self.pause().is_some() {
             return;
         }
         let is_listed = self.list.lock().prefixes.binary_search(&id.prefix()).is_ok();
-        // It may have been evicted, or be damaged. The reader asks another source.
-        match (is_listed.then(|| self.store.get(id)), &self.published) {
-            (Some(Ok(body)), _) => into.extend_from_slice(&body),
-            (_, Some(find)) => find(file, id, into),
+        // The chunk may have been evicted or be corrupt. The peer then tries another source.
+        match (is_listed.then(|| self.store.get(id)), &self.find_published) {
+            (Some(Ok(body)), _) => buffer.extend_from_slice(&body),
+            (_, Some(find)) => find(file, id, buffer),
             (_, None) => {}
         }
     }
 
-    /// Returns the slices that a peer lacks, and what seals them. Returns `None` for a content that this
-    /// device does not have, or has not sent.
-    pub fn slices(&self, request: &SliceRequest<'_>) -> Option<(SealedFile, Vec<ChunkId>)> {
-        let found = self.drive.fetching()?.slices_for(request)?;
-        // Afterwards: the file may be changed meanwhile.
-        let queued = MirrorStore::new(self.catalog.clone()).queued_times(request.of, None).ok()?;
+    /// Returns the cipher for a file and the slices that the peer is missing. Returns `None` if this device
+    /// does not have the content, or has not sent it to the server yet.
+    pub fn slices(&self, request: &SliceRequest<'_>) -> Option<(SliceCipher, Vec<ChunkId>)> {
+        let found = self.drive.fetcher()?.slices_for(request)?;
+        // Check this last, because the file may be modified in the meantime.
+        let queued = MirrorStore::new(self.catalog.clone()).pending_step_count(request.node, None).ok()?;
         (queued == 0).then_some(found)
     }
 
-    /// Returns the encoded [`Summary`] of the last list. It changes only with the chunks.
-    pub fn summary(&self) -> Option<Bytes> {
-        self.list.lock().summary.clone()
+    /// Returns the encoded [`BloomFilter`] of the current list. It changes only when the set of chunks does.
+    pub fn bloom_filter(&self) -> Option<Bytes> {
+        self.list.lock().bloom_filter.clone()
     }
 
-    /// Returns true if the list may be out of date, none is being made, and the last one was made `rest`
-    /// times as long ago as it took. This is cheap.
-    pub fn is_due(&self, rest: u32) -> bool {
-        let is_old = |last: ListAttempt| {
-            last.log_bytes != self.store.log_bytes().ok() && last.ended.elapsed() >= last.took * rest
+    /// Returns true if the list should be rebuilt: it may be stale, no rebuild is running, and at least
+    /// `idle_factor` times the duration of the last rebuild has passed. This check is cheap.
+    pub fn is_refresh_due(&self, idle_factor: u32) -> bool {
+        let is_old = |last_attempt: ListAttempt| {
+            last_attempt.log_bytes != self.store.log_bytes().ok()
+                && last_attempt.finished_at.elapsed() >= last_attempt.duration * idle_factor
         };
-        self.last.try_lock().is_some_and(|last| last.is_none_or(is_old))
+        self.last_attempt.try_lock().is_some_and(|last_attempt| last_attempt.is_none_or(is_old))
     }
 
-    /// Lists the chunks again, unless another thread does. Reads all nodes of the mirror.
+    /// Rebuilds the list, unless another thread is already doing so. Reads every node in the mirror.
     pub fn refresh(&self) {
-        let Some(mut last) = self.last.try_lock() else { return };
-        let began = Instant::now();
+        let Some(mut last_attempt) = self.last_attempt.try_lock() else { return };
+        let start = Instant::now();
         let log_bytes = self.store.log_bytes().ok();
         match self.ids() {
-            Ok(ids) => self.adopt(&ids),
-            Err(error) => tracing::debug!(%error, "chunks not listed"),
+            Ok(ids) => self.replace_list(&ids),
+            Err(error) => tracing::debug!(%error, "failed to list chunks"),
         }
-        *last = Some(ListAttempt { log_bytes, ended: Instant::now(), took: began.elapsed() });
+        *last_attempt =
+            Some(ListAttempt { log_bytes, finished_at: Instant::now(), duration: start.elapsed() });
     }
 
-    fn adopt(&self, ids: &[ChunkId]) {
+    fn replace_list(&self, ids: &[ChunkId]) {
         let mut prefixes: Vec<u64> = ids.iter().map(ChunkId::prefix).collect();
         prefixes.sort_unstable();
         let list = self.list.lock();
-        if list.summary.is_some() && list.prefixes == prefixes {
+        if list.bloom_filter.is_some() && list.prefixes == prefixes {
             return;
         }
         drop(list);
         let mut salt = [0; 16];
         (self.random)(&mut salt);
-        let summary = Some(Summary::from_ids(ids, salt).to_bytes().into());
-        *self.list.lock() = ChunkList { prefixes, summary };
+        let bloom_filter = Some(BloomFilter::from_ids(ids, salt).to_bytes().into());
+        *self.list.lock() = ChunkList { prefixes, bloom_filter };
     }
 
-    /// Returns the chunks to give, and the marks of published files.
+    /// Returns the ids of the chunks to serve, plus a marker id for each published file, which tells peers
+    /// that this device has the file.
     fn ids(&self) -> Result<Vec<ChunkId>> {
-        // This comes first. A chunk without a lease is part of a commit, which the next steps then see.
-        let mut ids = self.store.newest_chunks(Summary::CHUNKS_MAX)?;
-        let changed: Result<HashSet<NodeId>> =
-            MirrorStore::new(self.catalog.clone()).marked_nodes().collect();
+        // List the chunks before looking for unsent ones. A chunk without a lease already belongs to a
+        // commit, so the steps below will see that commit, and exclude the chunk if it is unsent.
+        let mut ids = self.store.newest_chunks(BloomFilter::MAX_CHUNKS)?;
+        let changed: Result<HashSet<NodeId>> = MirrorStore::new(self.catalog.clone()).dirty_nodes().collect();
         let unsent = self.catalog.unsent_chunks(&*self.store, &changed?)?;
         ids.retain(|id| !unsent.contains(&id.prefix()));
-        if self.publishes() {
+        if self.is_publishing() {
             for file in published_files(&*self.catalog) {
-                ids.push(file_mark(file?));
+                ids.push(file_marker(file?));
             }
         }
         Ok(ids)

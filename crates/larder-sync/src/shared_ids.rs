@@ -1,5 +1,6 @@
-//! Ids for new nodes of a project, from a range that all synchronised folders of a device share: a server
-//! grants few ranges. No id may be used twice, so a block counts as taken before any of its ids is used.
+//! Allocates node ids from a range shared by all folders that a device syncs with a project, since a server
+//! grants only a few ranges. An id must never be reused, so a block is recorded as reserved before any of its
+//! ids are handed out.
 
 use crate::mirror::ids::UsedBlocks;
 use larder_core::{Error, Result};
@@ -10,49 +11,49 @@ use std::io::ErrorKind;
 use std::ops::Range;
 use std::path::PathBuf;
 
-/// The file with the range, and which blocks of it were taken.
-const FILE: &str = "range";
-/// Its content if a new range is needed.
-const FORGOTTEN: &[u8] = b"none";
-/// The file that a process has locked while it takes a block.
-const LOCK: &str = "lock";
+/// The file that stores the range and its reserved blocks.
+const RANGE_FILE: &str = "range";
+/// The file content that means a new range is needed.
+const NO_RANGE: &[u8] = b"none";
+/// The lock file held while reserving a block.
+const LOCK_FILE: &str = "lock";
 
-/// The ids of a project that this device may use. They are in a folder of their own.
+/// The node ids that this device may use in a project, stored in a dedicated directory.
 pub struct SharedIds(PathBuf);
 
 impl SharedIds {
-    /// Returns the ids in `folder`, which need not exist yet.
+    /// Creates an allocator backed by `folder`, which need not exist yet.
     pub fn new(folder: PathBuf) -> Self {
         Self(folder)
     }
 
-    /// Takes a block of ids. If none is free, `new_range` requests another range.
-    pub(crate) fn take(&self, random: u64, new_range: impl FnOnce() -> Result<u32>) -> Result<Range<u64>> {
+    /// Reserves a block of ids. If no block is free, calls `new_range` to request another range.
+    pub(crate) fn reserve(&self, random: u64, new_range: impl FnOnce() -> Result<u32>) -> Result<Range<u64>> {
         let _lock = self.lock()?;
-        let saved = match std::fs::read(self.0.join(FILE)) {
+        let saved = match std::fs::read(self.0.join(RANGE_FILE)) {
             Err(e) if e.kind() == ErrorKind::NotFound => Vec::new(),
-            read => read.map_err(|e| self.failed(e))?,
+            read => read.map_err(|e| self.io_error(e))?,
         };
         let mut used = UsedBlocks::decode(&saved);
-        let mut ids = used.as_mut().and_then(|used| used.take(random));
+        let mut ids = used.as_mut().and_then(|used| used.reserve(random));
         if ids.is_none() {
-            ids = used.insert(UsedBlocks::new(new_range()?)).take(random);
+            ids = used.insert(UsedBlocks::new(new_range()?)).reserve(random);
         }
-        self.disk().replace(FILE, &used.map_or_else(Vec::new, |used| used.encode()))?;
+        self.disk().replace(RANGE_FILE, &used.map_or_else(Vec::new, |used| used.encode()))?;
         ids.ok_or_else(|| Error::corrupt("a new id range has no free block"))
     }
 
-    /// Takes no more ids from the present range. If this device or the server was restored from a backup,
-    /// they may be in use.
-    pub(crate) fn forget(&self) -> Result<()> {
+    /// Abandons the current range, whose ids may already be in use if this device or the server was restored
+    /// from a backup.
+    pub(crate) fn discard_range(&self) -> Result<()> {
         let _lock = self.lock()?;
-        self.disk().replace(FILE, FORGOTTEN)
+        self.disk().replace(RANGE_FILE, NO_RANGE)
     }
 
     fn lock(&self) -> Result<File> {
-        self.disk().make_root().map_err(|error| error.about(self.0.display()))?;
-        let lock = File::create(self.0.join(LOCK)).map_err(|e| self.failed(e))?;
-        flock(&lock, FlockOperation::LockExclusive).map_err(|e| self.failed(e.into()))?;
+        self.disk().create_root().map_err(|error| error.context(self.0.display()))?;
+        let lock = File::create(self.0.join(LOCK_FILE)).map_err(|e| self.io_error(e))?;
+        flock(&lock, FlockOperation::LockExclusive).map_err(|e| self.io_error(e.into()))?;
         Ok(lock)
     }
 
@@ -60,7 +61,7 @@ impl SharedIds {
         Disk::new(self.0.clone(), None)
     }
 
-    fn failed(&self, e: std::io::Error) -> Error {
+    fn io_error(&self, e: std::io::Error) -> Error {
         Error::io(self.0.display().to_string(), e)
     }
 }
@@ -72,19 +73,19 @@ mod tests {
 
     #[test]
     fn folders_of_a_device_share_a_range_of_ids() {
-        let place = tempfile::tempdir().expect("the temporary folder is created");
+        let dir = tempfile::tempdir().expect("the temporary folder is created");
         let mut ranges = 0;
         let mut next = |random| {
-            let ids = SharedIds::new(place.path().join("ids"));
+            let ids = SharedIds::new(dir.path().join("ids"));
             let new_range = || {
                 ranges += 1;
                 Ok(ranges)
             };
-            (ids.take(random, new_range).expect("the server grants ids").start, ranges)
+            (ids.reserve(random, new_range).expect("the server grants ids").start, ranges)
         };
         let taken: HashSet<(u64, u32)> = (0..100).map(|folder| next(folder / 3)).collect();
         assert!(taken.len() == 100 && taken.iter().all(|(_, ranges)| *ranges == 1));
-        SharedIds::new(place.path().join("ids")).forget().expect("the file is written");
+        SharedIds::new(dir.path().join("ids")).discard_range().expect("the file is written");
         assert_eq!(next(0).1, 2);
     }
 }

@@ -1,7 +1,7 @@
-//! Reports which local folders have changed. Source: inotify(7).
+//! Watches local folders for changes, using inotify(7).
 //!
-//! Each folder is watched by itself, and only when the caller says so. So nothing is watched in a mount that
-//! lies below, which may be one of Larder.
+//! Folders are watched individually, and only on request. This keeps the watcher out of file systems mounted
+//! below them, which may be Larder's own mounts.
 
 use notify::event::ModifyKind;
 use notify::{
@@ -14,28 +14,28 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// What the kernel reports: changes, and the end of writing. Otherwise, it would also report each file that a
-/// comparison opens, and many of these reports would overflow its queue.
+/// The events to subscribe to: changes, and close after write. Without this mask, the kernel would also
+/// report every file that a scan opens, which could overflow its queue.
 const EVENTS: EventKindMask = EventKindMask::CORE.union(EventKindMask::ACCESS_CLOSE);
-/// The time without changes after which those of a folder are reported. A program that saves a file makes
-/// several.
-const QUIET: Duration = Duration::from_millis(200);
-/// The longest delay of a report while changes continue.
-const DELAY_MAX: Duration = Duration::from_secs(1);
-/// The most changed folders that are remembered. Beyond it, all count as changed.
-const FOLDERS_MAX: usize = 10_000;
+/// Changes are reported once there have been no more for this long, because saving a file produces several
+/// events.
+const DEBOUNCE: Duration = Duration::from_millis(200);
+/// Maximum delay of a report while changes keep arriving.
+const MAX_DELAY: Duration = Duration::from_secs(1);
+/// Maximum number of changed folders tracked. Beyond this, all folders count as changed.
+const MAX_FOLDERS: usize = 10_000;
 
 /// The folders that have changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangedFolders {
-    /// These, and no others.
+    /// Only these folders have changed.
     Some(BTreeSet<PathBuf>),
-    /// Perhaps any: changes came faster than they were read.
+    /// Any folder may have changed, for example because events arrived faster than they were read.
     All,
 }
 
 impl ChangedFolders {
-    /// Adds other folders.
+    /// Merges in another set of changed folders.
     pub(crate) fn extend(&mut self, others: Self) {
         match others {
             Self::All => *self = Self::All,
@@ -50,14 +50,14 @@ impl ChangedFolders {
 
 /// Watches folders until it is dropped.
 pub struct FolderWatcher {
-    /// `None` if the user has too many watchers.
+    /// `None` if the user has reached the limit on watchers.
     watcher: Mutex<Option<RecommendedWatcher>>,
     /// True once a folder could not be watched.
     is_limited: Mutex<bool>,
     changes: Arc<FolderChanges>,
 }
 
-/// Changes that were not reported yet. Several threads can wait for them.
+/// Changes that have not been reported yet. Several threads can wait for them.
 #[derive(Default)]
 pub struct FolderChanges {
     state: Mutex<WatchState>,
@@ -67,27 +67,27 @@ pub struct FolderChanges {
 #[derive(Default)]
 struct WatchState {
     folders: BTreeSet<PathBuf>,
-    is_all: bool,
+    all_changed: bool,
     /// The times of the first and the last of these changes.
     times: Option<(Instant, Instant)>,
-    /// The folders that are watched. A renamed one has to be watched again.
+    /// The folders that are watched. A folder that is renamed has to be watched again under its new path.
     watched: BTreeSet<PathBuf>,
-    has_ended: bool,
+    is_stopped: bool,
 }
 
 impl FolderWatcher {
-    /// Starts without any folder.
+    /// Starts a watcher with no folders.
     pub(crate) fn start(changes: &Arc<FolderChanges>) -> Self {
-        let noted = changes.clone();
+        let sink = changes.clone();
         let config = Config::default().with_event_kinds(EVENTS);
-        let watcher = RecommendedWatcher::new(move |event| noted.take(event), config);
+        let watcher = RecommendedWatcher::new(move |event| sink.handle_event(event), config);
         let watcher = watcher.inspect_err(|error| tracing::warn!(%error, "folders cannot be watched")).ok();
         let is_limited = Mutex::new(watcher.is_none());
         Self { watcher: Mutex::new(watcher), is_limited, changes: changes.clone() }
     }
 
-    /// Watches `folder`, but not the folders in it. Changes from now on are reported. Returns true if it was
-    /// not watched before: earlier changes in it and below may be unknown.
+    /// Starts watching `folder`, but not its subfolders. Returns true if a new watch was added, in which case
+    /// earlier changes in and below the folder may have been missed.
     pub(crate) fn watch(&self, folder: &Path) -> bool {
         if !self.changes.state.lock().watched.insert(folder.to_path_buf()) {
             return false;
@@ -101,7 +101,7 @@ impl FolderWatcher {
             Some(Err(error)) => error,
         };
         self.changes.state.lock().watched.remove(folder);
-        // A folder that has gone, or is a file by now, is a change of the one above it.
+        // A folder that was deleted or replaced by a file shows up as a change to its parent.
         let is_gone = match &error.kind {
             ErrorKind::PathNotFound => true,
             ErrorKind::Io(e) => e.kind() == std::io::ErrorKind::NotADirectory,
@@ -113,12 +113,12 @@ impl FolderWatcher {
         false
     }
 
-    /// Returns true if some folders are not watched. Usually, that is because of a limit of the system.
+    /// Returns true if some folders could not be watched, usually because of a system limit.
     pub fn is_limited(&self) -> bool {
         *self.is_limited.lock()
     }
 
-    /// Returns the changes.
+    /// Returns the pending changes.
     pub fn changes(&self) -> &Arc<FolderChanges> {
         &self.changes
     }
@@ -126,89 +126,89 @@ impl FolderWatcher {
 
 impl Drop for FolderWatcher {
     fn drop(&mut self) {
-        self.changes.end();
+        self.changes.stop();
     }
 }
 
 impl FolderChanges {
-    fn take(&self, event: notify::Result<Event>) {
+    fn handle_event(&self, event: notify::Result<Event>) {
         let mut state = self.state.lock();
         match event {
             Ok(event) if event.need_rescan() => {
-                state.is_all = true;
+                state.all_changed = true;
                 state.watched.clear();
             }
             Ok(event) => {
                 let folders = event.paths.iter().filter_map(|path| path.parent());
                 state.folders.extend(folders.map(Path::to_path_buf));
-                let is_data = matches!(
+                let keeps_names = matches!(
                     event.kind,
                     EventKind::Modify(ModifyKind::Data(_) | ModifyKind::Metadata(_)) | EventKind::Access(_)
                 );
-                if !is_data {
+                if !keeps_names {
                     event.paths.iter().for_each(|path| state.forget(path));
                 }
             }
-            Err(_) => state.is_all = true,
+            Err(_) => state.all_changed = true,
         }
-        state.is_all |= state.folders.len() > FOLDERS_MAX;
+        state.all_changed |= state.folders.len() > MAX_FOLDERS;
         let now = Instant::now();
         state.times = Some((state.times.map_or(now, |(first, _)| first), now));
         drop(state);
         self.changed.notify_all();
     }
 
-    /// Notes that `folder` has to be compared again.
-    pub fn note(&self, folder: &Path) {
+    /// Marks `folder` as changed, so that it is compared again.
+    pub fn mark_changed(&self, folder: &Path) {
         let paths = vec![folder.join("changed")];
-        self.take(Ok(Event { kind: EventKind::Any, paths, attrs: Default::default() }));
+        self.handle_event(Ok(Event { kind: EventKind::Any, paths, attrs: Default::default() }));
     }
 
-    /// Waits until folders have changed and are quiet, at most for `limit`. Returns `None` after that time,
-    /// and once this has ended.
-    pub fn wait(&self, limit: Duration) -> Option<ChangedFolders> {
-        let deadline = Instant::now() + limit;
+    /// Waits for folders to change and then go quiet. Returns `None` if nothing changes within `timeout`, or
+    /// once watching has stopped.
+    pub fn wait(&self, timeout: Duration) -> Option<ChangedFolders> {
+        let deadline = Instant::now() + timeout;
         let mut state = self.state.lock();
         loop {
             let now = Instant::now();
-            let due = state.times.map(|(first, last)| (last + QUIET).min(first + DELAY_MAX));
-            if state.has_ended || (due.is_none() && now >= deadline) {
+            let due = state.times.map(|(first, last)| (last + DEBOUNCE).min(first + MAX_DELAY));
+            if state.is_stopped || (due.is_none() && now >= deadline) {
                 return None;
             }
             if due.is_some_and(|due| due <= now) {
                 state.times = None;
                 let folders = std::mem::take(&mut state.folders);
-                let is_all = std::mem::take(&mut state.is_all);
-                return Some(if is_all { ChangedFolders::All } else { ChangedFolders::Some(folders) });
+                let all_changed = std::mem::take(&mut state.all_changed);
+                return Some(if all_changed { ChangedFolders::All } else { ChangedFolders::Some(folders) });
             }
             self.changed.wait_until(&mut state, due.unwrap_or(deadline));
         }
     }
 
-    /// Waits for `pause`, or until this has ended.
+    /// Sleeps for `pause`, waking early if watching stops.
     pub fn pause(&self, pause: Duration) {
         let mut state = self.state.lock();
-        self.changed.wait_while_for(&mut state, |state| !state.has_ended, pause);
+        self.changed.wait_while_for(&mut state, |state| !state.is_stopped, pause);
     }
 
-    /// Ends the present wait and all later ones.
-    pub(crate) fn end(&self) {
-        self.state.lock().has_ended = true;
+    /// Stops watching, so that current and future waits return immediately.
+    pub(crate) fn stop(&self) {
+        self.state.lock().is_stopped = true;
         self.changed.notify_all();
     }
 
-    /// Returns true once this has ended.
-    pub fn has_ended(&self) -> bool {
-        self.state.lock().has_ended
+    /// Returns true once watching has stopped.
+    pub fn is_stopped(&self) -> bool {
+        self.state.lock().is_stopped
     }
 }
 
 impl WatchState {
-    /// Removes a folder and those below it from the watched ones. After a rename, their changes are no longer
+    /// Removes a folder and its descendants from the watched set. After a rename, their changes are no longer
     /// reported.
     fn forget(&mut self, folder: &Path) {
-        let behind = self.watched.range::<Path, _>((Bound::Included(folder), Bound::Unbounded));
-        let gone: Vec<PathBuf> = behind.take_while(|path| path.starts_with(folder)).cloned().collect();
+        let candidates = self.watched.range::<Path, _>((Bound::Included(folder), Bound::Unbounded));
+        let gone: Vec<PathBuf> = candidates.take_while(|path| path.starts_with(folder)).cloned().collect();
         gone.iter().for_each(|path| _ = self.watched.remove(path));
     }
 }
@@ -218,55 +218,55 @@ mod tests {
     use super::*;
 
     /// Longer than any change takes to be reported.
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     #[test]
     fn changed_folders_are_reported() {
-        let place = tempfile::tempdir().expect("the temporary folder is created");
-        let inner = place.path().join("inner");
+        let dir = tempfile::tempdir().expect("the temporary folder is created");
+        let inner = dir.path().join("inner");
         std::fs::create_dir(&inner).expect("the folder is created");
         let changes = Arc::new(FolderChanges::default());
         let watcher = FolderWatcher::start(&changes);
-        watcher.watch(place.path());
+        watcher.watch(dir.path());
         std::fs::write(inner.join("unwatched"), "").expect("the file is written");
-        std::fs::write(place.path().join("watched"), "").expect("the file is written");
-        let expected = ChangedFolders::Some(BTreeSet::from([place.path().to_path_buf()]));
-        assert_eq!(changes.wait(PATIENCE), Some(expected));
+        std::fs::write(dir.path().join("watched"), "").expect("the file is written");
+        let expected = ChangedFolders::Some(BTreeSet::from([dir.path().to_path_buf()]));
+        assert_eq!(changes.wait(TIMEOUT), Some(expected));
     }
 
     #[test]
     fn a_renamed_folder_is_watched_again() {
-        let place = tempfile::tempdir().expect("the temporary folder is created");
-        let [old, new] = ["old", "new"].map(|name| place.path().join(name));
+        let dir = tempfile::tempdir().expect("the temporary folder is created");
+        let [old, new] = ["old", "new"].map(|name| dir.path().join(name));
         std::fs::create_dir(&old).expect("the folder is created");
         let changes = Arc::new(FolderChanges::default());
         let watcher = FolderWatcher::start(&changes);
-        [place.path(), old.as_path()].into_iter().for_each(|folder| _ = watcher.watch(folder));
+        [dir.path(), old.as_path()].into_iter().for_each(|folder| _ = watcher.watch(folder));
         for [from, to] in [[&old, &new], [&new, &old]] {
             std::fs::rename(from, to).expect("the folder is renamed");
-            assert!(changes.wait(PATIENCE).is_some());
-            assert!(watcher.watch(to) && !watcher.watch(place.path()));
+            assert!(changes.wait(TIMEOUT).is_some());
+            assert!(watcher.watch(to) && !watcher.watch(dir.path()));
             std::fs::write(to.join("file"), "").expect("the file is written");
             // On a busy machine, the rename may be reported in parts.
-            let mut reported = std::iter::from_fn(|| changes.wait(PATIENCE));
+            let mut reported = std::iter::from_fn(|| changes.wait(TIMEOUT));
             let has_file = |changed| matches!(changed, ChangedFolders::Some(folders) if folders.contains(to));
             assert!(reported.any(has_file));
         }
     }
 
     #[test]
-    fn a_folder_that_became_a_file_limits_nothing() {
-        let place = tempfile::tempdir().expect("the temporary folder is created");
-        std::fs::write(place.path().join("file"), "").expect("the file is written");
+    fn folder_replaced_by_a_file_does_not_count_as_a_limit() {
+        let dir = tempfile::tempdir().expect("the temporary folder is created");
+        std::fs::write(dir.path().join("file"), "").expect("the file is written");
         let watcher = FolderWatcher::start(&Arc::default());
-        assert!(!watcher.watch(&place.path().join("file/folder")));
+        assert!(!watcher.watch(&dir.path().join("file/folder")));
         assert!(!watcher.is_limited());
     }
 
     #[test]
-    fn a_file_that_is_read_has_not_changed() {
-        let place = tempfile::tempdir().expect("the temporary folder is created");
-        let [read, written] = ["read", "written"].map(|name| place.path().join(name));
+    fn reading_a_file_is_not_a_change() {
+        let dir = tempfile::tempdir().expect("the temporary folder is created");
+        let [read, written] = ["read", "written"].map(|name| dir.path().join(name));
         [&read, &written].into_iter().for_each(|folder| std::fs::create_dir(folder).expect("it is created"));
         std::fs::write(read.join("file"), "content").expect("the file is written");
         let changes = Arc::new(FolderChanges::default());
@@ -274,15 +274,15 @@ mod tests {
         assert!(watcher.watch(&read) && watcher.watch(&written));
         std::fs::read(read.join("file")).expect("the file is read");
         std::fs::write(written.join("file"), "content").expect("the file is written");
-        assert_eq!(changes.wait(PATIENCE), Some(ChangedFolders::Some(BTreeSet::from([written]))));
+        assert_eq!(changes.wait(TIMEOUT), Some(ChangedFolders::Some(BTreeSet::from([written]))));
     }
 
     #[test]
     fn an_overflow_counts_as_a_change_of_all_folders() {
         let changes = FolderChanges::default();
-        changes.take(Err(notify::Error::generic("lost events")));
-        assert_eq!(changes.wait(PATIENCE), Some(ChangedFolders::All));
-        changes.end();
-        assert_eq!(changes.wait(PATIENCE), None);
+        changes.handle_event(Err(notify::Error::generic("lost events")));
+        assert_eq!(changes.wait(TIMEOUT), Some(ChangedFolders::All));
+        changes.stop();
+        assert_eq!(changes.wait(TIMEOUT), None);
     }
 }

@@ -1,5 +1,5 @@
-//! The stored thumbnails: a file for each, below a folder. A disk that is full or fails only costs time, as
-//! each can be made again.
+//! The on-disk thumbnail cache, with one file per thumbnail. A full or failing disk only costs time, because
+//! thumbnails can be regenerated.
 
 use parking_lot::Mutex;
 use rustix::fs::{Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, futimens};
@@ -9,39 +9,39 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
-/// The most bytes of all thumbnails: some 100,000 of the wall.
-const SHELF_MAX_BYTES: u64 = 2 << 30;
-/// The share that stays when the limit is exceeded, in percent.
-const KEPT_PERCENT: u64 = 80;
+/// The maximum size of the cache in bytes. It holds about 100,000 gallery thumbnails.
+const MAX_CACHE_BYTES: u64 = 2 << 30;
+/// The percentage of the limit that eviction shrinks the cache to.
+const EVICTION_TARGET_PERCENT: u64 = 80;
 
-pub(crate) struct Shelf {
+pub(crate) struct ThumbnailCache {
     folder: PathBuf,
     max_bytes: u64,
-    /// The bytes of all files; `None` until they were counted.
+    /// The total size of all files, or `None` until it has been computed.
     bytes: Mutex<Option<u64>>,
-    /// Numbers the files that are being written.
-    next: AtomicU64,
+    /// A counter for naming temporary files.
+    next_temp_id: AtomicU64,
 }
 
 /// A stored thumbnail.
-struct Stored {
+struct CacheEntry {
     path: PathBuf,
-    used: SystemTime,
+    last_used: SystemTime,
     bytes: u64,
 }
 
-impl Shelf {
+impl ThumbnailCache {
     pub(crate) fn new(folder: PathBuf) -> Self {
-        Self { folder, max_bytes: SHELF_MAX_BYTES, bytes: Mutex::new(None), next: AtomicU64::new(0) }
+        Self { folder, max_bytes: MAX_CACHE_BYTES, bytes: Mutex::new(None), next_temp_id: AtomicU64::new(0) }
     }
 
-    /// Returns a file, and notes that it was used. Returns `None` if there is none.
+    /// Reads a cached file and marks it as recently used. Returns `None` on a cache miss.
     pub(crate) fn read(&self, name: &str) -> Option<Vec<u8>> {
         let mut file = File::open(self.path(name)).ok()?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).ok()?;
         let time = |tv_nsec| Timespec { tv_sec: 0, tv_nsec };
-        // If this fails, the file is dropped earlier.
+        // If this fails, the file is merely evicted sooner.
         let _ = futimens(
             &file,
             &Timestamps { last_access: time(UTIME_OMIT), last_modification: time(UTIME_NOW) },
@@ -49,7 +49,7 @@ impl Shelf {
         Some(bytes)
     }
 
-    /// Stores a file, and drops others if there are too many.
+    /// Stores a file, and evicts others if the cache is over its limit.
     pub(crate) fn write(&self, name: &str, bytes: &[u8]) {
         if let Err(error) = self.try_write(name, bytes) {
             tracing::warn!(%error, "thumbnail not stored");
@@ -59,35 +59,36 @@ impl Shelf {
     fn try_write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let path = self.path(name);
         fs::create_dir_all(path.parent().unwrap_or(&self.folder))?;
-        let begun = self.folder.join(format!("begun-{}", self.next.fetch_add(1, Ordering::Relaxed)));
-        File::create(&begun)?.write_all(bytes)?;
-        fs::rename(&begun, path)?;
+        let temp_path =
+            self.folder.join(format!("begun-{}", self.next_temp_id.fetch_add(1, Ordering::Relaxed)));
+        File::create(&temp_path)?.write_all(bytes)?;
+        fs::rename(&temp_path, path)?;
         let mut total = self.bytes.lock();
-        let known = match *total {
-            Some(known) => known + bytes.len() as u64,
-            None => self.stored()?.iter().map(|stored| stored.bytes).sum(),
+        let size = match *total {
+            Some(size) => size + bytes.len() as u64,
+            None => self.list_entries()?.iter().map(|entry| entry.bytes).sum(),
         };
-        *total = Some(if known > self.max_bytes { self.drop_oldest()? } else { known });
+        *total = Some(if size > self.max_bytes { self.evict_oldest()? } else { size });
         Ok(())
     }
 
-    /// Drops those that were not used for longest. Returns the bytes of the others.
-    fn drop_oldest(&self) -> io::Result<u64> {
-        let mut all = self.stored()?;
-        all.sort_unstable_by_key(|stored| stored.used);
-        let mut left: u64 = all.iter().map(|stored| stored.bytes).sum();
-        for oldest in all {
-            if left <= self.max_bytes / 100 * KEPT_PERCENT {
+    /// Evicts the least recently used files. Returns the total size of those that remain.
+    fn evict_oldest(&self) -> io::Result<u64> {
+        let mut entries = self.list_entries()?;
+        entries.sort_unstable_by_key(|entry| entry.last_used);
+        let mut remaining: u64 = entries.iter().map(|entry| entry.bytes).sum();
+        for oldest in entries {
+            if remaining <= self.max_bytes / 100 * EVICTION_TARGET_PERCENT {
                 break;
             }
             fs::remove_file(oldest.path)?;
-            left -= oldest.bytes;
+            remaining -= oldest.bytes;
         }
-        Ok(left)
+        Ok(remaining)
     }
 
-    fn stored(&self) -> io::Result<Vec<Stored>> {
-        let mut all = Vec::new();
+    fn list_entries(&self) -> io::Result<Vec<CacheEntry>> {
+        let mut entries = Vec::new();
         for folder in fs::read_dir(&self.folder)? {
             let folder = folder?.path();
             if !folder.is_dir() {
@@ -95,14 +96,18 @@ impl Shelf {
             }
             for file in fs::read_dir(folder)? {
                 let file = file?;
-                let about = file.metadata()?;
-                all.push(Stored { path: file.path(), used: about.modified()?, bytes: about.len() });
+                let metadata = file.metadata()?;
+                entries.push(CacheEntry {
+                    path: file.path(),
+                    last_used: metadata.modified()?,
+                    bytes: metadata.len(),
+                });
             }
         }
-        Ok(all)
+        Ok(entries)
     }
 
-    /// Returns the path of a file: 256 folders share them, so that none is long.
+    /// Returns the path of a cached file. Files are spread over 256 subfolders to keep each folder small.
     fn path(&self, name: &str) -> PathBuf {
         self.folder.join(Path::new(&name[..2])).join(name)
     }
@@ -114,22 +119,23 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn what_was_not_used_for_longest_is_dropped_first() {
-        let folder = tempfile::tempdir().expect("there is a folder for tests");
-        let shelf = Shelf { max_bytes: 1000, ..Shelf::new(folder.path().join("thumbnails")) };
-        let age = |name: &str, hours: u64| {
-            let file = File::options().write(true).open(shelf.path(name)).expect("it is stored");
-            // Long ago: what is used from here on is newer.
+    fn evicts_least_recently_used_first() {
+        let folder = tempfile::tempdir().expect("the temporary folder is created");
+        let cache =
+            ThumbnailCache { max_bytes: 1000, ..ThumbnailCache::new(folder.path().join("thumbnails")) };
+        let set_age = |name: &str, hours: u64| {
+            let file = File::options().write(true).open(cache.path(name)).expect("it is stored");
+            // Far in the past, so that any later use is newer.
             let time = SystemTime::UNIX_EPOCH + Duration::from_secs(3600 * (100 - hours));
             file.set_modified(time).expect("the time is set");
         };
         for (name, hours) in [("aa-1", 3), ("bb-1", 2), ("cc-1", 1)] {
-            shelf.write(name, &[7; 300]);
-            age(name, hours);
+            cache.write(name, &[7; 300]);
+            set_age(name, hours);
         }
-        assert_eq!(shelf.read("aa-1"), Some(vec![7; 300]), "it is the newest from here on");
-        shelf.write("dd-1", &[7; 300]);
-        let left = ["aa-1", "bb-1", "cc-1", "dd-1"].map(|name| shelf.read(name).is_some());
-        assert_eq!(left, [true, false, false, true]);
+        assert_eq!(cache.read("aa-1"), Some(vec![7; 300]), "reading makes it the most recently used");
+        cache.write("dd-1", &[7; 300]);
+        let remaining = ["aa-1", "bb-1", "cc-1", "dd-1"].map(|name| cache.read(name).is_some());
+        assert_eq!(remaining, [true, false, false, true]);
     }
 }

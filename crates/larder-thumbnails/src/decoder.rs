@@ -1,36 +1,37 @@
-//! What the process does that decodes a picture.
+//! The entry point of the child process that decodes an image.
 
-use crate::process::NAME;
-use crate::program::Program;
-use crate::{Edge, confined, picture};
+use crate::process::PROCESS_NAME;
+use crate::tool::ExternalTool;
+use crate::{ThumbnailSize, render, sandbox};
 use std::error::Error;
 use std::io::{Read, Write};
 use std::process::ExitCode;
 
-/// Makes a thumbnail, if this process is one for that. A program that uses [`crate::Thumbnails`] must call
-/// this first, and exit with the returned code.
-pub fn painter() -> Option<ExitCode> {
+/// Generates a thumbnail if this process was spawned for that purpose, and returns `None` otherwise. A binary
+/// that uses [`crate::Thumbnails`] must call this first, and exit with the returned code if there is one.
+pub fn decoder() -> Option<ExitCode> {
     let mut arguments = std::env::args_os();
-    if arguments.next()? != NAME {
+    if arguments.next()? != PROCESS_NAME {
         return None;
     }
     let task = arguments.next()?;
-    if let Some(program) = Program::for_task(&task) {
-        // It returns only if the program does not start.
-        drop(program.run());
+    if let Some(tool) = ExternalTool::for_task(&task) {
+        // This returns only if the tool could not be executed.
+        drop(tool.exec());
         return Some(ExitCode::FAILURE);
     }
-    let edge = task.to_str().and_then(|text| text.parse().ok());
-    let is_made = edge.and_then(Edge::from_pixels).is_some_and(|edge| paint_input(edge).is_ok());
-    Some(if is_made { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let size = task.to_str().and_then(|text| text.parse().ok());
+    let succeeded =
+        size.and_then(ThumbnailSize::from_pixels).is_some_and(|size| thumbnail_from_stdin(size).is_ok());
+    Some(if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn paint_input(edge: Edge) -> Result<(), Box<dyn Error>> {
-    // Others need the processors more.
+fn thumbnail_from_stdin(size: ThumbnailSize) -> Result<(), Box<dyn Error>> {
+    // Lower the priority, because other work matters more.
     let _ = rustix::process::nice(10);
     let mut content = Vec::new();
     std::io::stdin().lock().read_to_end(&mut content)?;
-    confined::begin()?;
-    std::io::stdout().write_all(&picture::small(&content, edge)?)?;
+    sandbox::enter_for_decoder()?;
+    std::io::stdout().write_all(&render::thumbnail(&content, size)?)?;
     Ok(())
 }

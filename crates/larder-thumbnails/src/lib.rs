@@ -1,63 +1,86 @@
-//! Thumbnails: small pictures of files, for lists and walls of photos.
+//! Generates and caches thumbnails for file listings and photo galleries.
 //!
-//! Decoders of pictures are large, and their input comes from anyone who may add a file. So a process of its
-//! own runs them, which can reach neither files nor the network, and has little memory and time. `confined`
-//! takes these rights away, and `picture` decodes. `process` starts it, and `painter` is what it does.
-//! `program` asks installed programs for a picture of a film, of music or of a document.
+//! Start with [`Thumbnails`], which generates a thumbnail of a [`ThumbnailSource`] on demand in one of the sizes in
+//! [`ThumbnailSize`], and caches it under the content's digest. Thumbnails can always be regenerated, so they are not
+//! backed up, and `cache` evicts the least recently used ones.
 //!
-//! [`Thumbnails`] makes a thumbnail when someone asks for it, and stores it under the name of the content.
-//! All of them can be made again, so they are in no backup, and `shelf` drops those that were not used for
-//! longest.
+//! Image decoders are large, and their input comes from anyone who can add a file. They therefore run in a
+//! sandboxed child process that has no access to files or the network, and limited memory and time. The child
+//! is the current binary, which must call [`decoder()`] at the start of `main`.
 //!
-//! See `docs/decisions/0486-pictures-are-decoded-without-rights.md`.
+//! - `process` spawns the child process, and `decoder` is its entry point.
+//! - `sandbox` sets up the sandbox, and `render` decodes and scales the image.
+//! - `tool` runs installed tools to extract an image from a video, an audio file or a document.
+//!
+//! See `docs/decisions/0486-sandbox-image-decoders.md`.
+//!
+//! # Example
+//!
+//! ```
+//! use larder_thumbnails::{ThumbnailCipher, ThumbnailSize, ThumbnailSource, Thumbnails};
+//! use std::process::ExitCode;
+//!
+//! fn run(cipher: Box<dyn ThumbnailCipher>, photo: &dyn ThumbnailSource) -> larder_core::Result<ExitCode> {
+//!     // In the child process, this does the decoding.
+//!     if let Some(code) = larder_thumbnails::decoder() {
+//!         return Ok(code);
+//!     }
+//!     let thumbnails = Thumbnails::new("thumbnails".into(), cipher);
+//!     if let Some(image) = thumbnails.get(photo, ThumbnailSize::covering(200))? {
+//!         println!("the thumbnail has {} bytes", image.len());
+//!     }
+//!     Ok(ExitCode::SUCCESS)
+//! }
+//! ```
 
 #![warn(unreachable_pub)]
 
-mod confined;
-mod painter;
-mod picture;
+mod cache;
+mod decoder;
 mod process;
-mod program;
-mod shelf;
+mod render;
+mod sandbox;
+mod tool;
 
-pub use painter::painter;
+pub use decoder::decoder;
 
 use bytes::Bytes;
+use cache::ThumbnailCache;
 use larder_core::{Result, hex, stop};
 use parking_lot::{Condvar, Mutex};
-use program::Program;
-use shelf::Shelf;
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
+use tool::ExternalTool;
 
-/// The longest content that is decoded, in bytes. The process has memory for it, and for its pixels.
-const CONTENT_MAX_BYTES: u64 = 64 << 20;
-/// The interval at which a request that waits for a processor checks that its client is still there.
-const STOP_CHECK: Duration = Duration::from_millis(200);
+/// The maximum size of an image to decode, in bytes. The child process needs memory for both the file and its
+/// pixels.
+const MAX_IMAGE_BYTES: u64 = 64 << 20;
+/// How often a request that is waiting for a CPU checks whether it has been canceled.
+const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The longest side of a thumbnail.
+/// The size of a thumbnail, given as the length of its longer side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Edge {
-    /// 64 pixels, for a row of a list.
+pub enum ThumbnailSize {
+    /// 64 pixels, for a row in a listing.
     Row = 64,
-    /// 256 pixels, for a wall of photos.
-    Wall = 256,
-    /// 1024 pixels, for a whole page.
-    Page = 1024,
+    /// 256 pixels, for a photo gallery.
+    Gallery = 256,
+    /// 1024 pixels, for a full-page preview.
+    Preview = 1024,
 }
 
-impl Edge {
-    const ALL: [Edge; 3] = [Edge::Row, Edge::Wall, Edge::Page];
+impl ThumbnailSize {
+    const ALL: [ThumbnailSize; 3] = [ThumbnailSize::Row, ThumbnailSize::Gallery, ThumbnailSize::Preview];
 
-    /// Returns the edge with this number of pixels.
+    /// Returns the size with exactly this many pixels, if there is one.
     pub fn from_pixels(pixels: u32) -> Option<Self> {
-        Self::ALL.into_iter().find(|edge| edge.pixels() == pixels)
+        Self::ALL.into_iter().find(|size| size.pixels() == pixels)
     }
 
-    /// Returns the smallest edge of at least this number of pixels, or the largest.
+    /// Returns the smallest size with at least this many pixels, or else the largest size.
     pub fn covering(pixels: u32) -> Self {
-        Self::ALL.into_iter().find(|edge| edge.pixels() >= pixels).unwrap_or(Edge::Page)
+        Self::ALL.into_iter().find(|size| size.pixels() >= pixels).unwrap_or(ThumbnailSize::Preview)
     }
 
     /// Returns the number of pixels.
@@ -66,37 +89,37 @@ impl Edge {
     }
 }
 
-/// Encrypts what is stored: the content of an encrypted drive must not be readable in its thumbnails.
+/// Encrypts cached thumbnails, so that they do not leak the contents of an encrypted drive.
 pub trait ThumbnailCipher: Send + Sync {
-    /// Seals `plain` under `name`.
-    fn seal(&self, name: &str, plain: &[u8]) -> Result<Vec<u8>>;
+    /// Encrypts `plaintext` for storage under `name`.
+    fn encrypt(&self, name: &str, plaintext: &[u8]) -> Result<Vec<u8>>;
 
-    /// Returns what was sealed under `name`, or `None` for anything else.
+    /// Decrypts data that was encrypted for `name`. Returns `None` for any other data.
     ///
     /// # Errors
-    /// Same as [`ThumbnailCipher::seal`].
-    fn open(&self, name: &str, sealed: Vec<u8>) -> Result<Option<Vec<u8>>>;
+    /// Same as [`ThumbnailCipher::encrypt`].
+    fn decrypt(&self, name: &str, ciphertext: Vec<u8>) -> Result<Option<Vec<u8>>>;
 }
 
-/// A content of which a thumbnail is wanted.
-pub trait Content {
-    /// Names the content: equal for equal ones only.
+/// The content of a file to generate a thumbnail for.
+pub trait ThumbnailSource {
+    /// Returns a digest that uniquely identifies the content.
     fn digest(&self) -> [u8; 16];
 
     /// Returns the length in bytes.
     fn size_bytes(&self) -> u64;
 
-    /// Returns some bytes from `offset` on, at least one before the end.
+    /// Reads bytes starting at `offset`. Returns at least one byte unless `offset` is at the end.
     fn read(&self, offset: u64) -> Result<Bytes>;
 }
 
-/// Makes and stores thumbnails.
+/// Generates and caches thumbnails.
 pub struct Thumbnails {
-    shelf: Shelf,
+    cache: ThumbnailCache,
     cipher: Box<dyn ThumbnailCipher>,
-    /// The number of processors that decode nothing.
-    free: Mutex<usize>,
-    freed: Condvar,
+    /// The number of CPUs available for decoding.
+    free_cpus: Mutex<usize>,
+    cpu_released: Condvar,
 }
 
 impl fmt::Debug for Thumbnails {
@@ -106,63 +129,67 @@ impl fmt::Debug for Thumbnails {
 }
 
 impl Thumbnails {
-    /// Stores thumbnails in `folder`, which is created when the first one is there.
+    /// Creates a cache in `folder`, which is created when the first thumbnail is stored.
     pub fn new(folder: PathBuf, cipher: Box<dyn ThumbnailCipher>) -> Self {
-        let free = std::thread::available_parallelism().map_or(1, usize::from);
-        Self { shelf: Shelf::new(folder), cipher, free: Mutex::new(free), freed: Condvar::new() }
+        let free_cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        Self {
+            cache: ThumbnailCache::new(folder),
+            cipher,
+            free_cpus: Mutex::new(free_cpus),
+            cpu_released: Condvar::new(),
+        }
     }
 
-    /// Returns a thumbnail as JPEG or, for a picture with transparent parts, as PNG. Returns `None` if the
-    /// content is not a picture that can be decoded, or too large. Blocks for up to a minute on a busy
-    /// machine.
+    /// Returns a thumbnail as JPEG, or as PNG if the image has transparency. Returns `None` if the content
+    /// cannot be decoded or is too large. May block for up to a minute on a busy machine.
     ///
     /// # Errors
-    /// Errors of reading the content; those of [`larder_core::stop::check`].
-    pub fn get(&self, content: &dyn Content, edge: Edge) -> Result<Option<Vec<u8>>> {
-        let name = format!("{}-{}", hex::digits(&content.digest()), edge.pixels());
-        if let Some(sealed) = self.shelf.read(&name)
-            && let Some(known) = self.cipher.open(&name, sealed)?
+    /// Errors from reading the content, and from [`larder_core::stop::check`].
+    pub fn get(&self, content: &dyn ThumbnailSource, size: ThumbnailSize) -> Result<Option<Vec<u8>>> {
+        let name = format!("{}-{}", hex::encode(&content.digest()), size.pixels());
+        if let Some(ciphertext) = self.cache.read(&name)
+            && let Some(cached) = self.cipher.decrypt(&name, ciphertext)?
         {
-            return Ok(Some(known).filter(|known| !known.is_empty()));
+            return Ok(Some(cached).filter(|cached| !cached.is_empty()));
         }
-        let start = content.read(0)?;
-        let is_picture = picture::is_known(&start) && content.size_bytes() <= CONTENT_MAX_BYTES;
-        let program = Program::for_content(&start);
-        if !is_picture && program.is_none() {
+        let first_bytes = content.read(0)?;
+        let is_image = render::is_supported(&first_bytes) && content.size_bytes() <= MAX_IMAGE_BYTES;
+        let tool = ExternalTool::for_content(&first_bytes);
+        if !is_image && tool.is_none() {
             return Ok(None);
         }
-        let made = {
-            let _processor = self.processor()?;
-            match program.map(|program| program.picture(content)).transpose()? {
-                None => process::paint(edge, |input| process::send(content, input))?,
-                Some(Some(picture)) => process::paint(edge, |input| process::write(&picture, input))?,
+        let thumbnail = {
+            let _permit = self.acquire_cpu()?;
+            match tool.map(|tool| tool.extract_image(content)).transpose()? {
+                None => process::generate(size, |input| process::send(content, input))?,
+                Some(Some(image)) => process::generate(size, |input| process::write(&image, input))?,
                 Some(None) => None,
             }
         };
-        // An empty one says that there is none, so that a damaged picture costs one attempt.
-        let sealed = self.cipher.seal(&name, made.as_deref().unwrap_or_default())?;
-        self.shelf.write(&name, &sealed);
-        Ok(made)
+        // Cache a failure as an empty entry, so that a corrupt image is attempted only once.
+        let ciphertext = self.cipher.encrypt(&name, thumbnail.as_deref().unwrap_or_default())?;
+        self.cache.write(&name, &ciphertext);
+        Ok(thumbnail)
     }
 
-    /// Waits for a free processor.
-    fn processor(&self) -> Result<HeldProcessor<'_>> {
-        let mut free = self.free.lock();
-        while *free == 0 {
-            self.freed.wait_for(&mut free, STOP_CHECK);
+    /// Waits until a CPU is available.
+    fn acquire_cpu(&self) -> Result<CpuPermit<'_>> {
+        let mut free_cpus = self.free_cpus.lock();
+        while *free_cpus == 0 {
+            self.cpu_released.wait_for(&mut free_cpus, CANCEL_POLL_INTERVAL);
             stop::check()?;
         }
-        *free -= 1;
-        Ok(HeldProcessor(self))
+        *free_cpus -= 1;
+        Ok(CpuPermit(self))
     }
 }
 
-/// A processor that decodes one picture.
-struct HeldProcessor<'a>(&'a Thumbnails);
+/// A permit to use one CPU for decoding.
+struct CpuPermit<'a>(&'a Thumbnails);
 
-impl Drop for HeldProcessor<'_> {
+impl Drop for CpuPermit<'_> {
     fn drop(&mut self) {
-        *self.0.free.lock() += 1;
-        self.0.freed.notify_one();
+        *self.0.free_cpus.lock() += 1;
+        self.0.cpu_released.notify_one();
     }
 }

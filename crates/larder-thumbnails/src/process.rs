@@ -1,53 +1,58 @@
-//! Starts the process that decodes one picture: this program, under another name. It gets the content through
-//! its standard input, and writes the thumbnail to its standard output. `painter` is what it does.
+//! Spawns the child process that decodes one image. The child is the current binary, run under a different
+//! name, and its entry point is in `decoder`. It reads the content from standard input and writes the
+//! thumbnail to standard output.
 
-use crate::{Content, Edge};
+use crate::{ThumbnailSize, ThumbnailSource};
 use larder_core::{Error, Result, stop};
 use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
-/// The first argument of the process (`argv[0]`), which marks it.
-pub(crate) const NAME: &str = "larder-thumbnail";
+/// The `argv[0]` by which the child process recognizes its role.
+pub(crate) const PROCESS_NAME: &str = "larder-thumbnail";
 
-/// The most that is read from a process, in bytes. A PNG of 1024 by 1024 pixels has up to 8 MiB.
-const OUTPUT_MAX_BYTES: u64 = 16 << 20;
+/// The maximum output read from a child process, in bytes. A PNG of 1024 by 1024 pixels can be up to 8 MiB.
+const MAX_OUTPUT_BYTES: u64 = 16 << 20;
 
-/// A process that ends with this value.
-pub(crate) struct Painter(pub(crate) Child);
+/// A child process that is killed on drop.
+pub(crate) struct DecoderProcess(pub(crate) Child);
 
-impl Drop for Painter {
+impl Drop for DecoderProcess {
     fn drop(&mut self) {
-        // Both fail only if it has ended.
+        // Both calls fail only if the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Returns a command that starts this program for `task`.
+/// Returns a command that runs the current binary as a child process for `task`.
 pub(crate) fn command(task: &str) -> Command {
-    // This link leads to the running program, even if a new version has replaced its file.
+    // This link refers to the running binary even if an upgrade has replaced the file.
     let mut command = Command::new("/proc/self/exe");
-    command.arg0(NAME).arg(task).env_clear().stdout(Stdio::piped()).stderr(Stdio::null());
+    command.arg0(PROCESS_NAME).arg(task).env_clear().stdout(Stdio::piped()).stderr(Stdio::null());
     command
 }
 
-/// Returns a thumbnail of a picture that `feed` writes, or `None` if the process could not make one.
-pub(crate) fn paint(edge: Edge, feed: impl FnOnce(&mut dyn Write) -> Result<()>) -> Result<Option<Vec<u8>>> {
-    let mut command = command(&edge.pixels().to_string());
+/// Returns a thumbnail of the image that `write_input` writes, or `None` if the child process could not
+/// generate one.
+pub(crate) fn generate(
+    size: ThumbnailSize,
+    write_input: impl FnOnce(&mut dyn Write) -> Result<()>,
+) -> Result<Option<Vec<u8>>> {
+    let mut command = command(&size.pixels().to_string());
     let started = command.stdin(Stdio::piped()).spawn();
-    let mut painter = Painter(started.map_err(|e| Error::io("making a thumbnail", e))?);
-    let mut input = painter.0.stdin.take().expect("it was asked for");
-    feed(&mut input)?;
+    let mut decoder = DecoderProcess(started.map_err(|e| Error::io("making a thumbnail", e))?);
+    let mut input = decoder.0.stdin.take().expect("stdin is piped");
+    write_input(&mut input)?;
     drop(input);
-    output(painter)
+    collect_output(decoder)
 }
 
-/// Writes a whole content.
+/// Writes all of `content` to `to`.
 ///
 /// # Errors
-/// Errors of reading and writing it; those of [`larder_core::stop::check`].
-pub(crate) fn send(content: &dyn Content, to: &mut dyn Write) -> Result<()> {
+/// Errors from reading or writing, and from [`larder_core::stop::check`].
+pub(crate) fn send(content: &dyn ThumbnailSource, to: &mut dyn Write) -> Result<()> {
     let mut offset = 0;
     while offset < content.size_bytes() {
         stop::check()?;
@@ -63,16 +68,16 @@ pub(crate) fn write(bytes: &[u8], to: &mut dyn Write) -> Result<()> {
     to.write_all(bytes).map_err(|e| Error::io("making a thumbnail", e))
 }
 
-/// Returns what a process writes until it ends, or `None` if it fails.
-pub(crate) fn output(mut painter: Painter) -> Result<Option<Vec<u8>>> {
-    let failed = |e| Error::io("making a thumbnail", e);
-    let mut made = Vec::new();
-    let written = painter.0.stdout.take().expect("it was asked for");
-    // A process that writes more fails, because the pipe is closed.
-    written.take(OUTPUT_MAX_BYTES).read_to_end(&mut made).map_err(failed)?;
-    let ended = painter.0.wait().map_err(failed)?;
-    if !ended.success() {
-        tracing::debug!(%ended, "no thumbnail of this content");
+/// Collects a child process's output until it exits. Returns `None` if the process fails or writes nothing.
+pub(crate) fn collect_output(mut decoder: DecoderProcess) -> Result<Option<Vec<u8>>> {
+    let to_error = |e| Error::io("making a thumbnail", e);
+    let mut bytes = Vec::new();
+    let stdout = decoder.0.stdout.take().expect("stdout is piped");
+    // If the process writes more than the limit, it fails, because the pipe is closed.
+    stdout.take(MAX_OUTPUT_BYTES).read_to_end(&mut bytes).map_err(to_error)?;
+    let status = decoder.0.wait().map_err(to_error)?;
+    if !status.success() {
+        tracing::debug!(%status, "no thumbnail for this content");
     }
-    Ok(Some(made).filter(|made| ended.success() && !made.is_empty()))
+    Ok(Some(bytes).filter(|bytes| status.success() && !bytes.is_empty()))
 }

@@ -1,8 +1,10 @@
-//! Takes the rights of this process away, before it reads what a stranger may have made. From then on it can
-//! compute, use some memory, and write to what it has open.
+//! Sandboxes this process before it decodes untrusted input. Afterward it can only compute, use a limited
+//! amount of memory, and write to descriptors that are already open.
 //!
-//! A filter of system calls does that: it needs no privileges, no user namespaces and no program, so it works
-//! in containers, too. ffmpeg has to open its libraries, so it may read programs, which Landlock decides.
+//! The sandbox is a seccomp filter, which needs no privileges, user namespaces or helper binary, and
+//! therefore works in containers too. External tools such as ffmpeg have to load their libraries, so they may
+//! also read installed software, as enforced by Landlock.
+//!
 //! Sources: seccomp(2), landlock(7), `include/uapi/linux/{seccomp,filter,audit,landlock}.h`.
 
 use rustix::fd::AsRawFd;
@@ -10,15 +12,16 @@ use rustix::fs::{Mode, OFlags, open};
 use rustix::process::{Resource, Rlimit, setrlimit};
 use std::io;
 
-/// The most memory for data, in bytes.
-const MEMORY_MAX_BYTES: u64 = 256 << 20;
-/// The most time on a processor, in seconds.
-const TIME_MAX_S: u64 = 10;
-/// The most time until the process ends, in seconds. On a busy machine, it waits for a processor.
-const LIFE_MAX_S: u32 = 60;
+/// The limit on data memory, in bytes.
+const MAX_MEMORY_BYTES: u64 = 256 << 20;
+/// The CPU time limit, in seconds.
+const MAX_CPU_TIME_S: u64 = 10;
+/// The wall clock limit, in seconds. It is higher than the CPU limit because the process may have to wait for
+/// a CPU on a busy machine.
+const MAX_WALL_TIME_S: u32 = 60;
 
-/// The calls that allocate memory, write, and begin and end threads. All others fail with EPERM.
-const ALLOWED: [libc::c_long; 21] = [
+/// The system calls needed to allocate memory, write, and run threads. All others fail with EPERM.
+const DECODER_SYSCALLS: [libc::c_long; 21] = [
     libc::SYS_brk,
     libc::SYS_mmap,
     libc::SYS_munmap,
@@ -42,8 +45,8 @@ const ALLOWED: [libc::c_long; 21] = [
     libc::SYS_exit_group,
 ];
 
-/// The calls with which a program could use a network, or reach another process.
-const REFUSED: [libc::c_long; 18] = [
+/// The system calls with which an external tool could use the network or interfere with another process.
+const DENIED_SYSCALLS: [libc::c_long; 18] = [
     libc::SYS_socket,
     libc::SYS_socketpair,
     libc::SYS_io_uring_setup,
@@ -64,9 +67,9 @@ const REFUSED: [libc::c_long; 18] = [
     libc::SYS_setns,
 ];
 
-/// The calls that change a file without opening it, which the first version of Landlock does not see. The
+/// The system calls that modify a file without opening it, which the first Landlock ABI does not cover. The
 /// last three are fchmodat2, setxattrat and removexattrat.
-const CHANGES: &[libc::c_long] = &[
+const FILE_CHANGE_SYSCALLS: &[libc::c_long] = &[
     libc::SYS_truncate,
     libc::SYS_fchmodat,
     libc::SYS_fchownat,
@@ -79,9 +82,9 @@ const CHANGES: &[libc::c_long] = &[
     463,
     466,
 ];
-/// Their earlier forms.
+/// The legacy variants of the system calls in `FILE_CHANGE_SYSCALLS`.
 #[cfg(target_arch = "x86_64")]
-const OLD_CHANGES: &[libc::c_long] = &[
+const LEGACY_FILE_CHANGE_SYSCALLS: &[libc::c_long] = &[
     libc::SYS_chmod,
     libc::SYS_chown,
     libc::SYS_lchown,
@@ -90,17 +93,17 @@ const OLD_CHANGES: &[libc::c_long] = &[
     libc::SYS_futimesat,
 ];
 #[cfg(target_arch = "aarch64")]
-const OLD_CHANGES: &[libc::c_long] = &[];
+const LEGACY_FILE_CHANGE_SYSCALLS: &[libc::c_long] = &[];
 
-/// The folders of programs, their libraries, and the lists of fonts, which a document may need.
-const PROGRAMS: [&str; 5] = ["/usr", "/lib", "/lib64", "/etc/fonts", "/var/cache/fontconfig"];
-/// The list of libraries, without which a program does not start.
-const LIBRARIES: &str = "/etc/ld.so.cache";
+/// The directories with binaries, their libraries, and the font configuration that documents may need.
+const READABLE_DIRS: [&str; 5] = ["/usr", "/lib", "/lib64", "/etc/fonts", "/var/cache/fontconfig"];
+/// The dynamic linker's cache, which a binary needs in order to start.
+const LINKER_CACHE: &str = "/etc/ld.so.cache";
 /// LANDLOCK_ACCESS_FS_EXECUTE, READ_FILE and READ_DIR.
 const EXECUTE: u64 = 1;
 const READ_FILE: u64 = 1 << 2;
 const READ_FOLDER: u64 = 1 << 3;
-/// All rights of the first version of Landlock.
+/// All access rights in the first Landlock ABI.
 const ALL_RIGHTS: u64 = (1 << 13) - 1;
 
 /// AUDIT_ARCH_X86_64 and AUDIT_ARCH_AARCH64.
@@ -109,65 +112,70 @@ const ARCHITECTURE: u32 = 0xc000_003e;
 #[cfg(target_arch = "aarch64")]
 const ARCHITECTURE: u32 = 0xc000_00b7;
 
-/// Calls of the x32 interface have numbers from this one on.
-const X32_FROM: u32 = 0x4000_0000;
+/// The lowest system call number of the x32 ABI.
+const X32_SYSCALL_BIT: u32 = 0x4000_0000;
 /// LANDLOCK_RULE_PATH_BENEATH.
 const PATH_BENEATH: u32 = 1;
 /// Offsets of the fields of `seccomp_data`.
-const NUMBER_AT: u32 = 0;
-const ARCHITECTURE_AT: u32 = 4;
-const FIRST_ARGUMENT_AT: u32 = 16;
-const SECOND_ARGUMENT_AT: u32 = 24;
+const NUMBER_OFFSET: u32 = 0;
+const ARCHITECTURE_OFFSET: u32 = 4;
+const FIRST_ARGUMENT_OFFSET: u32 = 16;
+const SECOND_ARGUMENT_OFFSET: u32 = 24;
 /// F_SETOWN and F_SETOWN_EX, with which a descriptor sends signals to another process. Source: fcntl(2).
 const SET_OWNER: [u32; 2] = [8, 15];
 
-/// The calls that begin a process, besides those that can begin threads, too.
+/// The system calls that create a process, other than `clone` and `clone3`, which also create threads.
 #[cfg(target_arch = "x86_64")]
-const FORKS: &[libc::c_long] = &[libc::SYS_fork, libc::SYS_vfork];
+const FORK_SYSCALLS: &[libc::c_long] = &[libc::SYS_fork, libc::SYS_vfork];
 #[cfg(target_arch = "aarch64")]
-const FORKS: &[libc::c_long] = &[];
+const FORK_SYSCALLS: &[libc::c_long] = &[];
 
-/// Confines all threads of this process until it ends, which takes a minute at most.
+/// Sandboxes all threads of this process for the rest of its life, which is limited to one minute.
 ///
 /// # Errors
-/// Errors of the kernel. The process must then not go on.
-pub(crate) fn begin() -> io::Result<()> {
-    limit()?;
-    let others = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
-    allow(&filter(&ALLOWED, libc::SECCOMP_RET_ALLOW, others))
+/// Errors from the kernel. The process must not continue in that case.
+pub(crate) fn enter_for_decoder() -> io::Result<()> {
+    set_limits()?;
+    let default_action = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
+    install_filter(&filter(&DECODER_SYSCALLS, libc::SECCOMP_RET_ALLOW, default_action))
 }
 
-/// Confines this process to reading and running programs, for the same time.
+/// Sandboxes this process so that it can only read and execute installed software, with the same time limits
+/// as [`enter_for_decoder`].
 ///
 /// # Errors
-/// Same as [`begin`], and `Unsupported` on kernels without Landlock.
-pub(crate) fn to_programs() -> io::Result<()> {
-    limit()?;
+/// Same as [`enter_for_decoder`], and `Unsupported` on kernels without Landlock.
+pub(crate) fn enter_for_tool() -> io::Result<()> {
+    set_limits()?;
     restrict_files()?;
-    let listed = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
-    allow(&filter(&[&REFUSED, CHANGES, OLD_CHANGES].concat(), listed, libc::SECCOMP_RET_ALLOW))
+    let listed_action = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
+    install_filter(&filter(
+        &[&DENIED_SYSCALLS, FILE_CHANGE_SYSCALLS, LEGACY_FILE_CHANGE_SYSCALLS].concat(),
+        listed_action,
+        libc::SECCOMP_RET_ALLOW,
+    ))
 }
 
-/// Limits memory and time, and rules out that a program has more rights than this one.
-fn limit() -> io::Result<()> {
-    let limit = |resource, most| setrlimit(resource, Rlimit { current: Some(most), maximum: Some(most) });
-    limit(Resource::Data, MEMORY_MAX_BYTES)?;
-    limit(Resource::Cpu, TIME_MAX_S)?;
-    limit(Resource::Core, 0)?;
-    // SAFETY: both calls take numbers only.
+/// Limits memory and time, and prevents an executed binary from gaining privileges.
+fn set_limits() -> io::Result<()> {
+    let set_limits = |resource, max| setrlimit(resource, Rlimit { current: Some(max), maximum: Some(max) });
+    set_limits(Resource::Data, MAX_MEMORY_BYTES)?;
+    set_limits(Resource::Cpu, MAX_CPU_TIME_S)?;
+    set_limits(Resource::Core, 0)?;
+    // SAFETY: both calls take only integer arguments.
     let outcome = unsafe {
-        libc::alarm(LIFE_MAX_S);
+        libc::alarm(MAX_WALL_TIME_S);
         libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
     };
-    checked(outcome.into()).map(drop)
+    check_syscall(outcome.into()).map(drop)
 }
 
-fn checked(outcome: libc::c_long) -> io::Result<i32> {
+fn check_syscall(outcome: libc::c_long) -> io::Result<i32> {
     if outcome < 0 { Err(io::Error::last_os_error()) } else { Ok(outcome as i32) }
 }
 
-/// Makes `filter` decide about the system calls of all threads.
-fn allow(filter: &[libc::sock_filter]) -> io::Result<()> {
+/// Installs `filter` as the seccomp filter for all threads.
+fn install_filter(filter: &[libc::sock_filter]) -> io::Result<()> {
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_ptr().cast_mut() };
     // SAFETY: the call reads `program` and the filter, which live until it returns.
     let outcome = unsafe {
@@ -178,40 +186,42 @@ fn allow(filter: &[libc::sock_filter]) -> io::Result<()> {
             &raw const program,
         )
     };
-    checked(outcome).map(drop)
+    check_syscall(outcome).map(drop)
 }
 
-/// Returns a program that compares the number of a call with each listed one. No process can begin another
-/// one, which would outlive it.
-fn filter(calls: &[libc::c_long], listed: u32, others: u32) -> Vec<libc::sock_filter> {
-    let step = |code: u32, k, jt, jf| libc::sock_filter { code: code as u16, jt, jf, k };
-    let load = |at| step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, at, 0, 0);
-    let skip =
-        |code, value, if_true, if_not| step(libc::BPF_JMP | code | libc::BPF_K, value, if_true, if_not);
-    let answer = |value| step(libc::BPF_RET | libc::BPF_K, value, 0, 0);
-    let refuse = answer(libc::SECCOMP_RET_ERRNO | libc::EPERM as u32);
-    // In another architecture, the numbers have other meanings.
-    let mut filter = vec![load(ARCHITECTURE_AT), skip(libc::BPF_JEQ, ARCHITECTURE, 1, 0), refuse];
-    filter.extend([load(NUMBER_AT), skip(libc::BPF_JGE, X32_FROM, 0, 1), refuse]);
-    // The arguments of the newer call cannot be checked. Without it, libraries use the older one.
-    let is_missing = answer(libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32);
-    filter.extend([skip(libc::BPF_JEQ, libc::SYS_clone3 as u32, 0, 1), is_missing]);
-    filter.extend([skip(libc::BPF_JEQ, libc::SYS_clone as u32, 0, 4), load(FIRST_ARGUMENT_AT)]);
-    let allow = answer(libc::SECCOMP_RET_ALLOW);
-    filter.extend([skip(libc::BPF_JSET, libc::CLONE_THREAD as u32, 0, 1), allow, refuse]);
-    // Only its own limits.
-    filter.extend([skip(libc::BPF_JEQ, libc::SYS_prlimit64 as u32, 0, 4), load(FIRST_ARGUMENT_AT)]);
-    filter.extend([skip(libc::BPF_JEQ, 0, 0, 1), answer(others), refuse]);
-    filter.extend([skip(libc::BPF_JEQ, libc::SYS_fcntl as u32, 0, 5), load(SECOND_ARGUMENT_AT)]);
-    filter.extend([skip(libc::BPF_JEQ, SET_OWNER[0], 2, 0), skip(libc::BPF_JEQ, SET_OWNER[1], 1, 0)]);
-    filter.extend([answer(others), refuse]);
-    for call in FORKS {
-        filter.extend([skip(libc::BPF_JEQ, *call as u32, 0, 1), refuse]);
+/// Builds a BPF program that returns `listed_action` for the system calls in `calls`, and `default_action`
+/// for the rest. Creating a process is always denied, because the child could outlive this one.
+fn filter(calls: &[libc::c_long], listed_action: u32, default_action: u32) -> Vec<libc::sock_filter> {
+    let instruction = |code: u32, k, jt, jf| libc::sock_filter { code: code as u16, jt, jf, k };
+    let load = |at| instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, at, 0, 0);
+    let jump = |code, value, if_true, if_not| {
+        instruction(libc::BPF_JMP | code | libc::BPF_K, value, if_true, if_not)
+    };
+    let ret = |value| instruction(libc::BPF_RET | libc::BPF_K, value, 0, 0);
+    let reject = ret(libc::SECCOMP_RET_ERRNO | libc::EPERM as u32);
+    // System call numbers mean different things on other architectures.
+    let mut filter = vec![load(ARCHITECTURE_OFFSET), jump(libc::BPF_JEQ, ARCHITECTURE, 1, 0), reject];
+    filter.extend([load(NUMBER_OFFSET), jump(libc::BPF_JGE, X32_SYSCALL_BIT, 0, 1), reject]);
+    // The arguments of `clone3` cannot be inspected. Reporting it as missing makes libraries fall back to
+    // `clone`.
+    let not_implemented = ret(libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32);
+    filter.extend([jump(libc::BPF_JEQ, libc::SYS_clone3 as u32, 0, 1), not_implemented]);
+    filter.extend([jump(libc::BPF_JEQ, libc::SYS_clone as u32, 0, 4), load(FIRST_ARGUMENT_OFFSET)]);
+    let permit = ret(libc::SECCOMP_RET_ALLOW);
+    filter.extend([jump(libc::BPF_JSET, libc::CLONE_THREAD as u32, 0, 1), permit, reject]);
+    // Deny `prlimit64` on other processes.
+    filter.extend([jump(libc::BPF_JEQ, libc::SYS_prlimit64 as u32, 0, 4), load(FIRST_ARGUMENT_OFFSET)]);
+    filter.extend([jump(libc::BPF_JEQ, 0, 0, 1), ret(default_action), reject]);
+    filter.extend([jump(libc::BPF_JEQ, libc::SYS_fcntl as u32, 0, 5), load(SECOND_ARGUMENT_OFFSET)]);
+    filter.extend([jump(libc::BPF_JEQ, SET_OWNER[0], 2, 0), jump(libc::BPF_JEQ, SET_OWNER[1], 1, 0)]);
+    filter.extend([ret(default_action), reject]);
+    for call in FORK_SYSCALLS {
+        filter.extend([jump(libc::BPF_JEQ, *call as u32, 0, 1), reject]);
     }
     for call in calls {
-        filter.extend([skip(libc::BPF_JEQ, *call as u32, 0, 1), answer(listed)]);
+        filter.extend([jump(libc::BPF_JEQ, *call as u32, 0, 1), ret(listed_action)]);
     }
-    filter.push(answer(others));
+    filter.push(ret(default_action));
     filter
 }
 
@@ -228,25 +238,26 @@ struct PathBeneath {
     parent: i32,
 }
 
-/// Allows only to read and run programs. What is open stays open.
+/// Restricts file access to reading and executing installed software. Descriptors that are already open are
+/// unaffected.
 fn restrict_files() -> io::Result<()> {
     let ruleset = Ruleset { handled: ALL_RIGHTS };
     // SAFETY: the call reads `ruleset`.
-    let rules = checked(unsafe {
+    let rules = check_syscall(unsafe {
         libc::syscall(libc::SYS_landlock_create_ruleset, &raw const ruleset, size_of::<Ruleset>(), 0)
     })?;
-    let folders = PROGRAMS.map(|folder| (folder, EXECUTE | READ_FILE | READ_FOLDER));
-    for (path, allowed) in folders.into_iter().chain([(LIBRARIES, READ_FILE)]) {
-        // Some systems lack one of them.
+    let folders = READABLE_DIRS.map(|folder| (folder, EXECUTE | READ_FILE | READ_FOLDER));
+    for (path, allowed) in folders.into_iter().chain([(LINKER_CACHE, READ_FILE)]) {
+        // Not every system has all of these paths.
         let Ok(parent) = open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()) else { continue };
         let rule = PathBeneath { allowed, parent: parent.as_raw_fd() };
         // SAFETY: the call reads `rule`, whose descriptor is open.
-        checked(unsafe {
+        check_syscall(unsafe {
             libc::syscall(libc::SYS_landlock_add_rule, rules, PATH_BENEATH, &raw const rule, 0)
         })?;
     }
-    // SAFETY: the call takes numbers only.
-    checked(unsafe { libc::syscall(libc::SYS_landlock_restrict_self, rules, 0) }).map(drop)
+    // SAFETY: the call takes only integer arguments.
+    check_syscall(unsafe { libc::syscall(libc::SYS_landlock_restrict_self, rules, 0) }).map(drop)
 }
 
 #[cfg(test)]
@@ -256,7 +267,7 @@ mod tests {
     use std::net::UdpSocket;
     use std::process::{Command, exit};
 
-    /// Marks the process that gives its rights away.
+    /// The environment variable that marks the sandboxed child process.
     const CHILD: &str = "LARDER_CONFINED";
 
     #[expect(clippy::disallowed_methods, reason = "the environment marks the child process")]
@@ -264,61 +275,61 @@ mod tests {
         std::env::var(CHILD).is_ok()
     }
 
-    /// Returns a number that names what was possible, and 0 if nothing was.
-    fn possible() -> i32 {
-        let is_refused = |error: io::Error| error.raw_os_error() == Some(libc::EPERM);
+    /// Returns the 1-based number of the first check that failed, or 0 if all passed.
+    fn first_failed_check() -> i32 {
+        let is_rejected = |error: io::Error| error.raw_os_error() == Some(libc::EPERM);
         let attempts = [
-            File::open("/proc/self/status").err().is_some_and(is_refused),
-            UdpSocket::bind("127.0.0.1:0").err().is_some_and(is_refused),
+            File::open("/proc/self/status").err().is_some_and(is_rejected),
+            UdpSocket::bind("127.0.0.1:0").err().is_some_and(is_rejected),
             Command::new("/bin/true").spawn().is_err(),
-            Vec::<u8>::new().try_reserve_exact(MEMORY_MAX_BYTES as usize).is_err(),
+            Vec::<u8>::new().try_reserve_exact(MAX_MEMORY_BYTES as usize).is_err(),
             std::thread::spawn(|| vec![1_u8; 1 << 20]).join().is_ok_and(|bytes| bytes[7] == 1),
         ];
-        attempts.iter().position(|is_right| !is_right).map_or(0, |at| at as i32 + 1)
+        attempts.iter().position(|passed| !passed).map_or(0, |at| at as i32 + 1)
     }
 
     #[test]
     fn a_confined_process_can_only_compute() {
         if is_child() {
-            exit(if begin().is_ok() { possible() } else { -1 });
+            exit(if enter_for_decoder().is_ok() { first_failed_check() } else { -1 });
         }
-        assert_eq!(as_child("a_confined_process_can_only_compute"), Some(0));
+        assert_eq!(run_as_child("a_confined_process_can_only_compute"), Some(0));
     }
 
     #[test]
     fn a_confined_program_reads_only_programs_for_a_while() {
         if is_child() {
-            let most = |resource| rustix::process::getrlimit(resource).maximum;
-            // SAFETY: these calls take numbers, and a path that does not exist.
-            let is_refused = |call, [first, second]: [usize; 2]| unsafe {
+            let max = |resource| rustix::process::getrlimit(resource).maximum;
+            // SAFETY: these calls take only integers and a path that does not exist.
+            let is_rejected = |call, [first, second]: [usize; 2]| unsafe {
                 libc::syscall(call, first, second, 0, 0) < 0
                     && io::Error::last_os_error().raw_os_error() == Some(libc::EPERM)
             };
             let path = c"/no such file".as_ptr() as usize;
             let parent = std::os::unix::process::parent_id() as usize;
             let attempts = [
-                to_programs().is_ok(),
+                enter_for_tool().is_ok(),
                 File::open("/usr/bin/env").is_ok(),
                 File::open("/etc/passwd").is_err(),
                 File::create("/tmp/larder-confined").is_err(),
                 UdpSocket::bind("127.0.0.1:0").is_err(),
                 Command::new("/usr/bin/env").spawn().is_err(),
-                [Resource::Data, Resource::Cpu].map(most) == [Some(256 << 20), Some(10)],
-                is_refused(libc::SYS_truncate, [path, 0]),
-                is_refused(libc::SYS_fchmodat, [0, path]),
-                is_refused(libc::SYS_prlimit64, [parent, 0]),
-                is_refused(libc::SYS_fcntl, [1, libc::F_SETOWN as usize]),
-                !is_refused(libc::SYS_fcntl, [1, libc::F_GETFL as usize]),
+                [Resource::Data, Resource::Cpu].map(max) == [Some(256 << 20), Some(10)],
+                is_rejected(libc::SYS_truncate, [path, 0]),
+                is_rejected(libc::SYS_fchmodat, [0, path]),
+                is_rejected(libc::SYS_prlimit64, [parent, 0]),
+                is_rejected(libc::SYS_fcntl, [1, libc::F_SETOWN as usize]),
+                !is_rejected(libc::SYS_fcntl, [1, libc::F_GETFL as usize]),
             ];
-            exit(attempts.iter().position(|is_right| !is_right).map_or(0, |at| at as i32 + 1));
+            exit(attempts.iter().position(|passed| !passed).map_or(0, |at| at as i32 + 1));
         }
-        assert_eq!(as_child("a_confined_program_reads_only_programs_for_a_while"), Some(0));
+        assert_eq!(run_as_child("a_confined_program_reads_only_programs_for_a_while"), Some(0));
     }
 
     /// Runs a test of this module in another process, and returns its exit code.
-    fn as_child(test: &str) -> Option<i32> {
-        let mut child = Command::new(std::env::current_exe().expect("the program has a path"));
-        child.args(["--exact", &format!("confined::tests::{test}"), "--nocapture"]).env(CHILD, "1");
-        child.output().expect("the child ends").status.code()
+    fn run_as_child(test: &str) -> Option<i32> {
+        let mut child = Command::new(std::env::current_exe().expect("the test binary has a path"));
+        child.args(["--exact", &format!("sandbox::tests::{test}"), "--nocapture"]).env(CHILD, "1");
+        child.output().expect("the child exits").status.code()
     }
 }

@@ -1,9 +1,9 @@
-//! A picture of a content that has no decoder in Rust: the first one of a film, the cover of music, the first
-//! page of a document. Another program makes it, if that is installed, in a process that can read nothing but
-//! programs and the content.
+//! Extracts an image from content that has no Rust decoder: the first frame of a video, the cover art of an
+//! audio file, or the first page of a document. This uses an external tool, if one is installed, in a sandbox
+//! that can read only installed software and the content.
 
-use crate::process::{Painter, output};
-use crate::{Content, confined, process};
+use crate::process::{DecoderProcess, collect_output};
+use crate::{ThumbnailSource, process, sandbox};
 use larder_core::{Error, Result, stop};
 use rustix::fs::{MemfdFlags, ftruncate, memfd_create};
 use std::ffi::OsStr;
@@ -14,95 +14,98 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// The bytes at both ends of a content that are read. The list of frames is at one of them, and takes some
-/// 5 MB for a film of two hours.
+/// The number of bytes read from each end of the content. A video's frame index is at one of the ends, and
+/// takes about 5 MB for a two-hour video.
 const END_BYTES: u64 = 16 << 20;
 
-/// A program that reads its standard input, and writes a PNG with sides of up to 1024 pixels.
-pub(crate) struct Program {
-    /// Where Debian and others install it.
+/// An external tool that reads standard input and writes a PNG of at most 1024 pixels per side.
+pub(crate) struct ExternalTool {
+    /// The path at which Debian and other distributions install the tool.
     path: &'static str,
-    /// Spaces separate them.
+    /// The arguments, separated by spaces.
     arguments: &'static str,
 }
 
-const FFMPEG: Program = Program {
+const FFMPEG: ExternalTool = ExternalTool {
     path: "/usr/bin/ffmpeg",
     arguments: "-v error -threads 1 -i /proc/self/fd/0 -frames:v 1 \
         -vf scale='min(1024,iw)':'min(1024,ih)':force_original_aspect_ratio=decrease \
         -threads 1 -c:v png -f image2pipe pipe:1",
 };
-/// Pictures in HEIC consist of tiles, of which ffmpeg shows one. The small one beside them would be blurred.
-const HEIF: Program =
-    Program { path: "/usr/bin/heif-thumbnailer", arguments: "-p -s 1024 /proc/self/fd/0 /proc/self/fd/1" };
-const POPPLER: Program = Program {
+/// The tool for HEIC images, which consist of tiles. ffmpeg would show only one of the tiles. The embedded
+/// thumbnail is not used, because it would look blurry.
+const HEIF: ExternalTool = ExternalTool {
+    path: "/usr/bin/heif-thumbnailer",
+    arguments: "-p -s 1024 /proc/self/fd/0 /proc/self/fd/1",
+};
+const POPPLER: ExternalTool = ExternalTool {
     path: "/usr/bin/pdftoppm",
     arguments: "-png -singlefile -cropbox -scale-to 1024 /proc/self/fd/0",
 };
 
-impl Program {
-    /// Returns the installed program for a content that begins with these bytes.
+impl ExternalTool {
+    /// Returns the tool for content that starts with these bytes, if it is installed.
     pub(crate) fn for_content(start: &[u8]) -> Option<&'static Self> {
         let brand = start.get(8..12).unwrap_or_default();
         let is_iso = start.get(4..8) == Some(b"ftyp");
         let is_avi = start.starts_with(b"RIFF") && brand == b"AVI ";
         // Matroska, MP3 with tags, FLAC and Ogg.
-        let others = [&b"\x1a\x45\xdf\xa3"[..], b"ID3", b"fLaC", b"OggS"];
-        let program = if is_iso && [&b"heic"[..], b"heix", b"mif1", b"msf1"].contains(&brand) {
+        let other_signatures = [&b"\x1a\x45\xdf\xa3"[..], b"ID3", b"fLaC", b"OggS"];
+        let tool = if is_iso && [&b"heic"[..], b"heix", b"mif1", b"msf1"].contains(&brand) {
             &HEIF
-        } else if is_iso || is_avi || others.iter().any(|other| start.starts_with(other)) {
+        } else if is_iso || is_avi || other_signatures.iter().any(|signature| start.starts_with(signature)) {
             &FFMPEG
         } else if start.starts_with(b"%PDF-") {
             &POPPLER
         } else {
             return None;
         };
-        Path::new(program.path).exists().then_some(program)
+        Path::new(tool.path).exists().then_some(tool)
     }
 
-    /// Returns the program that this argument of a process names.
+    /// Returns the tool named by the child process's task argument.
     pub(crate) fn for_task(task: &OsStr) -> Option<&'static Self> {
-        [&FFMPEG, &HEIF, &POPPLER].into_iter().find(|program| task == program.path)
+        [&FFMPEG, &HEIF, &POPPLER].into_iter().find(|tool| task == tool.path)
     }
 
-    /// Returns a picture of `content` as PNG, or `None` if there is none.
+    /// Extracts a PNG image from `content`, or returns `None` if there is none.
     ///
     /// # Errors
-    /// Errors of reading the content, and of starting a process; those of [`larder_core::stop::check`].
-    pub(crate) fn picture(&self, content: &dyn Content) -> Result<Option<Vec<u8>>> {
+    /// Errors from reading the content, from spawning the process, and from [`larder_core::stop::check`].
+    pub(crate) fn extract_image(&self, content: &dyn ThumbnailSource) -> Result<Option<Vec<u8>>> {
         let mut command = process::command(self.path);
-        command.stdin(ends(content)?).stdout(Stdio::piped());
-        output(Painter(command.spawn().map_err(failed)?))
+        command.stdin(copy_ends(content)?).stdout(Stdio::piped());
+        collect_output(DecoderProcess(command.spawn().map_err(io_error)?))
     }
 
-    /// Becomes this program, without rights. Returns only if that fails.
-    pub(crate) fn run(&self) -> io::Error {
-        if let Err(error) = confined::to_programs() {
+    /// Enters the sandbox and replaces this process with the tool. Returns only on failure.
+    pub(crate) fn exec(&self) -> io::Error {
+        if let Err(error) = sandbox::enter_for_tool() {
             return error;
         }
         Command::new(self.path).args(self.arguments.split(' ')).exec()
     }
 }
 
-/// Returns a file in memory with the beginning and the end of a content, and a hole between them.
-fn ends(content: &dyn Content) -> Result<File> {
-    let file = memfd_create("content", MemfdFlags::CLOEXEC).map_err(|e| failed(e.into()))?;
+/// Returns a sparse in-memory file with the start and end of the content, and a hole in between.
+fn copy_ends(content: &dyn ThumbnailSource) -> Result<File> {
+    let file = memfd_create("content", MemfdFlags::CLOEXEC).map_err(|e| io_error(e.into()))?;
     let size = content.size_bytes();
-    ftruncate(&file, size).map_err(|e| failed(e.into()))?;
+    ftruncate(&file, size).map_err(|e| io_error(e.into()))?;
     let file = File::from(file);
-    let last = size.saturating_sub(END_BYTES).max(END_BYTES);
-    for range in [0..size.min(END_BYTES), last..size] {
+    let tail_start = size.saturating_sub(END_BYTES).max(END_BYTES);
+    for range in [0..size.min(END_BYTES), tail_start..size] {
         let mut at = range.start;
         while at < range.end {
             stop::check()?;
             let bytes = content.read(at)?;
-            file.write_all_at(&bytes, at).map_err(failed)?;
+            file.write_all_at(&bytes, at).map_err(io_error)?;
             at += bytes.len() as u64;
         }
     }
     Ok(file)
 }
 
-fn failed(error: io::Error) -> Error {
+fn io_error(error: io::Error) -> Error {
     Error::io("making a thumbnail", error)
 }

@@ -1,43 +1,44 @@
-//! Remembers the CRC-32 of files for archives. A resumed download needs the checksums of all files, even of
-//! files that the client has already. Without this memory, the server would read these files again.
+//! Caches the CRC-32 of files for archives. A resumed download needs the checksums of all files, including
+//! those that the client already has. Without this cache, the server would have to read those files again.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
 
-/// The most contents that are remembered: more than one archive has. One more, and all are forgotten.
-const KEPT_MAX: usize = 1 << 17;
+/// The maximum number of cached checksums, which is more than one archive needs. The cache is cleared when it
+/// overflows.
+const MAX_ENTRIES: usize = 1 << 17;
 
-/// The identity of a content: its entity tag as a number.
+/// Identifies a file's content by its entity tag, parsed as a number.
 pub(super) type ContentId = u128;
 
-/// The CRC-32 of the first bytes of a content.
+/// The CRC-32 of a prefix of a file's content.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct PartialCrc {
-    /// The number of these bytes.
-    pub(super) bytes: u64,
-    /// Their CRC-32.
+    /// The length of the prefix.
+    pub(super) prefix_bytes: u64,
+    /// The CRC-32 of the prefix.
     pub(super) crc: u32,
 }
 
-/// The checksums of contents that were sent in archives.
+/// A cache of checksums for file contents that have been sent in archives.
 #[derive(Debug, Default)]
-pub struct Sums(Mutex<HashMap<ContentId, PartialCrc>>);
+pub struct ChecksumCache(Mutex<HashMap<ContentId, PartialCrc>>);
 
-impl Sums {
-    /// Returns the known checksum of a content, which covers its first bytes, or none.
+impl ChecksumCache {
+    /// Returns the cached checksum of the content's prefix. The prefix is empty if nothing is cached.
     pub(super) fn get(&self, content: ContentId) -> PartialCrc {
         self.0.lock().get(&content).copied().unwrap_or_default()
     }
 
-    /// Remembers a sum, unless that of more bytes is known.
+    /// Caches a checksum, unless one for a longer prefix is already cached.
     pub(super) fn insert(&self, content: ContentId, sum: PartialCrc) {
-        let mut known = self.0.lock();
-        if known.len() >= KEPT_MAX && !known.contains_key(&content) {
-            known.clear();
+        let mut cache = self.0.lock();
+        if cache.len() >= MAX_ENTRIES && !cache.contains_key(&content) {
+            cache.clear();
         }
-        let own = known.entry(content).or_default();
-        if own.bytes < sum.bytes {
-            *own = sum;
+        let cached = cache.entry(content).or_default();
+        if cached.prefix_bytes < sum.prefix_bytes {
+            *cached = sum;
         }
     }
 }
@@ -47,9 +48,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_known_part_of_a_content_is_kept() {
-        let sums = Sums::default();
-        let sum = |bytes| PartialCrc { bytes, crc: bytes as u32 };
+    fn keeps_the_checksum_of_the_longest_prefix() {
+        let sums = ChecksumCache::default();
+        let sum = |prefix_bytes| PartialCrc { prefix_bytes, crc: prefix_bytes as u32 };
         for bytes in [5, 9, 3] {
             sums.insert(1, sum(bytes));
         }
@@ -57,9 +58,10 @@ mod tests {
     }
 
     #[test]
-    fn memory_for_sums_is_bounded() {
-        let sums = Sums::default();
-        (0..3 * KEPT_MAX as u128).for_each(|content| sums.insert(content, PartialCrc { bytes: 1, crc: 0 }));
-        assert!(sums.0.lock().len() <= KEPT_MAX);
+    fn memory_is_bounded() {
+        let sums = ChecksumCache::default();
+        (0..3 * MAX_ENTRIES as u128)
+            .for_each(|content| sums.insert(content, PartialCrc { prefix_bytes: 1, crc: 0 }));
+        assert!(sums.0.lock().len() <= MAX_ENTRIES);
     }
 }

@@ -1,47 +1,47 @@
-//! Plans an archive: lists the files and folders of a folder, and says where in the archive each of them is.
+//! Computes the layout of an archive: the files and folders it contains, and the offset of each.
 //!
-//! The plan depends only on the contents of the folder. So the archive of an unchanged folder has the same
-//! bytes each time, and a download can be resumed.
+//! The layout depends only on the folder's contents. An unchanged folder therefore always yields the same
+//! bytes, which makes downloads resumable.
 
-use super::sums::{ContentId, Sums};
-use super::zip::{self, ZipEntry};
+use super::checksums::{ChecksumCache, ContentId};
 use crate::walk::{Walk, WalkStep};
 use larder_core::{Error, Extent, Name, Node, Result, hex, percent};
 use larder_drive::SnapshotPin;
+use larder_http::zip::{self, ZipEntry};
 use sha2::{Digest, Sha256};
 use std::ops::Range;
 
-/// The most memory that a plan takes, in bytes: about 100,000 files.
-pub(super) const PLAN_BYTES: usize = 32 << 20;
-/// Bytes of the hash in an entity tag.
+/// The maximum memory for a layout, in bytes. Enough for about 100,000 files.
+pub(super) const MAX_LAYOUT_BYTES: usize = 32 << 20;
+/// The number of hash bytes in an entity tag.
 const TAG_BYTES: usize = 16;
-/// The longest path in an archive, in bytes.
-const PATH_MAX_BYTES: usize = u16::MAX as usize;
+/// The maximum length of a path in an archive, in bytes.
+const MAX_PATH_BYTES: usize = u16::MAX as usize;
 
-/// A file or folder of an archive.
+/// A file or folder in an archive.
 pub(super) struct ArchiveEntry {
     pub(super) zip: ZipEntry,
-    /// The node, as it was when the archive began.
+    /// The node as it was when the layout was computed.
     pub(super) node: Node,
-    /// The identity of its content.
-    pub(super) content: ContentId,
+    /// Identifies the node's content.
+    pub(super) content_id: ContentId,
 }
 
-/// The plan of an archive.
+/// The layout of an archive.
 pub(super) struct Layout {
-    /// The files and folders, in their order. Each folder precedes its entries.
+    /// The files and folders in archive order. Each folder precedes its children.
     pub(super) entries: Vec<ArchiveEntry>,
-    /// The position of the archive's directory.
+    /// The byte range of the central directory.
     pub(super) directory: Range<u64>,
     /// The entity tag, with its quotes.
-    pub(super) tag: String,
-    /// The memory that the plan takes.
+    pub(super) etag: String,
+    /// The memory used by the layout.
     pub(super) memory_bytes: usize,
-    /// Protects the versions of the files from the purge of the history.
+    /// Keeps these versions of the files from being purged from the history.
     _pin: SnapshotPin,
 }
 
-/// A plan to which files and folders are added.
+/// Builds a layout one entry at a time.
 #[derive(Default)]
 pub(super) struct LayoutBuilder {
     entries: Vec<ArchiveEntry>,
@@ -49,14 +49,14 @@ pub(super) struct LayoutBuilder {
     memory_bytes: usize,
     directory_bytes: u64,
     /// The end of the last entry.
-    at: u64,
+    offset: u64,
 }
 
 impl LayoutBuilder {
-    /// Adds everything that `walk` lists. Its hrefs begin at the top of the archive.
+    /// Adds every entry that `walk` yields. The walk's hrefs must be relative to the root of the archive.
     ///
     /// # Errors
-    /// Errors of [`LayoutBuilder::add`]; errors of the catalog.
+    /// Errors from [`LayoutBuilder::add`] and from the catalog.
     pub(super) fn add_all(&mut self, mut walk: Walk) -> Result<()> {
         loop {
             match walk.step()? {
@@ -67,72 +67,75 @@ impl LayoutBuilder {
         }
     }
 
-    /// Adds a file, or a folder without its entries. `above` is the encoded path of the folder above.
+    /// Adds a file, or a folder without its children. `parent_href` is the percent-encoded path of the parent
+    /// folder.
     ///
     /// # Errors
-    /// `Unsupported` for too many files, and for too long a path.
-    pub(super) fn add(&mut self, above: &[u8], name: &Name, node: Node) -> Result<()> {
-        let path = path_of(above, name.as_bytes(), &node)?;
-        let content = node.head().map_or(0, |head| {
-            u128::from_str_radix(&head.etag(), 16).expect("an entity tag has 32 hexadecimal digits")
+    /// `Unsupported` if there are too many files or the path is too long.
+    pub(super) fn add(&mut self, parent_href: &[u8], name: &Name, node: Node) -> Result<()> {
+        let path = archive_path(parent_href, name.as_bytes(), &node)?;
+        let content_id = node.manifest_root().map_or(0, |root| {
+            u128::from_str_radix(&root.etag(), 16).expect("an entity tag has 32 hexadecimal digits")
         });
-        let is_program = node.mode & 0o100 != 0;
+        let is_executable = node.mode & 0o100 != 0;
         let size_bytes = node.size_bytes();
-        let zip = ZipEntry { path, size_bytes, mtime: node.mtime, is_program, crc: None, start: self.at };
-        // Nothing here needs the name again.
-        let entry = ArchiveEntry { zip, node: Node { name: None, ..node }, content };
-        self.memory_bytes += memory_of(&entry);
-        self.at = entry.zip.end();
-        if self.at == u64::MAX || self.memory_bytes > PLAN_BYTES {
+        let zip =
+            ZipEntry { path, size_bytes, mtime: node.mtime, is_executable, crc: None, start: self.offset };
+        // Drop the node's name to save memory, because the archive path already contains it.
+        let entry = ArchiveEntry { zip, node: Node { name: None, ..node }, content_id };
+        self.memory_bytes += entry_memory_bytes(&entry);
+        self.offset = entry.zip.end_offset();
+        if self.offset == u64::MAX || self.memory_bytes > MAX_LAYOUT_BYTES {
             return Err(too_large());
         }
-        let listing = entry.zip.listing();
-        self.digest.update(&listing);
-        self.digest.update(content.to_le_bytes());
-        self.directory_bytes += listing.len() as u64;
+        let directory_record = entry.zip.directory_record();
+        self.digest.update(&directory_record);
+        self.digest.update(content_id.to_le_bytes());
+        self.directory_bytes += directory_record.len() as u64;
         self.entries.push(entry);
         Ok(())
     }
 
-    /// Returns the plan. `pin` was taken before the first entry was read.
+    /// Finishes the layout. `pin` must have been taken before the first entry was read.
     ///
     /// # Errors
-    /// `Unsupported` for too many bytes.
-    pub(super) fn end(self, pin: SnapshotPin) -> Result<Layout> {
-        let Self { entries, digest, memory_bytes, directory_bytes, at } = self;
-        let directory = at..at.checked_add(directory_bytes).ok_or_else(too_large)?;
-        let tag = format!("\"{}\"", hex::digits(&digest.finalize()[..TAG_BYTES]));
-        Ok(Layout { entries, directory, tag, memory_bytes, _pin: pin })
+    /// `Unsupported` if the archive is too large.
+    pub(super) fn finish(self, pin: SnapshotPin) -> Result<Layout> {
+        let Self { entries, digest, memory_bytes, directory_bytes, offset } = self;
+        let directory = offset..offset.checked_add(directory_bytes).ok_or_else(too_large)?;
+        let etag = format!("\"{}\"", hex::encode(&digest.finalize()[..TAG_BYTES]));
+        Ok(Layout { entries, directory, etag, memory_bytes, _pin: pin })
     }
 }
 
 impl Layout {
-    /// Takes over the checksums that are known already.
-    pub(super) fn add_sums(&mut self, sums: &Sums) {
+    /// Fills in the checksums that are already cached.
+    pub(super) fn fill_checksums(&mut self, checksums: &ChecksumCache) {
         for entry in &mut self.entries {
-            let sum = sums.get(entry.content);
-            entry.zip.crc = (sum.bytes == entry.zip.size_bytes).then_some(sum.crc);
+            let sum = checksums.get(entry.content_id);
+            entry.zip.crc = (sum.prefix_bytes == entry.zip.size_bytes).then_some(sum.crc);
         }
     }
 
-    /// Returns the records after the directory.
-    pub(super) fn end(&self) -> Vec<u8> {
-        zip::end(self.entries.len(), &self.directory)
+    /// Returns the end-of-archive records, which follow the central directory.
+    pub(super) fn end_records(&self) -> Vec<u8> {
+        zip::end_records(self.entries.len(), &self.directory)
     }
 
     /// Returns the length of the archive in bytes.
     pub(super) fn size_bytes(&self) -> u64 {
-        self.directory.end.saturating_add(self.end().len() as u64)
+        self.directory.end.saturating_add(self.end_records().len() as u64)
     }
 }
 
 fn too_large() -> Error {
-    Error::unsupported("this folder is too large for one archive: download its folders one by one")
+    Error::unsupported("this folder is too large for one archive: download its subfolders separately")
 }
 
-/// Returns the path of an entry in the archive. It has to be UTF-8, and a backslash would lead elsewhere on
-/// Windows. Such bytes are percent-encoded, so that no file replaces another one when both are unpacked.
-fn path_of(folder: &[u8], name: &[u8], node: &Node) -> Result<Box<str>> {
+/// Returns an entry's path within the archive. Paths must be UTF-8, and Windows treats a backslash as a
+/// separator. Invalid bytes and backslashes are percent-encoded so that no file overwrites another during
+/// extraction.
+fn archive_path(folder: &[u8], name: &[u8], node: &Node) -> Result<Box<str>> {
     let bytes = [&*percent::decoded(folder)?, name].concat();
     let mut path = String::with_capacity(bytes.len() + 1);
     for part in bytes.utf8_chunks() {
@@ -142,14 +145,14 @@ fn path_of(folder: &[u8], name: &[u8], node: &Node) -> Result<Box<str>> {
     if node.is_folder() {
         path.push('/');
     }
-    if path.len() > PATH_MAX_BYTES {
-        return Err(Error::unsupported(format!("a path has more than {PATH_MAX_BYTES} bytes")));
+    if path.len() > MAX_PATH_BYTES {
+        return Err(Error::unsupported(format!("a path is longer than {MAX_PATH_BYTES} bytes")));
     }
     Ok(path.into_boxed_str())
 }
 
 /// Returns how much memory an entry takes, in bytes.
-fn memory_of(entry: &ArchiveEntry) -> usize {
-    let extents = entry.node.head().map_or(0, |head| head.extents.len());
+fn entry_memory_bytes(entry: &ArchiveEntry) -> usize {
+    let extents = entry.node.manifest_root().map_or(0, |root| root.extents.len());
     size_of::<ArchiveEntry>() + entry.zip.path.len() + extents * size_of::<Extent>()
 }

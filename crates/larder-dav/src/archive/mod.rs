@@ -1,97 +1,97 @@
-//! A folder as a zip archive, or some of its files: sent while they are read, with the exact length. An
-//! interrupted download can be resumed.
+//! Serves a folder, or a selection of its files, as a zip archive. The archive is streamed while the files
+//! are read, its exact length is known up front, and an interrupted download can be resumed.
 //!
-//! - `layout` decides where each byte is, before any file is read. `zip` has the bytes besides the files.
-//! - `stream` produces the bytes, and `sums` remembers the checksums that it needs.
+//! - `layout` computes the position of every byte before any file is read.
+//! - `stream` produces the bytes, and `checksums` caches the checksums that it needs.
 //!
-//! See `docs/decisions/0193-archives-have-a-fixed-layout.md`.
+//! See `docs/decisions/0193-deterministic-zip-archives.md`.
 
+mod checksums;
 mod layout;
 mod stream;
-mod sums;
-pub mod zip;
 
-pub use sums::Sums;
+pub use checksums::ChecksumCache;
 
-use crate::ANSWER_BYTES;
+use crate::RESPONSE_BYTES;
 use crate::body::Body;
 use crate::call::DavCall;
 use crate::failure::Failure;
-use crate::methods::get::value;
+use crate::lookup_budget::LookupBudget;
+use crate::methods::get::header_value;
 use crate::path::{FinalSymlink, FoundNode, Resolved, Tree};
-use crate::steps::LookupBudget;
 use crate::walk::Walk;
 use http::header::{self, HeaderValue};
 use http::{Method, Response, StatusCode};
 use larder_core::{DrivePath, Error, Name, Node, Result, percent};
 use larder_drive::SnapshotPin;
-use larder_pages::ranges::{self, RequestedRange};
-use layout::{Layout, LayoutBuilder, PLAN_BYTES};
+use larder_http::ranges::{self, RequestedRange};
+use layout::{Layout, LayoutBuilder, MAX_LAYOUT_BYTES};
 use std::sync::Arc;
-use stream::ArchiveBytes;
+use stream::ArchiveStream;
 
-/// An extension of a GET request: asks for a zip archive of the folder in the URL.
+/// A request extension that makes a GET return the folder at its URL as a zip archive.
 #[derive(Clone, Debug)]
 pub struct RequestedArchive {
-    /// The files and folders that it has, by their paths below the folder; `None` for all.
-    pub only: Option<Arc<[DrivePath]>>,
+    /// The files and folders to include, as paths relative to the folder. `None` includes everything.
+    pub selection: Option<Arc<[DrivePath]>>,
 }
 
 /// Returns true if a request asks for an archive.
-pub(crate) fn is_asked(call: &DavCall) -> bool {
+pub(crate) fn is_requested(call: &DavCall) -> bool {
     call.head.extensions.get::<RequestedArchive>().is_some()
 }
 
-/// Answers a request with [`RequestedArchive`].
-pub(crate) async fn requested(call: &Arc<DavCall>) -> Result<Response<Body>, Failure> {
-    let folder = match call.read(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await? {
-        Resolved::Known(found) if found.node.is_folder() => found.node,
+/// Handles a request that carries a [`RequestedArchive`].
+pub(crate) async fn handle_requested(call: &Arc<DavCall>) -> Result<Response<Body>, Failure> {
+    let folder = match call.run_lookup(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await? {
+        Resolved::Found(found) if found.node.is_folder() => found.node,
         _ => return Err(Error::not_found("there is no such folder").into()),
     };
-    let only = call.head.extensions.get().and_then(|RequestedArchive { only }| only.clone());
-    let name = call.place.name(&call.service.settings.projects);
+    let selection = call.head.extensions.get().and_then(|RequestedArchive { selection }| selection.clone());
+    let name = call.url.name(&call.service.settings.projects);
     let name = name.ok_or_else(|| Error::not_found("no project was named"))?;
-    answer(call, &folder, &name, only).await
+    response(call, &folder, &name, selection).await
 }
 
-/// Answers GET and HEAD about the archive of a folder that people see as `name`. With `only`, it has these
-/// files and folders of it.
+/// Handles GET and HEAD for the archive of a folder whose display name is `name`. If `selection` is set, the
+/// archive contains just those paths.
 ///
 /// # Errors
-/// 304, 412 and 416 for conditions and ranges; 501 for a folder that is too large; errors of the catalog.
-pub(crate) async fn answer(
+/// 304, 412 or 416 for preconditions and ranges; 501 if the folder is too large; errors from the catalog.
+pub(crate) async fn response(
     call: &Arc<DavCall>,
     folder: &Node,
     name: &Name,
-    only: Option<Arc<[DrivePath]>>,
+    selection: Option<Arc<[DrivePath]>>,
 ) -> Result<Response<Body>, Failure> {
-    // All that it needs at once: a request that waited for more could block others.
-    let mut room = call.lane.room(PLAN_BYTES + ANSWER_BYTES).await?;
+    // Reserve the maximum amount of memory up front. A request that held some memory while waiting for more
+    // could block other requests.
+    let mut reservation = call.queue.reserve(MAX_LAYOUT_BYTES + RESPONSE_BYTES).await?;
     let drive = call.service.drive.clone();
-    let pin = drive.commits().hold();
-    let sums = call.service.settings.sums.clone();
-    let same = call.clone();
+    let pin = drive.commits().pin_snapshot();
+    let checksums = call.service.settings.checksums.clone();
+    let call_clone = call.clone();
     let folder = folder.clone();
-    let plan = move || {
-        let mut layout = planned(&same, &folder, only.as_deref(), pin)?;
-        layout.add_sums(&same.service.settings.sums);
+    let compute_layout = move || {
+        let mut layout = build_layout(&call_clone, &folder, selection.as_deref(), pin)?;
+        layout.fill_checksums(&call_clone.service.settings.checksums);
         Ok(layout)
     };
-    let layout = call.lane.call::<_, Error>(plan).await?;
-    room.shrink(layout.memory_bytes + ANSWER_BYTES);
-    call.conditions.check_tag(&layout.tag)?;
+    let layout = call.queue.call::<_, Error>(compute_layout).await?;
+    reservation.shrink(layout.memory_bytes + RESPONSE_BYTES);
+    call.conditions.check_tag(&layout.etag)?;
     let size = layout.size_bytes();
     let mut response = Response::new(Body::empty());
-    let part = match requested_range(call, &layout.tag, size) {
+    let part = match requested_range(call, &layout.etag, size) {
         RequestedRange::Unsatisfiable => return Err(Failure::out_of_range(size)),
         RequestedRange::Parts(mut parts) if parts.len() == 1 => parts.pop(),
-        // Several ranges may be answered with everything. Source: RFC 9110 § 14.2.
+        // A multi-range request may be served the whole content. See RFC 9110 § 14.2.
         RequestedRange::Parts(_) | RequestedRange::Whole => None,
     };
     if let Some(part) = &part {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
-        let shown = format!("bytes {}-{}/{size}", part.start, part.end - 1);
-        response.headers_mut().insert(header::CONTENT_RANGE, value(shown)?);
+        let content_range = format!("bytes {}-{}/{size}", part.start, part.end - 1);
+        response.headers_mut().insert(header::CONTENT_RANGE, header_value(content_range)?);
     }
     let range = part.unwrap_or(0..size);
     let len = range.end - range.start;
@@ -100,54 +100,59 @@ pub(crate) async fn answer(
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(len));
     headers.insert(
         header::CONTENT_DISPOSITION,
-        larder_pages::attachment(&format!("{}.zip", name.to_string_lossy())),
+        larder_http::pages::attachment(&format!("{}.zip", name.to_string_lossy())),
     );
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-    headers.insert(header::ETAG, value(&layout.tag)?);
+    headers.insert(header::ETAG, header_value(&layout.etag)?);
     if call.method() == Method::GET {
-        let bytes = ArchiveBytes::new(drive, layout, sums, range);
-        *response.body_mut() = Body::feed(call.line(), call.lane.clone(), bytes, Some(len));
-        response.body_mut().hold(room);
+        let bytes = ArchiveStream::new(drive, layout, checksums, range);
+        *response.body_mut() = Body::stream(call.request_line(), call.queue.clone(), bytes, Some(len));
+        response.body_mut().set_reservation(reservation);
     }
     Ok(response)
 }
 
-/// Plans the archive of a folder, or of some paths in it.
-fn planned(call: &DavCall, folder: &Node, only: Option<&[DrivePath]>, pin: SnapshotPin) -> Result<Layout> {
+/// Computes the archive layout for a folder, or for selected paths in it.
+fn build_layout(
+    call: &DavCall,
+    folder: &Node,
+    selection: Option<&[DrivePath]>,
+    pin: SnapshotPin,
+) -> Result<Layout> {
     let service = &call.service;
-    let all_of = |node: &Node, href: Vec<u8>| {
-        Walk::new(service.drive.clone(), node.id, href, true).below(service.root)
+    let walk_folder = |node: &Node, href: Vec<u8>| {
+        Walk::new(service.drive.clone(), node.id, href, true).confined_to(service.root)
     };
-    let mut plan = LayoutBuilder::default();
-    let Some(only) = only else {
-        plan.add_all(all_of(folder, Vec::new()))?;
-        return plan.end(pin);
+    let mut builder = LayoutBuilder::default();
+    let Some(selection) = selection else {
+        builder.add_all(walk_folder(folder, Vec::new()))?;
+        return builder.finish(pin);
     };
-    for path in only {
-        let tree = Tree { drive: &service.drive, root: service.root, steps: &LookupBudget::default() };
+    for path in selection {
+        let tree = Tree { drive: &service.drive, root: service.root, budget: &LookupBudget::default() };
         let found = tree.walk(folder.id, path.names(), FinalSymlink::Follow)?;
-        let (Resolved::Known(FoundNode { node, .. }), Some((above, name))) = (found, path.split()) else {
+        let (Resolved::Found(FoundNode { node, .. }), Some((parent, name))) = (found, path.split()) else {
             return Err(Error::not_found(path.to_string()));
         };
         let mut href = Vec::new();
-        for above in above.names() {
-            percent::encode(above.as_bytes(), &mut href);
+        for parent in parent.names() {
+            percent::encode(parent.as_bytes(), &mut href);
             href.push(b'/');
         }
-        plan.add(&href, name, node.clone())?;
+        builder.add(&href, name, node.clone())?;
         if node.is_folder() {
             percent::encode(name.as_bytes(), &mut href);
             href.push(b'/');
-            plan.add_all(all_of(&node, href))?;
+            builder.add_all(walk_folder(&node, href))?;
         }
     }
-    plan.end(pin)
+    builder.finish(pin)
 }
 
-/// Returns the range that the request wants of an archive with this entity tag and size.
+/// Returns the requested range of an archive with the given entity tag and size.
 fn requested_range(call: &DavCall, tag: &str, size: u64) -> RequestedRange {
     match ranges::header_for(call.headers(), tag) {
-        Some(range) if call.method() == Method::GET => ranges::parse(range, size, crate::RANGES),
+        Some(range) if call.method() == Method::GET => ranges::parse(range, size, crate::MAX_RANGES),
         _ => RequestedRange::Whole,
     }
 }

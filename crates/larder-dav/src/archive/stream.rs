@@ -1,12 +1,13 @@
-//! Produces the bytes of an archive from any position on.
+//! Produces the bytes of an archive, starting at any offset.
 //!
-//! The checksum of a file is computed while the file is sent. A resumed download also needs the checksums of
-//! files that the client has already. Those that `sums` does not know are computed again while the rest is
-//! sent. Each batch takes bounded time. If a client disconnects meanwhile, the next attempt continues there.
+//! A file's checksum is computed while the file is sent. A resumed download also needs the checksums of files
+//! that the client already has. Any that are not cached in `checksums` are recomputed while the rest is being
+//! sent. Each batch takes a bounded time, and if the client disconnects, its next attempt continues from the
+//! cached progress.
 
+use super::checksums::{ChecksumCache, PartialCrc};
 use super::layout::Layout;
-use super::sums::{PartialCrc, Sums};
-use crate::body::Batches;
+use crate::body::BatchSource;
 use bytes::Bytes;
 use crc32fast::Hasher;
 use larder_core::{Error, Result, stop};
@@ -15,40 +16,42 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The bytes after which a batch stops sending, and those after which it stops reading files again.
+/// The number of bytes after which a batch ends. A separate limit of the same size applies to the bytes that
+/// a batch rereads to compute checksums.
 const BATCH_BYTES: usize = 1 << 20;
-/// The most pieces that a batch sends, and the most that it reads again: a file may have a single byte.
-const BATCH_PIECES: usize = 1024;
-/// Pieces up to this length are joined, so that small files are not sent one by one.
-const JOINED_BYTES: usize = 16 << 10;
+/// The maximum number of buffers that a batch sends, and separately the maximum number that it rereads. A
+/// limit on bytes is not enough, because a file can be as small as one byte.
+const MAX_BATCH_BUFFERS: usize = 1024;
+/// Buffers up to this length are coalesced, so that small files are not sent one by one.
+const COALESCE_BYTES: usize = 16 << 10;
 
-/// A part of an archive, with the number of its file or folder.
+/// A section of an archive, with the index of its entry.
 #[derive(Clone, Copy)]
 enum ArchivePart {
     Header(usize),
     Content(usize),
     Trailer(usize),
-    Listing(usize),
+    DirectoryRecord(usize),
     End,
 }
 
-pub(super) struct ArchiveBytes {
+pub(super) struct ArchiveStream {
     drive: Arc<Drive>,
     layout: Layout,
-    sums: Arc<Sums>,
+    checksums: Arc<ChecksumCache>,
     /// The bytes that are still to be sent.
     range: Range<u64>,
-    /// The part that contains the next byte, or precedes it.
+    /// The part that contains the next byte to send, or an earlier part that has not been skipped yet.
     part: ArchivePart,
     /// The start of that part.
     part_start: u64,
     /// The file that is being sent.
-    sent: Option<OpenFile>,
-    /// The files that the client has, and whose checksums are still needed.
-    former: Range<usize>,
+    sending: Option<OpenFile>,
+    /// The entries that the client already has, but whose checksums are still needed.
+    skipped_entries: Range<usize>,
     /// The file whose checksum is needed next.
-    wanted: Option<usize>,
-    /// The file that is being read again.
+    needed_checksum: Option<usize>,
+    /// The file that is being reread for its checksum.
     reread: Option<OpenFile>,
 }
 
@@ -57,69 +60,75 @@ struct OpenFile {
     index: usize,
     reader: FileReader,
     /// The position of the next byte to read.
-    at: u64,
+    offset: u64,
     /// The checksum of the first bytes of the file.
     hasher: Hasher,
-    /// The number of these bytes.
+    /// The number of bytes that `hasher` covers.
     hashed_bytes: u64,
 }
 
 impl OpenFile {
-    /// Returns the next bytes before `end`, which is not reached yet.
+    /// Reads the next bytes, up to `end`. The current position must be before `end`.
     fn read(&mut self, end: u64) -> Result<Bytes> {
         stop::check()?;
-        let bytes = self.reader.stream(self.at, end)?;
+        let bytes = self.reader.stream(self.offset, end)?;
         if bytes.is_empty() {
             return Err(Error::corrupt("file content is shorter than its recorded size"));
         }
-        // The checksum may be ahead. After a gap, it stays as it is.
-        let known = self.hashed_bytes.checked_sub(self.at).map(|bytes| bytes as usize);
-        if let Some(new) = known.and_then(|known| bytes.get(known..)) {
-            self.hasher.update(new);
-            self.hashed_bytes += new.len() as u64;
+        // The hasher may be ahead of the read position, in which case only the bytes beyond it are hashed. If
+        // it is behind, the bytes in between are missing, so it cannot be updated.
+        let already_hashed = self.hashed_bytes.checked_sub(self.offset).map(|bytes| bytes as usize);
+        if let Some(unhashed) = already_hashed.and_then(|already_hashed| bytes.get(already_hashed..)) {
+            self.hasher.update(unhashed);
+            self.hashed_bytes += unhashed.len() as u64;
         }
-        self.at += bytes.len() as u64;
+        self.offset += bytes.len() as u64;
         Ok(bytes)
     }
 }
 
-impl ArchiveBytes {
+impl ArchiveStream {
     /// Prepares to send the bytes in `range`.
-    pub(super) fn new(drive: Arc<Drive>, layout: Layout, sums: Arc<Sums>, range: Range<u64>) -> Self {
+    pub(super) fn new(
+        drive: Arc<Drive>,
+        layout: Layout,
+        checksums: Arc<ChecksumCache>,
+        range: Range<u64>,
+    ) -> Self {
         let first = layout.entries.partition_point(|entry| entry.zip.start <= range.start).saturating_sub(1);
-        let begin = layout.entries.get(first).map(|entry| entry.zip.start);
-        let part = begin.map_or(ArchivePart::End, |_| ArchivePart::Header(first));
-        // The checksum of a file that is sent in part may lack the bytes before that part.
-        let lacks_sum = layout.entries.get(first).is_some_and(|entry| {
-            let content = entry.zip.content_start();
-            let end = content + entry.zip.size_bytes;
-            let skipped = range.start.min(end).saturating_sub(content);
-            range.end > end && sums.get(entry.content).bytes < skipped
+        let first_start = layout.entries.get(first).map(|entry| entry.zip.start);
+        let part = first_start.map_or(ArchivePart::End, |_| ArchivePart::Header(first));
+        // If the range starts inside a file, the cached checksum may not cover the skipped bytes.
+        let lacks_checksum = layout.entries.get(first).is_some_and(|entry| {
+            let content_start = entry.zip.content_start();
+            let end = content_start + entry.zip.size_bytes;
+            let skipped = range.start.min(end).saturating_sub(content_start);
+            range.end > end && checksums.get(entry.content_id).prefix_bytes < skipped
         });
-        // The directory has the checksums of all files.
-        let former = if range.end > layout.directory.start { 0..first } else { first..first };
+        // The central directory needs the checksums of all files.
+        let skipped_entries = if range.end > layout.directory.start { 0..first } else { first..first };
         Self {
             drive,
             layout,
-            sums,
+            checksums,
             range,
             part,
-            part_start: begin.unwrap_or_default(),
-            sent: None,
-            former,
-            wanted: lacks_sum.then_some(first),
+            part_start: first_start.unwrap_or_default(),
+            sending: None,
+            skipped_entries,
+            needed_checksum: lacks_checksum.then_some(first),
             reread: None,
         }
     }
 
-    fn length(&self) -> u64 {
+    fn part_length(&self) -> u64 {
         let entries = &self.layout.entries;
         let record = match self.part {
             ArchivePart::Content(index) => return entries[index].zip.size_bytes,
             ArchivePart::Header(index) => entries[index].zip.header(),
             ArchivePart::Trailer(index) => entries[index].zip.trailer(),
-            ArchivePart::Listing(index) => entries[index].zip.listing(),
-            ArchivePart::End => self.layout.end(),
+            ArchivePart::DirectoryRecord(index) => entries[index].zip.directory_record(),
+            ArchivePart::End => self.layout.end_records(),
         };
         record.len() as u64
     }
@@ -130,124 +139,128 @@ impl ArchiveBytes {
             ArchivePart::Header(index) => ArchivePart::Content(index),
             ArchivePart::Content(index) => ArchivePart::Trailer(index),
             ArchivePart::Trailer(index) if index + 1 < count => ArchivePart::Header(index + 1),
-            ArchivePart::Trailer(_) => ArchivePart::Listing(0),
-            ArchivePart::Listing(index) if index + 1 < count => ArchivePart::Listing(index + 1),
-            ArchivePart::Listing(_) | ArchivePart::End => ArchivePart::End,
+            ArchivePart::Trailer(_) => ArchivePart::DirectoryRecord(0),
+            ArchivePart::DirectoryRecord(index) if index + 1 < count => {
+                ArchivePart::DirectoryRecord(index + 1)
+            }
+            ArchivePart::DirectoryRecord(_) | ArchivePart::End => ArchivePart::End,
         }
     }
 
     /// Returns the next bytes, or `None` if a checksum has to be computed first.
-    fn take(&mut self) -> Result<Option<Bytes>> {
-        let mut length = self.length();
+    fn next_bytes(&mut self) -> Result<Option<Bytes>> {
+        let mut length = self.part_length();
         while self.range.start - self.part_start >= length {
             self.part_start += length;
             self.part = self.next_part();
-            length = self.length();
+            length = self.part_length();
         }
         let from = self.range.start - self.part_start;
         let to = length.min(self.range.end - self.part_start);
         let entries = &self.layout.entries;
         let record = match self.part {
             ArchivePart::Content(index) => return self.content(index, from..to).map(Some),
-            ArchivePart::Trailer(index) | ArchivePart::Listing(index) if entries[index].zip.crc.is_none() => {
-                self.wanted = Some(index);
+            ArchivePart::Trailer(index) | ArchivePart::DirectoryRecord(index)
+                if entries[index].zip.crc.is_none() =>
+            {
+                self.needed_checksum = Some(index);
                 return Ok(None);
             }
             ArchivePart::Header(index) => entries[index].zip.header(),
             ArchivePart::Trailer(index) => entries[index].zip.trailer(),
-            ArchivePart::Listing(index) => entries[index].zip.listing(),
-            ArchivePart::End => self.layout.end(),
+            ArchivePart::DirectoryRecord(index) => entries[index].zip.directory_record(),
+            ArchivePart::End => self.layout.end_records(),
         };
         Ok(Some(Bytes::from(record).slice(from as usize..to as usize)))
     }
 
-    /// Returns bytes of a file from the beginning of `range` on.
+    /// Returns the next bytes of a file, starting at `range.start`.
     fn content(&mut self, index: usize, range: Range<u64>) -> Result<Bytes> {
-        let mut file = match self.sent.take_if(|file| file.index == index) {
+        let mut file = match self.sending.take_if(|file| file.index == index) {
             Some(file) => file,
-            None => OpenFile { at: range.start, ..self.open(index)? },
+            None => OpenFile { offset: range.start, ..self.open(index)? },
         };
         let bytes = file.read(range.end)?;
-        self.keep_sum(&file);
-        self.sent = Some(file);
+        self.cache_checksum(&file);
+        self.sending = Some(file);
         Ok(bytes)
     }
 
-    /// Opens a file where its checksum goes on.
+    /// Opens a file at the offset where its cached checksum ends.
     fn open(&self, index: usize) -> Result<OpenFile> {
         let entry = &self.layout.entries[index];
         let reader = self.drive.reader(&entry.node)?;
-        let PartialCrc { bytes, crc } = self.sums.get(entry.content);
-        let hasher = Hasher::new_with_initial_len(crc, bytes);
-        Ok(OpenFile { index, reader, at: bytes, hasher, hashed_bytes: bytes })
+        let PartialCrc { prefix_bytes, crc } = self.checksums.get(entry.content_id);
+        let hasher = Hasher::new_with_initial_len(crc, prefix_bytes);
+        Ok(OpenFile { index, reader, offset: prefix_bytes, hasher, hashed_bytes: prefix_bytes })
     }
 
-    fn keep_sum(&mut self, file: &OpenFile) {
-        let sum = PartialCrc { bytes: file.hashed_bytes, crc: file.hasher.clone().finalize() };
+    fn cache_checksum(&mut self, file: &OpenFile) {
+        let sum = PartialCrc { prefix_bytes: file.hashed_bytes, crc: file.hasher.clone().finalize() };
         let entry = &mut self.layout.entries[file.index];
-        self.sums.insert(entry.content, sum);
-        if sum.bytes == entry.zip.size_bytes {
+        self.checksums.insert(entry.content_id, sum);
+        if sum.prefix_bytes == entry.zip.size_bytes {
             entry.zip.crc = Some(sum.crc);
         }
     }
 
-    /// Reads up to a batch of files that the client has, for their checksums.
-    fn read_again(&mut self) -> Result<()> {
-        let mut left = BATCH_BYTES;
-        for _ in 0..BATCH_PIECES {
-            if left == 0 {
+    /// Rereads up to one batch of the files that the client already has, to compute their checksums.
+    fn reread_batch(&mut self) -> Result<()> {
+        let mut remaining = BATCH_BYTES;
+        for _ in 0..MAX_BATCH_BUFFERS {
+            if remaining == 0 {
                 break;
             }
-            let Some(mut file) = self.next_former()? else { return Ok(()) };
+            let Some(mut file) = self.next_file_to_reread()? else { return Ok(()) };
             let size = self.layout.entries[file.index].zip.size_bytes;
-            if file.at < size {
-                left = left.saturating_sub(file.read(size)?.len());
+            if file.offset < size {
+                remaining = remaining.saturating_sub(file.read(size)?.len());
             }
-            self.keep_sum(&file);
-            self.reread = (file.at < size).then_some(file);
+            self.cache_checksum(&file);
+            self.reread = (file.offset < size).then_some(file);
         }
         Ok(())
     }
 
-    /// Returns the file to read again now: the one that is needed next, or else the latest of the others.
-    fn next_former(&mut self) -> Result<Option<OpenFile>> {
+    /// Returns the file to reread next: the one whose checksum is needed now, or else the last remaining one.
+    fn next_file_to_reread(&mut self) -> Result<Option<OpenFile>> {
         if let Some(file) = self.reread.take() {
             return Ok(Some(file));
         }
         let entries = &self.layout.entries;
-        let mut indices = self.wanted.take().into_iter().chain(self.former.by_ref().rev());
+        let mut indices = self.needed_checksum.take().into_iter().chain(self.skipped_entries.by_ref().rev());
         let index = indices.find(|index| entries[*index].zip.crc.is_none());
         index.map(|index| self.open(index)).transpose()
     }
 }
 
-impl Batches for ArchiveBytes {
+impl BatchSource for ArchiveStream {
     fn next(&mut self, into: &mut VecDeque<Bytes>) -> Result<bool> {
-        let mut joined = Vec::new();
+        let mut coalesced = Vec::new();
         let mut taken = 0;
-        for _ in 0..BATCH_PIECES {
+        for _ in 0..MAX_BATCH_BUFFERS {
             if taken >= BATCH_BYTES || self.range.is_empty() {
                 break;
             }
-            let Some(bytes) = self.take()? else { break };
+            let Some(bytes) = self.next_bytes()? else { break };
             taken += bytes.len();
             self.range.start += bytes.len() as u64;
-            if bytes.len() <= JOINED_BYTES {
-                joined.extend_from_slice(&bytes);
+            if bytes.len() <= COALESCE_BYTES {
+                coalesced.extend_from_slice(&bytes);
                 continue;
             }
-            if !joined.is_empty() {
-                into.push_back(std::mem::take(&mut joined).into());
+            if !coalesced.is_empty() {
+                into.push_back(std::mem::take(&mut coalesced).into());
             }
             into.push_back(bytes);
         }
-        if !joined.is_empty() {
-            into.push_back(joined.into());
+        if !coalesced.is_empty() {
+            into.push_back(coalesced.into());
         }
         if self.range.is_empty() {
             return Ok(false);
         }
-        self.read_again()?;
+        self.reread_batch()?;
         Ok(true)
     }
 }

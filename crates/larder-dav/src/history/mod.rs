@@ -1,22 +1,23 @@
-//! Deleted files and earlier versions, for clients of Nextcloud. Both are resources with their own addresses,
-//! which can be read, and moved to a folder called `restore`. Deleted files can be deleted for good. The
-//! history of the drive does the work, as for the REST API.
+//! Deleted files and earlier versions for Nextcloud clients. Both are resources with their own URLs, which a
+//! client can read, or restore by moving them to a folder named `restore`. Deleted files can also be deleted
+//! permanently. The work is done by the drive's history, which the REST API uses too.
 //!
-//! Sources: Nextcloud, "Trashbin" and "Versions" of WebDAV; nextcloud/android-library.
+//! Sources: the "Trashbin" and "Versions" pages of Nextcloud's WebDAV documentation;
+//! nextcloud/android-library.
 
-pub(crate) mod earlier;
 mod listing;
+pub(crate) mod restore_point;
 mod trash;
 mod versions;
 
 use crate::Incoming;
 use crate::body::Body;
-use crate::call::{DavCall, Depth, only_reads};
-use crate::dialect::HistoryPlace;
+use crate::call::{DavCall, Depth, read_only_error};
+use crate::dialect::HistoryTarget;
 use crate::failure::Failure;
 use crate::methods::nextcloud::ListKind;
 use crate::methods::propfind::{self, MultistatusBody};
-use crate::methods::responses::Responses;
+use crate::methods::responses::ResponseWriter;
 use crate::methods::{get, options};
 use crate::path::{FoundNode, Resolved};
 use http::header::{self, HeaderValue};
@@ -27,81 +28,83 @@ use listing::{HistoryListing, PageSource};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Answers a request about `place`.
-pub(crate) async fn answer(
+/// Handles a request for the history item `target`.
+pub(crate) async fn response(
     call: Arc<DavCall>,
-    place: HistoryPlace,
+    target: HistoryTarget,
     body: Incoming,
 ) -> Result<Response<Body>, Failure> {
     match call.method().as_str() {
         "OPTIONS" => options::options(&call).await,
-        "PROPFIND" => list(&call, place, body).await,
-        "GET" | "HEAD" => content(&call, place).await,
-        "COPY" | "MOVE" => restore(call, place).await,
-        "DELETE" => purge(call, place).await,
+        "PROPFIND" => list(&call, target, body).await,
+        "GET" | "HEAD" => content(&call, target).await,
+        "COPY" | "MOVE" => restore(call, target).await,
+        "DELETE" => purge(call, target).await,
         _ => Err(options::not_allowed(&call)),
     }
 }
 
 /// Lists deleted files, or the versions of a file.
-async fn list(call: &Arc<DavCall>, place: HistoryPlace, body: Incoming) -> Result<Response<Body>, Failure> {
-    let asked = propfind::read_request(call, body).await?;
-    let is_alone = call.depth()? == Some(Depth::Zero);
-    let responses = Responses::new(call, asked, true);
-    let same = call.clone();
-    let (responses, mut entries) = call.lane.call(move || begin(&same, place, responses)).await?;
-    if is_alone {
-        entries.source = PageSource::Nothing;
+async fn list(call: &Arc<DavCall>, target: HistoryTarget, body: Incoming) -> Result<Response<Body>, Failure> {
+    let requested = propfind::read_request(call, body).await?;
+    let is_depth_zero = call.depth()? == Some(Depth::Zero);
+    let responses = ResponseWriter::new(call, requested, true);
+    let call_clone = call.clone();
+    let (responses, mut entries) =
+        call.queue.call(move || start_listing(&call_clone, target, responses)).await?;
+    if is_depth_zero {
+        entries.source = PageSource::Done;
         entries.page.clear();
     }
-    propfind::respond(call, MultistatusBody { responses, entries }, false).await
+    propfind::stream_multistatus(call, MultistatusBody { responses, entries }, false).await
 }
 
-/// Begins a list with the resource that `place` names. Returns the rest.
-fn begin(
+/// Starts the response with the resource that `target` names, and returns a listing of the remaining entries.
+fn start_listing(
     call: &DavCall,
-    place: HistoryPlace,
-    mut responses: Responses,
-) -> Result<(Responses, HistoryListing), Failure> {
+    target: HistoryTarget,
+    mut responses: ResponseWriter,
+) -> Result<(ResponseWriter, HistoryListing), Failure> {
     let service = &call.service;
     let path = call.head.uri.path().trim_end_matches('/');
-    let href = format!("{}{path}/", service.settings.base).into_bytes();
+    let href = format!("{}{path}/", service.settings.base_path).into_bytes();
     let mut entries = HistoryListing {
         service: service.clone(),
         user: call.user.clone(),
         href,
         page: VecDeque::new(),
-        source: PageSource::Nothing,
+        source: PageSource::Done,
     };
-    match place {
-        HistoryPlace::Deleted(id) => {
-            let (node, gone) = trash::find(&service.drive, service.node_of(id))?;
+    match target {
+        HistoryTarget::Deleted(id) => {
+            let (node, deleted) = trash::find(&service.drive, service.node_from_file_id(id))?;
             if node.is_folder() {
-                entries.source = PageSource::Members { folder: node.id, after: None, at: gone.at };
+                entries.source =
+                    PageSource::Children { folder: node.id, after: None, deleted_at: deleted.at };
             } else {
                 entries.href.pop();
             }
-            let deletion = entries.deletion(&node, gone.at)?;
+            let deletion = entries.deletion(&node, deleted.at)?;
             responses.begin(&[&entries.href], node.name.clone(), node);
-            responses.describe_deleted(deletion);
+            responses.mark_as_deleted(deletion);
             return Ok((responses, entries));
         }
-        HistoryPlace::Versions(id) => {
-            entries.page = versions::items(&service.drive, service.node_of(id))?;
+        HistoryTarget::Versions(id) => {
+            entries.page = versions::items(&service.drive, service.node_from_file_id(id))?;
         }
-        HistoryPlace::Version(..) | HistoryPlace::Present(_) => return Err(options::not_allowed(call)),
-        HistoryPlace::Trash => entries.source = PageSource::Projects { project: 0, after: None },
+        HistoryTarget::Version(..) | HistoryTarget::Current(_) => return Err(options::not_allowed(call)),
+        HistoryTarget::Trash => entries.source = PageSource::Projects { project: 0, after: None },
     }
-    // The list itself is not a node, and has the properties of a folder that no user may change.
+    // The listing itself is not a node, so it is given the properties of a read-only folder.
     responses.begin(&[&entries.href], None, service.drive.node(NodeId::ROOT)?);
-    responses.describe_list(ListKind::History);
+    responses.mark_as_list(ListKind::History);
     Ok((responses, entries))
 }
 
 /// Returns the content of a deleted file, or of a version.
-async fn content(call: &Arc<DavCall>, place: HistoryPlace) -> Result<Response<Body>, Failure> {
-    let same = call.clone();
-    let node = call.lane.call(move || find_node(&same, place)).await?;
+async fn content(call: &Arc<DavCall>, target: HistoryTarget) -> Result<Response<Body>, Failure> {
+    let call_clone = call.clone();
+    let node = call.queue.call(move || find_node(&call_clone, target)).await?;
     if !node.is_file() {
         return Err(options::not_allowed(call));
     }
@@ -110,67 +113,71 @@ async fn content(call: &Arc<DavCall>, place: HistoryPlace) -> Result<Response<Bo
     Ok(response)
 }
 
-fn find_node(call: &DavCall, place: HistoryPlace) -> Result<Node, Failure> {
+fn find_node(call: &DavCall, target: HistoryTarget) -> Result<Node, Failure> {
     let service = &call.service;
-    let node = match place {
-        HistoryPlace::Version(id, second) => {
-            versions::find(&service.drive, service.node_of(id), second)?.1.node
+    let node = match target {
+        HistoryTarget::Version(id, mtime_secs) => {
+            versions::find(&service.drive, service.node_from_file_id(id), mtime_secs)?.1.node
         }
-        HistoryPlace::Deleted(id) => trash::find(&service.drive, service.node_of(id))?.0,
-        HistoryPlace::Present(id) => present(&service.drive, service.node_of(id))?,
-        HistoryPlace::Trash | HistoryPlace::Versions(_) => return Err(options::not_allowed(call)),
+        HistoryTarget::Deleted(id) => trash::find(&service.drive, service.node_from_file_id(id))?.0,
+        HistoryTarget::Current(id) => live_node(&service.drive, service.node_from_file_id(id))?,
+        HistoryTarget::Trash | HistoryTarget::Versions(_) => return Err(options::not_allowed(call)),
     };
-    call.conditions.check(call, &Resolved::Known(FoundNode { node: node.clone(), entry: None }))?;
+    call.conditions.check(call, &Resolved::Found(FoundNode { node: node.clone(), entry: None }))?;
     Ok(node)
 }
 
-/// Returns a file that is not deleted.
-fn present(drive: &Drive, id: NodeId) -> Result<Node, Failure> {
+/// Returns the node with this ID. Fails with 404 if it has been deleted.
+fn live_node(drive: &Drive, id: NodeId) -> Result<Node, Failure> {
     if !is_in_tree(drive.catalog(), id)? {
         return Err(Error::not_found("there is no such file").into());
     }
     Ok(drive.node(id)?)
 }
 
-/// Brings a deleted file or a version back.
-async fn restore(call: Arc<DavCall>, place: HistoryPlace) -> Result<Response<Body>, Failure> {
-    let to = call.text("destination")?.and_then(|to| to.parse::<Uri>().ok());
-    if !to.is_some_and(|to| is_restore(to.path())) {
-        let what = "Destination: expected the folder `restore`, from which files return to their places";
-        return Err(Failure::new(StatusCode::FORBIDDEN, what));
+/// Restores a deleted file or an earlier version.
+async fn restore(call: Arc<DavCall>, target: HistoryTarget) -> Result<Response<Body>, Failure> {
+    let destination =
+        call.header_text("destination")?.and_then(|destination| destination.parse::<Uri>().ok());
+    if !destination.is_some_and(|destination| is_restore_destination(destination.path())) {
+        let message =
+            "Destination: expected the `restore` folder, which returns files to their original locations";
+        return Err(Failure::new(StatusCode::FORBIDDEN, message));
     }
     if call.role() == Role::Viewer {
-        return Err(only_reads());
+        return Err(read_only_error());
     }
-    let lane = call.lane.clone();
-    let attempt = move || match place {
-        HistoryPlace::Version(id, second) => versions::restore(&call, call.service.node_of(id), second),
-        HistoryPlace::Deleted(id) => trash::restore(&call, call.service.node_of(id)),
-        HistoryPlace::Trash | HistoryPlace::Versions(_) | HistoryPlace::Present(_) => {
+    let queue = call.queue.clone();
+    let attempt = move || match target {
+        HistoryTarget::Version(id, mtime_secs) => {
+            versions::restore(&call, call.service.node_from_file_id(id), mtime_secs)
+        }
+        HistoryTarget::Deleted(id) => trash::restore(&call, call.service.node_from_file_id(id)),
+        HistoryTarget::Trash | HistoryTarget::Versions(_) | HistoryTarget::Current(_) => {
             Err(options::not_allowed(&call))
         }
     };
-    lane.change(move || retry_on_conflict(Failure::is_concurrent_change, attempt)).await?;
+    queue.call_checked(move || retry_on_conflict(Failure::is_concurrent_change, attempt)).await?;
     Ok(Body::empty_response(StatusCode::CREATED))
 }
 
-/// Returns true for an address such as `/remote.php/dav/trashbin/anna/restore/name`.
-fn is_restore(path: &str) -> bool {
+/// Returns true for a URL path such as `/remote.php/dav/trashbin/anna/restore/name`.
+fn is_restore_destination(path: &str) -> bool {
     let mut names = path.trim_end_matches('/').rsplit('/').skip(1);
     names.next() == Some("restore") && matches!(names.nth(1), Some("trashbin" | "versions"))
 }
 
-/// Deletes one deleted file for good, or all.
-async fn purge(call: Arc<DavCall>, place: HistoryPlace) -> Result<Response<Body>, Failure> {
-    let lane = call.lane.clone();
-    let attempt = move || match place {
-        HistoryPlace::Trash => trash::purge_all(&call),
-        HistoryPlace::Deleted(id) => trash::purge(&call, call.service.node_of(id)),
-        HistoryPlace::Versions(_) | HistoryPlace::Version(..) | HistoryPlace::Present(_) => {
+/// Permanently deletes one item in the trash, or empties the trash.
+async fn purge(call: Arc<DavCall>, target: HistoryTarget) -> Result<Response<Body>, Failure> {
+    let queue = call.queue.clone();
+    let attempt = move || match target {
+        HistoryTarget::Trash => trash::purge_all(&call),
+        HistoryTarget::Deleted(id) => trash::purge(&call, call.service.node_from_file_id(id)),
+        HistoryTarget::Versions(_) | HistoryTarget::Version(..) | HistoryTarget::Current(_) => {
             Err(options::not_allowed(&call))
         }
     };
-    lane.change(move || retry_on_conflict(Failure::is_concurrent_change, attempt)).await?;
+    queue.call_checked(move || retry_on_conflict(Failure::is_concurrent_change, attempt)).await?;
     Ok(Body::empty_response(StatusCode::NO_CONTENT))
 }
 
@@ -179,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_return_only_to_their_places() {
+    fn recognizes_only_the_restore_folder() {
         for (path, expected) in [
             ("/remote.php/dav/trashbin/anna/restore/a.txt", true),
             ("/drive/remote.php/dav/versions/anna/restore/target", true),
@@ -188,7 +195,7 @@ mod tests {
             ("/remote.php/dav/trashbin/anna/trash/1", false),
             ("restore/x", false),
         ] {
-            assert_eq!(is_restore(path), expected, "{path}");
+            assert_eq!(is_restore_destination(path), expected, "{path}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The content that a file had, for the REST API.
+//! Serves earlier versions of a file's content for the REST API.
 
 use crate::body::Body;
 use crate::call::DavCall;
@@ -10,36 +10,39 @@ use larder_core::{DrivePath, Error};
 use larder_drive::RestorePoint;
 use std::sync::Arc;
 
-/// An extension of a GET request: asks for the content that the path had in this state.
+/// A request extension that makes a GET return the content that the path had at this restore point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EarlierState(pub RestorePoint);
+pub struct RequestedRestorePoint(pub RestorePoint);
 
-/// Returns the path and the state that a request asks for, if it is about an earlier one.
-fn asked(call: &DavCall) -> Option<(DrivePath, RestorePoint)> {
-    let EarlierState(state) = call.head.extensions.get()?;
-    match &call.place {
-        ParsedUrl::In { path, .. } => Some((path.clone(), *state)),
-        ParsedUrl::Site | ParsedUrl::Top => None,
+/// Returns the requested path and restore point, if the request is for an earlier version.
+fn requested_version(call: &DavCall) -> Option<(DrivePath, RestorePoint)> {
+    let RequestedRestorePoint(restore_point) = call.head.extensions.get()?;
+    match &call.url {
+        ParsedUrl::InProject { path, .. } => Some((path.clone(), *restore_point)),
+        ParsedUrl::ServerRoot | ParsedUrl::ProjectList => None,
     }
 }
 
-/// Returns true if a request asks for an earlier content.
-pub(crate) fn is_asked(call: &DavCall) -> bool {
-    asked(call).is_some()
+/// Returns true if the request is for an earlier version.
+pub(crate) fn is_requested(call: &DavCall) -> bool {
+    requested_version(call).is_some()
 }
 
-/// Returns that content, or ranges of it.
+/// Responds with the earlier version's content, or ranges of it.
 pub(crate) async fn content(call: &Arc<DavCall>) -> Result<Response<Body>, Failure> {
-    let same = call.clone();
+    let call_clone = call.clone();
     let find = move || {
-        let (path, state) = asked(&same).ok_or_else(|| Error::not_found("no file was named"))?;
-        let node = same.service.drive.history().state_to_restore(&path, state)?.node;
+        let (path, restore_point) =
+            requested_version(&call_clone).ok_or_else(|| Error::not_found("no file was named"))?;
+        let node = call_clone.service.drive.history().state_to_restore(&path, restore_point)?.node;
         if !node.is_file() {
-            return Err(Failure::from(Error::not_found(format!("{path} was not a file then"))));
+            return Err(Failure::from(Error::not_found(format!("{path} was not a file at that time"))));
         }
-        same.conditions.check(&same, &Resolved::Known(FoundNode { node: node.clone(), entry: None }))?;
+        call_clone
+            .conditions
+            .check(&call_clone, &Resolved::Found(FoundNode { node: node.clone(), entry: None }))?;
         Ok(node)
     };
-    let node = call.lane.call(find).await?;
-    get::file(call, &node, call.place.name(&call.service.settings.projects)).await
+    let node = call.queue.call(find).await?;
+    get::file(call, &node, call.url.name(&call.service.settings.projects)).await
 }

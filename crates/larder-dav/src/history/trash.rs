@@ -1,97 +1,104 @@
-//! Deleted files: finds them, brings them back, and deletes them for good.
+//! Finds, restores and permanently deletes items in the trash.
 
 use crate::call::DavCall;
 use crate::failure::Failure;
 use crate::path::ParsedUrl;
 use http::StatusCode;
-use larder_core::name::DEPTH_MAX;
+use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{Error, ErrorKind, Node, NodeId, Result, Role};
 use larder_drive::{Drive, is_in_tree};
 use larder_store::catalog::Deleted;
 
-/// The most names that a restored file may get if its own is taken.
-const NAMES_MAX: usize = 100;
+/// The maximum number of names to try when a restored file's own name is taken.
+const MAX_NAME_ATTEMPTS: usize = 100;
 
-/// Returns a deleted node, and the deletion that took it out of the tree: its own, or that of a folder above
-/// it.
+/// Returns a deleted node and the deletion that removed it from the tree, which may be the deletion of an
+/// ancestor folder.
 ///
 /// # Errors
-/// `NotFound` if it is not deleted.
+/// `NotFound` if the node is not deleted.
 pub(super) fn find(drive: &Drive, id: NodeId) -> Result<(Node, Deleted)> {
     let node = drive.node(id)?;
-    let mut top = node.clone();
-    for _ in 0..=DEPTH_MAX {
-        if top.nlink == 0 {
-            return Ok((node, drive.history().deletion_of(top.id)?));
+    let mut ancestor = node.clone();
+    for _ in 0..=MAX_PATH_DEPTH {
+        if ancestor.nlink == 0 {
+            return Ok((node, drive.history().find_deletion(ancestor.id)?));
         }
-        if top.id == NodeId::ROOT {
+        if ancestor.id == NodeId::ROOT {
             break;
         }
-        top = drive.node(top.parent)?;
+        ancestor = drive.node(ancestor.parent)?;
     }
     Err(Error::not_found("the file is not deleted"))
 }
 
-/// Returns the deletion of a node whose folder exists.
+/// Returns the deletion record of a node. Fails with 409 if the node's parent folder is deleted too.
 fn own_deletion(drive: &Drive, id: NodeId) -> Result<Deleted, Failure> {
-    let (_, gone) = find(drive, id)?;
-    if gone.node != id || !is_in_tree(drive.catalog(), gone.parent)? {
-        let what = "this is in a deleted folder: restore that, or delete it for good";
-        return Err(Failure::new(StatusCode::CONFLICT, what));
+    let (_, deleted) = find(drive, id)?;
+    if deleted.node != id || !is_in_tree(drive.catalog(), deleted.parent)? {
+        let message = "this is inside a deleted folder: restore or permanently delete that folder instead";
+        return Err(Failure::new(StatusCode::CONFLICT, message));
     }
-    Ok(gone)
+    Ok(deleted)
 }
 
-/// Brings a deleted file or folder back to its folder. If its name is taken, it gets one with a number,
-/// because clients cannot choose another.
+/// Restores a deleted file or folder to its original folder. If the name is taken, a number is added to it,
+/// because clients have no way to choose another name.
 pub(super) fn restore(call: &DavCall, id: NodeId) -> Result<(), Failure> {
     let drive = &call.service.drive;
-    let gone = own_deletion(drive, id)?;
+    let deleted = own_deletion(drive, id)?;
     let actor = call.actor();
-    let mut to = None;
-    for number in 2..=NAMES_MAX {
-        match drive.history().undelete(&actor, &gone, to.as_ref()) {
+    let mut destination = None;
+    for number in 2..=MAX_NAME_ATTEMPTS {
+        match drive.history().undelete(&actor, &deleted, destination.as_ref()) {
             Err(error) if error.kind() == ErrorKind::Exists => {
-                let name = gone.name.labelled(&number.to_string())?;
-                to = Some(drive.path_of(gone.parent)?.join(name));
+                let name = deleted.name.with_label(&number.to_string())?;
+                destination = Some(drive.path_of(deleted.parent)?.join(name));
             }
             restored => return Ok(restored.map(drop)?),
         }
     }
-    Err(Failure::new(StatusCode::CONFLICT, format!("{NAMES_MAX} names for {} are taken", gone.name)))
+    Err(Failure::new(
+        StatusCode::CONFLICT,
+        format!("{MAX_NAME_ATTEMPTS} names for {} are taken", deleted.name),
+    ))
 }
 
-/// Deletes a deleted file or folder for good.
+/// Permanently deletes a file or folder in the trash.
 pub(super) fn purge(call: &DavCall, id: NodeId) -> Result<(), Failure> {
     if call.role() != Role::Owner {
-        return Err(only_owners());
+        return Err(owner_required());
     }
     let drive = &call.service.drive;
     Ok(drive.history().purge_deleted(&call.actor(), &own_deletion(drive, id)?)?)
 }
 
-/// Deletes all deleted files for good, in the projects where the user may do that.
+/// Empties the trash of every project in which the user has the owner role. Fails with 403 if there is no
+/// such project.
 pub(super) fn purge_all(call: &DavCall) -> Result<(), Failure> {
-    let mut is_allowed = false;
+    let mut owns_any_project = false;
     for project in 0..call.service.settings.projects.len() {
-        let service = call.service.clone().about(&ParsedUrl::root(project));
+        let service = call.service.clone().for_url(&ParsedUrl::root(project));
         if service.role(&call.user) != Role::Owner {
             continue;
         }
-        is_allowed = true;
+        owns_any_project = true;
         let mut after = None;
         loop {
-            // Many pages take long, and the user may lose access meanwhile.
-            call.lane.check_account()?;
+            // A large trash takes a long time, and the user may lose access in the meantime.
+            call.queue.check_account()?;
             after = service.drive.history().purge_all_deleted(&call.actor(), after.as_ref())?;
             if after.is_none() {
                 break;
             }
         }
     }
-    if is_allowed { Ok(()) } else { Err(only_owners()) }
+    if owns_any_project { Ok(()) } else { Err(owner_required()) }
 }
 
-fn only_owners() -> Failure {
-    Failure::new(StatusCode::FORBIDDEN, "only owners may delete files for good, with a token that allows it")
+fn owner_required() -> Failure {
+    Failure::new(
+        StatusCode::FORBIDDEN,
+        "only owners can permanently delete files, and only with a token that allows it",
+    )
 }

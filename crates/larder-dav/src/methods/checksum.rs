@@ -1,36 +1,36 @@
-//! The OC-Checksum header: the client's checksum of a body, verified before the content is
-//! published.
+//! The OC-Checksum header, which carries the client's checksum of an upload. It is verified before the
+//! content is published.
 //!
-//! A verified checksum is stored with the entity tag of its content and served as the property
-//! `checksums`, so that rclone can compare files without a download. If rclone takes the server for
-//! ownCloud, it sends SHA-1 but compares by MD5, and by size alone if MD5 is missing. Both are
-//! therefore stored, as ownCloud does. Source: ownCloud, "Checksums in oc:checksums".
+//! A verified checksum is stored together with the content's entity tag and served as the `checksums`
+//! property, so that rclone can compare files without downloading them. In ownCloud mode, rclone sends SHA-1
+//! but compares by MD5, falling back to the size if there is no MD5. Both are therefore stored, as ownCloud
+//! does. Source: ownCloud, "Checksums in oc:checksums".
 
 use crate::conditions::{etag, tag};
-use crate::dead;
+use crate::dead_properties;
 use crate::failure::Failure;
-use crate::xml_lexis::PropName;
-use larder_core::{Head, Node, hex};
+use crate::xml_names::PropName;
+use larder_core::{ManifestRoot, Node, hex};
 use larder_drive::Drive;
 use md5::Digest;
 
 /// The XML namespace of the property.
-pub(crate) const OWNCLOUD: &str = "http://owncloud.org/ns";
+pub(crate) const OWNCLOUD_NAMESPACE: &str = "http://owncloud.org/ns";
 
 /// Hashes a body while it is received.
 pub(crate) struct ChecksumVerifier {
-    /// The client's checksum, and the checksums that are stored with it.
-    sums: Vec<Sum>,
-    name: &'static str,
-    want: String,
+    /// The hashers for the client's algorithm and for any others that are stored with it.
+    hashers: Vec<Hasher>,
+    algorithm: &'static str,
+    expected: String,
 }
 
-struct Sum {
-    name: &'static str,
-    state: SumState,
+struct Hasher {
+    algorithm: &'static str,
+    state: HasherState,
 }
 
-enum SumState {
+enum HasherState {
     Sha1(sha1::Sha1),
     Sha256(sha2::Sha256),
     Md5(md5::Md5),
@@ -39,39 +39,43 @@ enum SumState {
 }
 
 const ADLER_MODULUS: u32 = 65_521;
-/// The most bytes whose sums fit in 32 bits before the modulus is taken. Source: zlib, NMAX.
-const ADLER_RUN: usize = 5552;
+/// The maximum number of bytes that can be summed in 32 bits before reducing by the modulus (zlib's NMAX).
+const ADLER_BLOCK_BYTES: usize = 5552;
 
 impl ChecksumVerifier {
-    /// Parses `SHA1:hex`, the first known algorithm of several; `None` if all are unknown.
+    /// Parses a header such as `SHA1:hex`. If it lists several checksums, the first supported one is used.
+    /// Returns `None` if none is supported.
     pub(crate) fn parse(header: &str) -> Option<Self> {
-        header.split_whitespace().find_map(|one| {
-            let (name, want) = one.split_once(':')?;
-            let sums = match name.to_ascii_uppercase().as_str() {
+        header.split_whitespace().find_map(|entry| {
+            let (algorithm, expected) = entry.split_once(':')?;
+            let hashers = match algorithm.to_ascii_uppercase().as_str() {
                 "SHA1" | "MD5" => vec![
-                    Sum { name: "SHA1", state: SumState::Sha1(sha1::Sha1::default()) },
-                    Sum { name: "MD5", state: SumState::Md5(md5::Md5::default()) },
+                    Hasher { algorithm: "SHA1", state: HasherState::Sha1(sha1::Sha1::default()) },
+                    Hasher { algorithm: "MD5", state: HasherState::Md5(md5::Md5::default()) },
                 ],
                 "SHA256" | "SHA-256" => {
-                    vec![Sum { name: "SHA256", state: SumState::Sha256(sha2::Sha256::default()) }]
+                    vec![Hasher { algorithm: "SHA256", state: HasherState::Sha256(sha2::Sha256::default()) }]
                 }
-                "ADLER32" => vec![Sum { name: "ADLER32", state: SumState::Adler32(1, 0) }],
+                "ADLER32" => vec![Hasher { algorithm: "ADLER32", state: HasherState::Adler32(1, 0) }],
                 _ => return None,
             };
-            let canonical =
-                sums.iter().find(|sum| sum.name.eq_ignore_ascii_case(name)).or(sums.first())?.name;
-            Some(Self { sums, name: canonical, want: want.to_ascii_lowercase() })
+            let canonical = hashers
+                .iter()
+                .find(|sum| sum.algorithm.eq_ignore_ascii_case(algorithm))
+                .or(hashers.first())?
+                .algorithm;
+            Some(Self { hashers, algorithm: canonical, expected: expected.to_ascii_lowercase() })
         })
     }
 
-    /// Returns true if the client's checksum is among `known` ones in the format of the header.
-    pub(crate) fn is_in(&self, known: &str) -> bool {
-        let wanted = format!("{}:{}", self.name, self.want);
-        known.split(' ').any(|one| one == wanted)
+    /// Returns true if `checksums`, a list in the header's format, contains the client's checksum.
+    pub(crate) fn is_listed_in(&self, checksums: &str) -> bool {
+        let wanted = format!("{}:{}", self.algorithm, self.expected);
+        checksums.split(' ').any(|entry| entry == wanted)
     }
 
     pub(crate) fn update(&mut self, bytes: &[u8]) {
-        self.sums.iter_mut().for_each(|sum| sum.state.update(bytes));
+        self.hashers.iter_mut().for_each(|sum| sum.state.update(bytes));
     }
 
     /// Verifies the client's checksum and returns all computed ones, in the format of the header.
@@ -79,27 +83,28 @@ impl ChecksumVerifier {
     /// # Errors
     /// 400 if the body does not match the client's checksum.
     pub(crate) fn verify(self) -> Result<String, Failure> {
-        let mut known = Vec::with_capacity(self.sums.len());
-        for Sum { name, state } in self.sums {
-            let have = state.hex();
-            if name == self.name && have != self.want {
-                let fault = format!("checksum mismatch: {name} of the body is {have}, not {}", self.want);
-                return Err(Failure::bad_request(fault));
+        let mut checksums = Vec::with_capacity(self.hashers.len());
+        for Hasher { algorithm, state } in self.hashers {
+            let actual = state.hex();
+            if algorithm == self.algorithm && actual != self.expected {
+                let message =
+                    format!("checksum mismatch: {algorithm} of the body is {actual}, not {}", self.expected);
+                return Err(Failure::bad_request(message));
             }
-            known.push(format!("{name}:{have}"));
+            checksums.push(format!("{algorithm}:{actual}"));
         }
-        Ok(known.join(" "))
+        Ok(checksums.join(" "))
     }
 }
 
-impl SumState {
+impl HasherState {
     fn update(&mut self, bytes: &[u8]) {
         match self {
-            SumState::Sha1(state) => sha1::Digest::update(state, bytes),
-            SumState::Sha256(state) => sha2::Digest::update(state, bytes),
-            SumState::Md5(state) => state.update(bytes),
-            SumState::Adler32(a, b) => {
-                for run in bytes.chunks(ADLER_RUN) {
+            HasherState::Sha1(state) => sha1::Digest::update(state, bytes),
+            HasherState::Sha256(state) => sha2::Digest::update(state, bytes),
+            HasherState::Md5(state) => state.update(bytes),
+            HasherState::Adler32(a, b) => {
+                for run in bytes.chunks(ADLER_BLOCK_BYTES) {
                     for byte in run {
                         *a += u32::from(*byte);
                         *b += *a;
@@ -113,25 +118,28 @@ impl SumState {
 
     fn hex(self) -> String {
         match self {
-            SumState::Sha1(state) => hex::digits(&sha1::Digest::finalize(state)),
-            SumState::Sha256(state) => hex::digits(&sha2::Digest::finalize(state)),
-            SumState::Md5(state) => hex::digits(&state.finalize()),
-            SumState::Adler32(a, b) => format!("{:08x}", (b << 16) | a),
+            HasherState::Sha1(state) => hex::encode(&sha1::Digest::finalize(state)),
+            HasherState::Sha256(state) => hex::encode(&sha2::Digest::finalize(state)),
+            HasherState::Md5(state) => hex::encode(&state.finalize()),
+            HasherState::Adler32(a, b) => format!("{:08x}", (b << 16) | a),
         }
     }
 }
 
 fn key() -> Vec<u8> {
-    dead::key(&PropName::new(OWNCLOUD, "checksums").expect("`checksums` is a valid name"))
+    dead_properties::key(
+        &PropName::new(OWNCLOUD_NAMESPACE, "checksums").expect("`checksums` is a valid name"),
+    )
 }
 
-/// Returns the name and the value of the attribute that stores verified checksums of a content.
-pub(crate) fn attribute(head: &Head, checksum: &str) -> (Vec<u8>, Vec<u8>) {
-    (key(), format!("{} {checksum}", tag(head)).into_bytes())
+/// Returns the name and value of the extended attribute that stores the verified checksums of the content
+/// with the manifest root `root`.
+pub(crate) fn attribute(root: &ManifestRoot, checksum: &str) -> (Vec<u8>, Vec<u8>) {
+    (key(), format!("{} {checksum}", tag(root)).into_bytes())
 }
 
 /// Returns the stored checksums of the current content of `node`.
-pub(crate) fn kept(drive: &Drive, node: &Node) -> Option<String> {
+pub(crate) fn stored(drive: &Drive, node: &Node) -> Option<String> {
     let value = String::from_utf8(drive.catalog().xattr(node.id, &key()).ok()?).ok()?;
     let (tag, checksum) = value.split_once(' ')?;
     (etag(node)? == tag).then(|| checksum.to_owned())
@@ -142,7 +150,7 @@ mod tests {
     use super::*;
     use larder_testkit::fuzz_text;
 
-    fn holds(header: &str) -> bool {
+    fn verifies(header: &str) -> bool {
         let mut sum = ChecksumVerifier::parse(header).expect("the kind is known");
         sum.update(b"Wiki");
         sum.update(b"pedia");
@@ -151,16 +159,16 @@ mod tests {
 
     #[test]
     fn only_matching_checksums_are_accepted() {
-        assert!(holds("ADLER32:11E60398"));
-        assert!(holds("SHA1:664add438097fbd4307f814de8e62a10f8905588"));
-        assert!(holds("MD5:9c677286866aad38f8e9b660f5411814"));
-        assert!(holds("CRC7:1 SHA256:d38b38a2dd476e045c299e8ee5d6466834456d97bd592a71746b423a6a05f386"));
-        assert!(!holds("SHA1:00"));
+        assert!(verifies("ADLER32:11E60398"));
+        assert!(verifies("SHA1:664add438097fbd4307f814de8e62a10f8905588"));
+        assert!(verifies("MD5:9c677286866aad38f8e9b660f5411814"));
+        assert!(verifies("CRC7:1 SHA256:d38b38a2dd476e045c299e8ee5d6466834456d97bd592a71746b423a6a05f386"));
+        assert!(!verifies("SHA1:00"));
         assert!(ChecksumVerifier::parse("CRC7:1").is_none());
     }
 
     #[test]
-    fn no_checksum_panics() {
+    fn parsing_never_panics() {
         fuzz_text(&["SHA1:00ff MD5:00", "CRC7:1 ADLER32:11E60398"], |header| {
             ChecksumVerifier::parse(header).map(ChecksumVerifier::verify)
         });

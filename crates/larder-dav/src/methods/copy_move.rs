@@ -1,52 +1,54 @@
-//! COPY and MOVE: the result appears in one commit, which also replaces an existing target. Source: RFC 4918
-//! § 9.8 and § 9.9.
+//! COPY and MOVE. The result appears in a single commit, which also replaces any existing destination. See
+//! RFC 4918 § 9.8 and § 9.9.
 //!
-//! COPY also works between projects. MOVE does not, because the file would lose its history. Clients of
-//! Nextcloud do not know projects, so for them it is a copy, after which the source is deleted.
+//! COPY works across projects. MOVE does not, because the file would lose its history. The exception is
+//! Nextcloud clients, which are unaware of projects: for them, a cross-project MOVE copies the source and
+//! then deletes it.
 
 use crate::Service;
 use crate::body::Body;
-use crate::call::{DavCall, Depth, only_reads};
+use crate::call::{DavCall, Depth, read_only_error};
 use crate::failure::Failure;
-use crate::methods::get::value;
+use crate::methods::get::header_value;
 use crate::path::{self, FinalSymlink, FoundNode, ParsedUrl, Resolved};
 use http::header;
 use http::{Response, StatusCode, Uri};
 use larder_core::{Error, ErrorKind, Location, Node, Result, Role};
-use larder_drive::{Actor, Copier, CopyDepth, Destination, SeenNode, is_within, retry_on_conflict};
+use larder_drive::{Actor, Copier, CopyDepth, Destination, NodeSnapshot, is_within, retry_on_conflict};
 use larder_store::Expect;
 use larder_store::catalog::Replace;
 use std::cell::Cell;
 use std::sync::Arc;
 
-/// The most attempts at a move to another project if its source changes all the time. Each copy that was made
-/// for nothing stays among the deleted files.
-const MOVES_MAX: u32 = 10;
+/// The maximum number of attempts at a cross-project move whose source keeps changing. Each discarded copy
+/// ends up in the trash.
+const MAX_MOVE_ATTEMPTS: u32 = 10;
 
-/// Answers COPY and MOVE.
+/// Handles COPY and MOVE.
 pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Failure> {
-    let moves = call.method().as_str() == "MOVE";
-    let place = destination(&call);
-    let service = place.as_ref().map_or_else(|_| call.service.clone(), |to| call.service.clone().about(to));
-    let is_elsewhere = !Arc::ptr_eq(&service.drive, &call.service.drive);
-    // A copy changes only the project to which it goes.
-    if moves || !is_elsewhere {
-        call.may_write()?;
+    let is_move = call.method().as_str() == "MOVE";
+    let parsed = destination(&call);
+    let service =
+        parsed.as_ref().map_or_else(|_| call.service.clone(), |to| call.service.clone().for_url(to));
+    let is_cross_project = !Arc::ptr_eq(&service.drive, &call.service.drive);
+    // A copy modifies only the destination project.
+    if is_move || !is_cross_project {
+        call.check_writable()?;
     }
-    if moves && is_elsewhere && !call.service.is_nextcloud() {
-        let what = "files cannot be moved to another project: copy them there, and then delete them here";
-        return Err(Failure::new(StatusCode::BAD_GATEWAY, what));
+    if is_move && is_cross_project && !call.service.is_nextcloud() {
+        let message = "files cannot be moved to another project: copy them there, and then delete them here";
+        return Err(Failure::new(StatusCode::BAD_GATEWAY, message));
     }
-    if is_elsewhere && service.role(&call.user) == Role::Viewer {
-        return Err(only_reads());
+    if is_cross_project && service.role(&call.user) == Role::Viewer {
+        return Err(read_only_error());
     }
-    let url = place?;
-    let replace = match call.text("overwrite")? {
+    let url = parsed?;
+    let replace = match call.header_text("overwrite")? {
         None | Some("T" | "t") => Replace::Tree,
         Some("F" | "f") => Replace::Nothing,
         Some(_) => return Err(Failure::bad_request("invalid Overwrite header: expected T or F")),
     };
-    let depth = match (call.depth()?, moves) {
+    let depth = match (call.depth()?, is_move) {
         (None | Some(Depth::Infinity), _) => CopyDepth::Infinity,
         (Some(Depth::Zero), false) => CopyDepth::Zero,
         // Source: RFC 4918 § 9.9.2 for MOVE, § 9.8.3 for COPY.
@@ -54,121 +56,127 @@ pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Fail
             return Err(Failure::bad_request("invalid Depth header: expected infinity, or 0 for COPY"));
         }
     };
-    let lane = call.lane.clone();
-    let to = Target { url, replace, service, is_elsewhere };
-    // If another writer interferes, both ends and the preconditions are checked again: a client
-    // could not handle that conflict.
+    let queue = call.queue.clone();
+    let to = Target { url, replace, service, is_cross_project };
+    // On a concurrent change, resolve both URLs and check the preconditions again, because clients cannot
+    // handle such a conflict themselves.
     let work = move || {
         let actor = Actor { is_owner: to.service.role(&call.user) == Role::Owner, ..call.actor() };
-        // A large copy takes minutes, in which the user may lose access.
-        let permission = || call.lane.check_account();
-        let copier = if to.is_elsewhere {
+        // A large copy can take minutes, during which the user may lose access.
+        let permission = || call.queue.check_account();
+        let copier = if to.is_cross_project {
             to.service.drive.copier_from(&call.service.drive, &actor)
         } else {
             call.service.drive.copier(&actor)
         };
-        let mut copier = copier.permitted_by(&permission);
-        let moves_left = Cell::new(MOVES_MAX);
-        let may_retry = |failure: &Failure| failure.is_concurrent_change() && moves_left.get() > 0;
+        let mut copier = copier.with_permission_check(&permission);
+        let move_attempts_left = Cell::new(MAX_MOVE_ATTEMPTS);
+        let may_retry = |failure: &Failure| failure.is_concurrent_change() && move_attempts_left.get() > 0;
         retry_on_conflict(may_retry, || {
-            if moves && to.is_elsewhere {
-                moves_left.set(moves_left.get() - 1);
-                move_elsewhere(&call, &to, &actor, &mut copier)
-            } else if moves {
+            if is_move && to.is_cross_project {
+                move_attempts_left.set(move_attempts_left.get() - 1);
+                move_across_projects(&call, &to, &actor, &mut copier)
+            } else if is_move {
                 rename(&call, &to)
             } else {
                 copy(&call, &to, depth, &mut copier)
             }
         })
     };
-    lane.change(work).await
+    queue.call_checked(work).await
 }
 
-/// The target of a request, and the kind of node that it may replace.
+/// The destination of a request, and the kind of node that it may replace.
 struct Target {
     url: ParsedUrl,
     replace: Replace,
-    /// The service for the project of the URL.
+    /// The service for the destination's project.
     service: Arc<Service>,
-    /// True if that is another project than that of the source.
-    is_elsewhere: bool,
+    /// True if the destination is in a different project from the source.
+    is_cross_project: bool,
 }
 
 /// Parses the Destination header.
 fn destination(call: &DavCall) -> Result<ParsedUrl, Failure> {
-    let text = call.text("destination")?.ok_or_else(|| Failure::bad_request("missing Destination header"))?;
-    // The parser drops a fragment, and a path has no query: the rest would name another resource.
+    let text =
+        call.header_text("destination")?.ok_or_else(|| Failure::bad_request("missing Destination header"))?;
+    // The parser would drop a fragment or query, and the remaining path would name a different resource.
     if text.contains(['#', '?']) {
         return Err(Failure::bad_request("invalid Destination header: write `#` as %23 and `?` as %3F"));
     }
     let uri: Uri =
         text.parse().map_err(|_| Failure::bad_request("invalid Destination header: expected a URL"))?;
-    let elsewhere = || Failure::new(StatusCode::BAD_GATEWAY, "Destination is not on this server");
-    if uri.authority().is_some_and(|authority| !call.is_own(authority)) {
-        return Err(elsewhere());
+    let other_server = || Failure::new(StatusCode::BAD_GATEWAY, "Destination is not on this server");
+    if uri.authority().is_some_and(|authority| !call.is_own_authority(authority)) {
+        return Err(other_server());
     }
-    let place = path::parse(&uri, &call.service.settings.prefix, &call.service.settings.projects);
-    let place = place
-        .map_err(|failure| if failure.status() == StatusCode::NOT_FOUND { elsewhere() } else { failure })?;
-    if matches!(place, ParsedUrl::Site | ParsedUrl::Top) {
+    let url = path::parse(&uri, &call.service.settings.prefix, &call.service.settings.projects);
+    let url =
+        url.map_err(
+            |failure| if failure.status() == StatusCode::NOT_FOUND { other_server() } else { failure },
+        )?;
+    if matches!(url, ParsedUrl::ServerRoot | ParsedUrl::ProjectList) {
         return Err(Failure::new(StatusCode::FORBIDDEN, "projects cannot be created over WebDAV"));
     }
-    Ok(place)
+    Ok(url)
 }
 
 /// The resolved source and destination of a permitted change.
-struct Ends {
+struct Endpoints {
     source: FoundNode,
     to: Location,
-    /// The folder and name of the destination are taken.
+    /// True if the destination already exists.
     replaces: bool,
-    /// Expectations of the commit, so that the preconditions still hold at that moment. A commit in another
-    /// project cannot expect anything of the source.
+    /// The expectations to attach to the commit, so that the preconditions still hold at commit time. A
+    /// commit in another project cannot have expectations about the source.
     expect: Vec<Expect>,
 }
 
-fn ends(call: &DavCall, to: &Target, last: FinalSymlink) -> Result<Ends, Failure> {
-    call.steps.begin(false);
-    let resolved = call.resolve(last)?;
+fn resolve_endpoints(call: &DavCall, to: &Target, final_symlink: FinalSymlink) -> Result<Endpoints, Failure> {
+    call.lookup_budget.reset(false);
+    let resolved = call.resolve(final_symlink)?;
     call.conditions.check(call, &resolved)?;
-    let expect = if to.is_elsewhere { Vec::new() } else { call.conditions.expectations(&resolved) };
-    let Resolved::Known(source) = resolved else {
+    let expect = if to.is_cross_project { Vec::new() } else { call.conditions.expectations(&resolved) };
+    let Resolved::Found(source) = resolved else {
         return Err(Error::not_found(call.head.uri.path()).into());
     };
     let service = &call.service;
-    let same = || {
+    let overlap_error = || {
         Failure::new(StatusCode::FORBIDDEN, "source and destination are the same, or one contains the other")
     };
-    let (place, replaces) = match to.url.resolve(service, &call.steps, FinalSymlink::Keep)? {
-        Resolved::Free { parent, name } => ((parent, name), false),
-        Resolved::Known(FoundNode { entry: Some(entry), node }) => {
-            if !to.is_elsewhere && node.id == source.node.id && source.entry.as_ref() == Some(&entry) {
-                return Err(same());
+    let (location, replaces) = match to.url.resolve(service, &call.lookup_budget, FinalSymlink::Keep)? {
+        Resolved::Vacant { parent, name } => ((parent, name), false),
+        Resolved::Found(FoundNode { entry: Some(entry), node }) => {
+            if !to.is_cross_project && node.id == source.node.id && source.entry.as_ref() == Some(&entry) {
+                return Err(overlap_error());
             }
             (entry, true)
         }
-        Resolved::Known(_) | Resolved::Top if to.is_elsewhere => {
+        Resolved::Found(_) | Resolved::ProjectList if to.is_cross_project => {
             return Err(Failure::new(StatusCode::FORBIDDEN, "a project cannot be replaced"));
         }
-        Resolved::Known(_) | Resolved::Top => return Err(same()),
-        Resolved::Nowhere => {
-            return Err(Failure::new(StatusCode::CONFLICT, "the folder of Destination does not exist"));
+        Resolved::Found(_) | Resolved::ProjectList => return Err(overlap_error()),
+        Resolved::MissingParent => {
+            return Err(Failure::new(
+                StatusCode::CONFLICT,
+                "the parent folder of Destination does not exist",
+            ));
         }
     };
     if replaces && to.replace == Replace::Nothing {
         return Err(Failure::new(StatusCode::PRECONDITION_FAILED, "Destination exists and Overwrite is F"));
     }
-    Ok(Ends { source, to: place, replaces, expect })
+    Ok(Endpoints { source, to: location, replaces, expect })
 }
 
-/// Translates an error of the drive. `Invalid` means that one end contains the other.
-fn refused(error: Error, replace: Replace) -> Failure {
+/// Translates a drive error. `Invalid` means that the source contains the destination, or vice versa.
+fn map_error(error: Error, replace: Replace) -> Failure {
     match error.kind() {
         ErrorKind::Invalid => Failure::new(StatusCode::FORBIDDEN, error.to_string()),
         ErrorKind::Exists if replace == Replace::Nothing => {
             Failure::new(StatusCode::PRECONDITION_FAILED, error.to_string())
         }
-        ErrorKind::NotFound => Failure::new(StatusCode::CONFLICT, error.to_string()).disturbed(),
+        ErrorKind::NotFound => Failure::new(StatusCode::CONFLICT, error.to_string()).concurrent_change(),
         _ => error.into(),
     }
 }
@@ -179,85 +187,96 @@ fn copy(
     depth: CopyDepth,
     copier: &mut Copier<'_>,
 ) -> Result<Response<Body>, Failure> {
-    let (ends, _) = make_copy(call, to, depth, copier)?;
-    answer(call, &to.url, ends.replaces, ends.source.node.is_folder())
+    let (endpoints, _) = make_copy(call, to, depth, copier)?;
+    response(call, &to.url, endpoints.replaces, endpoints.source.node.is_folder())
 }
 
-/// Copies a resource. Returns both ends, and the copy.
+/// Copies a resource. Returns the resolved source and destination, and the new node.
 fn make_copy(
     call: &DavCall,
     to: &Target,
     depth: CopyDepth,
     copier: &mut Copier<'_>,
-) -> Result<(Ends, Node), Failure> {
-    let mut ends = ends(call, to, FinalSymlink::Follow)?;
-    let expect = std::mem::take(&mut ends.expect);
-    let destination = Destination { to: ends.to.clone(), replace: to.replace, expect };
-    let copied = copier.copy(ends.source.node.id, depth, destination);
-    Ok((ends, copied.map_err(|error| refused(error, to.replace))?))
+) -> Result<(Endpoints, Node), Failure> {
+    let mut endpoints = resolve_endpoints(call, to, FinalSymlink::Follow)?;
+    let expect = std::mem::take(&mut endpoints.expect);
+    let destination = Destination { to: endpoints.to.clone(), replace: to.replace, expect };
+    let copied = copier.copy(endpoints.source.node.id, depth, destination);
+    Ok((endpoints, copied.map_err(|error| map_error(error, to.replace))?))
 }
 
-/// Copies a resource to another project, and then deletes it here. If it has changed meanwhile, it stays, and
-/// the copy goes. `actor` is the user in the other project.
-fn move_elsewhere(
+/// Copies a resource to another project and then deletes the source. If the source has changed in the
+/// meantime, it is kept and the copy is removed. `actor` is the user as an actor in the destination project.
+fn move_across_projects(
     call: &DavCall,
     to: &Target,
     actor: &Actor,
     copier: &mut Copier<'_>,
 ) -> Result<Response<Body>, Failure> {
-    call.steps.begin(false);
+    call.lookup_budget.reset(false);
     let drive = &call.service.drive;
-    let Resolved::Known(FoundNode { node, entry }) = call.resolve(FinalSymlink::Keep)? else {
+    let Resolved::Found(FoundNode { node, entry }) = call.resolve(FinalSymlink::Keep)? else {
         return Err(Error::not_found(call.head.uri.path()).into());
     };
     let entry = entry.ok_or_else(|| Failure::new(StatusCode::FORBIDDEN, "projects cannot be moved"))?;
-    // Otherwise a lock on the source would be noticed only after the copy.
+    // Check the locks on the source and its parent first. Otherwise they would be noticed only after the copy
+    // has been made.
     drive.locks().check(&call.actor(), entry.0, false)?;
     drive.locks().check(&call.actor(), node.id, true)?;
-    let source = SeenNode::new(drive, node, entry)?;
-    let (ends, copy) = make_copy(call, to, CopyDepth::Infinity, copier)?;
-    let copy = SeenNode::new(&to.service.drive, copy, ends.to);
+    let source = NodeSnapshot::new(drive, node, entry)?;
+    let (endpoints, copy) = make_copy(call, to, CopyDepth::Infinity, copier)?;
+    let copy = NodeSnapshot::new(&to.service.drive, copy, endpoints.to);
     if let Err(error) = source.remove(&call.actor()) {
-        // With `Overwrite: F`, the next attempt needs a free name. After some errors, the source may be gone.
-        if !ends.replaces
-            && source.is_there()
+        // Remove the copy, because with `Overwrite: F` the next attempt needs the destination to be free.
+        // Check that the source still exists first, because after some errors it may have been deleted
+        // anyway.
+        if !endpoints.replaces
+            && source.still_exists()
             && let Ok(copy) = copy
         {
-            // If another user has changed the copy by now, it stays.
+            // The copy is kept if another user has changed it in the meantime.
             let _ = copy.remove(actor);
         }
         return Err(error.into());
     }
-    answer(call, &to.url, ends.replaces, ends.source.node.is_folder())
+    response(call, &to.url, endpoints.replaces, endpoints.source.node.is_folder())
 }
 
 fn rename(call: &DavCall, to: &Target) -> Result<Response<Body>, Failure> {
-    let ends = ends(call, to, FinalSymlink::Keep)?;
-    let from =
-        ends.source.entry.ok_or_else(|| Failure::new(StatusCode::FORBIDDEN, "projects cannot be moved"))?;
+    let endpoints = resolve_endpoints(call, to, FinalSymlink::Keep)?;
+    let from = endpoints
+        .source
+        .entry
+        .ok_or_else(|| Failure::new(StatusCode::FORBIDDEN, "projects cannot be moved"))?;
     let drive = &call.service.drive;
-    let target = if ends.replaces { Some(drive.lookup(ends.to.0, &ends.to.1)?.id) } else { None };
+    let target =
+        if endpoints.replaces { Some(drive.lookup(endpoints.to.0, &endpoints.to.1)?.id) } else { None };
     // Replacing a folder that contains the source would delete the source too.
     if target.map_or(Ok(false), |target| is_within(drive.catalog(), from.0, target))? {
         return Err(Failure::new(StatusCode::FORBIDDEN, "Destination contains the source"));
     }
-    let source = ends.source.node.id;
-    let destination = Destination { to: ends.to, replace: to.replace, expect: ends.expect };
+    let source = endpoints.source.node.id;
+    let destination = Destination { to: endpoints.to, replace: to.replace, expect: endpoints.expect };
     let renamed = if target == Some(source) {
-        drive.join(&call.actor(), source, from, destination)
+        drive.rename_onto_hard_link(&call.actor(), source, from, destination)
     } else {
         drive.rename_node(&call.actor(), source, from, destination)
     };
-    renamed.map_err(|error| refused(error, to.replace))?;
-    answer(call, &to.url, ends.replaces, ends.source.node.is_folder())
+    renamed.map_err(|error| map_error(error, to.replace))?;
+    response(call, &to.url, endpoints.replaces, endpoints.source.node.is_folder())
 }
 
-fn answer(call: &DavCall, to: &ParsedUrl, replaced: bool, folder: bool) -> Result<Response<Body>, Failure> {
+fn response(
+    call: &DavCall,
+    to: &ParsedUrl,
+    replaced: bool,
+    is_folder: bool,
+) -> Result<Response<Body>, Failure> {
     if replaced {
         return Ok(Body::empty_response(StatusCode::NO_CONTENT));
     }
     let mut response = Body::empty_response(StatusCode::CREATED);
-    let href = to.href(&call.service.settings, folder);
-    response.headers_mut().insert(header::LOCATION, value(href)?);
+    let href = to.href(&call.service.settings, is_folder);
+    response.headers_mut().insert(header::LOCATION, header_value(href)?);
     Ok(response)
 }

@@ -11,34 +11,35 @@ use larder_store::catalog::Unlink;
 use larder_store::{Durability, Expect, Op};
 use std::sync::Arc;
 
-/// Answers DELETE. A body has no meaning and is ignored. Source: RFC 9110 § 9.3.5.
+/// Handles DELETE. Any request body is ignored. See RFC 9110 § 9.3.5.
 pub(crate) async fn delete(call: Arc<DavCall>) -> Result<Response<Body>, Failure> {
-    call.may_write()?;
+    call.check_writable()?;
     if !matches!(call.depth()?, None | Some(Depth::Infinity)) {
         return Err(Failure::bad_request("invalid Depth header: DELETE accepts only infinity"));
     }
-    let lane = call.lane.clone();
-    // If another writer interferes, the URL is resolved and the preconditions are checked again: a
-    // client could not handle that conflict.
-    lane.change(move || retry_on_conflict(Failure::is_concurrent_change, || remove(&call))).await?;
+    let queue = call.queue.clone();
+    // On a concurrent change, resolve the URL and check the preconditions again, because clients cannot
+    // handle such a conflict themselves.
+    queue.call_checked(move || retry_on_conflict(Failure::is_concurrent_change, || remove(&call))).await?;
     Ok(Body::empty_response(StatusCode::NO_CONTENT))
 }
 
-/// Removes the resource that the URL names now.
+/// Resolves the URL and removes the resource that it currently names.
 fn remove(call: &DavCall) -> Result<(), Failure> {
-    call.steps.begin(false);
+    call.lookup_budget.reset(false);
     let resolved = call.resolve(FinalSymlink::Keep)?;
     call.conditions.check(call, &resolved)?;
     let mut expect = call.conditions.expectations(&resolved);
-    let Resolved::Known(FoundNode { node, entry }) = resolved else {
+    let Resolved::Found(FoundNode { node, entry }) = resolved else {
         return Err(Error::not_found(call.head.uri.path()).into());
     };
     let Some((parent, name)) = entry else {
         return Err(Failure::new(StatusCode::FORBIDDEN, "projects cannot be deleted over WebDAV"));
     };
-    // A file that a mount creates under this name from now on must not be deleted.
+    // Require the name to still refer to this node, so that a file that a mount creates under the same name
+    // in the meantime is not deleted.
     expect.push(Expect::Name(parent, name.clone(), Some(node.id)));
-    let op = Op::Unlink { parent, name, what: Unlink::Tree };
+    let op = Op::Unlink { parent, name, mode: Unlink::Tree };
     call.service.drive.commit(&call.actor(), expect, vec![op], Durability::Power)?;
     Ok(())
 }

@@ -1,50 +1,50 @@
-//! A folder as an HTML page for browsers: escaped, without scripts, and streamed without a limit on its
-//! length.
+//! Renders a folder as an HTML page for browsers. The page has no scripts, escapes all names, and is
+//! streamed, so folders can be of any size.
 
-use crate::body::{Batches, Body};
+use crate::body::{BatchSource, Body};
 use crate::call::DavCall;
 use crate::path::ParsedUrl;
-use crate::walk::{BATCH_BYTES, ENTRIES_PER_BATCH_MAX, Walk, WalkStep};
+use crate::walk::{BATCH_BYTES, MAX_ENTRIES_PER_BATCH, Walk, WalkStep};
 use crate::xml_writer::escape;
 use bytes::Bytes;
 use http::{Method, Response};
 use larder_core::{ByteSize, Name, Node, Result, Timestamp, name_text, percent};
-use larder_drive::{Drive, HeldStates, LocalState};
-use larder_pages::{PageKind, page_start};
+use larder_drive::{AvailabilityEstimator, Drive, LocalState};
+use larder_http::pages::{PageKind, page_start};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-const EMPTY: &str = "<tr><td>This folder is empty.</td></tr>\n";
-const TAIL: &str = "</tbody></table></main></body></html>\n";
-/// The extensions of the files of which each server makes thumbnails.
-const PICTURES: [&str; 5] = [".jpg", ".jpeg", ".png", ".webp", ".gif"];
+const EMPTY_ROW: &str = "<tr><td>This folder is empty.</td></tr>\n";
+const PAGE_END: &str = "</tbody></table></main></body></html>\n";
+/// The file extensions for which every server can generate thumbnails.
+const THUMBNAIL_EXTENSIONS: [&str; 5] = [".jpg", ".jpeg", ".png", ".webp", ".gif"];
 
-/// The people who see a page.
+/// Who is viewing a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Audience {
+pub(crate) enum PageAudience {
     /// Members of the project.
     Members,
-    /// People without an account.
-    Strangers,
-    /// Such people, for whom pictures are shown as a wall of thumbnails.
+    /// Visitors without an account.
+    Visitors,
+    /// Visitors without an account, who see images as a thumbnail gallery.
     Gallery,
 }
 
 /// Returns the page of `folder`, or of the list of projects for `None`.
 pub(crate) fn page(call: &DavCall, folder: Option<&Node>) -> Response<Body> {
-    let name = call.place.name(&call.service.settings.projects);
+    let name = call.url.name(&call.service.settings.projects);
     let title = name.map_or("Projects".into(), |name| name.to_string_lossy().into_owned());
-    answer(call, PageKind::Folder, || {
-        let head = head(&title, &link_above(call), "", "");
+    response(call, PageKind::Folder, || {
+        let head = head(&title, &parent_link(call), "", "");
         match folder {
-            Some(folder) => entries(call, folder, head, Audience::Members),
+            Some(folder) => entries(call, folder, head, PageAudience::Members),
             None => projects(call, head),
         }
     })
 }
 
-/// Returns a page of this kind. Its body is made only for GET.
-pub(crate) fn answer(call: &DavCall, kind: PageKind, body: impl FnOnce() -> Body) -> Response<Body> {
+/// Returns a page of the given kind. `body` is not called for HEAD requests.
+pub(crate) fn response(call: &DavCall, kind: PageKind, body: impl FnOnce() -> Body) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     response.headers_mut().extend(kind.headers());
     if call.method() != Method::HEAD {
@@ -53,93 +53,94 @@ pub(crate) fn answer(call: &DavCall, kind: PageKind, body: impl FnOnce() -> Body
     response
 }
 
-/// Returns a page up to the first entry. `above`, `below` and `commands` are HTML above its title, below it
-/// and beside it.
-pub(crate) fn head(title: &str, above: &str, below: &str, commands: &str) -> Vec<u8> {
+/// Returns the HTML that precedes the first entry. `above`, `below` and `actions` are HTML fragments placed
+/// above, below and beside the title.
+pub(crate) fn head(title: &str, above: &str, below: &str, actions: &str) -> Vec<u8> {
     let start = page_start(title, "");
-    let title = escape(&name_text::visible(title));
+    let title = escape(&name_text::sanitize_for_display(title));
     format!(
-        "{start}<div class=\"bar\"><div>{above}<h1>{title}</h1>{below}</div>{commands}</div>\n<table>\
+        "{start}<div class=\"bar\"><div>{above}<h1>{title}</h1>{below}</div>{actions}</div>\n<table>\
          <thead><tr><th>Name</th><th>Size</th><th>Changed (UTC)</th></tr></thead><tbody>\n"
     )
     .into_bytes()
 }
 
-/// Returns the link to the folder above, as HTML: for a project, to the list of projects.
-pub(crate) fn link_above(call: &DavCall) -> String {
-    let ParsedUrl::In { project, path, .. } = &call.place else { return String::new() };
-    let above = match path.split() {
-        Some((path, _)) => ParsedUrl::In { project: *project, path, slash: true },
-        None => ParsedUrl::Top,
+/// Returns an HTML link to the parent folder, or to the project list for a project's root.
+pub(crate) fn parent_link(call: &DavCall) -> String {
+    let ParsedUrl::InProject { project, path, .. } = &call.url else { return String::new() };
+    let parent = match path.split() {
+        Some((path, _)) => ParsedUrl::InProject { project: *project, path, has_trailing_slash: true },
+        None => ParsedUrl::ProjectList,
     };
-    format!("<a href=\"{}\">Folder above</a>", String::from_utf8_lossy(&href(call, &above)))
+    format!("<a href=\"{}\">Parent folder</a>", String::from_utf8_lossy(&href(call, &parent)))
 }
 
-/// Returns the page of a folder after its `head`.
-pub(crate) fn entries(call: &DavCall, folder: &Node, head: Vec<u8>, audience: Audience) -> Body {
+/// Returns the body of a folder's page: `head`, followed by the entries.
+pub(crate) fn entries(call: &DavCall, folder: &Node, head: Vec<u8>, audience: PageAudience) -> Body {
     let drive = call.service.drive.clone();
-    let walk = Walk::new(drive.clone(), folder.id, href(call, &call.place), false).below(call.service.root);
-    let states = HeldStates::default();
-    let page = Page { head: Some(head), is_empty: true, walk, drive, states, audience };
-    Body::feed(call.line(), call.lane.clone(), page, None)
+    let walk =
+        Walk::new(drive.clone(), folder.id, href(call, &call.url), false).confined_to(call.service.root);
+    let estimator = AvailabilityEstimator::default();
+    let page = Page { head: Some(head), is_empty: true, walk, drive, estimator, audience };
+    Body::stream(call.request_line(), call.queue.clone(), page, None)
 }
 
-/// Returns the page of a single file. `about` is text below its name.
-pub(crate) fn single(call: &DavCall, name: &Name, file: &Node, about: &str) -> Body {
+/// Returns the page of a single file. `description` is text below its name.
+pub(crate) fn single_file_page(call: &DavCall, name: &Name, file: &Node, description: &str) -> Body {
     let title = name.to_string_lossy();
     let mut page = head(&title, "", "", "");
-    let mut href = href(call, &call.place);
+    let mut href = href(call, &call.url);
     percent::encode(name.as_bytes(), &mut href);
     let size = ByteSize(file.size_bytes()).to_string();
-    write_row(&mut page, &href, &title, [about, &size, &minute(file.mtime)]);
-    page.extend_from_slice(TAIL.as_bytes());
+    write_row(&mut page, &href, &title, [description, &size, &time_element(file.mtime)]);
+    page.extend_from_slice(PAGE_END.as_bytes());
     Body::whole(page.into())
 }
 
-/// Describes where the content of a file is, if devices have published it; otherwise returns an empty text.
-/// Strangers do not learn the names of the devices. All files of a page share `states`.
-pub(crate) fn place_of(
+/// Describes where a file's content is stored if it is device-hosted, and returns an empty string otherwise.
+/// Device names are shown only to members. `estimator` is shared by all files on a page.
+pub(crate) fn residency_text(
     drive: &Drive,
-    states: &HeldStates,
+    estimator: &AvailabilityEstimator,
     file: &Node,
-    audience: Audience,
+    audience: PageAudience,
 ) -> Result<String> {
-    let held = drive.held().content(file)?;
-    let Some(head) = file.head().filter(|_| held.is_some()) else { return Ok(String::new()) };
-    let place = match states.get(drive.chunks(), head)? {
+    let hosted = drive.hosted().record(file)?;
+    let Some(root) = file.manifest_root().filter(|_| hosted.is_some()) else { return Ok(String::new()) };
+    let residency = match estimator.estimate(drive.chunks(), root)? {
         LocalState::OnlineOnly => "Online-only",
-        LocalState::Partial => "Partly at the server",
-        _ if audience != Audience::Members => "",
-        _ => "At the server",
+        LocalState::Partial => "Partly on the server",
+        _ if audience != PageAudience::Members => "",
+        _ => "On the server",
     };
-    let devices = if audience == Audience::Members { drive.held_by(file)? } else { Vec::new() };
+    let devices = if audience == PageAudience::Members { drive.host_names(file)? } else { Vec::new() };
     if devices.is_empty() {
-        return Ok(place.to_owned());
+        return Ok(residency.to_owned());
     }
-    Ok(format!("{place}, held by {}", devices.join(", ")))
+    Ok(format!("{residency}, hosted by {}", devices.join(", ")))
 }
 
-/// Returns the list of projects after its `head`.
+/// Returns the body of the project list: `head`, followed by the projects.
 fn projects(call: &DavCall, mut head: Vec<u8>) -> Body {
     let projects = &call.service.settings.projects;
     for (index, project) in projects.iter().enumerate() {
-        let place = ParsedUrl::root(index);
-        write_row(&mut head, &href(call, &place), &project.name.to_string_lossy(), ["", "", ""]);
+        let url = ParsedUrl::root(index);
+        write_row(&mut head, &href(call, &url), &project.name.to_string_lossy(), ["", "", ""]);
     }
-    let empty = if projects.is_empty() { EMPTY } else { "" };
+    let empty = if projects.is_empty() { EMPTY_ROW } else { "" };
     head.extend_from_slice(empty.as_bytes());
-    head.extend_from_slice(TAIL.as_bytes());
+    head.extend_from_slice(PAGE_END.as_bytes());
     Body::whole(head.into())
 }
 
-/// Returns the encoded address of a folder.
-fn href(call: &DavCall, place: &ParsedUrl) -> Vec<u8> {
-    place.href(&call.service.settings, true)
+/// Returns the percent-encoded URL path of a folder.
+fn href(call: &DavCall, url: &ParsedUrl) -> Vec<u8> {
+    url.href(&call.service.settings, true)
 }
 
-/// Writes an entry with its encoded address: its name, with the place of its content below it, its size and
-/// the time of its last change.
-fn write_row(out: &mut Vec<u8>, href: &[u8], name: &str, about: [&str; 3]) {
+/// Writes a table row that links to the percent-encoded `href`. `details` holds three texts: the content's
+/// location (shown below the name), the size, and the modification time.
+fn write_row(out: &mut Vec<u8>, href: &[u8], name: &str, details: [&str; 3]) {
     let icon = if href.ends_with(b"/") {
         "<svg class=\"i d\" viewBox=\"0 0 24 24\" aria-hidden=\"true\"><use href=\"#d\"/></svg>"
     } else {
@@ -149,27 +150,28 @@ fn write_row(out: &mut Vec<u8>, href: &[u8], name: &str, about: [&str; 3]) {
     out.extend_from_slice(icon.as_bytes());
     out.extend_from_slice(b"<a href=\"");
     out.extend_from_slice(href);
-    let [place, size, changed] = about;
-    let name = escape(&name_text::visible(name));
-    let place =
-        if place.is_empty() { String::new() } else { format!("<br><small>{}</small>", escape(place)) };
-    let cells = format!("\">{name}</a>{place}</td><td>{size}</td><td>{changed}</td></tr>\n");
+    let [location, size, changed] = details;
+    let name = escape(&name_text::sanitize_for_display(name));
+    let location =
+        if location.is_empty() { String::new() } else { format!("<br><small>{}</small>", escape(location)) };
+    let cells = format!("\">{name}</a>{location}</td><td>{size}</td><td>{changed}</td></tr>\n");
     out.extend_from_slice(cells.as_bytes());
 }
 
-/// Writes a picture with its encoded address. The style puts these rows side by side, after the others.
-fn write_picture(out: &mut Vec<u8>, href: &[u8], name: &str) {
+/// Writes a thumbnail that links to the percent-encoded `href`. The stylesheet arranges these rows side by
+/// side, after the other rows.
+fn write_thumbnail(out: &mut Vec<u8>, href: &[u8], name: &str) {
     let href = String::from_utf8_lossy(href);
     let name = escape(name);
-    let picture = format!("<img src=\"{href}?thumb=256\" alt=\"\" loading=\"lazy\">");
-    let row = format!("<tr class=\"p\"><td><a href=\"{href}\">{picture}{name}</a></td></tr>\n");
+    let image = format!("<img src=\"{href}?thumb=256\" alt=\"\" loading=\"lazy\">");
+    let row = format!("<tr class=\"p\"><td><a href=\"{href}\">{image}{name}</a></td></tr>\n");
     out.extend_from_slice(row.as_bytes());
 }
 
-/// Returns a time to the minute.
-fn minute(time: Timestamp) -> String {
+/// Formats a time as an HTML `time` element, displayed to the minute.
+fn time_element(time: Timestamp) -> String {
     let mut text = Vec::with_capacity(20);
-    crate::date::rfc3339(&mut text, time);
+    crate::date::write_rfc3339(&mut text, time);
     let text = String::from_utf8_lossy(&text).into_owned();
     format!("<time datetime=\"{text}\">{} {}</time>", &text[..10], &text[11..16])
 }
@@ -179,16 +181,16 @@ struct Page {
     is_empty: bool,
     walk: Walk,
     drive: Arc<Drive>,
-    states: HeldStates,
-    audience: Audience,
+    estimator: AvailabilityEstimator,
+    audience: PageAudience,
 }
 
-impl Batches for Page {
+impl BatchSource for Page {
     fn next(&mut self, into: &mut VecDeque<Bytes>) -> Result<bool> {
         let mut out = self.head.take().unwrap_or_default();
-        let mut more = true;
-        for _ in 0..ENTRIES_PER_BATCH_MAX {
-            if out.len() >= BATCH_BYTES || !more {
+        let mut has_more = true;
+        for _ in 0..MAX_ENTRIES_PER_BATCH {
+            if out.len() >= BATCH_BYTES || !has_more {
                 break;
             }
             match self.walk.step()? {
@@ -202,28 +204,33 @@ impl Batches for Page {
                     percent::encode(name.as_bytes(), &mut href);
                     href.extend_from_slice(slash.as_bytes());
                     let name = format!("{}{slash}", name.to_string_lossy());
-                    let place = place_of(&self.drive, &self.states, &node, self.audience)?;
-                    // A file that only devices have gets no thumbnail.
-                    let is_here = self.audience == Audience::Gallery && node.is_file() && place.is_empty();
-                    if is_here && PICTURES.iter().any(|end| name.to_ascii_lowercase().ends_with(end)) {
-                        write_picture(&mut out, &href, &name);
+                    let residency = residency_text(&self.drive, &self.estimator, &node, self.audience)?;
+                    // Files that exist only on host devices get no thumbnail.
+                    let has_thumbnail =
+                        self.audience == PageAudience::Gallery && node.is_file() && residency.is_empty();
+                    if has_thumbnail
+                        && THUMBNAIL_EXTENSIONS
+                            .iter()
+                            .any(|extension| name.to_ascii_lowercase().ends_with(extension))
+                    {
+                        write_thumbnail(&mut out, &href, &name);
                     } else {
-                        write_row(&mut out, &href, &name, [&place, &size, &minute(node.mtime)]);
+                        write_row(&mut out, &href, &name, [&residency, &size, &time_element(node.mtime)]);
                     }
                     self.is_empty = false;
                 }
                 WalkStep::Hidden => {}
-                WalkStep::End => more = false,
+                WalkStep::End => has_more = false,
             }
         }
-        if !more {
-            let empty = if self.is_empty { EMPTY } else { "" };
+        if !has_more {
+            let empty = if self.is_empty { EMPTY_ROW } else { "" };
             out.extend_from_slice(empty.as_bytes());
-            out.extend_from_slice(TAIL.as_bytes());
+            out.extend_from_slice(PAGE_END.as_bytes());
         }
         if !out.is_empty() {
             into.push_back(out.into());
         }
-        Ok(more)
+        Ok(has_more)
     }
 }

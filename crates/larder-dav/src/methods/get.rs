@@ -1,17 +1,16 @@
-//! GET and HEAD: whole files, ranges, and folders as an HTML page.
+//! GET and HEAD for whole files, byte ranges, and folders as HTML pages.
 //!
-//! Bytes in the kernel's page cache are read, verified and sent chunk by chunk on the connection's
-//! own thread: 256 KiB take about 100 µs, which is less than a hand-over between threads, and stay
-//! in the processor's caches. Bytes that must be read from the disk, decrypted or decompressed are
-//! produced on a blocking thread, one batch ahead of the socket. Short paths are also resolved
-//! without a thread: this takes about a microsecond for each name, and at worst a few index pages
-//! from the disk.
+//! Data in the kernel's page cache is read, verified and sent chunk by chunk on the connection's own thread.
+//! Processing 256 KiB takes about 100 µs, which is cheaper than a handoff between threads and keeps the data
+//! in the CPU caches. Data that must be read from disk, decrypted or decompressed is produced on a blocking
+//! thread, one batch ahead of the socket. Short paths are also resolved inline, which takes about a
+//! microsecond per name, or at worst a few index page reads from disk.
 
-use crate::body::{Arrival, Batches, Body, NextBytes, SHORT_BYTES, StartedBody};
+use crate::body::{BatchSource, Body, MAX_SHORT_BODY_BYTES, NextBytes, PendingFetch, StartedBody};
 use crate::call::DavCall;
-use crate::conditions::if_range_holds;
+use crate::conditions::if_range_matches;
 use crate::failure::Failure;
-use crate::methods::listing;
+use crate::methods::folder_page;
 use crate::methods::mtime;
 use crate::path::{FinalSymlink, FoundNode, Resolved};
 use crate::thumbnails;
@@ -20,8 +19,8 @@ use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, Response, StatusCode};
 use larder_core::{Error, ErrorKind, Name, Node, Result, hex};
 use larder_drive::FileReader;
-use larder_gate::Lane;
-use larder_pages::ranges::{self, RequestedRange};
+use larder_http::UserQueue;
+use larder_http::ranges::{self, RequestedRange};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::pin::Pin;
@@ -29,48 +28,50 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Bytes in one batch, read from the disk while the socket sends the batch before. A long answer reserves
-/// memory for both. With half as many, reads from the disk are a quarter slower.
+/// The size of a batch, which is read from disk while the previous batch is being sent. A long response
+/// reserves memory for both. Halving this size makes disk reads a quarter slower.
 const BATCH_BYTES: usize = 1 << 20;
-/// The most pieces in one batch: a chunk may be as small as one byte.
-const BATCH_PIECES: usize = 1024;
-/// Bytes of readahead: requested from the disk before the socket needs them.
-const AHEAD_BYTES: u64 = 8 << 20;
-/// Files up to this size are sent without a thread if they are in memory.
-const INLINE_BYTES: u64 = 64 << 10;
-/// More than the header fields of an answer, so that their table need not grow.
-const FIELDS: usize = 16;
-/// Interval at which a request that waits for its first bytes checks that a device may still send them. A
+/// The maximum number of buffers in one batch, because a chunk can be as small as one byte.
+const MAX_BATCH_BUFFERS: usize = 1024;
+/// How many bytes are requested from the disk before the socket needs them.
+const READAHEAD_BYTES: u64 = 8 << 20;
+/// Files up to this size are sent without using a blocking thread if they are in memory.
+const MAX_INLINE_BYTES: u64 = 64 << 10;
+/// The initial capacity of the response's header map, large enough that it never has to grow.
+const HEADER_CAPACITY: usize = 16;
+/// How often a request that is waiting for its first bytes checks that a host device can still send them. A
 /// device reports a pause within a second.
-const REACH_CHECK: Duration = Duration::from_secs(1);
+const REACHABILITY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Answers GET and HEAD.
+/// Handles GET and HEAD.
 pub(crate) async fn get(call: &Arc<DavCall>) -> Result<Response<Body>, Failure> {
-    let look = |call: &DavCall| {
+    let lookup = |call: &DavCall| {
         let resolved = call.resolve(FinalSymlink::Follow)?;
-        if let Resolved::Known(_) | Resolved::Top = &resolved {
+        if let Resolved::Found(_) | Resolved::ProjectList = &resolved {
             call.conditions.check(call, &resolved)?;
         }
         Ok(resolved)
     };
-    match call.read(look).await? {
-        Resolved::Known(FoundNode { node, .. }) if node.is_file() => {
-            file(call, &node, call.place.name(&call.service.settings.projects)).await
+    match call.run_lookup(lookup).await? {
+        Resolved::Found(FoundNode { node, .. }) if node.is_file() => {
+            file(call, &node, call.url.name(&call.service.settings.projects)).await
         }
-        Resolved::Known(FoundNode { node, .. }) if node.is_folder() => Ok(listing::page(call, Some(&node))),
-        Resolved::Top => Ok(listing::page(call, None)),
-        Resolved::Known(_) | Resolved::Free { .. } | Resolved::Nowhere => {
+        Resolved::Found(FoundNode { node, .. }) if node.is_folder() => {
+            Ok(folder_page::page(call, Some(&node)))
+        }
+        Resolved::ProjectList => Ok(folder_page::page(call, None)),
+        Resolved::Found(_) | Resolved::Vacant { .. } | Resolved::MissingParent => {
             Err(Error::not_found(call.head.uri.path()).into())
         }
     }
 }
 
-/// Returns the media type for the extension of `name`, which is that of a file without its folder.
+/// Returns the media type for the extension of `name`, which must be a bare file name.
 pub(crate) fn media_type(name: &str) -> &'static str {
-    // `from_path` would first look for folders in the name, which takes longer than this.
+    // This is faster than `from_path`, which would first split the name into path components.
     let parts = name.rsplit_once('.').filter(|(stem, _)| !stem.is_empty());
-    let known = parts.and_then(|(_, extension)| mime_guess::from_ext(extension).first_raw());
-    known.unwrap_or("application/octet-stream")
+    let guessed = parts.and_then(|(_, extension)| mime_guess::from_ext(extension).first_raw());
+    guessed.unwrap_or("application/octet-stream")
 }
 
 /// A file whose content is sent.
@@ -78,33 +79,33 @@ pub(crate) fn media_type(name: &str) -> &'static str {
 struct SentFile<'a> {
     node: &'a Node,
     /// The media type.
-    media: &'static str,
+    content_type: &'static str,
 }
 
-/// Returns a file, or the ranges of it that the request names. Its `name` decides the media type.
+/// Responds with a file, or with the requested ranges of it. The media type is derived from `name`.
 pub(crate) async fn file(call: &DavCall, node: &Node, name: Option<Name>) -> Result<Response<Body>, Failure> {
     let size = node.size_bytes();
-    let media = name.map_or("application/octet-stream", |name| media_type(&name.to_string_lossy()));
-    let sent = SentFile { node, media };
+    let content_type = name.map_or("application/octet-stream", |name| media_type(&name.to_string_lossy()));
+    let sent = SentFile { node, content_type };
     let mut response = Response::new(Body::empty());
-    response.headers_mut().reserve(FIELDS);
-    describe(call, response.headers_mut(), node)?;
-    if let Some(edge) = thumbnails::asked(call)? {
-        return Box::pin(thumbnails::answer(call, node, edge, response)).await;
+    response.headers_mut().reserve(HEADER_CAPACITY);
+    add_validators(call, response.headers_mut(), node)?;
+    if let Some(thumbnail_size) = thumbnails::requested_size(call)? {
+        return Box::pin(thumbnails::response(call, node, thumbnail_size, response)).await;
     }
-    larder_pages::dispose(response.headers_mut(), media);
+    larder_http::pages::force_download_if_active(response.headers_mut(), content_type);
     let range = call.headers().get(header::RANGE).and_then(|value| value.to_str().ok());
-    let asked = match range {
+    let requested = match range {
         // Source: RFC 9110 § 14.2, ranges are for GET only.
         Some(range)
             if call.method() == Method::GET
-                && if_range_holds(call.headers(), node, || call.service.etag(node)) =>
+                && if_range_matches(call.headers(), node, || call.service.etag(node)) =>
         {
-            ranges::parse(range, size, crate::RANGES)
+            ranges::parse(range, size, crate::MAX_RANGES)
         }
         _ => RequestedRange::Whole,
     };
-    let parts = match asked {
+    let parts = match requested {
         RequestedRange::Whole => {
             send(call, sent, &mut response, 0..size).await?;
             return Ok(response);
@@ -114,8 +115,8 @@ pub(crate) async fn file(call: &DavCall, node: &Node, name: Option<Name>) -> Res
     };
     *response.status_mut() = StatusCode::PARTIAL_CONTENT;
     if let [part] = &parts[..] {
-        let shown = format!("bytes {}-{}/{size}", part.start, part.end - 1);
-        response.headers_mut().insert(header::CONTENT_RANGE, value(shown)?);
+        let content_range = format!("bytes {}-{}/{size}", part.start, part.end - 1);
+        response.headers_mut().insert(header::CONTENT_RANGE, header_value(content_range)?);
         send(call, sent, &mut response, part.clone()).await?;
     } else {
         Box::pin(send_parts(call, sent, &mut response, &parts)).await?;
@@ -124,19 +125,19 @@ pub(crate) async fn file(call: &DavCall, node: &Node, name: Option<Name>) -> Res
 }
 
 /// Adds the headers that identify the version of the content.
-pub(crate) fn describe(call: &DavCall, headers: &mut HeaderMap, node: &Node) -> Result<(), Failure> {
+pub(crate) fn add_validators(call: &DavCall, headers: &mut HeaderMap, node: &Node) -> Result<(), Failure> {
     if let Some(tag) = call.service.etag(node) {
-        call.service.identify_version(headers, node.id, &tag);
+        call.service.add_version_headers(headers, node.id, &tag);
     }
     let mut date = Vec::with_capacity(29);
-    let shown = if call.is_from_desktop() { mtime::for_desktop(node.mtime) } else { node.mtime };
-    crate::date::http(&mut date, shown);
-    headers.insert(header::LAST_MODIFIED, value(date)?);
+    let modified = if call.is_from_desktop() { mtime::for_desktop(node.mtime) } else { node.mtime };
+    crate::date::write_http(&mut date, modified);
+    headers.insert(header::LAST_MODIFIED, header_value(date)?);
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     Ok(())
 }
 
-pub(crate) fn value<T: TryInto<HeaderValue>>(text: T) -> Result<HeaderValue, Failure> {
+pub(crate) fn header_value<T: TryInto<HeaderValue>>(text: T) -> Result<HeaderValue, Failure> {
     text.try_into()
         .map_err(|_| Failure::new(StatusCode::INTERNAL_SERVER_ERROR, "invalid characters in a header"))
 }
@@ -147,27 +148,27 @@ async fn send(
     response: &mut Response<Body>,
     range: Range<u64>,
 ) -> Result<(), Failure> {
-    let SentFile { node, media } = file;
+    let SentFile { node, content_type } = file;
     let len = range.end - range.start;
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(media));
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(len));
     if call.method() == Method::HEAD || len == 0 {
         return Ok(());
     }
     let drive = &call.service.drive;
-    if len <= INLINE_BYTES
+    if len <= MAX_INLINE_BYTES
         && len == node.size_bytes()
         && let Some(bytes) = drive.contents().try_content(node)
     {
         *response.body_mut() = Body::whole(bytes);
         return Ok(());
     }
-    if call.service.drive.held().any() {
+    if call.service.drive.hosted().is_enabled() {
         Box::pin(check_reachable(call, node)).await?;
     }
     let reader = drive.reader(node)?;
-    if len <= INLINE_BYTES
+    if len <= MAX_INLINE_BYTES
         && let Some(bytes) = reader.try_read(range.start, len as usize)
         && bytes.len() as u64 == len
     {
@@ -175,61 +176,64 @@ async fn send(
         return Ok(());
     }
     // Boxed, so that the requests for short files do not copy this future.
-    let body = Box::pin(body(call, reader, VecDeque::from([Piece::Bytes(range)]), len));
+    let body = Box::pin(body(call, reader, VecDeque::from([BodyPart::Bytes(range)]), len));
     *response.body_mut() = Box::pin(while_reachable(call, node, body)).await?;
     Ok(())
 }
 
-/// Checks that a file can be read now: perhaps only a device has it.
+/// Checks that a file is currently readable, since its content may exist only on a host device.
 async fn check_reachable(call: &DavCall, node: &Node) -> Result<(), Failure> {
     let drive = call.service.drive.clone();
     let node = node.clone();
-    call.lane.call(move || Ok::<_, Failure>(drive.held().check_reachable(&node)?)).await
+    call.queue.call(move || Ok::<_, Failure>(drive.hosted().check_reachable(&node)?)).await
 }
 
-/// Waits for the first bytes of a file. If all devices that have them leave or are paused meanwhile, the
-/// client soon learns that. A response that has begun cannot give a reason, so it waits for them instead.
+/// Waits for the first bytes of a file, and fails promptly if all of its host devices go offline or are
+/// paused in the meantime. Once the response has started it can no longer report an error, so later reads
+/// wait for the devices instead.
 async fn while_reachable(
     call: &DavCall,
     node: &Node,
     mut body: Pin<Box<impl Future<Output = Result<Body, Failure>>>>,
 ) -> Result<Body, Failure> {
-    if !call.service.drive.held().any() {
+    if !call.service.drive.hosted().is_enabled() {
         return body.await;
     }
     loop {
         tokio::select! {
-            begun = &mut body => return begun,
-            () = tokio::time::sleep(REACH_CHECK) => check_reachable(call, node).await?,
+            started = &mut body => return started,
+            () = tokio::time::sleep(REACHABILITY_CHECK_INTERVAL) => check_reachable(call, node).await?,
         }
     }
 }
 
-/// Returns a body of `pieces`. The first bytes of the file are read and verified before the
+/// Returns a body of `parts`. The first bytes of the file are read and verified before the
 /// response begins, so that an unreadable file is still reported as an error.
 async fn body(
     call: &DavCall,
     reader: FileReader,
-    pieces: VecDeque<Piece>,
+    parts: VecDeque<BodyPart>,
     len: u64,
 ) -> Result<Body, Failure> {
-    let lane = call.lane.clone();
-    // Before the first bytes are in memory: a client may send many requests and read no response.
-    let room = if len > SHORT_BYTES { Some(lane.room(2 * BATCH_BYTES).await?) } else { None };
-    let bytes = FileBytes::new(call, reader, pieces);
-    let begun = StartedBody::new(&lane, bytes, |bytes| bytes.has_read).await;
-    let mut body = Body::resume(call.line(), lane, begun.map_err(unreadable)?, Some(len));
-    if let Some(room) = room {
-        body.hold(room);
+    let queue = call.queue.clone();
+    // Reserve before reading anything, because a client could send many requests without reading the
+    // responses.
+    let reservation =
+        if len > MAX_SHORT_BODY_BYTES { Some(queue.reserve(2 * BATCH_BYTES).await?) } else { None };
+    let bytes = FileStream::new(call, reader, parts);
+    let started = StartedBody::new(&queue, bytes, |bytes| bytes.has_read).await;
+    let mut body = Body::resume(call.request_line(), queue, started.map_err(read_failure)?, Some(len));
+    if let Some(reservation) = reservation {
+        body.set_reservation(reservation);
     }
     Ok(body)
 }
 
 /// Translates an error from reading content. A missing chunk means a corrupt file, not a missing
 /// resource.
-fn unreadable(error: Error) -> Failure {
+fn read_failure(error: Error) -> Failure {
     match error.kind() {
-        ErrorKind::NotFound => Error::corrupt(error.what()).with_source(error).into(),
+        ErrorKind::NotFound => Error::corrupt(error.message()).with_source(error).into(),
         _ => error.into(),
     }
 }
@@ -239,83 +243,83 @@ async fn send_parts(
     call: &DavCall,
     file: SentFile<'_>,
     response: &mut Response<Body>,
-    parts: &[Range<u64>],
+    ranges: &[Range<u64>],
 ) -> Result<(), Failure> {
-    let SentFile { node, media } = file;
+    let SentFile { node, content_type } = file;
     let mut random = [0; 16];
     (call.service.settings.random)(&mut random);
-    let boundary = hex::digits(&random);
+    let boundary = hex::encode(&random);
     let size = node.size_bytes();
-    let mut pieces = VecDeque::new();
+    let mut parts = VecDeque::new();
     let mut len = 0;
-    for part in parts {
+    for part in ranges {
         let head = format!(
-            "\r\n--{boundary}\r\nContent-Type: {media}\r\nContent-Range: bytes {}-{}/{size}\r\n\r\n",
+            "\r\n--{boundary}\r\nContent-Type: {content_type}\r\nContent-Range: bytes {}-{}/{size}\r\n\r\n",
             part.start,
             part.end - 1
         );
         len += head.len() as u64 + (part.end - part.start);
-        pieces.push_back(Piece::Text(head.into()));
-        pieces.push_back(Piece::Bytes(part.clone()));
+        parts.push_back(BodyPart::Text(head.into()));
+        parts.push_back(BodyPart::Bytes(part.clone()));
     }
     let tail = format!("\r\n--{boundary}--\r\n");
     len += tail.len() as u64;
-    pieces.push_back(Piece::Text(tail.into()));
+    parts.push_back(BodyPart::Text(tail.into()));
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, value(format!("multipart/byteranges; boundary={boundary}"))?);
+    headers.insert(header::CONTENT_TYPE, header_value(format!("multipart/byteranges; boundary={boundary}"))?);
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(len));
-    if call.service.drive.held().any() {
+    if call.service.drive.hosted().is_enabled() {
         Box::pin(check_reachable(call, node)).await?;
     }
     let reader = call.service.drive.reader(node)?;
-    let body = Box::pin(body(call, reader, pieces, len));
+    let body = Box::pin(body(call, reader, parts, len));
     *response.body_mut() = while_reachable(call, node, body).await?;
     Ok(())
 }
 
-enum Piece {
+enum BodyPart {
     Text(Bytes),
     Bytes(Range<u64>),
 }
 
-struct FileBytes {
+struct FileStream {
     /// The URL path, for the log.
     path: String,
     reader: Arc<FileReader>,
-    lane: Lane,
-    pieces: VecDeque<Piece>,
+    queue: UserQueue,
+    parts: VecDeque<BodyPart>,
     /// The end of the last readahead, or `None` if the disk was not needed yet.
     prefetched_to: Option<u64>,
     /// True if bytes of the file were read.
     has_read: bool,
 }
 
-impl FileBytes {
-    fn new(call: &DavCall, reader: FileReader, pieces: VecDeque<Piece>) -> Self {
+impl FileStream {
+    fn new(call: &DavCall, reader: FileReader, parts: VecDeque<BodyPart>) -> Self {
         let path = call.head.uri.path().to_owned();
         let reader = Arc::new(reader);
-        Self { path, reader, lane: call.lane.clone(), pieces, prefetched_to: None, has_read: false }
+        Self { path, reader, queue: call.queue.clone(), parts, prefetched_to: None, has_read: false }
     }
 
-    /// Returns the next bytes, or `None` at the end. `read` gets an offset and the end of the
-    /// range.
-    fn take<E>(
+    /// Returns the next bytes, or `None` at the end. `read` is called with the start and end offsets of the
+    /// range that remains to be read.
+    fn next_bytes<E>(
         &mut self,
         read: impl FnOnce(&FileReader, u64, u64) -> Result<Bytes, E>,
     ) -> Result<Option<Bytes>, E> {
-        while let Some(Piece::Bytes(range)) = self.pieces.front()
+        while let Some(BodyPart::Bytes(range)) = self.parts.front()
             && range.is_empty()
         {
-            self.pieces.pop_front();
+            self.parts.pop_front();
         }
-        match self.pieces.front_mut() {
+        match self.parts.front_mut() {
             None => Ok(None),
-            Some(Piece::Text(text)) => {
+            Some(BodyPart::Text(text)) => {
                 let text = std::mem::take(text);
-                self.pieces.pop_front();
+                self.parts.pop_front();
                 Ok(Some(text))
             }
-            Some(Piece::Bytes(range)) => {
+            Some(BodyPart::Bytes(range)) => {
                 let bytes = read(&self.reader, range.start, range.end)?;
                 range.start += bytes.len() as u64;
                 self.has_read = true;
@@ -325,27 +329,27 @@ impl FileBytes {
     }
 
     /// Returns the range to prefetch now, if any.
-    fn ahead(&mut self) -> Option<Range<u64>> {
-        let Some(Piece::Bytes(range)) = self.pieces.front() else { return None };
+    fn next_prefetch(&mut self) -> Option<Range<u64>> {
+        let Some(BodyPart::Bytes(range)) = self.parts.front() else { return None };
         let from = self.prefetched_to.unwrap_or_default().clamp(range.start, range.end);
-        let to = range.end.min(range.start + AHEAD_BYTES);
-        let due = from < to && from - range.start <= AHEAD_BYTES / 2;
-        due.then(|| {
+        let to = range.end.min(range.start + READAHEAD_BYTES);
+        let is_due = from < to && from - range.start <= READAHEAD_BYTES / 2;
+        is_due.then(|| {
             self.prefetched_to = Some(to);
             from..to
         })
     }
 }
 
-impl Batches for FileBytes {
+impl BatchSource for FileStream {
     fn try_next(&mut self) -> NextBytes {
         let taken =
-            self.take(|reader, at, end| reader.try_stream(at, end).filter(|b| !b.is_empty()).ok_or(()));
+            self.next_bytes(|reader, at, end| reader.try_stream(at, end).filter(|b| !b.is_empty()).ok_or(()));
         if self.prefetched_to.is_some()
-            && let Some(range) = self.ahead()
+            && let Some(range) = self.next_prefetch()
         {
             let reader = self.reader.clone();
-            self.lane.spawn_detached(move || reader.prefetch(range));
+            self.queue.spawn_detached(move || reader.prefetch(range));
         }
         match taken {
             Ok(Some(bytes)) => NextBytes::Bytes(bytes),
@@ -354,33 +358,34 @@ impl Batches for FileBytes {
         }
     }
 
-    fn fetch(&mut self) -> Option<Arrival> {
-        let mut ranges = self.pieces.iter().filter_map(|piece| match piece {
-            Piece::Bytes(range) => Some(range.clone()),
-            Piece::Text(_) => None,
+    fn fetch(&mut self) -> Option<PendingFetch> {
+        let mut ranges = self.parts.iter().filter_map(|part| match part {
+            BodyPart::Bytes(range) => Some(range.clone()),
+            BodyPart::Text(_) => None,
         });
         let range = ranges.find(|range| !range.is_empty())?;
-        // From here on, `try_next` reads ahead. Jobs do not read ahead while a device sends the bytes.
+        // Setting `prefetched_to` enables prefetching in `try_next`. This is needed because jobs do not
+        // prefetch while the data is coming from a host device.
         self.prefetched_to.get_or_insert(range.start);
         let (sender, receiver) = oneshot::channel();
-        // Sending fails only if the client has gone.
-        let is_begun = self.reader.fetch_next(range, move |outcome| drop(sender.send(outcome)));
-        is_begun.then_some(receiver)
+        // Sending fails only if the client has disconnected.
+        let has_started = self.reader.fetch_next(range, move |outcome| drop(sender.send(outcome)));
+        has_started.then_some(receiver)
     }
 
     fn next(&mut self, into: &mut VecDeque<Bytes>) -> Result<bool> {
-        if let Some(range) = self.ahead() {
+        if let Some(range) = self.next_prefetch() {
             self.reader.prefetch(range);
         }
         let mut taken = 0;
-        while taken < BATCH_BYTES && into.len() < BATCH_PIECES {
-            let bytes = self.take(|reader, at, end| match reader.stream(at, end) {
+        while taken < BATCH_BYTES && into.len() < MAX_BATCH_BUFFERS {
+            let bytes = self.next_bytes(|reader, at, end| match reader.stream(at, end) {
                 Ok(bytes) if bytes.is_empty() => {
                     Err(Error::corrupt("file content is shorter than its recorded size"))
                 }
                 read => read,
             });
-            let Some(bytes) = bytes.map_err(|error| error.about(&self.path))? else { return Ok(false) };
+            let Some(bytes) = bytes.map_err(|error| error.context(&self.path))? else { return Ok(false) };
             taken += bytes.len();
             into.push_back(bytes);
         }
@@ -392,9 +397,9 @@ impl Batches for FileBytes {
 mod tests {
     use super::*;
 
-    fn is_passive(media: &str) -> bool {
+    fn is_passive(content_type: &str) -> bool {
         let mut headers = http::HeaderMap::new();
-        larder_pages::dispose(&mut headers, media);
+        larder_http::pages::force_download_if_active(&mut headers, content_type);
         headers.is_empty()
     }
 

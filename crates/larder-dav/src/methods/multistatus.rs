@@ -1,80 +1,80 @@
-//! The common part of all multistatus answers: their media type, and the root element, which
-//! declares each namespace once.
+//! The parts common to all multistatus responses: the media type, and the root element, which declares each
+//! namespace once.
 
 use crate::Service;
 use crate::body::Body;
 use crate::failure::Failure;
-use crate::methods::checksum::OWNCLOUD;
+use crate::methods::checksum::OWNCLOUD_NAMESPACE;
 use crate::methods::props::{APACHE, DAV, LARDER, MICROSOFT, NEXTCLOUD};
-use crate::xml_lexis::{PropName, Tag, XML_NS};
+use crate::xml_names::{PropName, Tag, XML_NS};
 use crate::xml_writer::XmlWriter;
 use http::{Response, StatusCode};
 use std::borrow::Cow;
 
-/// The most properties that a request may name.
-const NAMES_MAX: usize = 500;
-/// The most bytes of their names, with each namespace counted once. Each entry of an answer may
-/// repeat the names.
-const NAMES_MAX_BYTES: usize = 32 << 10;
+/// The maximum number of properties that a request may name.
+const MAX_NAMES: usize = 500;
+/// The maximum total size of the property names in bytes, counting each namespace once. Every entry in the
+/// response may repeat these names.
+const MAX_NAMES_BYTES: usize = 32 << 10;
 /// The prefixes of the namespaces that have live properties.
-const KNOWN: [(&str, &str); 6] =
-    [("D", DAV), ("Z", MICROSOFT), ("A", APACHE), ("O", OWNCLOUD), ("N", NEXTCLOUD), ("L", LARDER)];
+const KNOWN_PREFIXES: [(&str, &str); 6] =
+    [("D", DAV), ("Z", MICROSOFT), ("A", APACHE), ("O", OWNCLOUD_NAMESPACE), ("N", NEXTCLOUD), ("L", LARDER)];
 
-/// The property names of a request, with the prefixes that the answer declares for them.
+/// The property names in a request, and the namespace prefixes that the response declares for them.
 #[derive(Debug, Default)]
-pub(crate) struct Names {
+pub(crate) struct PropNames {
     namespaces: Vec<String>,
     count: usize,
-    bytes: usize,
+    total_bytes: usize,
 }
 
-impl Names {
-    /// Adds a name and returns its qualified name in the answer.
+impl PropNames {
+    /// Adds a name and returns the qualified name to use in the response.
     ///
     /// # Errors
-    /// 400 if the names exceed [`NAMES_MAX`] or [`NAMES_MAX_BYTES`].
+    /// 400 if the names exceed [`MAX_NAMES`] or [`MAX_NAMES_BYTES`].
     pub(crate) fn add(&mut self, name: &PropName) -> Result<Tag, Failure> {
         self.count += 1;
-        self.bytes += name.local().len();
+        self.total_bytes += name.local().len();
         let prefix: Cow<'_, str> = match name.ns() {
             "" => "".into(),
             XML_NS => "xml".into(),
-            ns => match KNOWN.iter().find(|(_, known)| *known == ns) {
+            ns => match KNOWN_PREFIXES.iter().find(|(_, known)| *known == ns) {
                 Some((prefix, _)) => (*prefix).into(),
-                None => format!("n{}", self.namespace(ns)).into(),
+                None => format!("n{}", self.namespace_index(ns)).into(),
             },
         };
-        if self.count > NAMES_MAX || self.bytes > NAMES_MAX_BYTES {
-            let what =
-                format!("more than {NAMES_MAX} properties, or {NAMES_MAX_BYTES} bytes of property names");
-            return Err(Failure::bad_request(what));
+        if self.count > MAX_NAMES || self.total_bytes > MAX_NAMES_BYTES {
+            let message =
+                format!("more than {MAX_NAMES} properties, or {MAX_NAMES_BYTES} bytes of property names");
+            return Err(Failure::bad_request(message));
         }
         Ok(name.tagged(&prefix))
     }
 
-    /// Returns the number of a namespace, which is part of its prefix.
-    fn namespace(&mut self, ns: &str) -> usize {
-        let known = self.namespaces.iter().position(|known| known == ns);
-        known.unwrap_or_else(|| {
-            self.bytes += ns.len();
+    /// Returns the index of a namespace, which is part of its prefix. Adds the namespace if it is new.
+    fn namespace_index(&mut self, ns: &str) -> usize {
+        let existing = self.namespaces.iter().position(|existing| existing == ns);
+        existing.unwrap_or_else(|| {
+            self.total_bytes += ns.len();
             self.namespaces.push(ns.to_owned());
             self.namespaces.len() - 1
         })
     }
 
-    /// Begins an answer of `service` that declares the prefixes of all names.
-    pub(crate) fn begin(&self, service: &Service, room_bytes: usize) -> XmlWriter {
-        let mut writer = XmlWriter::document(room_bytes).for_nextcloud(service.is_nextcloud());
-        let known = KNOWN.into_iter().map(|(prefix, ns)| (prefix.into(), ns));
-        let own = self.namespaces.iter().enumerate();
-        let own = own.map(|(number, ns)| (format!("n{number}").into(), ns.as_str()));
-        writer.open_with("D:multistatus", known.chain(own));
+    /// Starts a multistatus document that declares the prefixes of all the names.
+    pub(crate) fn begin(&self, service: &Service, capacity_bytes: usize) -> XmlWriter {
+        let mut writer = XmlWriter::document(capacity_bytes).for_nextcloud(service.is_nextcloud());
+        let builtin = KNOWN_PREFIXES.into_iter().map(|(prefix, ns)| (prefix.into(), ns));
+        let custom = self.namespaces.iter().enumerate();
+        let custom = custom.map(|(number, ns)| (format!("n{number}").into(), ns.as_str()));
+        writer.open_with("D:multistatus", builtin.chain(custom));
         writer.end_line();
         writer
     }
 }
 
 /// Returns a multistatus response with this body.
-pub(crate) fn answer(body: Body) -> Response<Body> {
+pub(crate) fn response(body: Body) -> Response<Body> {
     body.xml_response(StatusCode::MULTI_STATUS)
 }

@@ -1,97 +1,108 @@
-//! PROPFIND: parses which properties are requested, and streams a multistatus as fast as the catalog reads.
+//! PROPFIND: parses which properties are requested, and streams the multistatus response while reading the
+//! catalog.
 //!
 //! All depths are supported, infinity included. The response is produced in batches of limited size, so
 //! memory use does not depend on the number of resources.
 
-use crate::body::{Batches, Body, StartedBody};
+use crate::body::{BatchSource, Body, StartedBody};
 use crate::call::{DavCall, Depth};
 use crate::encoding::Compressed;
 use crate::failure::Failure;
 use crate::methods::multistatus;
 use crate::methods::nextcloud::ListKind;
 use crate::methods::props::{self, LiveProp};
-use crate::methods::responses::{PropItem, RequestedProps, Responses};
+use crate::methods::responses::{PropItem, RequestedProps, ResponseWriter};
 use crate::path::{self, FinalSymlink, FoundNode, ParsedUrl, Resolved};
-use crate::walk::{ENTRIES_PER_BATCH_MAX, Walk, WalkStep};
+use crate::walk::{MAX_ENTRIES_PER_BATCH, Walk, WalkStep};
 use crate::xml::{self, Element};
-use crate::{Incoming, Service, whole};
+use crate::{Incoming, Service, read_xml_body};
 use bytes::Bytes;
 use http::Response;
 use http::header::{self, HeaderMap, HeaderValue};
 use larder_core::{Error, Name, Node, NodeId, Result, Role, percent};
-use larder_gate::Coding;
+use larder_http::Coding;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Answers PROPFIND.
+/// Handles PROPFIND.
 pub(crate) async fn propfind(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
     let depth = call.depth()?.unwrap_or(Depth::Infinity);
-    let asked = read_request(&call, body).await?;
-    let look = |call: &DavCall| {
+    let requested = read_request(&call, body).await?;
+    let lookup = |call: &DavCall| {
         let resolved = call.resolve(FinalSymlink::Follow)?;
-        if let Resolved::Known(found) = &resolved
-            && path::is_shown(found.node.kind)
+        if let Resolved::Found(found) = &resolved
+            && path::is_visible(found.node.kind)
         {
             call.conditions.check(call, &resolved)?;
         }
         Ok(resolved)
     };
-    let resolved = call.read(look).await?;
+    let resolved = call.run_lookup(lookup).await?;
     let node = match resolved {
-        Resolved::Top => {
-            let first = call.read(move |call| listed(call, depth)).await?;
-            return answer(&call, asked, first, None).await;
+        Resolved::ProjectList => {
+            let leading = call.run_lookup(move |call| top_level_entries(call, depth)).await?;
+            return respond_with_entries(&call, requested, leading, None).await;
         }
-        Resolved::Known(FoundNode { node, .. }) if path::is_shown(node.kind) => node,
+        Resolved::Found(FoundNode { node, .. }) if path::is_visible(node.kind) => node,
         _ => return Err(Error::not_found(call.head.uri.path()).into()),
     };
     let settings = &call.service.settings;
-    let href = call.place.href(settings, node.is_folder());
+    let href = call.url.href(settings, node.is_folder());
     let walk = (node.is_folder() && depth != Depth::Zero)
         .then(|| Walk::new(call.service.drive.clone(), node.id, href.clone(), depth == Depth::Infinity));
     let walk = if call.service.is_nextcloud() { walk.map(Walk::without_linked_folders) } else { walk };
-    let name = call.place.name(&settings.projects);
-    let first = First { href, name, node, kind: Kind::Inside };
-    answer(&call, asked, VecDeque::from([first]), walk).await
+    let name = call.url.name(&settings.projects);
+    let leading = LeadingEntry { href, name, node, kind: EntryKind::InProject };
+    respond_with_entries(&call, requested, VecDeque::from([leading]), walk).await
 }
 
-/// Responds with the properties of `first` and of every resource that `walk` finds.
-async fn answer(
+/// Responds with the properties of `leading_entries` and of every resource that `walk` finds.
+async fn respond_with_entries(
     call: &DavCall,
-    mut asked: RequestedProps,
-    first: VecDeque<First>,
+    mut requested: RequestedProps,
+    leading_entries: VecDeque<LeadingEntry>,
     walk: Option<Walk>,
 ) -> Result<Response<Body>, Failure> {
-    if walk.is_none() && first.len() == 1 && first.iter().all(|first| first.node.is_folder()) {
-        asked.add_quota();
+    if walk.is_none()
+        && leading_entries.len() == 1
+        && leading_entries.iter().all(|leading_entries| leading_entries.node.is_folder())
+    {
+        requested.add_quota();
     }
-    // For the entity tag of a folder, the catalog may have to read many changes, and for the residency of a
-    // file a part of its manifest.
+    // Some properties are slow: a folder's entity tag may require reading many changes from the catalog, and
+    // a file's residency requires reading part of its manifest.
     let is_slow = |live: LiveProp| live.is_quota() || matches!(live, LiveProp::Residency | LiveProp::HeldBy);
-    let is_quick = !call.service.is_nextcloud() && !asked.live().any(is_slow);
-    let is_few = walk.is_none() && call.steps.is_small() && is_quick;
-    let responses = Responses::new(call, asked, walk.is_some());
-    respond(call, MultistatusBody { responses, entries: Files { first, walk } }, is_few).await
+    let is_quick = !call.service.is_nextcloud() && !requested.live().any(is_slow);
+    let is_inline = walk.is_none() && call.lookup_budget.is_inline() && is_quick;
+    let responses = ResponseWriter::new(call, requested, walk.is_some());
+    stream_multistatus(
+        call,
+        MultistatusBody { responses, entries: Files { leading_entries, walk, encoded_name: Vec::new() } },
+        is_inline,
+    )
+    .await
 }
 
-/// Responds with what `answer` writes. `is_few` means that this takes no time.
-pub(crate) async fn respond<E: Entries>(
+/// Streams `body` as the response. If `is_inline` is true, the first batch is produced on the current task
+/// instead of a worker thread, and the response is not compressed.
+pub(crate) async fn stream_multistatus<E: Entries>(
     call: &DavCall,
-    answer: MultistatusBody<E>,
-    is_few: bool,
+    body: MultistatusBody<E>,
+    is_inline: bool,
 ) -> Result<Response<Body>, Failure> {
-    let coding = if is_few { None } else { accepted(call.headers()) };
-    let mut answer = Compressed::new(answer, coding);
-    let begun = if is_few {
+    let coding = if is_inline { None } else { accepted_coding(call.headers()) };
+    let mut body = Compressed::new(body, coding);
+    let started = if is_inline {
         // For a few cheap resources, a switch to another thread would take longer than the work.
         let mut ready = VecDeque::new();
-        let more = answer.next(&mut ready)?;
-        StartedBody { batches: answer, ready, more, needs_jobs: true }
+        let has_more = body.next(&mut ready)?;
+        StartedBody { batches: body, ready, has_more, needs_worker: true }
     } else {
-        StartedBody::new(&call.lane, answer, Compressed::has_begun).await?
+        StartedBody::new(&call.queue, body, Compressed::has_started).await?
     };
-    let coding = begun.batches.coding();
-    let mut response = multistatus::answer(Body::resume(call.line(), call.lane.clone(), begun, None));
+    let coding = started.batches.coding();
+    let mut response =
+        multistatus::response(Body::resume(call.request_line(), call.queue.clone(), started, None));
     let headers = response.headers_mut();
     headers.insert(header::VARY, HeaderValue::from_static("accept-encoding"));
     if let Some(coding) = coding {
@@ -100,56 +111,59 @@ pub(crate) async fn respond<E: Entries>(
     Ok(response)
 }
 
-fn accepted(headers: &HeaderMap) -> Option<Coding> {
-    Coding::accepted(headers.get_all(header::ACCEPT_ENCODING).iter().map(HeaderValue::as_bytes))
+fn accepted_coding(headers: &HeaderMap) -> Option<Coding> {
+    Coding::negotiate(headers.get_all(header::ACCEPT_ENCODING).iter().map(HeaderValue::as_bytes))
 }
 
-/// Returns the resources to list for the list of projects, or for the folder above it.
-fn listed(call: &DavCall, depth: Depth) -> Result<VecDeque<First>, Failure> {
-    let mut places = vec![call.place.clone()];
-    if depth != Depth::Zero && call.place == ParsedUrl::Site {
-        places.push(ParsedUrl::Top);
+/// Returns the entries to list for the project list or the server root.
+fn top_level_entries(call: &DavCall, depth: Depth) -> Result<VecDeque<LeadingEntry>, Failure> {
+    let mut urls = vec![call.url.clone()];
+    if depth != Depth::Zero && call.url == ParsedUrl::ServerRoot {
+        urls.push(ParsedUrl::ProjectList);
     } else if depth != Depth::Zero {
         let projects = 0..call.service.settings.projects.len();
-        places.extend(projects.map(ParsedUrl::root));
+        urls.extend(projects.map(ParsedUrl::root));
     }
-    places.iter().map(|place| top(call, place)).collect()
+    urls.iter().map(|url| top_level_entry(call, url)).collect()
 }
 
-/// Describes the root of a project, or a folder above the projects. Those have no nodes, so they show the
-/// properties of the first project's root.
-fn top(call: &DavCall, place: &ParsedUrl) -> Result<First, Failure> {
-    call.steps.take()?;
+/// Describes a project's root, or a virtual folder above the projects. Virtual folders have no node, so they
+/// show the properties of the first project's root.
+fn top_level_entry(call: &DavCall, url: &ParsedUrl) -> Result<LeadingEntry, Failure> {
+    call.lookup_budget.spend()?;
     let settings = &call.service.settings;
-    let service = call.service.clone().about(place);
+    let service = call.service.clone().for_url(url);
     let node = service.drive.node(NodeId::ROOT)?;
-    let (name, kind) = match place {
-        ParsedUrl::Site => (None, Kind::Above),
-        ParsedUrl::Top => (Name::new(settings.prefix.trim_start_matches('/')).ok(), Kind::Above),
-        ParsedUrl::In { .. } => {
+    let (name, kind) = match url {
+        ParsedUrl::ServerRoot => (None, EntryKind::Virtual),
+        ParsedUrl::ProjectList => {
+            (Name::new(settings.prefix.trim_start_matches('/')).ok(), EntryKind::Virtual)
+        }
+        ParsedUrl::InProject { .. } => {
             let role = service.role(&call.user);
-            (place.name(&settings.projects), Kind::Project(service, role))
+            (url.name(&settings.projects), EntryKind::Project(service, role))
         }
     };
-    Ok(First { href: place.href(settings, true), name, node, kind })
+    Ok(LeadingEntry { href: url.href(settings, true), name, node, kind })
 }
 
-/// Reads from the body of a request which properties it asks for.
+/// Reads the request body and returns the requested properties.
 pub(crate) async fn read_request(call: &DavCall, body: Incoming) -> Result<RequestedProps, Failure> {
-    let is_windows = call.text("user-agent").ok().flatten().is_some_and(|agent| agent.contains("Microsoft"));
-    parse(&whole(body).await?, is_windows)
+    let is_windows =
+        call.header_text("user-agent").ok().flatten().is_some_and(|agent| agent.contains("Microsoft"));
+    parse(&read_xml_body(body).await?, is_windows)
 }
 
 /// Parses the request body. An empty body means allprop. Source: RFC 4918 § 9.1.
 fn parse(body: &[u8], is_windows: bool) -> Result<RequestedProps, Failure> {
     let live = |live: &[LiveProp]| live.iter().copied().map(PropItem::Live).collect::<Vec<_>>();
-    let mut asked = RequestedProps { items: live(props::ALLPROP), ..RequestedProps::default() };
-    asked.items.push(PropItem::AllDead);
+    let mut requested = RequestedProps { items: live(props::ALLPROP), ..RequestedProps::default() };
+    requested.items.push(PropItem::AllDead);
     if is_windows {
-        asked.items.extend(live(props::ALLPROP_WINDOWS));
+        requested.items.extend(live(props::ALLPROP_WINDOWS));
     }
     if body.iter().all(u8::is_ascii_whitespace) {
-        return Ok(asked);
+        return Ok(requested);
     }
     let source =
         std::str::from_utf8(body).map_err(|_| Failure::bad_request("invalid XML: expected UTF-8"))?;
@@ -157,100 +171,102 @@ fn parse(body: &[u8], is_windows: bool) -> Result<RequestedProps, Failure> {
     if !root.is_dav("propfind") {
         return Err(Failure::bad_request("invalid XML: expected propfind"));
     }
-    let wanted = |name: &str| root.dav_child(name);
-    match (wanted("prop"), wanted("allprop"), wanted("propname")) {
+    let child = |name: &str| root.dav_child(name);
+    match (child("prop"), child("allprop"), child("propname")) {
         (Some(prop), None, None) => {
-            asked.items.clear();
-            asked.lists_missing = true;
-            add(&mut asked, prop)?;
+            requested.items.clear();
+            requested.lists_missing = true;
+            add_requested(&mut requested, prop)?;
         }
         (None, None, Some(_)) => {
-            asked.items = live(LiveProp::ALL);
-            asked.items.push(PropItem::AllDead);
-            asked.is_names = true;
+            requested.items = live(LiveProp::ALL);
+            requested.items.push(PropItem::AllDead);
+            requested.names_only = true;
         }
         (None, Some(_), None) => {
-            if let Some(include) = wanted("include") {
-                add(&mut asked, include)?;
+            if let Some(include) = child("include") {
+                add_requested(&mut requested, include)?;
             }
         }
         _ => return Err(Failure::bad_request("invalid XML: expected one of prop, allprop and propname")),
     }
-    Ok(asked)
+    Ok(requested)
 }
 
-/// Adds the properties that `prop` names. Live ones that are there already are not repeated.
-pub(crate) fn add(asked: &mut RequestedProps, prop: &Element) -> Result<(), Failure> {
-    let known: Vec<LiveProp> = asked.live().collect();
+/// Adds the properties named in `prop`, skipping live properties that are already included.
+pub(crate) fn add_requested(requested: &mut RequestedProps, prop: &Element) -> Result<(), Failure> {
+    let already_included: Vec<LiveProp> = requested.live().collect();
     for Element { name, .. } in prop.children() {
-        let tag = asked.names.add(name)?;
+        let tag = requested.names.add(name)?;
         match LiveProp::find(name) {
-            Some(live) if known.contains(&live) => {}
-            Some(live) => asked.items.push(PropItem::Live(live)),
-            None => asked.items.push(PropItem::Dead(name.clone(), tag)),
+            Some(live) if already_included.contains(&live) => {}
+            Some(live) => requested.items.push(PropItem::Live(live)),
+            None => requested.items.push(PropItem::Dead(name.clone(), tag)),
         }
     }
     Ok(())
 }
 
-/// A resource that is listed before the walk.
-struct First {
+/// A resource that is listed before the entries found by walking the folder, such as the folder itself.
+struct LeadingEntry {
     href: Vec<u8>,
     name: Option<Name>,
     node: Node,
-    kind: Kind,
+    kind: EntryKind,
 }
 
-enum Kind {
+enum EntryKind {
     /// A folder above the projects.
-    Above,
+    Virtual,
     /// The root of a project in the list of projects, with the user's role there.
     Project(Arc<Service>, Role),
-    /// A resource in the project that the request is about.
-    Inside,
+    /// A resource in the project that the request targets.
+    InProject,
 }
 
-/// Finds the resources of an answer, one after another.
+/// An iterator over the resources in a multistatus response.
 pub(crate) trait Entries: Send + 'static {
-    /// Begins the response element of the next resource, unless it is hidden from clients. Returns false at
-    /// the end.
-    fn begin(&mut self, responses: &mut Responses) -> Result<bool>;
+    /// Starts the `response` element for the next resource, unless the resource is hidden from clients.
+    /// Returns false when there are no more resources.
+    fn begin_next(&mut self, responses: &mut ResponseWriter) -> Result<bool>;
 }
 
 /// The response elements of all resources.
 pub(crate) struct MultistatusBody<E> {
-    pub responses: Responses,
+    pub responses: ResponseWriter,
     pub entries: E,
 }
 
 /// The files and folders at a URL.
 struct Files {
-    first: VecDeque<First>,
+    leading_entries: VecDeque<LeadingEntry>,
     walk: Option<Walk>,
+    /// A buffer that all entries reuse.
+    encoded_name: Vec<u8>,
 }
 
 impl Entries for Files {
-    fn begin(&mut self, responses: &mut Responses) -> Result<bool> {
-        if let Some(First { href, name, node, kind }) = self.first.pop_front() {
-            let is_above = matches!(kind, Kind::Above);
-            if let Kind::Project(service, role) = kind {
-                responses.turn_to(service, role);
+    fn begin_next(&mut self, responses: &mut ResponseWriter) -> Result<bool> {
+        if let Some(LeadingEntry { href, name, node, kind }) = self.leading_entries.pop_front() {
+            let is_virtual = matches!(kind, EntryKind::Virtual);
+            if let EntryKind::Project(service, role) = kind {
+                responses.switch_project(service, role);
             }
             responses.begin(&[&href], name, node);
-            if is_above {
-                responses.describe_list(ListKind::Projects);
+            if is_virtual {
+                responses.mark_as_list(ListKind::Projects);
             }
             return Ok(true);
         }
         let Some(walk) = &mut self.walk else { return Ok(false) };
         match walk.step()? {
-            WalkStep::Entry(name, node) if responses.can_name(&name) => {
-                let mut encoded = Vec::with_capacity(name.as_bytes().len() + 1);
-                percent::encode(name.as_bytes(), &mut encoded);
+            WalkStep::Entry(name, node) if responses.supports_name(&name) => {
+                self.encoded_name.clear();
+                percent::encode(name.as_bytes(), &mut self.encoded_name);
                 if node.is_folder() {
-                    encoded.push(b'/');
+                    self.encoded_name.push(b'/');
                 }
-                responses.begin(&[walk.href(), &encoded], Some(name), node);
+                responses.begin(&[walk.href(), &self.encoded_name], Some(name), node);
             }
             WalkStep::Entry(..) | WalkStep::Hidden => {}
             WalkStep::End => return Ok(false),
@@ -259,13 +275,13 @@ impl Entries for Files {
     }
 }
 
-impl<E: Entries> Batches for MultistatusBody<E> {
+impl<E: Entries> BatchSource for MultistatusBody<E> {
     fn next(&mut self, into: &mut VecDeque<Bytes>) -> Result<bool> {
-        for _ in 0..ENTRIES_PER_BATCH_MAX {
-            if !self.responses.resume()? {
+        for _ in 0..MAX_ENTRIES_PER_BATCH {
+            if !self.responses.continue_entry()? {
                 break;
             }
-            if !self.entries.begin(&mut self.responses)? {
+            if !self.entries.begin_next(&mut self.responses)? {
                 into.push_back(self.responses.finish());
                 return Ok(false);
             }
@@ -281,7 +297,7 @@ mod tests {
     use larder_testkit::fuzz;
 
     #[test]
-    fn no_propfind_body_panics() {
+    fn parsing_never_panics() {
         let bodies = [
             "<D:propfind xmlns:D='DAV:'><D:prop><D:getetag/><x xmlns='urn:x'/><y/></D:prop></D:propfind>",
             "<propfind xmlns='DAV:'><allprop/><include><supportedlock/></include></propfind>",

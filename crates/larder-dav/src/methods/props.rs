@@ -5,13 +5,13 @@
 
 use crate::Service;
 use crate::date;
-use crate::methods::checksum::{self, OWNCLOUD};
+use crate::methods::checksum::{self, OWNCLOUD_NAMESPACE};
 use crate::methods::display_name;
 use crate::methods::get::media_type;
-use crate::xml_lexis::PropName;
+use crate::xml_names::PropName;
 use crate::xml_writer::{Canonical, XmlWriter};
 use larder_core::{Name, Node, Result};
-use larder_drive::{Drive, HeldStates, LocalState, Usage};
+use larder_drive::{AvailabilityEstimator, Drive, LocalState, Usage};
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::LazyLock;
@@ -23,7 +23,7 @@ pub(crate) const MICROSOFT: &str = "urn:schemas-microsoft-com:";
 /// The namespace of `executable`.
 pub(crate) const APACHE: &str = "http://apache.org/dav/props/";
 
-/// The namespace of locks, deleted files and versions for clients of Nextcloud.
+/// The namespace of Nextcloud's properties for locks, deleted files and versions.
 pub(crate) const NEXTCLOUD: &str = "http://nextcloud.org/ns";
 
 /// The namespace of Larder's own properties.
@@ -76,14 +76,14 @@ live! {
     WinAccess MICROSOFT "Z" "Win32LastAccessTime";
     WinAttributes MICROSOFT "Z" "Win32FileAttributes";
     Executable APACHE "A" "executable";
-    Checksums OWNCLOUD "O" "checksums";
-    Permissions OWNCLOUD "O" "permissions";
-    InstanceId OWNCLOUD "O" "id";
-    FileId OWNCLOUD "O" "fileid";
-    Size OWNCLOUD "O" "size";
-    ShareTypes OWNCLOUD "O" "share-types";
-    DataFingerprint OWNCLOUD "O" "data-fingerprint";
-    Favourite OWNCLOUD "O" "favorite";
+    Checksums OWNCLOUD_NAMESPACE "O" "checksums";
+    Permissions OWNCLOUD_NAMESPACE "O" "permissions";
+    InstanceId OWNCLOUD_NAMESPACE "O" "id";
+    FileId OWNCLOUD_NAMESPACE "O" "fileid";
+    Size OWNCLOUD_NAMESPACE "O" "size";
+    ShareTypes OWNCLOUD_NAMESPACE "O" "share-types";
+    DataFingerprint OWNCLOUD_NAMESPACE "O" "data-fingerprint";
+    Favorite OWNCLOUD_NAMESPACE "O" "favorite";
     Privileges DAV "D" "current-user-privilege-set";
     HasPreview NEXTCLOUD "N" "has-preview";
     Lock NEXTCLOUD "N" "lock";
@@ -119,11 +119,11 @@ pub(crate) const ALLPROP: &[LiveProp] = &[
 pub(crate) const ALLPROP_WINDOWS: &[LiveProp] =
     &[LiveProp::WinCreation, LiveProp::WinModified, LiveProp::WinAccess, LiveProp::WinAttributes];
 
-/// Further properties that allprop returns for a single folder. RFC 4331 § 3 advises against it, but some
-/// clients ask for the quota in no other way.
+/// Additional properties that allprop returns for a single folder. RFC 4331 § 3 advises against this, but it
+/// is the only way in which some clients request the quota.
 pub(crate) const ALLPROP_QUOTA: &[LiveProp] = &[LiveProp::QuotaAvailable, LiveProp::QuotaUsed];
 
-/// The privileges of users. Source: RFC 3744 § 3.
+/// The privileges of read-only users and of users who may write. Source: RFC 3744 § 3.
 const READ: &[&str] = &["D:read"];
 const READ_AND_WRITE: &[&str] =
     &["D:read", "D:write", "D:write-properties", "D:write-content", "D:bind", "D:unbind", "D:unlock"];
@@ -145,37 +145,37 @@ static SUPPORTED_LOCK: LazyLock<Canonical> = LazyLock::new(|| {
 });
 
 /// Returns the name under which Win32FileAttributes is stored as a dead property; nodes have no field for it.
-pub(crate) fn attributes_name() -> PropName {
+pub(crate) fn win32_attributes_name() -> PropName {
     PropName::new(MICROSOFT, "Win32FileAttributes").expect("`Win32FileAttributes` is a valid name")
 }
 
 /// The data that all property values of one response share.
-pub(crate) struct Values<'a> {
+pub(crate) struct PropContext<'a> {
     pub service: &'a Service,
     pub usage: Option<Usage>,
     /// True if the user may change the resources.
     pub may_write: bool,
 }
 
-/// A live property of a node that has it.
-pub(crate) struct Value<'a> {
+/// The value of a live property that exists on a node.
+pub(crate) struct PropValue<'a> {
     live: LiveProp,
     node: &'a Node,
-    /// The last name in the node's URL.
+    /// The last segment of the node's URL.
     name: Option<&'a Name>,
     drive: &'a Drive,
     /// The entity tag of a file.
     tag: Option<String>,
     usage: Usage,
     may_write: bool,
-    /// The text that is stored as an attribute.
+    /// The value stored in an extended attribute, if any.
     stored: Option<String>,
 }
 
 impl LiveProp {
-    /// Returns true for properties that only clients of Nextcloud see: [`crate::methods::nextcloud`] has the
-    /// values.
-    fn is_of_nextcloud(self) -> bool {
+    /// Returns true for properties that only Nextcloud clients see. Their values come from
+    /// [`crate::methods::nextcloud`].
+    fn is_nextcloud_only(self) -> bool {
         let others = [
             LiveProp::InstanceId,
             LiveProp::FileId,
@@ -186,21 +186,26 @@ impl LiveProp {
         others.contains(&self) || self.tag().starts_with("N:")
     }
 
-    /// Returns true if the value is about the free space of the disk, which takes a system call.
+    /// Returns true for the quota properties, which need a system call to query the free disk space.
     pub(crate) fn is_quota(self) -> bool {
         ALLPROP_QUOTA.contains(&self)
     }
 }
 
-impl<'a> Values<'a> {
-    /// Returns the property `live` of `node`, or `None` if the node does not have it. `name` is the last name
-    /// in the node's URL. [`crate::methods::lock_xml`] writes the content of `lockdiscovery`, and
-    /// [`ContentPlaces`] that of `residency` and `held-by`.
-    pub(crate) fn get(&self, live: LiveProp, node: &'a Node, name: Option<&'a Name>) -> Option<Value<'a>> {
+impl<'a> PropContext<'a> {
+    /// Returns the property `live` of `node`, or `None` if the node does not have it. `name` is the last
+    /// segment of the node's URL. The value of `lockdiscovery` is written by [`crate::methods::lock_xml`],
+    /// and the values of `residency` and `held-by` by [`ResidencyWriter`].
+    pub(crate) fn get(
+        &self,
+        live: LiveProp,
+        node: &'a Node,
+        name: Option<&'a Name>,
+    ) -> Option<PropValue<'a>> {
         let drive = &*self.service.drive;
         let stored = match live {
-            LiveProp::Checksums => Some(checksum::kept(drive, node)?),
-            LiveProp::DisplayName => display_name::kept(drive, node, name),
+            LiveProp::Checksums => Some(checksum::stored(drive, node)?),
+            LiveProp::DisplayName => display_name::stored(drive, node, name),
             LiveProp::QuotaUsed | LiveProp::QuotaAvailable if self.usage.is_none() || !node.is_folder() => {
                 return None;
             }
@@ -210,40 +215,40 @@ impl<'a> Values<'a> {
                 return None;
             }
             LiveProp::Residency | LiveProp::HeldBy if !node.is_file() => return None,
-            live if live.is_of_nextcloud() => return None,
+            live if live.is_nextcloud_only() => return None,
             _ => None,
         };
         let usage = self.usage.unwrap_or_default();
         let tag = if live == LiveProp::Etag { self.service.etag(node) } else { None };
-        Some(Value { live, node, name, drive, tag, usage, may_write: self.may_write, stored })
+        Some(PropValue { live, node, name, drive, tag, usage, may_write: self.may_write, stored })
     }
 }
 
-impl Value<'_> {
+impl PropValue<'_> {
     /// Writes the property as an element.
     pub(crate) fn write(&self, out: &mut XmlWriter) {
         out.open(self.live.tag());
-        self.content(out);
+        self.write_content(out);
         out.close();
     }
 
-    fn content(&self, out: &mut XmlWriter) {
+    fn write_content(&self, out: &mut XmlWriter) {
         let node = self.node;
         match self.live {
-            LiveProp::CreationDate => out.text_from(|out| date::rfc3339(out, node.btime)),
+            LiveProp::CreationDate => out.text_from(|out| date::write_rfc3339(out, node.btime)),
             LiveProp::LastModified | LiveProp::WinModified => {
-                out.text_from(|out| date::http(out, node.mtime))
+                out.text_from(|out| date::write_http(out, node.mtime))
             }
-            LiveProp::WinCreation => out.text_from(|out| date::http(out, node.btime)),
-            LiveProp::WinAccess => out.text_from(|out| date::http(out, node.atime)),
-            LiveProp::WinAttributes => out.text(&attributes(self.drive, node)),
+            LiveProp::WinCreation => out.text_from(|out| date::write_http(out, node.btime)),
+            LiveProp::WinAccess => out.text_from(|out| date::write_http(out, node.atime)),
+            LiveProp::WinAttributes => out.text(&win32_attributes(self.drive, node)),
             LiveProp::DisplayName => match &self.stored {
                 Some(text) => out.text(text),
                 None => out.bytes(self.name.map_or(&[], Name::as_bytes)),
             },
             LiveProp::ResourceType if node.is_folder() => out.empty("D:collection"),
             LiveProp::ResourceType | LiveProp::LockDiscovery | LiveProp::Residency | LiveProp::HeldBy => {}
-            LiveProp::Favourite | LiveProp::HasPreview => {}
+            LiveProp::Favorite | LiveProp::HasPreview => {}
             LiveProp::InstanceId
             | LiveProp::FileId
             | LiveProp::Size
@@ -256,9 +261,9 @@ impl Value<'_> {
             LiveProp::IsCollection => out.text(if node.is_folder() { "1" } else { "0" }),
             LiveProp::SupportedLock if self.may_write => out.canonical(&SUPPORTED_LOCK),
             LiveProp::SupportedLock => {}
-            LiveProp::QuotaUsed => out.text_from(|out| number(out, self.usage.used_bytes)),
-            LiveProp::QuotaAvailable => out.text_from(|out| number(out, self.usage.available_bytes)),
-            LiveProp::ContentLength => out.text_from(|out| number(out, node.size_bytes())),
+            LiveProp::QuotaUsed => out.text_from(|out| write_number(out, self.usage.used_bytes)),
+            LiveProp::QuotaAvailable => out.text_from(|out| write_number(out, self.usage.available_bytes)),
+            LiveProp::ContentLength => out.text_from(|out| write_number(out, node.size_bytes())),
             LiveProp::ContentType => {
                 let name = self.name.map_or(Default::default(), Name::to_string_lossy);
                 out.text(media_type(&name));
@@ -278,15 +283,15 @@ impl Value<'_> {
     }
 }
 
-/// Says where the contents of files are. Remembers the names of devices, because a listing repeats them.
+/// Reports where file contents are stored. Caches device names, because a listing repeats them.
 #[derive(Default)]
-pub(crate) struct ContentPlaces {
-    states: HeldStates,
+pub(crate) struct ResidencyWriter {
+    estimator: AvailabilityEstimator,
     device_names: HashMap<String, String>,
 }
 
-impl ContentPlaces {
-    /// Writes how much of a file is at the server, or for [`LiveProp::HeldBy`] which devices have it.
+impl ResidencyWriter {
+    /// Writes how much of a file is on the server or, for [`LiveProp::HeldBy`], which devices host it.
     pub(crate) fn write(
         &mut self,
         live: LiveProp,
@@ -294,24 +299,24 @@ impl ContentPlaces {
         file: &Node,
         out: &mut XmlWriter,
     ) -> Result<()> {
-        let held = drive.held().content(file)?;
+        let hosted = drive.hosted().record(file)?;
         if live == LiveProp::Residency {
-            let state = match file.head().filter(|_| held.is_some()) {
-                Some(head) => self.states.get(drive.chunks(), head)?,
+            let state = match file.manifest_root().filter(|_| hosted.is_some()) {
+                Some(root) => self.estimator.estimate(drive.chunks(), root)?,
                 None => LocalState::Available,
             };
-            out.element(live.tag(), state.word());
+            out.element(live.tag(), state.label());
             return Ok(());
         }
-        let holders = held.map(|held| held.holders).unwrap_or_default();
-        let devices: BTreeSet<String> = holders.into_iter().map(|holder| holder.device).collect();
+        let hosts = hosted.map(|hosted| hosted.hosts).unwrap_or_default();
+        let devices: BTreeSet<String> = hosts.into_iter().map(|host| host.device).collect();
         out.open(live.tag());
         for device in devices {
             let name = match self.device_names.entry(device) {
                 Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(place) => {
-                    let name = drive.held().device_name(place.key())?;
-                    place.insert(name)
+                Entry::Vacant(slot) => {
+                    let name = drive.hosted().device_name(slot.key())?;
+                    slot.insert(name)
                 }
             };
             out.element("L:device", name);
@@ -334,19 +339,20 @@ pub(crate) fn permissions(node: &Node, may_write: bool) -> &'static str {
 }
 
 /// Returns true if `text` is a valid Win32FileAttributes value: one to eight hexadecimal digits.
-pub(crate) fn is_attributes(text: &str) -> bool {
+pub(crate) fn is_win32_attributes(text: &str) -> bool {
     !text.is_empty() && text.len() <= 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Returns the stored attributes, or else FILE_ATTRIBUTE_DIRECTORY for a folder and FILE_ATTRIBUTE_ARCHIVE
 /// for a file. Source: [MS-FSCC] § 2.6.
-fn attributes(drive: &Drive, node: &Node) -> String {
-    let stored = drive.catalog().xattr(node.id, &crate::dead::key(&attributes_name())).ok();
-    let stored = stored.and_then(|stored| String::from_utf8(stored).ok()).filter(|text| is_attributes(text));
+fn win32_attributes(drive: &Drive, node: &Node) -> String {
+    let stored = drive.catalog().xattr(node.id, &crate::dead_properties::key(&win32_attributes_name())).ok();
+    let stored =
+        stored.and_then(|stored| String::from_utf8(stored).ok()).filter(|text| is_win32_attributes(text));
     stored.unwrap_or_else(|| if node.is_folder() { "00000010" } else { "00000020" }.to_owned())
 }
 
-fn number(out: &mut Vec<u8>, value: u64) {
+fn write_number(out: &mut Vec<u8>, value: u64) {
     let mut digits = [0; 20];
     let mut at = digits.len();
     let mut rest = value;
@@ -369,7 +375,7 @@ mod tests {
     fn numbers_are_written_in_decimal() {
         for value in [0, 7, 10, 1_234_567, u64::MAX] {
             let mut out = Vec::new();
-            number(&mut out, value);
+            write_number(&mut out, value);
             assert_eq!(out, value.to_string().as_bytes());
         }
     }
@@ -381,7 +387,7 @@ mod tests {
             let ns = match prefix {
                 "D" => DAV,
                 "Z" => MICROSOFT,
-                "O" => OWNCLOUD,
+                "O" => OWNCLOUD_NAMESPACE,
                 "N" => NEXTCLOUD,
                 "L" => LARDER,
                 _ => APACHE,

@@ -6,41 +6,42 @@
 use crate::Service;
 use crate::call::DavCall;
 use crate::date;
-use crate::dead;
-use crate::methods::lock_xml::{Discovery, VisibleLock};
+use crate::dead_properties;
+use crate::methods::lock_xml::{LockDiscovery, VisibleLock};
 use crate::methods::mtime;
-use crate::methods::multistatus::Names;
+use crate::methods::multistatus::PropNames;
 use crate::methods::nextcloud::{self, Deletion, ListKind, ListedResource, user_lock};
-use crate::methods::props::{ALLPROP_QUOTA, ContentPlaces, LiveProp, Values};
-use crate::walk::{BATCH_BYTES, BATCH_ROOM_BYTES};
-use crate::xml_lexis::{PropName, Tag};
+use crate::methods::props::{ALLPROP_QUOTA, LiveProp, PropContext, ResidencyWriter};
+use crate::walk::{BATCH_BYTES, BATCH_CAPACITY_BYTES};
+use crate::xml_names::{PropName, Tag};
 use crate::xml_writer::XmlWriter;
 use bytes::Bytes;
 use larder_core::{Name, Node, Result, Role};
-use larder_drive::{SeenBy, Usage};
+use larder_drive::{Audience, Usage};
 use std::sync::Arc;
 
 /// The initial buffer for a response about one resource.
-const ONE_BYTES: usize = 4 << 10;
+const SINGLE_RESPONSE_BYTES: usize = 4 << 10;
 
 /// The requested properties, in the order of the response.
 #[derive(Debug, Default)]
 pub(crate) struct RequestedProps {
     pub items: Vec<PropItem>,
     /// True for propname: the response lists names without values.
-    pub is_names: bool,
-    /// True if the client named each property, and so learns which ones a resource does not have.
+    pub names_only: bool,
+    /// True if the client named the properties explicitly, so that the response also lists those that a
+    /// resource lacks.
     pub lists_missing: bool,
-    pub names: Names,
+    pub names: PropNames,
 }
 
 impl RequestedProps {
     /// Adds the quota if the client requests the values of all properties.
     pub(crate) fn add_quota(&mut self) {
-        if !self.is_names && !self.lists_missing {
-            let known: Vec<LiveProp> = self.live().collect();
-            let new = ALLPROP_QUOTA.iter().filter(|live| !known.contains(live));
-            self.items.extend(new.copied().map(PropItem::Live));
+        if !self.names_only && !self.lists_missing {
+            let already_included: Vec<LiveProp> = self.live().collect();
+            let missing_quota_props = ALLPROP_QUOTA.iter().filter(|live| !already_included.contains(live));
+            self.items.extend(missing_quota_props.copied().map(PropItem::Live));
         }
     }
 
@@ -63,13 +64,13 @@ pub(crate) enum PropItem {
 }
 
 /// Writes response elements one after another.
-pub(crate) struct Responses {
+pub(crate) struct ResponseWriter {
     service: Arc<Service>,
-    asked: Arc<RequestedProps>,
+    requested: Arc<RequestedProps>,
     /// True if the user may change resources.
     may_write: bool,
-    /// True for desktop clients of Nextcloud and ownCloud. While they fail to download a file, they delete no
-    /// folders on the server.
+    /// True for Nextcloud and ownCloud desktop clients. They must not be shown names or times that make a
+    /// download fail, because they do not delete any folder on the server while a download is failing.
     is_for_desktop: bool,
     /// The usage of the drive, once a property needs it.
     usage: Option<Usage>,
@@ -77,8 +78,8 @@ pub(crate) struct Responses {
     entry: Option<Entry>,
     /// The href of the current entry.
     href: Vec<u8>,
-    locks: Discovery,
-    places: ContentPlaces,
+    locks: LockDiscovery,
+    residency: ResidencyWriter,
 }
 
 /// A resource whose response element is being written.
@@ -87,35 +88,37 @@ struct Entry {
     node: Node,
     /// True if the user may change it.
     may_write: bool,
-    /// Set for a list above the files.
-    list: Option<ListKind>,
+    /// Set if the resource is a virtual collection.
+    list_kind: Option<ListKind>,
     /// Set if the resource is deleted.
     deletion: Option<Deletion>,
-    /// True if the space for files is that of the drive.
+    /// True if the resource reports the drive's quota.
     has_quota: bool,
     /// Parts of the current item that are still to be written.
     pending: PendingProperties,
     /// The index of the next item.
-    next: usize,
+    next_item: usize,
     /// True once the 200 propstat was opened.
-    has_found: bool,
+    has_ok_propstat: bool,
     /// Indices of the items that the node does not have.
     missing: Vec<usize>,
-    /// The number of missing items already written; `None` until the first one is due.
+    /// The number of missing items that have been written. `None` until the first one has been written.
     missing_written: Option<usize>,
 }
 
 impl Entry {
     fn listed(&self) -> ListedResource<'_> {
-        let Self { node, may_write, list, deletion, .. } = self;
-        ListedResource { node, may_write: *may_write, list: *list, deletion: deletion.as_ref() }
+        let Self { node, may_write, list_kind, deletion, .. } = self;
+        ListedResource { node, may_write: *may_write, list_kind: *list_kind, deletion: deletion.as_ref() }
     }
 
-    /// Returns true for what would make a list of deleted files look like one of them: clients may delete it.
-    fn lacks(&self, item: &PropItem) -> bool {
+    /// Returns true if `item` must be omitted for this entry. The properties that identify a resource are
+    /// omitted for a history listing, because clients would mistake the listing for a deleted file, and might
+    /// delete it.
+    fn omits(&self, item: &PropItem) -> bool {
         let identifies =
             matches!(item, PropItem::Live(LiveProp::Etag | LiveProp::FileId | LiveProp::InstanceId));
-        identifies && self.list == Some(ListKind::History)
+        identifies && self.list_kind == Some(ListKind::History)
     }
 }
 
@@ -125,35 +128,50 @@ enum PendingProperties {
     Locks(std::vec::IntoIter<Arc<VisibleLock>>),
 }
 
-impl Responses {
-    /// Creates a writer for the response to `call`. `many` is true if it may cover more than one resource.
-    pub(crate) fn new(call: &DavCall, asked: RequestedProps, many: bool) -> Self {
-        let out = asked.names.begin(&call.service, if many { BATCH_ROOM_BYTES } else { ONE_BYTES });
-        let asked = Arc::new(asked);
+impl ResponseWriter {
+    /// Creates a writer for the response to `call`. `has_many_resources` is true if it may cover more than
+    /// one resource.
+    pub(crate) fn new(call: &DavCall, requested: RequestedProps, has_many_resources: bool) -> Self {
+        let out = requested.names.begin(
+            &call.service,
+            if has_many_resources { BATCH_CAPACITY_BYTES } else { SINGLE_RESPONSE_BYTES },
+        );
+        let requested = Arc::new(requested);
         let service = call.service.clone();
-        let locks = Discovery::new(service.clone(), call.user.name.clone());
+        let locks = LockDiscovery::new(service.clone(), call.user.name.clone());
         let may_write = call.role() != Role::Viewer;
-        let places = ContentPlaces::default();
+        let residency = ResidencyWriter::default();
         let is_for_desktop = call.is_from_desktop();
         let href = Vec::new();
-        Self { service, asked, may_write, is_for_desktop, usage: None, out, entry: None, href, locks, places }
+        Self {
+            service,
+            requested,
+            may_write,
+            is_for_desktop,
+            usage: None,
+            out,
+            entry: None,
+            href,
+            locks,
+            residency,
+        }
     }
 
-    /// Continues with another project, in which the user has `role`.
-    pub(crate) fn turn_to(&mut self, service: Arc<Service>, role: Role) {
-        self.locks.turn_to(service.clone());
+    /// Switches to another project, in which the user has `role`.
+    pub(crate) fn switch_project(&mut self, service: Arc<Service>, role: Role) {
+        self.locks.switch_project(service.clone());
         self.service = service;
         self.may_write = role != Role::Viewer;
         self.usage = None;
     }
 
-    /// Returns true if the client can ask for a file or folder with this name. Desktop clients can only if it
-    /// is UTF-8.
-    pub(crate) fn can_name(&self, name: &Name) -> bool {
+    /// Returns true if the client is able to request a file or folder with this name. Desktop clients support
+    /// only UTF-8 names.
+    pub(crate) fn supports_name(&self, name: &Name) -> bool {
         !self.is_for_desktop || std::str::from_utf8(name.as_bytes()).is_ok()
     }
 
-    /// Begins the response element of `node`. Its href is the concatenation of `href`.
+    /// Begins the response element of `node`. Its href is the concatenation of the slices in `href`.
     pub(crate) fn begin(&mut self, href: &[&[u8]], name: Option<Name>, node: Node) {
         self.out.open("D:response");
         self.out.open("D:href");
@@ -161,34 +179,34 @@ impl Responses {
         href.iter().for_each(|part| self.href.extend_from_slice(part));
         self.out.bytes(&self.href);
         self.out.close();
-        let is_locked = user_lock::binds(&self.service, &node, self.locks.user());
+        let is_locked = user_lock::is_locked_by_other(&self.service, &node, self.locks.user());
         self.entry = Some(Entry {
             name,
             node,
             may_write: self.may_write && !is_locked,
-            list: None,
+            list_kind: None,
             deletion: None,
             has_quota: true,
             pending: PendingProperties::Nothing,
-            next: 0,
-            has_found: false,
+            next_item: 0,
+            has_ok_propstat: false,
             missing: Vec::new(),
             missing_written: None,
         });
     }
 
-    /// Describes the current resource as one above the projects. No user may change it, and it has the quota
-    /// of a project only if there is no other one.
-    pub(crate) fn describe_list(&mut self, list: ListKind) {
+    /// Marks the current resource as a virtual collection. It is read-only, and reports a quota only if there
+    /// is exactly one project.
+    pub(crate) fn mark_as_list(&mut self, list: ListKind) {
         if let Some(entry) = &mut self.entry {
-            entry.list = Some(list);
+            entry.list_kind = Some(list);
             entry.may_write = false;
             entry.has_quota = self.service.settings.projects.len() == 1;
         }
     }
 
-    /// Describes the current resource as a deleted one.
-    pub(crate) fn describe_deleted(&mut self, deletion: Deletion) {
+    /// Marks the current resource as deleted.
+    pub(crate) fn mark_as_deleted(&mut self, deletion: Deletion) {
         if let Some(entry) = &mut self.entry {
             entry.deletion = Some(deletion);
         }
@@ -196,11 +214,11 @@ impl Responses {
 
     /// Continues the current response element. Returns false if the batch is full; the element may then be
     /// incomplete.
-    pub(crate) fn resume(&mut self) -> Result<bool> {
+    pub(crate) fn continue_entry(&mut self) -> Result<bool> {
         let Some(mut entry) = self.entry.take() else { return Ok(self.out.len() < BATCH_BYTES) };
-        let asked = self.asked.clone();
+        let requested = self.requested.clone();
         while self.out.len() < BATCH_BYTES {
-            if !self.write(&asked, &mut entry)? {
+            if !self.write(&requested, &mut entry)? {
                 return Ok(true);
             }
         }
@@ -210,7 +228,7 @@ impl Responses {
 
     /// Takes the bytes written so far.
     pub(crate) fn take(&mut self) -> Bytes {
-        self.out.take(BATCH_ROOM_BYTES)
+        self.out.take(BATCH_CAPACITY_BYTES)
     }
 
     /// Closes the multistatus and takes the remaining bytes.
@@ -222,7 +240,7 @@ impl Responses {
     }
 
     /// Writes the next property of `entry`. Returns false at the end of the response element.
-    fn write(&mut self, asked: &RequestedProps, entry: &mut Entry) -> Result<bool> {
+    fn write(&mut self, requested: &RequestedProps, entry: &mut Entry) -> Result<bool> {
         match &mut entry.pending {
             PendingProperties::Locks(locks) => {
                 match locks.next() {
@@ -236,87 +254,88 @@ impl Responses {
             }
             PendingProperties::Dead(names) => {
                 match names.next() {
-                    Some(name) => drop(self.dead(asked, entry, &name)?),
+                    Some(name) => drop(self.write_dead(requested, entry, &name)?),
                     None => entry.pending = PendingProperties::Nothing,
                 }
                 return Ok(true);
             }
             PendingProperties::Nothing => {}
         }
-        if let Some(item) = asked.items.get(entry.next) {
-            let number = entry.next;
-            entry.next += 1;
-            if (entry.lacks(item) || !self.item(asked, entry, item)?) && asked.lists_missing {
+        if let Some(item) = requested.items.get(entry.next_item) {
+            let number = entry.next_item;
+            entry.next_item += 1;
+            if (entry.omits(item) || !self.write_item(requested, entry, item)?) && requested.lists_missing {
                 entry.missing.push(number);
             }
             return Ok(true);
         }
-        Ok(self.missing(asked, entry))
+        Ok(self.write_missing(requested, entry))
     }
 
     /// Writes an item, or its opening part. Returns false if the node does not have it.
-    fn item(&mut self, asked: &RequestedProps, entry: &mut Entry, item: &PropItem) -> Result<bool> {
+    fn write_item(&mut self, requested: &RequestedProps, entry: &mut Entry, item: &PropItem) -> Result<bool> {
         match item {
-            PropItem::Dead(name, _) => self.dead(asked, entry, name),
+            PropItem::Dead(name, _) => self.write_dead(requested, entry, name),
             PropItem::AllDead => {
-                let mut names = dead::names(&self.service.drive, entry.node.id)?;
+                let mut names = dead_properties::names(&self.service.drive, entry.node.id)?;
                 names.retain(|name| LiveProp::find(name).is_none());
                 entry.pending = PendingProperties::Dead(names.into_iter());
                 Ok(true)
             }
-            PropItem::Live(LiveProp::LockDiscovery) if !asked.is_names => {
+            PropItem::Live(LiveProp::LockDiscovery) if !requested.names_only => {
                 let locks = self.locks.locks_on(&entry.node)?;
-                self.found(entry);
+                self.open_ok_propstat(entry);
                 self.out.open(LiveProp::LockDiscovery.tag());
                 entry.pending = PendingProperties::Locks(locks.into_iter());
                 Ok(true)
             }
-            PropItem::Live(live @ LiveProp::LastModified) if self.is_for_desktop && !asked.is_names => {
-                self.found(entry);
+            PropItem::Live(live @ LiveProp::LastModified) if self.is_for_desktop && !requested.names_only => {
+                self.open_ok_propstat(entry);
                 self.out.open(live.tag());
-                self.out.text_from(|out| date::http(out, mtime::for_desktop(entry.node.mtime)));
+                self.out.text_from(|out| date::write_http(out, mtime::for_desktop(entry.node.mtime)));
                 self.out.close();
                 Ok(true)
             }
-            PropItem::Live(live @ LiveProp::Favourite) if !asked.is_names => {
+            PropItem::Live(live @ LiveProp::Favorite) if !requested.names_only => {
                 let user = self.locks.user();
-                // The list of projects shows the properties of the root of one of them.
-                let is_marked =
-                    entry.list.is_none() && self.service.drive.favourites().has(user, entry.node.id)?;
-                self.found(entry);
-                self.out.element(live.tag(), if is_marked { "1" } else { "0" });
+                // The project list borrows the node of a project's root, so it must not report that node's
+                // favorite flag.
+                let is_favorite = entry.list_kind.is_none()
+                    && self.service.drive.favorites().contains(user, entry.node.id)?;
+                self.open_ok_propstat(entry);
+                self.out.element(live.tag(), if is_favorite { "1" } else { "0" });
                 Ok(true)
             }
             PropItem::Live(live @ (LiveProp::Residency | LiveProp::HeldBy))
-                if !asked.is_names && entry.node.is_file() =>
+                if !requested.names_only && entry.node.is_file() =>
             {
-                self.found(entry);
-                self.places.write(*live, &self.service.drive, &entry.node, &mut self.out)?;
+                self.open_ok_propstat(entry);
+                self.residency.write(*live, &self.service.drive, &entry.node, &mut self.out)?;
                 Ok(true)
             }
             PropItem::Live(live) => {
-                let text = if asked.is_names {
+                let text = if requested.names_only {
                     None
                 } else {
                     nextcloud::text(&self.service, *live, &entry.listed())?
                 };
                 if let Some(text) = text {
-                    self.found(entry);
+                    self.open_ok_propstat(entry);
                     self.out.element(live.tag(), &text);
                     return Ok(true);
                 }
                 if live.is_quota() && entry.has_quota && entry.node.is_folder() && self.usage.is_none() {
                     let project = self.service.settings.projects.get(self.service.project);
-                    let seen_by = project.map_or(SeenBy::Member, |project| project.seen_by);
-                    self.usage = Some(self.service.drive.quota().usage_seen_by(seen_by)?);
+                    let seen_by = project.map_or(Audience::Member, |project| project.audience);
+                    self.usage = Some(self.service.drive.quota().usage_for(seen_by)?);
                 }
                 let usage = self.usage.filter(|_| entry.has_quota);
-                let values = Values { service: &self.service, usage, may_write: entry.may_write };
+                let values = PropContext { service: &self.service, usage, may_write: entry.may_write };
                 let Some(value) = values.get(*live, &entry.node, entry.name.as_ref()) else {
                     return Ok(false);
                 };
-                begin_found(&mut self.out, &mut entry.has_found);
-                if asked.is_names {
+                open_propstat_once(&mut self.out, &mut entry.has_ok_propstat);
+                if requested.names_only {
                     self.out.empty(live.tag())
                 } else {
                     value.write(&mut self.out)
@@ -327,29 +346,31 @@ impl Responses {
     }
 
     /// Writes a dead property. Returns false if the node does not have it.
-    fn dead(&mut self, asked: &RequestedProps, entry: &mut Entry, name: &PropName) -> Result<bool> {
-        if asked.is_names {
-            self.found(entry);
+    fn write_dead(&mut self, requested: &RequestedProps, entry: &mut Entry, name: &PropName) -> Result<bool> {
+        if requested.names_only {
+            self.open_ok_propstat(entry);
             self.out.empty_name(name);
             return Ok(true);
         }
-        let Some(element) = dead::get(&self.service.drive, entry.node.id, name)? else { return Ok(false) };
-        self.found(entry);
+        let Some(element) = dead_properties::get(&self.service.drive, entry.node.id, name)? else {
+            return Ok(false);
+        };
+        self.open_ok_propstat(entry);
         self.out.canonical(&element);
         Ok(true)
     }
 
-    fn found(&mut self, entry: &mut Entry) {
-        begin_found(&mut self.out, &mut entry.has_found);
+    fn open_ok_propstat(&mut self, entry: &mut Entry) {
+        open_propstat_once(&mut self.out, &mut entry.has_ok_propstat);
     }
 
     /// Writes the next missing item. At the end, closes the response element and returns false.
-    fn missing(&mut self, asked: &RequestedProps, entry: &mut Entry) -> bool {
+    fn write_missing(&mut self, requested: &RequestedProps, entry: &mut Entry) -> bool {
         if entry.missing_written.is_none() {
             if entry.missing.is_empty() {
-                self.found(entry);
+                self.open_ok_propstat(entry);
             }
-            if entry.has_found {
+            if entry.has_ok_propstat {
                 end_propstat(&mut self.out, "HTTP/1.1 200 OK");
             }
         }
@@ -365,7 +386,7 @@ impl Responses {
         if missing_written == 0 {
             begin_propstat(&mut self.out);
         }
-        match &asked.items[*number] {
+        match &requested.items[*number] {
             PropItem::Live(live) => self.out.empty(live.tag()),
             PropItem::Dead(_, tag) => self.out.empty_tag(tag),
             PropItem::AllDead => {}
@@ -375,8 +396,8 @@ impl Responses {
     }
 }
 
-fn begin_found(out: &mut XmlWriter, has_found: &mut bool) {
-    if !std::mem::replace(has_found, true) {
+fn open_propstat_once(out: &mut XmlWriter, has_ok_propstat: &mut bool) {
+    if !std::mem::replace(has_ok_propstat, true) {
         begin_propstat(out);
     }
 }

@@ -1,4 +1,5 @@
-//! Parses which part of a file a PUT with Content-Range, or a PATCH, replaces.
+//! Parses the header that says which part of a file a PATCH request, or a PUT request with Content-Range,
+//! replaces.
 //!
 //! Sources: RFC 9110 § 14.5; sabre/dav, "HTTP PATCH" (`application/x-sabredav-partialupdate`).
 
@@ -7,7 +8,7 @@ use crate::failure::Failure;
 /// The position of a body's bytes in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UpdateRange {
-    /// From here on; with the length that the body must have.
+    /// Starts at `start`. If `len` is set, the body must have that length.
     From { start: u64, len: Option<u64> },
     /// Replaces this many bytes at the end.
     Last(u64),
@@ -20,18 +21,20 @@ impl UpdateRange {
     ///
     /// # Errors
     /// 400 if it is not a valid range.
-    pub(crate) fn of_content_range(header: &str) -> Result<Self, Failure> {
-        let bad = || Failure::bad_request("invalid Content-Range header: expected `bytes FIRST-LAST/SIZE`");
-        let (range, size) = header.strip_prefix("bytes ").and_then(|r| r.split_once('/')).ok_or_else(bad)?;
-        let (first, last) = range.trim().split_once('-').ok_or_else(bad)?;
-        let first = number(first).ok_or_else(bad)?;
-        let last = number(last).ok_or_else(bad)?;
+    pub(crate) fn from_content_range(header: &str) -> Result<Self, Failure> {
+        let invalid =
+            || Failure::bad_request("invalid Content-Range header: expected `bytes FIRST-LAST/SIZE`");
+        let (range, size) =
+            header.strip_prefix("bytes ").and_then(|r| r.split_once('/')).ok_or_else(invalid)?;
+        let (first, last) = range.trim().split_once('-').ok_or_else(invalid)?;
+        let first = parse_number(first).ok_or_else(invalid)?;
+        let last = parse_number(last).ok_or_else(invalid)?;
         let size = match size.trim() {
             "*" => None,
-            size => Some(number(size).ok_or_else(bad)?),
+            size => Some(parse_number(size).ok_or_else(invalid)?),
         };
         if last < first || last == u64::MAX || size.is_some_and(|size| last >= size) {
-            return Err(bad());
+            return Err(invalid());
         }
         Ok(UpdateRange::From { start: first, len: Some(last - first + 1) })
     }
@@ -40,20 +43,21 @@ impl UpdateRange {
     ///
     /// # Errors
     /// 400 if it is malformed.
-    pub(crate) fn of_update_range(header: &str) -> Result<Self, Failure> {
-        let bad =
+    pub(crate) fn from_update_range(header: &str) -> Result<Self, Failure> {
+        let invalid =
             || Failure::bad_request("invalid X-Update-Range header: expected `append` or `bytes=FIRST-LAST`");
         if header == "append" {
             return Ok(UpdateRange::Append);
         }
-        let (first, last) = header.strip_prefix("bytes=").and_then(|r| r.split_once('-')).ok_or_else(bad)?;
-        match (number(first), number(last)) {
+        let (first, last) =
+            header.strip_prefix("bytes=").and_then(|r| r.split_once('-')).ok_or_else(invalid)?;
+        match (parse_number(first), parse_number(last)) {
             (Some(first), Some(last)) if last >= first && last < u64::MAX => {
                 Ok(UpdateRange::From { start: first, len: Some(last - first + 1) })
             }
             (Some(start), None) if last.is_empty() => Ok(UpdateRange::From { start, len: None }),
             (None, Some(suffix)) if first.is_empty() => Ok(UpdateRange::Last(suffix)),
-            _ => Err(bad()),
+            _ => Err(invalid()),
         }
     }
 
@@ -79,7 +83,7 @@ impl UpdateRange {
     }
 }
 
-fn number(digits: &str) -> Option<u64> {
+fn parse_number(digits: &str) -> Option<u64> {
     if digits.bytes().all(|byte| byte.is_ascii_digit()) { digits.parse().ok() } else { None }
 }
 
@@ -91,10 +95,10 @@ mod tests {
     #[test]
     fn ranges_are_parsed_strictly() {
         assert_eq!(
-            UpdateRange::of_content_range("bytes 0-99/1000").expect("the range is valid"),
+            UpdateRange::from_content_range("bytes 0-99/1000").expect("the range is valid"),
             UpdateRange::From { start: 0, len: Some(100) }
         );
-        for bad in [
+        for invalid in [
             "bytes */1000",
             "bytes 5-4/10",
             "bytes 0-9/5",
@@ -103,29 +107,29 @@ mod tests {
             "bytes 0-1",
             "bytes -1/2",
         ] {
-            assert!(UpdateRange::of_content_range(bad).is_err(), "{bad}");
+            assert!(UpdateRange::from_content_range(invalid).is_err(), "{invalid}");
         }
-        assert_eq!(UpdateRange::of_update_range("bytes=-4").expect("it is valid"), UpdateRange::Last(4));
+        assert_eq!(UpdateRange::from_update_range("bytes=-4").expect("it is valid"), UpdateRange::Last(4));
         assert_eq!(
-            UpdateRange::of_update_range("bytes=4-").expect("the range is valid"),
+            UpdateRange::from_update_range("bytes=4-").expect("the range is valid"),
             UpdateRange::From { start: 4, len: None }
         );
-        for bad in ["", "bytes=", "bytes=-", "bytes=7-4", "4-7", "bytes=+1-2"] {
-            assert!(UpdateRange::of_update_range(bad).is_err(), "{bad}");
+        for invalid in ["", "bytes=", "bytes=-", "bytes=7-4", "4-7", "bytes=+1-2"] {
+            assert!(UpdateRange::from_update_range(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn gaps_are_refused() {
+    fn gaps_are_rejected() {
         assert_eq!(UpdateRange::Append.start(7).expect("the range has a start"), 7);
         assert_eq!(UpdateRange::Last(10).start(7).expect("the range has a start"), 0);
         assert_eq!(UpdateRange::From { start: 8, len: None }.start(7).expect_err("a gap").status(), 416);
     }
 
     #[test]
-    fn no_replaced_range_panics_or_ends_beyond_all_files() {
+    fn parsing_never_panics_or_overflows() {
         fuzz_text(&["bytes 0-99/1000", "bytes 7-7/*", "bytes=4-7", "bytes=-4", "append"], |header| {
-            for part in [UpdateRange::of_content_range(header), UpdateRange::of_update_range(header)]
+            for part in [UpdateRange::from_content_range(header), UpdateRange::from_update_range(header)]
                 .into_iter()
                 .flatten()
             {

@@ -1,83 +1,84 @@
-//! Finds the projects that a request names, before any of them is opened. `larder-http/src/dav_projects.rs`
-//! then looks for them among those that the user can see.
+//! Determines which projects a request refers to, before any project is opened.
+//! `larder-server/src/dav_projects.rs` then looks them up among the projects that the user can see.
 
-use super::below;
+use super::strip_prefix;
 use http::{HeaderValue, Request, Uri};
 use larder_core::percent;
 use std::borrow::Cow;
 
-/// The projects that a request names.
+/// The projects that a request refers to.
 #[derive(Debug, PartialEq, Eq)]
-pub struct NamedProjects<'a> {
-    /// The place that the URL of the request names.
-    pub place: NamedPlace<'a>,
-    /// The name of the project to which a COPY or MOVE goes.
+pub struct RequestedProjects<'a> {
+    /// The target of the request URL.
+    pub scope: RequestScope<'a>,
+    /// The name of the destination project of a COPY or MOVE.
     pub target: Option<String>,
     /// True if the request may change something.
     pub is_change: bool,
-    /// True if it may change something at its own URL: a COPY does not.
+    /// True if the request may change the resource at its own URL, which COPY does not.
     pub changes_source: bool,
 }
 
-/// The place that a URL names.
+/// The target of a URL.
 #[derive(Debug, PartialEq, Eq)]
-pub enum NamedPlace<'a> {
+pub enum RequestScope<'a> {
     /// Something in the project with this name.
     Project(Cow<'a, str>),
-    /// The list of projects, or the folder above it, of which the request reads the entries.
+    /// The project list or its parent folder, for a request that reads their entries.
     List,
-    /// No project is needed to answer the request.
+    /// The request can be handled without any project.
     Nothing,
 }
 
-impl<'a> NamedProjects<'a> {
-    /// Reads the URL of a request below `prefix`, and its Destination.
+impl<'a> RequestedProjects<'a> {
+    /// Determines the projects from the request's URL, which is expected below `prefix`, and from its
+    /// Destination header.
     pub(crate) fn from_request<B>(request: &'a Request<B>, prefix: &str) -> Self {
         let method = request.method().as_str();
         let is_change = !matches!(method, "GET" | "HEAD" | "OPTIONS" | "PROPFIND" | "REPORT" | "SEARCH");
-        let place = match place(request.uri(), prefix) {
-            NamedPlace::List if is_change || method == "OPTIONS" => NamedPlace::Nothing,
-            place => place,
+        let scope = match scope(request.uri(), prefix) {
+            RequestScope::List if is_change || method == "OPTIONS" => RequestScope::Nothing,
+            scope => scope,
         };
         let has_target = matches!(method, "COPY" | "MOVE");
-        let to = if has_target { request.headers().get("destination") } else { None };
-        let target = to.and_then(|to| {
-            let to = encode_url(to).unwrap_or_else(|| to.clone());
-            let uri: Uri = to.to_str().ok()?.trim().parse().ok()?;
-            match self::place(&uri, prefix) {
-                NamedPlace::Project(name) => Some(name.into_owned()),
-                NamedPlace::List | NamedPlace::Nothing => None,
+        let destination = if has_target { request.headers().get("destination") } else { None };
+        let target = destination.and_then(|destination| {
+            let destination = encode_url(destination).unwrap_or_else(|| destination.clone());
+            let uri: Uri = destination.to_str().ok()?.trim().parse().ok()?;
+            match self::scope(&uri, prefix) {
+                RequestScope::Project(name) => Some(name.into_owned()),
+                RequestScope::List | RequestScope::Nothing => None,
             }
         });
-        Self { place, target, is_change, changes_source: is_change && method != "COPY" }
+        Self { scope, target, is_change, changes_source: is_change && method != "COPY" }
     }
 }
 
-fn place<'a>(uri: &'a Uri, prefix: &str) -> NamedPlace<'a> {
-    let Some(rest) = below(uri, prefix) else {
-        return if uri.path() == "/" { NamedPlace::List } else { NamedPlace::Nothing };
+fn scope<'a>(uri: &'a Uri, prefix: &str) -> RequestScope<'a> {
+    let Some(rest) = strip_prefix(uri, prefix) else {
+        return if uri.path() == "/" { RequestScope::List } else { RequestScope::Nothing };
     };
-    // By bytes, because a search for a letter takes longer than to pass a short name.
+    // Splitting bytes is faster than a `char` search for names this short.
     let mut segments = rest.as_bytes().split(|byte| *byte == b'/');
-    let Some(encoded) = segments.find(|segment| !segment.is_empty()) else { return NamedPlace::List };
+    let Some(encoded) = segments.find(|segment| !segment.is_empty()) else { return RequestScope::List };
     let name = match percent::decoded(encoded) {
         Ok(Cow::Borrowed(name)) => std::str::from_utf8(name).ok().map(Cow::Borrowed),
         Ok(Cow::Owned(name)) => String::from_utf8(name).ok().map(Cow::Owned),
         Err(_) => None,
     };
-    name.map_or(NamedPlace::Nothing, NamedPlace::Project)
+    name.map_or(RequestScope::Nothing, RequestScope::Project)
 }
 
-/// Percent-encodes characters that a URL in a header may not contain, such as spaces and umlauts: some
-/// clients write a name as it is. Returns `None` if there is nothing to encode.
+/// Percent-encodes characters that are not allowed in a URL in a header, such as spaces and non-ASCII
+/// characters, because some clients send names unencoded. Returns `None` if there is nothing to encode.
 pub(crate) fn encode_url(url: &HeaderValue) -> Option<HeaderValue> {
-    let is_foreign = |byte: &u8| !byte.is_ascii() || b" \"<>`".contains(byte);
-    if !url.as_bytes().iter().any(is_foreign) {
+    let needs_encoding = |byte: &u8| !byte.is_ascii() || b" \"<>`".contains(byte);
+    if !url.as_bytes().iter().any(needs_encoding) {
         return None;
     }
     let mut out = Vec::new();
     for byte in url.as_bytes() {
-        if is_foreign(byte) {
+        if needs_encoding(byte) {
             percent::encode(&[*byte], &mut out);
         } else {
             out.push(*byte);
@@ -91,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_characters_that_no_url_contains_are_encoded() {
+    fn encodes_only_characters_that_are_invalid_in_urls() {
         let encode = |text: &str| {
             let value = HeaderValue::from_bytes(text.as_bytes()).expect(text);
             encode_url(&value).map(|value| value.to_str().expect("the URL is ASCII").to_owned())
@@ -101,19 +102,19 @@ mod tests {
     }
 
     #[test]
-    fn requests_name_their_projects_in_any_encoding() {
-        let named = |method: &str, path: &str, to: &str| {
-            let request = Request::builder().method(method).uri(path).header("Destination", to);
+    fn finds_project_names_in_any_encoding() {
+        let named = |method: &str, path: &str, destination: &str| {
+            let request = Request::builder().method(method).uri(path).header("Destination", destination);
             let request = request.body(()).expect("the request is valid");
-            let NamedProjects { place, target, is_change, .. } =
-                NamedProjects::from_request(&request, "/dav");
-            let place = match place {
-                NamedPlace::Project(name) => name.into_owned(),
-                place => format!("{place:?}"),
+            let RequestedProjects { scope, target, is_change, .. } =
+                RequestedProjects::from_request(&request, "/dav");
+            let scope = match scope {
+                RequestScope::Project(name) => name.into_owned(),
+                scope => format!("{scope:?}"),
             };
-            (place, target, is_change)
+            (scope, target, is_change)
         };
-        for (path, place) in [
+        for (path, scope) in [
             ("/dav/home", "home"),
             ("/dav//home/x", "home"),
             ("/dav/%68ome/%zz", "home"),
@@ -126,10 +127,10 @@ mod tests {
             ("/dav/%zz/x", "Nothing"),
             ("/dav/%FF/x", "Nothing"),
         ] {
-            assert_eq!(named("PROPFIND", path, "/dav/x/"), (place.to_owned(), None, false), "{path}");
+            assert_eq!(named("PROPFIND", path, "/dav/x/"), (scope.to_owned(), None, false), "{path}");
         }
         assert_eq!(named("PUT", "/dav/", "/dav/x/"), ("Nothing".to_owned(), None, true));
-        for (to, target) in [
+        for (destination, target) in [
             ("http://host/dav/work/x", Some("work")),
             ("/dav/a%20%C3%BC/x", Some("a ü")),
             ("http://host/dav/a b/x", Some("a b")),
@@ -137,7 +138,7 @@ mod tests {
             ("not a url", None),
         ] {
             let expected = ("home".to_owned(), target.map(str::to_owned), true);
-            assert_eq!(named("COPY", "/dav/home/x", to), expected, "{to}");
+            assert_eq!(named("COPY", "/dav/home/x", destination), expected, "{destination}");
         }
     }
 }

@@ -1,9 +1,9 @@
-//! The projects that a user of a request sees.
+//! The projects visible to the user making a request.
 
 use super::DavProject;
 use crate::{DavService, DavSettings, Service};
 use larder_core::{Name, NodeId, Role};
-use larder_drive::{Drive, DriveParts, SeenBy};
+use larder_drive::{Audience, Drive, DriveDeps};
 use larder_store::KvCatalog;
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use std::sync::Arc;
@@ -12,39 +12,44 @@ use std::sync::Arc;
 pub struct ProjectView {
     /// The name in URLs.
     pub name: Name,
-    /// Its files, or the part of them that the user sees.
+    /// The project's files, or the subset that the user can see.
     pub drive: Arc<Drive>,
-    /// The role of the user there.
+    /// The user's role in the project.
     pub role: Role,
-    /// See [`DavProject::first_id`].
-    pub first_id: u64,
-    /// See [`DavProject::seen_by`].
-    pub seen_by: SeenBy,
+    /// See [`DavProject::id_offset`].
+    pub id_offset: u64,
+    /// See [`DavProject::audience`].
+    pub audience: Audience,
 }
 
 impl DavService {
-    /// Returns the same service for other projects: those that the user of a request can see, as far as the
-    /// request needs them. Two names of one project must have the same `Arc`.
-    pub fn with(&self, shown: Vec<ProjectView>) -> Self {
-        let Service { drive, settings, gate, .. } = &*self.0;
-        let drives: Arc<[Arc<Drive>]> = shown.iter().map(|project| project.drive.clone()).collect();
+    /// Returns a copy of this service that serves the projects in `views`. Pass the projects that the user
+    /// can see and that the request needs. If a project appears under two names, both entries must share the
+    /// same `Arc`.
+    pub fn with_projects(&self, views: Vec<ProjectView>) -> Self {
+        let Service { drive, settings, pool, .. } = &*self.0;
+        let drives: Arc<[Arc<Drive>]> = views.iter().map(|project| project.drive.clone()).collect();
         let drive = drives.first().cloned().unwrap_or_else(|| empty_like(drive, settings.random));
-        let project =
-            |ProjectView { name, role, first_id, seen_by, .. }| DavProject { name, role, first_id, seen_by };
-        let projects = shown.into_iter().map(project).collect();
+        let project = |ProjectView { name, role, id_offset, audience, .. }| DavProject {
+            name,
+            role,
+            id_offset,
+            audience,
+        };
+        let projects = views.into_iter().map(project).collect();
         let settings = Arc::new(DavSettings { projects, ..DavSettings::clone(settings) });
-        let gate = gate.clone();
-        Self(Arc::new(Service { drive, project: 0, drives, root: NodeId::ROOT, settings, gate }))
+        let pool = pool.clone();
+        Self(Arc::new(Service { drive, project: 0, drives, root: NodeId::ROOT, settings, pool }))
     }
 }
 
-/// Returns an empty drive with the clock of `drive`. The list of a user without projects shows the properties
-/// of its root.
+/// Returns an empty drive that uses the same clock as `drive`. For a user with no projects, the project list
+/// shows the properties of this drive's root.
 fn empty_like(drive: &Drive, random: fn(&mut [u8])) -> Arc<Drive> {
     let clock = drive.clock().clone();
     let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0));
-    let catalog = Arc::new(catalog.expect("an empty index in memory opens"));
-    let parts = DriveParts { chunks: Arc::new(MemoryChunks::default()), catalog, clock, random };
+    let catalog = Arc::new(catalog.expect("an empty in-memory index opens"));
+    let deps = DriveDeps { chunks: Arc::new(MemoryChunks::default()), catalog, clock, random };
     let settings = larder_drive::DriveSettings { chunk_cache_bytes: 0, ..Default::default() };
-    Drive::open(parts, settings).expect("an empty drive in memory opens")
+    Drive::open(deps, settings).expect("an empty in-memory drive opens")
 }

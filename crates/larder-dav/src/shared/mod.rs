@@ -1,124 +1,126 @@
-//! Share links: shows a part of a drive to people without an account.
+//! Share links, which expose part of a drive to visitors without an account.
 //!
-//! URLs begin at the shared file or folder, and no symbolic link leads out of it. Files are sent by the code
-//! that answers GET for WebDAV, always as attachments. `received` stores files
-//! in a folder whose content stays hidden.
+//! URLs are rooted at the shared file or folder, and symlinks cannot escape from it. Files are served by the
+//! WebDAV GET handler, always as attachments. The `uploads` module accepts uploads into a folder whose
+//! contents stay hidden.
 //!
-//! The secret of a link is a part of its URLs. The log contains the id of the link in its place.
+//! A link's secret is part of its URLs, so logs show the link's ID in place of the secret.
 
-mod received;
+mod uploads;
 
-pub use received::{DropFolder, FilePublisher};
+pub use uploads::{DropFolder, FilePublisher};
 
 use crate::archive;
 use crate::body::Body;
 use crate::call::DavCall;
 use crate::failure::Failure;
-use crate::methods::listing::{self, Audience};
+use crate::methods::folder_page::{self, PageAudience};
 use crate::methods::{get, options};
 use crate::path::{DavProject, FinalSymlink, FoundNode, ParsedUrl, Resolved};
 use crate::request_line::RequestLine;
 use crate::xml_writer::escape;
-use crate::{ANSWER_BYTES, DavSettings, Service, User};
+use crate::{DavSettings, RESPONSE_BYTES, Service, User};
 use http::header::{self, HeaderValue};
 use http::{Method, Response, StatusCode, Uri, request};
-use larder_core::{Error, Name, Node, Role};
-use larder_drive::{Drive, HeldStates, SeenBy};
-use larder_gate::{AccountCheck, Gate, Lane};
-use larder_pages::PageKind;
+use larder_core::{AccountCheck, Error, Name, Node, Role};
+use larder_drive::{Audience, AvailabilityEstimator, Drive};
+use larder_http::pages::PageKind;
+use larder_http::{FairPool, UserQueue};
 use std::pin::Pin;
 use std::sync::Arc;
 
-/// The message for people if a file cannot be sent now. It does not contain the reason.
-const AWAY: &str = "this cannot be read now: try again later\n";
+/// The message shown to visitors when a file is temporarily unavailable. It deliberately omits the reason.
+const UNAVAILABLE_MESSAGE: &str = "this file is temporarily unavailable: try again later\n";
 /// The query that asks for a folder as an archive.
-const ARCHIVE: &str = "zip";
-/// The form with which people add files to a folder that they see.
-const FORM: &str = "<form class=\"add\" method=\"post\" enctype=\"multipart/form-data\"><label>Add files \
+const ARCHIVE_QUERY: &str = "zip";
+/// The form with which visitors upload files to a folder that they can browse.
+const UPLOAD_FORM: &str = "<form class=\"add\" method=\"post\" enctype=\"multipart/form-data\"><label>Add files \
     <input name=\"file\" type=\"file\" multiple required></label><button>Send</button></form>";
 
 /// The file or folder that a share link opens.
 pub struct SharedNode {
-    /// The id of the link, which is in the log.
+    /// The link's ID, as used in logs.
     pub id: String,
-    /// The secret of the link, with which its URLs begin.
+    /// The link's secret, which is the first segment of its URLs.
     pub secret: Name,
     /// The drive of the project.
     pub drive: Arc<Drive>,
     /// The file or folder.
     pub node: Node,
-    /// The name that people see.
+    /// The name shown to visitors.
     pub name: Name,
-    /// The prefix that people see before the URL paths of this server: see [`DavSettings::base`].
-    pub base: String,
-    /// Holds while the link opens it.
+    /// The path prefix under which visitors reach this server. See [`DavSettings::base_path`].
+    pub base_path: String,
+    /// Passes for as long as the link grants access to the node.
     pub account_check: AccountCheck,
-    /// Who shares it and until when, for people.
-    pub about: String,
-    /// True if people can add files to the folder, with a form.
-    pub takes_files: bool,
+    /// A human-readable note on who shared the node and when the link expires.
+    pub description: String,
+    /// True if visitors can upload files to the folder through a form.
+    pub allows_upload: bool,
     /// True if the page of a folder shows thumbnails.
-    pub shows_pictures: bool,
+    pub shows_thumbnails: bool,
 }
 
-/// What the page of a link says beside the files.
+/// The text on a share link's page, other than the file listing.
 struct PageTexts {
     name: Name,
-    about: String,
-    /// HTML of a form, or nothing.
+    description: String,
+    /// The HTML of the upload form, or an empty string.
     form: &'static str,
-    audience: Audience,
+    audience: PageAudience,
 }
 
-/// Serves what share links open. Clones share all state.
+/// Serves the files and folders behind share links. Clones share all state.
 #[derive(Clone)]
 pub struct ShareService {
     settings: DavSettings,
-    gate: Gate,
+    pool: FairPool,
 }
 
 impl ShareService {
-    /// Creates a service below the prefix of `settings`. It has threads of its own, so that links do not take
-    /// those of users.
+    /// Creates a service under the prefix in `settings`. It has its own thread pool, so that share links do
+    /// not take threads away from users.
     pub fn new(settings: DavSettings) -> Self {
-        let gate = Gate::new(settings.jobs, settings.budget.clone());
-        Self { settings, gate }
+        let pool = FairPool::new(settings.max_threads, settings.budget.clone());
+        Self { settings, pool }
     }
 
-    /// Returns the queue of a link for blocking work. It gets as many threads, and as much memory, as a user.
-    pub fn lane(&self, id: &str) -> Lane {
-        self.gate.lane(&user_of(id))
+    /// Returns the queue for a link's blocking work. Each link gets the same share of threads and memory as a
+    /// user.
+    pub fn queue(&self, id: &str) -> UserQueue {
+        self.pool.queue(&link_user_name(id))
     }
 
-    /// Answers GET and HEAD below a link: with a page, a file, or a folder as a zip archive. Only files and
-    /// archives are attachments. Must run on a tokio runtime.
+    /// Handles GET and HEAD under a share link, responding with a page, a file, or a folder as a zip archive.
+    /// Only files and archives are sent as attachments. Must run on a tokio runtime.
     ///
     /// # Cancel safety
-    /// Dropping the future changes nothing.
+    /// Dropping the future has no side effects.
     pub fn show(
         &self,
         head: request::Parts,
         shared: SharedNode,
     ) -> Pin<Box<dyn Future<Output = Response<Body>> + Send + '_>> {
-        let line = RequestLine::new(head.method.clone(), logged(&head.uri, &shared));
+        let request_line = RequestLine::new(head.method.clone(), redact_secret(&head.uri, &shared));
         Box::pin(async move {
-            let answer = self.read(head, shared).await;
-            let mut response = answer.unwrap_or_else(|failure| failure.into_response(&line));
+            let result = self.read(head, shared).await;
+            let mut response = result.unwrap_or_else(|failure| failure.into_response(&request_line));
             if response.status() == StatusCode::SERVICE_UNAVAILABLE {
-                // The reason may name the machine that has the file, and say when it was used.
-                *response.body_mut() = Body::whole(AWAY.into());
+                // The real reason may reveal the name of the host device and when it was last used.
+                *response.body_mut() = Body::whole(UNAVAILABLE_MESSAGE.into());
             }
-            larder_pages::guard_shared(response.headers_mut());
+            larder_http::pages::harden_shared_file(response.headers_mut());
             response
         })
     }
 
     async fn read(&self, head: request::Parts, shared: SharedNode) -> Result<Response<Body>, Failure> {
-        let is_archive = head.uri.query() == Some(ARCHIVE);
+        let is_archive = head.uri.query() == Some(ARCHIVE_QUERY);
         let node = shared.node.clone();
-        let form = if shared.takes_files { FORM } else { "" };
-        let audience = if shared.shows_pictures { Audience::Gallery } else { Audience::Strangers };
-        let texts = PageTexts { name: shared.name.clone(), about: shared.about.clone(), form, audience };
+        let form = if shared.allows_upload { UPLOAD_FORM } else { "" };
+        let audience = if shared.shows_thumbnails { PageAudience::Gallery } else { PageAudience::Visitors };
+        let texts =
+            PageTexts { name: shared.name.clone(), description: shared.description.clone(), form, audience };
         let call = self.call(head, shared)?;
         if !matches!(call.method(), &Method::GET | &Method::HEAD) {
             let allowed = HeaderValue::from_static("GET, HEAD");
@@ -127,110 +129,114 @@ impl ShareService {
         let mut response = if node.is_file() {
             single_file(&call, &texts, node).await?
         } else {
-            self.below_folder(&call, &texts, is_archive).await?
+            self.serve_folder(&call, &texts, is_archive).await?
         };
-        if response.body().is_long() && !response.body().holds_room() {
-            let room = call.lane.room(ANSWER_BYTES).await?;
-            response.body_mut().hold(room);
+        if response.body().is_long() && !response.body().has_reservation() {
+            let reservation = call.queue.reserve(RESPONSE_BYTES).await?;
+            response.body_mut().set_reservation(reservation);
         }
         Ok(response)
     }
 
-    /// Answers requests about the shared folder and its contents.
-    async fn below_folder(
+    /// Handles requests for the shared folder and its contents.
+    async fn serve_folder(
         &self,
         call: &Arc<DavCall>,
         texts: &PageTexts,
         is_archive: bool,
     ) -> Result<Response<Body>, Failure> {
-        let found = match call.read(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await? {
-            Resolved::Known(found) if found.node.is_file() => return content(call, found).await,
-            Resolved::Known(found) if found.node.is_folder() => found,
-            _ => return Err(missing(call)),
+        let found = match call.run_lookup(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await? {
+            Resolved::Found(found) if found.node.is_file() => return content(call, found).await,
+            Resolved::Found(found) if found.node.is_folder() => found,
+            _ => return Err(not_found(call)),
         };
-        let names = names_of(call);
+        let names = path_names(call);
         let name = names.last().unwrap_or(&texts.name);
         if is_archive {
-            return archive::answer(call, &found.node, name, None).await;
+            return archive::response(call, &found.node, name, None).await;
         }
-        // Files are added to the shared folder itself.
-        let (above, form) =
-            if names.is_empty() { (String::new(), texts.form) } else { (listing::link_above(call), "") };
-        let about = format!("<small>{}</small>", escape(&texts.about));
-        let commands = format!("<a class=\"cta\" href=\"?{ARCHIVE}\">Download all</a>{form}");
+        // Uploads always go into the shared folder itself, so subfolders get no form.
+        let (parent_link, form) =
+            if names.is_empty() { (String::new(), texts.form) } else { (folder_page::parent_link(call), "") };
+        let description = format!("<small>{}</small>", escape(&texts.description));
+        let commands = format!("<a class=\"cta\" href=\"?{ARCHIVE_QUERY}\">Download all</a>{form}");
         let page = || {
-            let head = listing::head(&name.to_string_lossy(), &above, &about, &commands);
-            listing::entries(call, &found.node, head, texts.audience)
+            let head = folder_page::head(&name.to_string_lossy(), &parent_link, &description, &commands);
+            folder_page::entries(call, &found.node, head, texts.audience)
         };
-        Ok(listing::answer(call, PageKind::SharedFolder, page))
+        Ok(folder_page::response(call, PageKind::SharedFolder, page))
     }
 
-    /// Returns the call of a request about `shared`.
+    /// Builds the `DavCall` for a request to `shared`.
     ///
     /// # Errors
-    /// 400 or 404 for the URL; 400 for preconditions.
+    /// 400 or 404 for an invalid URL; 400 for invalid preconditions.
     fn call(&self, head: request::Parts, shared: SharedNode) -> Result<Arc<DavCall>, Failure> {
-        let uri = logged(&head.uri, &shared);
-        let SharedNode { id, secret, drive, node, base, account_check, .. } = shared;
+        let uri = redact_secret(&head.uri, &shared);
+        let SharedNode { id, secret, drive, node, base_path, account_check, .. } = shared;
         let projects =
-            vec![DavProject { name: secret, role: Role::Viewer, first_id: 0, seen_by: SeenBy::Member }];
-        let settings = Arc::new(DavSettings { projects, base, ..self.settings.clone() });
+            vec![DavProject { name: secret, role: Role::Viewer, id_offset: 0, audience: Audience::Member }];
+        let settings = Arc::new(DavSettings { projects, base_path, ..self.settings.clone() });
         let drives = [drive.clone()].into();
-        let gate = self.gate.clone();
-        let service = Service { drive, project: 0, drives, root: node.id, settings, gate };
-        let user = User { name: user_of(&id), role: Role::Viewer, device: None };
+        let pool = self.pool.clone();
+        let service = Service { drive, project: 0, drives, root: node.id, settings, pool };
+        let user = User { name: link_user_name(&id), role: Role::Viewer, device: None };
         let mut call = DavCall::new(Arc::new(service), user, head)?.with_account_check(account_check);
         call.head.uri = uri;
         Ok(Arc::new(call))
     }
 }
 
-/// Returns the name under which a link uses threads, memory and locks. No user can have it.
-fn user_of(id: &str) -> String {
+/// Returns the user name under which a link uses threads, memory and locks. It cannot collide with a real
+/// user's name.
+fn link_user_name(id: &str) -> String {
     format!("link {id}")
 }
 
 /// Returns the path of a URL with the id of the link in place of its secret.
-fn logged(uri: &Uri, shared: &SharedNode) -> Uri {
+fn redact_secret(uri: &Uri, shared: &SharedNode) -> Uri {
     uri.path().replacen(&*shared.secret.to_string_lossy(), &shared.id, 1).parse().unwrap_or_default()
 }
 
-/// Returns the names in the URL below the link.
-fn names_of(call: &DavCall) -> &[Name] {
-    match &call.place {
-        ParsedUrl::In { path, .. } => path.names(),
-        ParsedUrl::Site | ParsedUrl::Top => &[],
+/// Returns the path segments of the URL that follow the link's secret.
+fn path_names(call: &DavCall) -> &[Name] {
+    match &call.url {
+        ParsedUrl::InProject { path, .. } => path.names(),
+        ParsedUrl::ServerRoot | ParsedUrl::ProjectList => &[],
     }
 }
 
-fn missing(call: &DavCall) -> Failure {
+fn not_found(call: &DavCall) -> Failure {
     Error::not_found(call.head.uri.path()).into()
 }
 
-/// Answers about a shared file: with its page, and below that, under its name, with its content.
+/// Handles requests for a shared file. The link's root serves a page, and the file's name below the root
+/// serves the content.
 async fn single_file(call: &Arc<DavCall>, texts: &PageTexts, node: Node) -> Result<Response<Body>, Failure> {
-    match names_of(call) {
+    match path_names(call) {
         [] => {
             let drive = call.service.drive.clone();
             let file = node.clone();
-            let states = HeldStates::default();
-            let place = move || listing::place_of(&drive, &states, &file, Audience::Strangers);
-            let place = call.lane.call(place).await?;
-            let about = [place.as_str(), &texts.about].into_iter().filter(|text| !text.is_empty());
-            let about = about.collect::<Vec<_>>().join(", ");
-            Ok(listing::answer(call, PageKind::SharedFile, || {
-                listing::single(call, &texts.name, &node, &about)
+            let estimator = AvailabilityEstimator::default();
+            let residency =
+                move || folder_page::residency_text(&drive, &estimator, &file, PageAudience::Visitors);
+            let residency = call.queue.call(residency).await?;
+            let description =
+                [residency.as_str(), &texts.description].into_iter().filter(|text| !text.is_empty());
+            let description = description.collect::<Vec<_>>().join(", ");
+            Ok(folder_page::response(call, PageKind::SharedFile, || {
+                folder_page::single_file_page(call, &texts.name, &node, &description)
             }))
         }
         [only] if *only == texts.name => content(call, FoundNode { node, entry: None }).await,
-        _ => Err(missing(call)),
+        _ => Err(not_found(call)),
     }
 }
 
-/// Returns a file, or ranges of it, which no browser shows.
+/// Responds with a file, or ranges of it, as an attachment.
 async fn content(call: &Arc<DavCall>, found: FoundNode) -> Result<Response<Body>, Failure> {
-    call.conditions.check(call, &Resolved::Known(found.clone()))?;
-    let name = call.place.name(&call.service.settings.projects);
+    call.conditions.check(call, &Resolved::Found(found.clone()))?;
+    let name = call.url.name(&call.service.settings.projects);
     let mut response = get::file(call, &found.node, name).await?;
     response.headers_mut().insert(header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
     Ok(response)

@@ -1,6 +1,7 @@
-//! Receives files into a shared folder whose content stays hidden. No file replaces another one.
+//! Accepts uploads into a shared folder without revealing its contents. An upload never overwrites an
+//! existing file.
 
-use super::{ShareService, SharedNode, logged};
+use super::{ShareService, SharedNode, redact_secret};
 use crate::body::Body;
 use crate::call::DavCall;
 use crate::failure::Failure;
@@ -12,55 +13,56 @@ use bytes::Bytes;
 use http::{Response, StatusCode, request};
 use http_body_util::BodyExt;
 use larder_core::{Error, Name, NodeId, Result};
-use larder_drive::{Actor, SealedUpload, WriteTarget};
-use larder_gate::{INTAKE_BYTES, Reservation};
+use larder_drive::{Actor, FinalizedUpload, WriteTarget};
+use larder_http::{BODY_WRITER_BYTES, Reservation};
 use std::pin::Pin;
 use std::sync::Arc;
 
-/// The response to a request that was refused.
-type Refusal = Box<Response<Body>>;
+/// The response to a rejected request.
+type Rejection = Box<Response<Body>>;
 
-/// Publishes a file that has come by a link, and returns its name, which is another one if that of the target
-/// is taken. Blocks.
-pub type FilePublisher = Arc<dyn Fn(SealedUpload, &Actor, WriteTarget) -> Result<Name> + Send + Sync>;
+/// A blocking callback that publishes a file uploaded through a share link. It returns the final name, which
+/// differs from the target's if that name is taken.
+pub type FilePublisher = Arc<dyn Fn(FinalizedUpload, &Actor, WriteTarget) -> Result<Name> + Send + Sync>;
 
-/// A shared folder, for one request that adds files to it.
+/// A shared folder, opened for one request that uploads files to it.
 pub struct DropFolder {
     call: Arc<DavCall>,
     folder: NodeId,
     publisher: FilePublisher,
     /// Memory for bytes that have arrived and are not stored yet.
-    _room: Reservation,
+    _reservation: Reservation,
 }
 
 impl ShareService {
-    /// Prepares to add files to a shared folder, for a request with this head. Waits for the memory that one
-    /// file at a time needs.
+    /// Prepares to upload files to a shared folder for the request `head`. Waits for enough memory to receive
+    /// one file at a time.
     ///
     /// # Errors
-    /// The response to an invalid request, or from a server without free memory.
+    /// Returns the error response if the request is invalid or the server has no free memory.
     pub async fn drop_folder(
         &self,
         head: request::Parts,
         shared: SharedNode,
         publisher: FilePublisher,
-    ) -> Result<DropFolder, Refusal> {
-        let line = RequestLine::new(head.method.clone(), logged(&head.uri, &shared));
+    ) -> Result<DropFolder, Rejection> {
+        let request_line = RequestLine::new(head.method.clone(), redact_secret(&head.uri, &shared));
         let prepare = async {
             let folder = shared.node.id;
             let call = self.call(head, shared)?;
-            let room = call.lane.room(INTAKE_BYTES).await?;
-            Ok::<_, Failure>(DropFolder { call, folder, publisher, _room: room })
+            let reservation = call.queue.reserve(BODY_WRITER_BYTES).await?;
+            Ok::<_, Failure>(DropFolder { call, folder, publisher, _reservation: reservation })
         };
-        prepare.await.map_err(|failure| refusal(failure, &line))
+        prepare.await.map_err(|failure| rejection(failure, &request_line))
     }
 }
 
 impl DropFolder {
-    /// Returns the name in the URL, or `None` if that does not name a file of the folder.
+    /// Returns the file name in the URL, or `None` if the URL does not name a file directly inside the
+    /// folder.
     pub fn name(&self) -> Option<&Name> {
-        match &self.call.place {
-            ParsedUrl::In { path, slash: false, .. } => match path.names() {
+        match &self.call.url {
+            ParsedUrl::InProject { path, has_trailing_slash: false, .. } => match path.names() {
                 [name] => Some(name),
                 _ => None,
             },
@@ -68,16 +70,16 @@ impl DropFolder {
         }
     }
 
-    /// Stores `body` as a new file. Returns its name, which is another one if `name` is taken, or begins with
-    /// a dot.
+    /// Stores `body` as a new file and returns its name. The name differs from `name` if that is taken or
+    /// starts with a dot.
     ///
     /// # Errors
-    /// The response: 400 for a body that ends early, 413 for one that is too long, 507 without space for it;
-    /// errors of the [`FilePublisher`].
+    /// Returns the error response: 400 if the body is truncated, 413 if it is too large, 507 if there is no
+    /// space for it, or an error from the [`FilePublisher`].
     ///
     /// # Cancel safety
-    /// Dropping the future before the end of the body stores nothing.
-    pub fn add<B>(&self, name: Name, body: B) -> impl Future<Output = Result<Name, Refusal>> + Send
+    /// Nothing is stored if the future is dropped before the end of the body.
+    pub fn add<B>(&self, name: Name, body: B) -> impl Future<Output = Result<Name, Rejection>> + Send
     where
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<BodyError>,
@@ -85,53 +87,54 @@ impl DropFolder {
         self.store(name, body.map_err(Into::into).boxed_unsync())
     }
 
-    /// Boxed, so that the compiler generates the code of the future in this crate.
+    /// Implements `add`. The future is boxed, so that its code is generated in this crate rather than in
+    /// every caller.
     fn store(
         &self,
         name: Name,
         body: Incoming,
-    ) -> Pin<Box<dyn Future<Output = Result<Name, Refusal>> + Send + '_>> {
+    ) -> Pin<Box<dyn Future<Output = Result<Name, Rejection>> + Send + '_>> {
         Box::pin(async move {
-            let added = self.receive(plain(name), body).await;
-            added.map_err(|failure| refusal(without_sizes(failure), &self.call.line()))
+            let added = self.receive(without_leading_dot(name), body).await;
+            added.map_err(|failure| rejection(without_quota_details(failure), &self.call.request_line()))
         })
     }
 
     async fn receive(&self, name: Name, body: Incoming) -> Result<Name, Failure> {
-        let arrived = put::receive_new(&self.call, body).await?;
+        let received = put::receive_new(&self.call, body).await?;
         let call = self.call.clone();
         let parent = self.folder;
         let publisher = self.publisher.clone();
         let publish = move || {
-            let content = arrived.written()?.seal()?;
+            let content = received.into_sink()?.finalize()?;
             let target = WriteTarget { parent, name, expect: Vec::new(), mtime: None, mode: FILE_MODE };
             publisher(content, &call.actor(), target)
         };
-        Ok(self.call.lane.change::<_, Error>(publish).await?)
+        Ok(self.call.queue.call_checked::<_, Error>(publish).await?)
     }
 }
 
-/// Returns `name` without a dot at its beginning. Such files are hidden, and programs read their settings
-/// from some of them, which must not come from strangers.
-fn plain(name: Name) -> Name {
+/// Replaces a leading dot with an underscore. Dotfiles are hidden, and applications read settings from some
+/// of them, so visitors must not be able to create them.
+fn without_leading_dot(name: Name) -> Name {
     match name.as_bytes() {
         [b'.', rest @ ..] => Name::new([b"_", rest].concat()).unwrap_or(name),
         _ => name,
     }
 }
 
-/// Removes how much the project may have, and has: strangers see nothing of it.
-fn without_sizes(failure: Failure) -> Failure {
+/// Removes the project's quota and usage from the error message, because visitors must not see them.
+fn without_quota_details(failure: Failure) -> Failure {
     if failure.status() == StatusCode::INSUFFICIENT_STORAGE {
-        failure.say("there is no room for this file")
+        failure.with_message("there is not enough space for this file")
     } else {
         failure
     }
 }
 
-fn refusal(failure: Failure, line: &RequestLine) -> Refusal {
-    let mut response = failure.into_response(line);
-    larder_pages::guard(response.headers_mut());
+fn rejection(failure: Failure, request_line: &RequestLine) -> Rejection {
+    let mut response = failure.into_response(request_line);
+    larder_http::pages::harden_file(response.headers_mut());
     Box::new(response)
 }
 
@@ -140,10 +143,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strangers_cannot_send_settings_of_programs() {
+    fn visitors_cannot_upload_dotfiles() {
         let names = [(".larderignore", "_larderignore"), ("...", "_.."), ("a.txt", "a.txt")];
         for (sent, stored) in names {
-            assert_eq!(plain(Name::new(sent).expect("the name is valid")).as_bytes(), stored.as_bytes());
+            assert_eq!(
+                without_leading_dot(Name::new(sent).expect("the name is valid")).as_bytes(),
+                stored.as_bytes()
+            );
         }
     }
 }

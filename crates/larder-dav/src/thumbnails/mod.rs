@@ -1,6 +1,6 @@
-//! Small pictures in place of files: for pages with `?thumb=256`, for clients of Nextcloud with the length of
-//! both sides. Every answer that sends a file can send its thumbnail, so share links and earlier versions
-//! have them, too.
+//! Serves thumbnails in place of files. Web pages request them with `?thumb=256`, and Nextcloud clients by
+//! giving a width and height. Any response that can send a file can send its thumbnail, so thumbnails also
+//! work for share links and earlier versions.
 
 use crate::body::Body;
 use crate::call::DavCall;
@@ -9,78 +9,84 @@ use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::{Method, Response, StatusCode};
 use larder_core::{Error, Node, Result};
-use larder_drive::{Drive, FileReader, HeldStates, LocalState};
-use larder_thumbnails::{Content, Edge};
+use larder_drive::{AvailabilityEstimator, Drive, FileReader, LocalState};
+use larder_thumbnails::{ThumbnailSize, ThumbnailSource};
 use std::sync::Arc;
 
-/// A picture of a content never changes. Pages name the content in `v`, so that a browser need not ask again.
-const KEPT: HeaderValue = HeaderValue::from_static("private, max-age=31536000, immutable");
-/// With it, a PNG begins. All other thumbnails are JPEG.
-const PNG_START: &[u8] = b"\x89PNG";
+/// The Cache-Control value for requests that identify the file's content in the `v` parameter. The thumbnail
+/// of a given content never changes, so browsers may cache it without revalidating.
+const CACHE_FOREVER: HeaderValue = HeaderValue::from_static("private, max-age=31536000, immutable");
+/// The PNG signature. All other thumbnails are JPEG.
+const PNG_SIGNATURE: &[u8] = b"\x89PNG";
 
-/// Returns the size of the thumbnail that a request asks for, or `None` if it asks for the file itself.
+/// Returns the requested thumbnail size, or `None` if the request is for the file itself.
 ///
 /// # Errors
-/// 400 for a size that there is not.
-pub(crate) fn asked(call: &DavCall) -> Result<Option<Edge>, Failure> {
+/// 400 for an unsupported size.
+pub(crate) fn requested_size(call: &DavCall) -> Result<Option<ThumbnailSize>, Failure> {
     if call.service.is_nextcloud() {
         let sides = ["x", "y"].map(|side| parameter(call, side).and_then(|text| text.parse().ok()));
-        return Ok(sides.into_iter().flatten().max().map(Edge::covering));
+        return Ok(sides.into_iter().flatten().max().map(ThumbnailSize::covering));
     }
     let Some(text) = parameter(call, "thumb") else { return Ok(None) };
-    let edge = text.parse().ok().and_then(Edge::from_pixels);
-    edge.map(Some).ok_or_else(|| Failure::bad_request("thumb: expected 64, 256 or 1024"))
+    let size = text.parse().ok().and_then(ThumbnailSize::from_pixels);
+    size.map(Some).ok_or_else(|| Failure::bad_request("thumb: expected 64, 256 or 1024"))
 }
 
 fn parameter<'a>(call: &'a DavCall, name: &str) -> Option<&'a str> {
     let pairs = call.head.uri.query()?.split('&').filter_map(|pair| pair.split_once('='));
-    pairs.into_iter().find(|(own, _)| *own == name).map(|(_, value)| value)
+    pairs.into_iter().find(|(key, _)| *key == name).map(|(_, value)| value)
 }
 
-/// Completes `response`, which describes the file, with its thumbnail. Without one, pages get 204, since
-/// browsers report a missing picture as an error, and clients of Nextcloud 404.
-pub(crate) async fn answer(
+/// Adds the thumbnail to `response`, which already has the file's headers. If there is no thumbnail,
+/// Nextcloud clients get 404 and web pages get 204, because browsers report a missing image as an error.
+pub(crate) async fn response(
     call: &DavCall,
     node: &Node,
-    edge: Edge,
+    size: ThumbnailSize,
     mut response: Response<Body>,
 ) -> Result<Response<Body>, Failure> {
     let drive = call.service.drive.clone();
     let thumbnails = call.service.settings.thumbnails.clone();
     let file = node.clone();
-    let make = move || match thumbnails {
-        Some(thumbnails) if is_for(&drive, &file, edge)? => {
-            thumbnails.get(&FileContent { reader: drive.reader(&file)?, drive, file }, edge)
+    let generate = move || match thumbnails {
+        Some(thumbnails) if may_generate(&drive, &file, size)? => {
+            thumbnails.get(&FileContent { reader: drive.reader(&file)?, drive, file }, size)
         }
         _ => Ok(None),
     };
-    let made = call.lane.call(make).await?;
-    let Some(picture) = made else {
-        let is_known = call.service.is_nextcloud();
-        *response.status_mut() = if is_known { StatusCode::NOT_FOUND } else { StatusCode::NO_CONTENT };
+    let generated = call.queue.call(generate).await?;
+    let Some(thumbnail) = generated else {
+        let is_nextcloud = call.service.is_nextcloud();
+        *response.status_mut() = if is_nextcloud { StatusCode::NOT_FOUND } else { StatusCode::NO_CONTENT };
         return Ok(response);
     };
     if parameter(call, "v").is_some() {
-        response.headers_mut().insert(header::CACHE_CONTROL, KEPT);
+        response.headers_mut().insert(header::CACHE_CONTROL, CACHE_FOREVER);
     }
-    let media = if picture.starts_with(PNG_START) { "image/png" } else { "image/jpeg" };
+    let media = if thumbnail.starts_with(PNG_SIGNATURE) { "image/png" } else { "image/jpeg" };
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media));
-    response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(picture.len()));
+    response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(thumbnail.len()));
     if call.method() != Method::HEAD {
-        *response.body_mut() = Body::whole(picture.into());
+        *response.body_mut() = Body::whole(thumbnail.into());
     }
     Ok(response)
 }
 
-/// Returns true if a request for a thumbnail of this size may read the file. Lists ask for small ones, and
-/// must not make devices send all files of a folder. One for a whole page means that someone looks at it.
-fn is_for(drive: &Arc<Drive>, file: &Node, edge: Edge) -> Result<bool> {
-    let Some(head) = file.head().filter(|_| edge < Edge::Page && drive.held().any()) else { return Ok(true) };
-    Ok(HeldStates::default().get(drive.chunks(), head)? == LocalState::Available)
+/// Returns true if the file may be read to generate a thumbnail of this size. Listings request small
+/// thumbnails, and must not make host devices send every file in a folder. A page-sized thumbnail means that
+/// someone is viewing the file.
+fn may_generate(drive: &Arc<Drive>, file: &Node, size: ThumbnailSize) -> Result<bool> {
+    let Some(root) =
+        file.manifest_root().filter(|_| size < ThumbnailSize::Preview && drive.hosted().is_enabled())
+    else {
+        return Ok(true);
+    };
+    Ok(AvailabilityEstimator::default().estimate(drive.chunks(), root)? == LocalState::Available)
 }
 
 fn digest(file: &Node) -> [u8; 16] {
-    file.head().map(larder_core::Head::digest).unwrap_or_default()
+    file.manifest_root().map(larder_core::ManifestRoot::digest).unwrap_or_default()
 }
 
 /// The content of a file, for a thumbnail.
@@ -90,7 +96,7 @@ struct FileContent {
     reader: FileReader,
 }
 
-impl Content for FileContent {
+impl ThumbnailSource for FileContent {
     fn digest(&self) -> [u8; 16] {
         digest(&self.file)
     }
@@ -100,8 +106,9 @@ impl Content for FileContent {
     }
 
     fn read(&self, offset: u64) -> Result<Bytes> {
-        // Fails at once if the device that hosts the file is unavailable, instead of at the read deadline.
-        self.drive.held().check_reachable(&self.file)?;
+        // Fail immediately if the device that hosts the file is unavailable, instead of waiting for the read
+        // to time out.
+        self.drive.hosted().check_reachable(&self.file)?;
         let bytes = self.reader.stream(offset, self.reader.size_bytes())?;
         if bytes.is_empty() && offset < self.reader.size_bytes() {
             return Err(Error::corrupt("the file ends too early"));

@@ -1,4 +1,4 @@
-//! The methods as RFC 4918 and 9110 have them, one request at a time.
+//! Tests the methods defined by RFC 4918 and RFC 9110, one request at a time.
 
 use crate::support;
 use crate::support::{START_S, Server, noise};
@@ -11,9 +11,9 @@ use larder_store::{Durability, Op};
 #[test]
 fn files_are_created_read_replaced_and_deleted() {
     let server = Server::start();
-    let made = server.put("/dav/home/a.txt", "hello");
-    assert_eq!((made.status, made.text().as_str()), (201, ""));
-    let tag = made.header("etag").expect("there is a tag").to_owned();
+    let created = server.put("/dav/home/a.txt", "hello");
+    assert_eq!((created.status, created.text().as_str()), (201, ""));
+    let tag = created.header("etag").expect("there is an ETag").to_owned();
     let got = server.get("/dav/home/a.txt");
     assert_eq!((got.status, got.text().as_str()), (200, "hello"));
     assert_eq!(got.header("etag"), Some(tag.as_str()));
@@ -54,7 +54,7 @@ fn new_files_and_folders_get_the_default_acl() {
     let server = Server::start();
     assert_eq!(server.status("MKCOL", "/dav/home/d", &[]), 201);
     let entry = |tag: u8, rights: u8| [tag, 0, rights, 0, 0xff, 0xff, 0xff, 0xff];
-    // `user::rwx,group::rwx,other::---`
+    // This is the ACL `user::rwx,group::rwx,other::---`.
     let value = [&[2, 0, 0, 0][..], &entry(1, 7), &entry(4, 7), &entry(32, 0)].concat();
     let op = Op::SetXattr {
         node: server.node("d").id,
@@ -70,16 +70,19 @@ fn new_files_and_folders_get_the_default_acl() {
     assert_eq!(server.put("/dav/home/d/e/f", "x").status, 201);
     let folder = server.node("d/e");
     assert_eq!((folder.mode, server.node("d/e/f").mode), (0o770, 0o660));
-    assert_eq!(server.drive.catalog().xattr(folder.id, DEFAULT).expect("handed down"), value);
+    assert_eq!(
+        server.drive.catalog().xattr(folder.id, DEFAULT).expect("the default ACL is inherited"),
+        value
+    );
 }
 
 #[test]
-fn top_lists_the_projects() {
+fn top_level_lists_the_projects() {
     let server = Server::start();
-    let answer = server.propfind("/dav/", "1", "");
-    assert_eq!(answer.status, 207);
-    assert!(answer.text().contains("<D:href>/dav/</D:href>"), "{}", answer.text());
-    assert!(answer.text().contains("<D:href>/dav/home/</D:href>"), "{}", answer.text());
+    let response = server.propfind("/dav/", "1", "");
+    assert_eq!(response.status, 207);
+    assert!(response.text().contains("<D:href>/dav/</D:href>"), "{}", response.text());
+    assert!(response.text().contains("<D:href>/dav/home/</D:href>"), "{}", response.text());
     assert!(server.get("/dav/").text().contains("href=\"/dav/home/\""));
     assert_eq!(server.propfind("/dav", "0", "").status, 207);
     assert_eq!(server.get("/dav/other/").status, 404);
@@ -118,12 +121,12 @@ fn a_folder_page_shows_sizes_and_dates() {
     let page = server.get("/dav/home/d/").text();
     let time = "<time datetime=\"1994-11-06T08:49:37Z\">1994-11-06 08:49</time>";
     assert!(page.contains(&format!("/dav/home/d/f\">f</a></td><td>1.5 KiB</td><td>{time}</td>")), "{page}");
-    assert!(page.contains("<a href=\"/dav/home/\">Folder above</a>"), "{page}");
+    assert!(page.contains("<a href=\"/dav/home/\">Parent folder</a>"), "{page}");
     assert!(page.contains("<meta name=\"viewport\"") && !page.contains("<script"), "{page}");
     let top = server.get("/dav/home/").text();
     assert!(top.contains("/dav/home/d/\">d/</a></td><td></td>"), "{top}");
-    assert!(top.contains("<a href=\"/dav/\">Folder above</a>"), "{top}");
-    assert!(!server.get("/dav/").text().contains("Folder above"));
+    assert!(top.contains("<a href=\"/dav/\">Parent folder</a>"), "{top}");
+    assert!(!server.get("/dav/").text().contains("Parent folder"));
     server.status("DELETE", "/dav/home/d/f", &[]);
     assert!(server.get("/dav/home/d").text().contains("This folder is empty"));
 }
@@ -169,16 +172,16 @@ fn every_405_lists_the_allowed_methods() {
         ("PUT", "/dav/home/d/", "MOVE"),
         ("PUT", "/dav/home/new/", "MKCOL"),
     ] {
-        let refused = server.send(method, path, &[], "");
-        assert_eq!(refused.status, 405, "{method} {path}");
-        let methods: Vec<&str> = refused.header("allow").expect(path).split(", ").collect();
+        let rejected = server.send(method, path, &[], "");
+        assert_eq!(rejected.status, 405, "{method} {path}");
+        let methods: Vec<&str> = rejected.header("allow").expect(path).split(", ").collect();
         assert!(methods.contains(&allowed) && !methods.contains(&method), "{method} {path}: {methods:?}");
     }
 }
 
 #[test]
 fn viewers_cannot_change_anything() {
-    let server = Server::with(larder_core::Role::Viewer);
+    let server = Server::with_role(larder_core::Role::Viewer);
     for method in ["PUT", "MKCOL", "DELETE", "PROPPATCH", "LOCK", "PATCH", "COPY", "MOVE"] {
         assert_eq!(server.status(method, "/dav/home/x", &[("Destination", "/dav/home/y")]), 403, "{method}");
     }
@@ -190,7 +193,7 @@ fn viewers_cannot_change_anything() {
 }
 
 #[test]
-fn hostile_paths_are_refused() {
+fn hostile_paths_are_rejected() {
     let server = Server::start();
     for path in [
         "/dav/home/../etc",
@@ -210,7 +213,7 @@ fn hostile_paths_are_refused() {
 }
 
 #[test]
-fn names_of_any_bytes_survive() {
+fn names_may_contain_arbitrary_bytes() {
     let server = Server::start();
     let path = "/dav/home/%ff%01%20%25%C3%A4%26%3C.bin";
     assert_eq!(server.put(path, "x").status, 201);
@@ -237,8 +240,8 @@ fn large_files_are_returned_completely() {
 #[test]
 fn upload_times_are_kept() {
     let server = Server::start();
-    let answer = server.send("PUT", "/dav/home/f", &[("X-OC-Mtime", "1500000000.25")], "x");
-    assert_eq!(answer.header("x-oc-mtime"), Some("accepted"));
+    let response = server.send("PUT", "/dav/home/f", &[("X-OC-Mtime", "1500000000.25")], "x");
+    assert_eq!(response.header("x-oc-mtime"), Some("accepted"));
     assert_eq!(server.node("f").mtime.secs(), 1_500_000_000);
     server.put("/dav/home/f", "y");
     assert_eq!(server.node("f").mtime.secs(), START_S);
@@ -246,32 +249,33 @@ fn upload_times_are_kept() {
     let folder = server.send("MKCOL", "/dav/home/d", &[("X-OC-Mtime", "1500000000")], "");
     assert_eq!((folder.status, folder.header("x-oc-mtime")), (201, Some("accepted")));
     assert_eq!(server.node("d").mtime.secs(), 1_500_000_000);
-    // In the year 2300, which the drive cannot store.
+    // This time is in the year 2300, which the drive cannot store.
     let late = server.send("PUT", "/dav/home/f", &[("X-OC-Mtime", "10413792000")], "x");
     assert_eq!((late.status, late.header("x-oc-mtime")), (204, None));
 }
 
 #[test]
-fn wrong_checksums_publish_nothing() {
+fn checksum_mismatch_publishes_nothing() {
     let server = Server::start();
     let sha1 = "SHA1:aaf4c61ddcc5e8a2dabede0f3b482cd9aea9434d";
     assert_eq!(server.send("PUT", "/dav/home/f", &[("OC-Checksum", sha1)], "hello").status, 201);
     assert_eq!(server.send("PUT", "/dav/home/f", &[("OC-Checksum", sha1)], "world").status, 400);
     assert_eq!(server.get("/dav/home/f").text(), "hello");
-    // What held is read back for as long as the content stays, by MD5 too: rclone asks for that one.
-    let ask = "<D:propfind xmlns:D='DAV:'><D:prop><checksums xmlns='http://owncloud.org/ns'/></D:prop>\
+    // A verified checksum can be read back until the content changes. The server also stores the MD5, which
+    // rclone requests.
+    let propfind_body = "<D:propfind xmlns:D='DAV:'><D:prop><checksums xmlns='http://owncloud.org/ns'/></D:prop>\
                </D:propfind>";
-    let kept = || server.propfind("/dav/home/f", "0", ask).element("O:checksum");
-    assert_eq!(kept(), Some(format!("{sha1} MD5:5d41402abc4b2a76b9719d911017c592")));
+    let stored_checksums = || server.propfind("/dav/home/f", "0", propfind_body).element("O:checksum");
+    assert_eq!(stored_checksums(), Some(format!("{sha1} MD5:5d41402abc4b2a76b9719d911017c592")));
     server.put("/dav/home/f", "other");
-    assert_eq!(kept(), None);
+    assert_eq!(stored_checksums(), None);
 }
 
 #[test]
-fn answers_name_resources_as_clients_behind_a_proxy_see_them() {
+fn hrefs_include_the_proxy_base_path() {
     let drive = Server::start().drive;
-    let service = DavService::new(drive.clone(), DavSettings::home(0, 0, noise)).behind("/drive");
-    let server = Server::answering(service, drive, Role::Owner);
+    let service = DavService::new(drive.clone(), DavSettings::home(0, 0, noise)).with_base_path("/drive");
+    let server = Server::with_service(service, drive, Role::Owner);
     server.put("/dav/home/a%20b", "x");
     for (folder, listed) in [
         ("/", ["/drive/", "/drive/dav/"]),
@@ -287,6 +291,9 @@ fn answers_name_resources_as_clients_behind_a_proxy_see_them() {
     let copied = server.send("COPY", "/dav/home/a%20b", &[("Destination", "/dav/home/c")], "");
     assert_eq!((copied.status, copied.header("location")), (201, Some("/drive/dav/home/c")));
     server.lock("/dav/home/a%20b", &[]);
-    let refused = server.put("/dav/home/a%20b", "y");
-    assert_eq!((refused.status, refused.element("D:href").as_deref()), (423, Some("/drive/dav/home/a%20b")));
+    let rejected = server.put("/dav/home/a%20b", "y");
+    assert_eq!(
+        (rejected.status, rejected.element("D:href").as_deref()),
+        (423, Some("/drive/dav/home/a%20b"))
+    );
 }

@@ -1,24 +1,29 @@
 //! Every response has headers that keep a browser from treating stored content as a page of this server.
 
-use crate::support::{Answer, Server};
+use crate::support::{Server, TestResponse};
 
-/// Names and values.
+/// Header names and values.
 type Headers<'a> = &'a [(&'a str, &'a str)];
 
 /// Checks the headers that keep a browser from running, framing, guessing the type of, or caching a response.
-fn assert_guarded(answer: &Answer, what: &str) {
-    assert_eq!(answer.header("x-content-type-options"), Some("nosniff"), "{what}");
-    assert_eq!(answer.header("referrer-policy"), Some("no-referrer"), "{what}");
-    assert_eq!(answer.header("cross-origin-resource-policy"), Some("same-origin"), "{what}");
-    assert_eq!(answer.header("cache-control"), Some("no-cache"), "{what}");
-    let policy = answer.header("content-security-policy").expect(what);
+fn assert_security_headers(response: &TestResponse, description: &str) {
+    assert_eq!(response.header("x-content-type-options"), Some("nosniff"), "{description}");
+    assert_eq!(response.header("referrer-policy"), Some("no-referrer"), "{description}");
+    assert_eq!(response.header("cross-origin-resource-policy"), Some("same-origin"), "{description}");
+    assert_eq!(response.header("cache-control"), Some("no-cache"), "{description}");
+    let policy = response.header("content-security-policy").expect(description);
     let rules: Vec<&str> = policy.split(';').map(str::trim).collect();
-    assert!(rules.iter().any(|rule| rule.split(' ').next() == Some("sandbox")), "{what}: {policy}");
+    assert!(rules.iter().any(|rule| rule.split(' ').next() == Some("sandbox")), "{description}: {policy}");
     for rule in ["default-src 'none'", "frame-ancestors 'none'", "form-action 'none'", "base-uri 'none'"] {
-        assert!(rules.contains(&rule), "{what}: {policy}");
+        assert!(rules.contains(&rule), "{description}: {policy}");
     }
-    assert!(!policy.contains("script") && !policy.contains("same-origin"), "{what}: {policy}");
-    assert_eq!(answer.head.matches("\r\ncontent-security-policy:").count(), 1, "{what}: {}", answer.head);
+    assert!(!policy.contains("script") && !policy.contains("same-origin"), "{description}: {policy}");
+    assert_eq!(
+        response.head.matches("\r\ncontent-security-policy:").count(),
+        1,
+        "{description}: {}",
+        response.head
+    );
 }
 
 #[test]
@@ -26,7 +31,7 @@ fn no_response_can_run_scripts_in_a_browser() {
     let server = Server::start();
     server.put("/dav/home/f.html", "<script>alert(1)</script>");
     server.status("MKCOL", "/dav/home/d", &[]);
-    let tag = server.get("/dav/home/f.html").header("etag").expect("there is a tag").to_owned();
+    let tag = server.get("/dav/home/f.html").header("etag").expect("there is an ETag").to_owned();
     let requests: &[(&str, &str, Headers<'_>, u16)] = &[
         ("GET", "/dav/home/f.html", &[], 200),
         ("HEAD", "/dav/home/f.html", &[], 200),
@@ -48,9 +53,9 @@ fn no_response_can_run_scripts_in_a_browser() {
         ("BREW", "/dav/home/d", &[], 501),
     ];
     for (method, path, headers, status) in requests {
-        let answer = server.send(method, path, headers, "");
-        assert_eq!(answer.status, *status, "{method} {path}: {}", answer.text());
-        assert_guarded(&answer, &format!("{method} {path}"));
+        let response = server.send(method, path, headers, "");
+        assert_eq!(response.status, *status, "{method} {path}: {}", response.text());
+        assert_security_headers(&response, &format!("{method} {path}"));
     }
 }
 
@@ -63,16 +68,16 @@ fn files_that_may_contain_scripts_are_only_downloaded() {
         let path = format!("/dav/home/{name}");
         server.put(&path, "<html xmlns='http://www.w3.org/1999/xhtml'><script>alert(1)</script></html>");
         for headers in [&[][..], &[("Range", "bytes=0-3")], &[("Range", "bytes=0-1,4-5")]] {
-            let answer = server.send("GET", &path, headers, "");
-            assert_eq!(answer.header("content-disposition"), Some("attachment"), "{name} {headers:?}");
+            let response = server.send("GET", &path, headers, "");
+            assert_eq!(response.header("content-disposition"), Some("attachment"), "{name} {headers:?}");
         }
     }
     for name in ["a.png", "a.jpeg", "a.mp4", "a.ogg", "a.txt", "a.pdf"] {
         let path = format!("/dav/home/{name}");
         server.put(&path, "content");
-        let answer = server.get(&path);
-        assert_eq!(answer.header("content-disposition"), None, "{name}");
-        assert!(answer.header("etag").is_some(), "{name}: caches can revalidate it");
+        let response = server.get(&path);
+        assert_eq!(response.header("content-disposition"), None, "{name}");
+        assert!(response.header("etag").is_some(), "{name}: caches can revalidate it");
     }
     let folder = server.get("/dav/home/");
     assert_eq!(folder.header("content-type"), Some("text/html; charset=utf-8"));

@@ -10,9 +10,9 @@ const OFFICE: (&str, &str) = ("User-Agent", "Microsoft Office Word 2014");
 fn explorer_copies_a_file_in() {
     let server = Server::start();
     let send = |method: &str, path: &str, headers: &[(&str, &str)], body: &str| {
-        let mut all = vec![EXPLORER, ("translate", "f")];
-        all.extend_from_slice(headers);
-        server.send(method, path, &all, body)
+        let mut all_headers = vec![EXPLORER, ("translate", "f")];
+        all_headers.extend_from_slice(headers);
+        server.send(method, path, &all_headers, body)
     };
     let options = send("OPTIONS", "/dav/home/", &[], "");
     assert_eq!((options.status, options.header("ms-author-via")), (200, Some("DAV")));
@@ -29,7 +29,7 @@ fn explorer_copies_a_file_in() {
     let locked = send("LOCK", "/dav/home/a.txt", &[("Timeout", "Second-3600")], LOCKINFO);
     assert_eq!(locked.status, 200);
     let token = locked.header("lock-token").expect("there is a token").to_owned();
-    let carried = format!("({token})");
+    let if_header = format!("({token})");
     let times = "<?xml version=\"1.0\" encoding=\"utf-8\" ?><D:propertyupdate xmlns:D=\"DAV:\" \
                  xmlns:Z=\"urn:schemas-microsoft-com:\">\
                  <D:set><D:prop><Z:Win32CreationTime>Sun, 06 Nov 1994 08:49:37 GMT</Z:Win32CreationTime>\
@@ -37,8 +37,8 @@ fn explorer_copies_a_file_in() {
                  <Z:Win32LastModifiedTime>Sun, 06 Nov 1994 08:49:37 GMT</Z:Win32LastModifiedTime>\
                  <Z:Win32FileAttributes>00000020</Z:Win32FileAttributes></D:prop></D:set></D:propertyupdate>";
     assert_eq!(send("HEAD", "/dav/home/a.txt", &[], "").status, 200);
-    assert_eq!(send("PUT", "/dav/home/a.txt", &[("If", &carried)], "content").status, 204);
-    let patched = send("PROPPATCH", "/dav/home/a.txt", &[("If", &carried)], times);
+    assert_eq!(send("PUT", "/dav/home/a.txt", &[("If", &if_header)], "content").status, 204);
+    let patched = send("PROPPATCH", "/dav/home/a.txt", &[("If", &if_header)], times);
     assert!(patched.status == 207 && !patched.text().contains("HTTP/1.1 4"), "{}", patched.text());
     assert_eq!(send("UNLOCK", "/dav/home/a.txt", &[("Lock-Token", &token)], "").status, 204);
     let listed = send("PROPFIND", "/dav/home", &[("Depth", "1")], "");
@@ -64,9 +64,9 @@ fn explorer_makes_a_folder_renames_and_removes_it() {
 fn finder_copies_a_file_in() {
     let server = Server::start();
     let send = |method: &str, path: &str, headers: &[(&str, &str)], body: &str| {
-        let mut all = vec![FINDER];
-        all.extend_from_slice(headers);
-        server.send(method, path, &all, body)
+        let mut all_headers = vec![FINDER];
+        all_headers.extend_from_slice(headers);
+        server.send(method, path, &all_headers, body)
     };
     let stat = "<?xml version=\"1.0\" encoding=\"utf-8\"?><D:propfind xmlns:D=\"DAV:\"><D:prop>\
                 <D:getlastmodified/>\
@@ -77,19 +77,19 @@ fn finder_copies_a_file_in() {
     }
     assert_eq!(send("PUT", "/dav/home/a.txt", &[], "").status, 201);
     let lock = |path: &str| {
-        let answer = send("LOCK", path, &[("Depth", "0"), ("Timeout", "Second-600")], LOCKINFO);
-        assert_eq!(answer.status, 200);
-        answer.header("lock-token").expect("there is a token").to_owned()
+        let response = send("LOCK", path, &[("Depth", "0"), ("Timeout", "Second-600")], LOCKINFO);
+        assert_eq!(response.status, 200);
+        response.header("lock-token").expect("there is a token").to_owned()
     };
     let token = lock("/dav/home/a.txt");
-    let carried = format!("({token})");
+    let if_header = format!("({token})");
     assert_eq!(
         send("PROPFIND", "/dav/home/a.txt", &[("Depth", "0")], stat).element("D:getcontentlength").as_deref(),
         Some("0")
     );
-    // Finder streams the body: it sends no Content-Length, but the length in a header of its own.
+    // Finder streams the body, and sends the length in a custom header instead of Content-Length.
     let head = format!(
-        "PUT /dav/home/a.txt HTTP/1.1\r\nHost: {}\r\nConnection: close\r\nIf: {carried}\r\n\
+        "PUT /dav/home/a.txt HTTP/1.1\r\nHost: {}\r\nConnection: close\r\nIf: {if_header}\r\n\
          Transfer-Encoding: Chunked\r\nX-Expected-Entity-Length: 7\r\n\r\n7\r\ncontent\r\n0\r\n\r\n",
         server.addr
     );
@@ -114,37 +114,37 @@ fn office_edits_in_place() {
     let server = Server::start();
     server.put("/dav/home/report.docx", "first");
     let send = |method: &str, path: &str, headers: &[(&str, &str)], body: &str| {
-        let mut all = vec![OFFICE];
-        all.extend_from_slice(headers);
-        server.send(method, path, &all, body)
+        let mut all_headers = vec![OFFICE];
+        all_headers.extend_from_slice(headers);
+        server.send(method, path, &all_headers, body)
     };
     assert_eq!(send("OPTIONS", "/dav/home/", &[], "").status, 200);
     assert_eq!(send("HEAD", "/dav/home/report.docx", &[], "").status, 200);
     let locked = send("LOCK", "/dav/home/report.docx", &[("Timeout", "Second-3600")], LOCKINFO);
     let token = locked.header("lock-token").expect("there is a token").to_owned();
-    let carried = format!("({token})");
+    let if_header = format!("({token})");
     let got = send("GET", "/dav/home/report.docx", &[], "");
     assert_eq!(got.text(), "first");
-    // Office's marker that the file is open.
-    let note = send("LOCK", "/dav/home/~$report.docx", &[("Timeout", "Second-3600")], LOCKINFO);
-    assert_eq!(note.status, 201);
-    let note_token = note.header("lock-token").expect("there is a token").to_owned();
+    // Office creates an owner file to mark the document as open.
+    let owner_file = send("LOCK", "/dav/home/~$report.docx", &[("Timeout", "Second-3600")], LOCKINFO);
+    assert_eq!(owner_file.status, 201);
+    let owner_file_token = owner_file.header("lock-token").expect("there is a token").to_owned();
     assert_eq!(
-        send("PUT", "/dav/home/~$report.docx", &[("If", &format!("({note_token})"))], "me").status,
+        send("PUT", "/dav/home/~$report.docx", &[("If", &format!("({owner_file_token})"))], "me").status,
         204
     );
     assert_eq!(
-        send("LOCK", "/dav/home/report.docx", &[("If", &carried), ("Timeout", "Second-3600")], "").status,
+        send("LOCK", "/dav/home/report.docx", &[("If", &if_header), ("Timeout", "Second-3600")], "").status,
         200
     );
-    let tag = got.header("etag").expect("there is a tag").to_owned();
+    let tag = got.header("etag").expect("there is an ETag").to_owned();
     let both = format!("({token} [{tag}])");
     assert_eq!(send("PUT", "/dav/home/report.docx", &[("If", &both)], "second").status, 204);
     assert_eq!(send("PUT", "/dav/home/report.docx", &[("If", &both)], "third").status, 412);
     assert_eq!(server.put("/dav/home/report.docx", "from another client").status, 423);
     assert_eq!(send("UNLOCK", "/dav/home/report.docx", &[("Lock-Token", &token)], "").status, 204);
     assert_eq!(
-        send("DELETE", "/dav/home/~$report.docx", &[("If", &format!("({note_token})"))], "").status,
+        send("DELETE", "/dav/home/~$report.docx", &[("If", &format!("({owner_file_token})"))], "").status,
         204
     );
     assert_eq!(server.get("/dav/home/report.docx").text(), "second");

@@ -1,9 +1,9 @@
-//! A store failure is reported with its status and changes nothing; the request succeeds once the fault is
-//! gone. A client that disconnects during a change never leaves half of it.
+//! Tests failure handling. A store failure maps to the right status and changes nothing, and the request
+//! succeeds once the fault is cleared. A client disconnect never leaves a change half applied.
 
 use crate::support::{Server, noise};
 use larder_core::ErrorKind;
-use larder_store::faulty::{Faults, StoreCall};
+use larder_testkit::faulty::{Faults, StoreCall};
 use std::collections::HashSet;
 use std::io::Write;
 
@@ -13,8 +13,8 @@ type Request = (&'static str, &'static str, &'static [(&'static str, &'static st
 /// Store errors and their statuses. Sources: RFC 4918 § 11, RFC 9110 § 15.
 const STATUSES: [(ErrorKind, u16); 3] =
     [(ErrorKind::NoSpace, 507), (ErrorKind::Unavailable, 503), (ErrorKind::Corrupt, 500)];
-/// Asks for all properties.
-const ALL: &str = "<D:propfind xmlns:D='DAV:'><D:allprop/></D:propfind>";
+/// A PROPFIND body that requests all properties.
+const ALLPROP: &str = "<D:propfind xmlns:D='DAV:'><D:allprop/></D:propfind>";
 const TO_NEW: &[(&str, &str)] = &[("Destination", "/dav/home/new")];
 /// Requests that change something.
 const CHANGES: [Request; 6] = [
@@ -27,18 +27,23 @@ const CHANGES: [Request; 6] = [
 ];
 
 #[test]
-fn store_errors_have_their_status_and_change_nothing() {
+fn store_errors_map_to_statuses_and_change_nothing() {
     let faults = Faults::default();
-    let server = Server::failing(&faults);
+    let server = Server::with_faults(&faults);
     server.put("/dav/home/f", "content");
     for (kind, status) in STATUSES {
         for (method, path, headers) in CHANGES {
             faults.fail(StoreCall::Commit, 0, u64::MAX, kind);
-            let answer = server.send(method, path, headers, "");
-            faults.heal();
-            assert_eq!(answer.status, status, "{method} {path}: {}", answer.text());
+            let response = server.send(method, path, headers, "");
+            faults.clear();
+            assert_eq!(response.status, status, "{method} {path}: {}", response.text());
             // A 503 response says when to retry. Source: RFC 9110 § 10.2.3.
-            assert_eq!(answer.header("retry-after").is_some(), status == 503, "{method}: {}", answer.head);
+            assert_eq!(
+                response.header("retry-after").is_some(),
+                status == 503,
+                "{method}: {}",
+                response.head
+            );
             assert_eq!(server.get("/dav/home/f").text(), "content", "{method} {path}, {kind:?}");
             assert_eq!(server.get("/dav/home/new").status, 404, "{method} {path}, {kind:?}");
         }
@@ -49,9 +54,9 @@ fn store_errors_have_their_status_and_change_nothing() {
         ];
         for (method, call, body) in others {
             faults.fail(call, 0, u64::MAX, kind);
-            let answer = server.send(method, "/dav/home/f", &[], body);
-            faults.heal();
-            assert_eq!(answer.status, status, "{method}, {kind:?}: {}", answer.text());
+            let response = server.send(method, "/dav/home/f", &[], body);
+            faults.clear();
+            assert_eq!(response.status, status, "{method}, {kind:?}: {}", response.text());
         }
         assert_eq!(server.get("/dav/home/f").text(), "content", "{kind:?}");
     }
@@ -61,7 +66,7 @@ fn store_errors_have_their_status_and_change_nothing() {
 #[test]
 fn a_damaged_file_fails_before_the_response_begins() {
     let faults = Faults::default();
-    let server = Server::failing(&faults);
+    let server = Server::with_faults(&faults);
     let mut content = vec![0; 3 << 20];
     noise(&mut content);
     server.put("/dav/home/f", &content);
@@ -72,23 +77,27 @@ fn a_damaged_file_fails_before_the_response_begins() {
         &[("Range", "bytes=5-6,9-10")],
     ];
     for headers in ranges {
-        // A missing chunk is damage too, not a missing file.
+        // A missing chunk also counts as corruption, not as a missing file.
         for kind in [ErrorKind::Corrupt, ErrorKind::NotFound] {
             faults.fail(StoreCall::Get, 0, u64::MAX, kind);
-            let answer = server.send("GET", "/dav/home/f", headers, "");
-            faults.heal();
-            assert_eq!(answer.status, 500, "{headers:?}, {kind:?}");
-            assert!(answer.text().contains("larder admin scrub"), "{headers:?}, {kind:?}: {}", answer.text());
-            assert_eq!(answer.header("etag"), None, "{headers:?}, {kind:?}");
+            let response = server.send("GET", "/dav/home/f", headers, "");
+            faults.clear();
+            assert_eq!(response.status, 500, "{headers:?}, {kind:?}");
+            assert!(
+                response.text().contains("larder admin scrub"),
+                "{headers:?}, {kind:?}: {}",
+                response.text()
+            );
+            assert_eq!(response.header("etag"), None, "{headers:?}, {kind:?}");
         }
     }
     assert_eq!(server.get("/dav/home/f").body, content);
 }
 
 #[test]
-fn a_damaged_property_hides_no_other() {
+fn damaged_property_does_not_hide_others() {
     let faults = Faults::default();
-    let server = Server::failing(&faults);
+    let server = Server::with_faults(&faults);
     server.put("/dav/home/f", "content");
     let props = "<a xmlns='urn:x'>first</a><b xmlns='urn:x'>second</b>";
     let patch = format!(
@@ -96,13 +105,13 @@ fn a_damaged_property_hides_no_other() {
     );
     assert_eq!(server.send("PROPPATCH", "/dav/home/f", &[], patch).status, 207);
     let mut shown = HashSet::new();
-    // Each read of the catalog fails once, among them those of both values.
-    for passes in 0..50 {
-        faults.fail(StoreCall::Read, passes, 1, ErrorKind::Corrupt);
-        let answer = server.propfind("/dav/home/f", "0", ALL);
-        faults.heal();
-        let text = answer.text();
-        if answer.status == 207 && text.trim_end().ends_with("</D:multistatus>") {
+    // Fail each catalog read in turn, including the reads of the two property values.
+    for reads_before_failure in 0..50 {
+        faults.fail(StoreCall::Read, reads_before_failure, 1, ErrorKind::Corrupt);
+        let response = server.propfind("/dav/home/f", "0", ALLPROP);
+        faults.clear();
+        let text = response.text();
+        if response.status == 207 && text.trim_end().ends_with("</D:multistatus>") {
             shown.insert(["first", "second"].map(|value| text.contains(value)));
         }
     }
@@ -122,7 +131,7 @@ fn a_disconnect_does_not_interrupt_a_change() {
         );
         stream.write_all(request.as_bytes()).expect("the data is sent");
         drop(stream);
-        // The change is either complete or has not begun.
+        // The move has either completed or not started.
         let to = server.get("/dav/home/to");
         let from = server.get("/dav/home/from");
         let moved = to.text() == format!("new {round}");

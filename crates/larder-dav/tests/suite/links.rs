@@ -1,4 +1,4 @@
-//! Symbolic links, hard links and special files, for which WebDAV has no representation.
+//! Tests symbolic links, hard links and special files, which WebDAV cannot represent.
 
 use crate::support::{Server, noise};
 use larder_core::{Name, NodeContent, NodeId, NodeKind, Role};
@@ -6,7 +6,7 @@ use larder_dav::{DavService, DavSettings};
 use larder_store::catalog::NewNode;
 use larder_store::{Durability, Op};
 
-fn make(server: &Server, parent: NodeId, name: &str, kind: NodeKind, content: NodeContent) {
+fn create_node(server: &Server, parent: NodeId, name: &str, kind: NodeKind, content: NodeContent) {
     let id = server.drive.catalog().new_id().expect("an id is reserved");
     let node =
         Box::new(NewNode { id, kind, mode: 0o777, uid: 0, gid: 0, content, mtime: None, draft: false });
@@ -19,7 +19,7 @@ fn make(server: &Server, parent: NodeId, name: &str, kind: NodeKind, content: No
 
 fn link(server: &Server, parent: &str, name: &str, target: &str) {
     let parent = server.node(parent).id;
-    make(server, parent, name, NodeKind::Symlink, NodeContent::Target(target.as_bytes().to_vec()));
+    create_node(server, parent, name, NodeKind::Symlink, NodeContent::Target(target.as_bytes().to_vec()));
 }
 
 fn server() -> Server {
@@ -33,8 +33,8 @@ fn server() -> Server {
     link(&server, "", "nowhere", "no/such");
     link(&server, "", "free", "d/unmade");
     link(&server, "", "circle", "circle");
-    make(&server, NodeId::ROOT, "pipe", NodeKind::Fifo, NodeContent::None);
-    make(&server, NodeId::ROOT, "disk", NodeKind::BlockDevice, NodeContent::Device(1));
+    create_node(&server, NodeId::ROOT, "pipe", NodeKind::Fifo, NodeContent::None);
+    create_node(&server, NodeId::ROOT, "disk", NodeKind::BlockDevice, NodeContent::Device(1));
     server
 }
 
@@ -44,9 +44,9 @@ fn links_are_followed_inside_the_project() {
     assert_eq!(server.get("/dav/home/to-file").text(), "content");
     assert_eq!(server.get("/dav/home/to-folder/f").text(), "content");
     assert_eq!(server.get("/dav/home/d/up").text(), "top", "`..` stops at the root");
-    for gone in ["nowhere", "circle", "circle/x", "pipe", "disk", "pipe/x"] {
-        assert_eq!(server.get(&format!("/dav/home/{gone}")).status, 404, "{gone}");
-        assert_eq!(server.propfind(&format!("/dav/home/{gone}"), "0", "").status, 404, "{gone}");
+    for hidden in ["nowhere", "circle", "circle/x", "pipe", "disk", "pipe/x"] {
+        assert_eq!(server.get(&format!("/dav/home/{hidden}")).status, 404, "{hidden}");
+        assert_eq!(server.propfind(&format!("/dav/home/{hidden}"), "0", "").status, 404, "{hidden}");
     }
 }
 
@@ -64,11 +64,11 @@ fn listings_show_the_targets_of_links() {
 }
 
 #[test]
-fn clients_of_nextcloud_see_no_links_to_folders() {
+fn nextcloud_clients_do_not_see_links_to_folders() {
     let server = server();
     let service = DavService::new(server.drive.clone(), DavSettings::home(0, 0, noise));
     let service = service.for_nextcloud("/files/ann".to_owned(), "");
-    let clients = Server::answering(service, server.drive.clone(), Role::Owner);
+    let clients = Server::with_service(service, server.drive.clone(), Role::Owner);
     let listed = clients.propfind("/files/ann/home/", "1", "").text();
     assert!(listed.contains("/home/to-file<") && !listed.contains("to-folder"), "{listed}");
 }
@@ -101,17 +101,17 @@ fn moving_a_file_onto_its_hard_link_keeps_only_that_name() {
         .drive
         .commit(&server.actor(), Vec::new(), vec![link], Durability::Process)
         .expect("the change is committed");
-    let go = |overwrite| {
+    let move_with = |overwrite| {
         let headers = [("Destination", "/dav/home/other"), ("Overwrite", overwrite)];
         server.status("MOVE", "/dav/home/d/f", &headers)
     };
-    assert_eq!(go("F"), 412);
+    assert_eq!(move_with("F"), 412);
     assert_eq!(server.get("/dav/home/d/f").text(), "content");
     let token = server.lock("/dav/home/other", &[]);
-    assert_eq!(go("T"), 423);
+    assert_eq!(move_with("T"), 423);
     let header = format!("<{token}>");
     assert_eq!(server.status("UNLOCK", "/dav/home/other", &[("Lock-Token", &header)]), 204);
-    assert_eq!(go("T"), 204);
+    assert_eq!(move_with("T"), 204);
     assert_eq!(server.get("/dav/home/d/f").status, 404, "the source is gone");
     assert_eq!(server.get("/dav/home/other").text(), "content");
     let moved = server.node("other");
@@ -135,7 +135,7 @@ fn a_copy_over_a_hard_link_replaces_only_that_name() {
 }
 
 #[test]
-fn a_refusal_names_a_locked_file_as_its_request_does() {
+fn locked_response_uses_the_requested_hard_link() {
     let server = server();
     let name = Name::new("other").expect("the name is valid");
     let link = Op::Link { node: server.node("d/f").id, parent: NodeId::ROOT, name };
@@ -143,8 +143,8 @@ fn a_refusal_names_a_locked_file_as_its_request_does() {
     linked.expect("the change is committed");
     server.lock("/dav/home/d/f", &[]);
     for path in ["/dav/home/d/f", "/dav/home/other"] {
-        let refused = server.put(path, "x");
-        assert_eq!((refused.status, refused.element("D:href").as_deref()), (423, Some(path)));
+        let rejected = server.put(path, "x");
+        assert_eq!((rejected.status, rejected.element("D:href").as_deref()), (423, Some(path)));
     }
 }
 
@@ -160,7 +160,7 @@ fn long_links_are_followed_up_to_the_longest_path() {
     let read = server.get("/dav/home/a");
     let listed = server.propfind("/dav/home/", "1", "").text();
     assert_eq!(read.status, 404);
-    assert!(read.text().contains("2048 names"), "{}", read.text());
+    assert!(read.text().contains("2048 path components"), "{}", read.text());
     assert!(listed.contains("/dav/home/long<") && !listed.contains("/dav/home/a<"), "{listed}");
 }
 
@@ -168,14 +168,14 @@ fn long_links_are_followed_up_to_the_longest_path() {
 fn all_paths_of_a_request_share_one_lookup_budget() {
     let server = server();
     link(&server, "", "long", &format!("{}top", "../".repeat(1360)));
-    // Each tag is a different URL of the same link.
+    // Each list in the If header is tagged with a different URL for the same symlink.
     let lists = |count: usize| (0..count).map(|n| format!("</dav/home/long?{n}> (<a>) ")).collect::<String>();
     let put = |count: usize| {
         let condition = lists(count);
         server.send("PUT", "/dav/home/top", &[("If", condition.trim())], "")
     };
     assert_eq!(put(10).status, 412, "no condition is true");
-    let refused = put(13);
-    assert_eq!(refused.status, 400);
-    assert!(refused.text().contains("use fewer conditions in If"), "{}", refused.text());
+    let rejected = put(13);
+    assert_eq!(rejected.status, 400);
+    assert!(rejected.text().contains("use fewer conditions in If"), "{}", rejected.text());
 }

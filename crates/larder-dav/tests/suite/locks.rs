@@ -1,26 +1,26 @@
-//! Locks. Source: RFC 4918 § 6, § 7, § 9.10 and § 10.4.
+//! Tests WebDAV locking. Source: RFC 4918 § 6, § 7, § 9.10 and § 10.4.
 
 use crate::support::{LOCKINFO, Server};
 use larder_core::{Name, NodeId};
-use larder_drive::{Actor, CommitEvent, Door};
+use larder_drive::{Actor, CommitEvent, Frontend};
 use larder_store::catalog::Unlink;
 use larder_store::{Durability, Op};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 const SECOND: i64 = 1_000_000_000;
 
-fn tagged(server: &Server, path: &str, token: &str) -> String {
+fn tagged_if_header(server: &Server, path: &str, token: &str) -> String {
     format!("<http://{}{path}> (<{token}>)", server.addr)
 }
 
 #[test]
-fn a_lock_refuses_requests_without_its_token() {
+fn a_lock_rejects_requests_without_its_token() {
     let server = Server::start();
     server.put("/dav/home/f", "old");
     let token = server.lock("/dav/home/f", &[]);
-    let refused = server.put("/dav/home/f", "x");
-    assert_eq!(refused.status, 423);
-    assert!(refused.text().contains("<D:lock-token-submitted"), "{}", refused.text());
+    let rejected = server.put("/dav/home/f", "x");
+    assert_eq!(rejected.status, 423);
+    assert!(rejected.text().contains("<D:lock-token-submitted"), "{}", rejected.text());
     for method in ["DELETE", "PROPPATCH", "LOCK"] {
         let body = match method {
             "PROPPATCH" => {
@@ -31,8 +31,8 @@ fn a_lock_refuses_requests_without_its_token() {
         };
         assert_eq!(server.send(method, "/dav/home/f", &[], body).status, 423, "{method}");
     }
-    let carried = format!("(<{token}>)");
-    assert_eq!(server.send("PUT", "/dav/home/f", &[("If", &carried)], "new").status, 204);
+    let if_header = format!("(<{token}>)");
+    assert_eq!(server.send("PUT", "/dav/home/f", &[("If", &if_header)], "new").status, 204);
     assert_eq!(server.get("/dav/home/f").text(), "new");
     let header = format!("<{token}>");
     assert_eq!(server.status("UNLOCK", "/dav/home/f", &[]), 400);
@@ -44,7 +44,7 @@ fn a_lock_refuses_requests_without_its_token() {
 }
 
 #[test]
-fn a_refusal_names_the_locked_resource() {
+fn locked_response_names_the_locked_resource() {
     let server = Server::start();
     for folder in ["d", "d/e", "other"] {
         server.status("MKCOL", &format!("/dav/home/{folder}"), &[]);
@@ -53,7 +53,7 @@ fn a_refusal_names_the_locked_resource() {
     server.put("/dav/home/g", "x");
     let file = server.lock("/dav/home/d/e/f", &[]);
     server.lock("/dav/home/other", &[("Depth", "0")]);
-    let own = format!("(<{file}>)");
+    let if_value = format!("(<{file}>)");
     let body = |method: &str| if method == "LOCK" { LOCKINFO } else { "" };
     for (method, path, headers, locked) in [
         ("PUT", "/dav/home/d/e/f", &[][..], "d/e/f"),
@@ -62,17 +62,17 @@ fn a_refusal_names_the_locked_resource() {
         ("PUT", "/dav/home/other/new", &[], "other/"),
         ("LOCK", "/dav/home/other/new", &[], "other/"),
         ("COPY", "/dav/home/g", &[("Destination", "/dav/home/d/e/f")], "d/e/f"),
-        ("MOVE", "/dav/home/d/e/f", &[("Destination", "/dav/home/other/f"), ("If", &own)], "other/"),
+        ("MOVE", "/dav/home/d/e/f", &[("Destination", "/dav/home/other/f"), ("If", &if_value)], "other/"),
     ] {
-        let refused = server.send(method, path, headers, body(method));
-        assert_eq!(refused.status, 423, "{method} {path}");
+        let rejected = server.send(method, path, headers, body(method));
+        assert_eq!(rejected.status, 423, "{method} {path}");
         let named = format!("<D:href>/dav/home/{locked}</D:href></D:");
-        assert!(refused.text().contains(&named), "{method} {path}: {}", refused.text());
+        assert!(rejected.text().contains(&named), "{method} {path}: {}", rejected.text());
     }
 }
 
 #[test]
-fn answers_do_not_repeat_the_long_path_of_a_lock() {
+fn responses_omit_overlong_lock_roots() {
     const LEVELS: usize = 70;
     let server = Server::start();
     let name = "a".repeat(255);
@@ -87,8 +87,8 @@ fn answers_do_not_repeat_the_long_path_of_a_lock() {
     let found = server.propfind(&path(LEVELS), "0", find).text();
     assert!(found.contains("<D:activelock>"), "{found}");
     assert_eq!(found.matches(&name).count(), LEVELS);
-    let refused = server.send("DELETE", &top, &[], "");
-    assert_eq!((refused.status, refused.text().matches(&name).count()), (423, 1));
+    let rejected = server.send("DELETE", &top, &[], "");
+    assert_eq!((rejected.status, rejected.text().matches(&name).count()), (423, 1));
 }
 
 #[test]
@@ -96,9 +96,9 @@ fn reading_does_not_depend_on_submitted_tokens() {
     let server = Server::start();
     server.put("/dav/home/f", "x");
     let token = server.lock("/dav/home/f", &[]);
-    // webdavclient3 asks about the folder above like this.
-    let own = format!("(<{token}>)");
-    let headers = [("If", own.as_str()), ("Depth", "0")];
+    // webdavclient3 sends the file's lock token when it queries the parent folder.
+    let if_value = format!("(<{token}>)");
+    let headers = [("If", if_value.as_str()), ("Depth", "0")];
     for (method, status) in [("HEAD", 200), ("GET", 200), ("PROPFIND", 207), ("OPTIONS", 200)] {
         assert_eq!(server.status(method, "/dav/home/", &headers), status, "{method}");
     }
@@ -109,11 +109,11 @@ fn reading_does_not_depend_on_submitted_tokens() {
 fn the_response_describes_the_lock() {
     let server = Server::start();
     server.put("/dav/home/f", "x");
-    let answer = server.send("LOCK", "/dav/home/f", &[("Timeout", "Second-100, Infinite")], LOCKINFO);
-    assert_eq!(answer.status, 200);
-    let token = answer.header("lock-token").expect("there is a token").trim_matches(['<', '>']).to_owned();
+    let response = server.send("LOCK", "/dav/home/f", &[("Timeout", "Second-100, Infinite")], LOCKINFO);
+    assert_eq!(response.status, 200);
+    let token = response.header("lock-token").expect("there is a token").trim_matches(['<', '>']).to_owned();
     assert!(token.starts_with("urn:uuid:"));
-    let text = answer.text();
+    let text = response.text();
     for part in ["Second-100", &token, "/dav/home/f", "mailto:ann", "exclusive"] {
         assert!(text.contains(part), "{part} in {text}");
     }
@@ -133,15 +133,15 @@ fn locks_expire_after_their_timeout() {
     assert_eq!(server.put("/dav/home/f", "y").status, 423);
     server.clock.advance(2 * SECOND);
     assert_eq!(server.put("/dav/home/f", "y").status, 204);
-    for (asked, granted) in [
+    for (requested, granted) in [
         ("Infinite", 604_800),
         ("Second-4100000000", 604_800),
         ("Second-99999999999999999999", 604_800),
         ("Extend, Second-7", 7),
     ] {
-        let answer = server.send("LOCK", "/dav/home/f", &[("Timeout", asked)], LOCKINFO);
-        assert!(answer.text().contains(&format!("Second-{granted}")), "{asked}: {}", answer.text());
-        let token = answer.header("lock-token").expect("there is a token");
+        let response = server.send("LOCK", "/dav/home/f", &[("Timeout", requested)], LOCKINFO);
+        assert!(response.text().contains(&format!("Second-{granted}")), "{requested}: {}", response.text());
+        let token = response.header("lock-token").expect("there is a token");
         assert_eq!(server.status("UNLOCK", "/dav/home/f", &[("Lock-Token", token)]), 204);
     }
 }
@@ -152,34 +152,38 @@ fn a_refresh_extends_the_lock() {
     server.put("/dav/home/f", "x");
     let token = server.lock("/dav/home/f", &[("Timeout", "Second-10")]);
     server.clock.advance(9 * SECOND);
-    let carried = format!("(<{token}>)");
-    let answer = server.send("LOCK", "/dav/home/f", &[("If", &carried), ("Timeout", "Second-10")], "");
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    assert!(answer.text().contains("Second-10") && answer.text().contains("mailto:ann"), "{}", answer.text());
+    let if_header = format!("(<{token}>)");
+    let response = server.send("LOCK", "/dav/home/f", &[("If", &if_header), ("Timeout", "Second-10")], "");
+    assert_eq!(response.status, 200, "{}", response.text());
+    assert!(
+        response.text().contains("Second-10") && response.text().contains("mailto:ann"),
+        "{}",
+        response.text()
+    );
     server.clock.advance(9 * SECOND);
     assert_eq!(server.put("/dav/home/f", "y").status, 423);
     server.clock.advance(2 * SECOND);
-    assert_eq!(server.send("LOCK", "/dav/home/f", &[("If", &carried)], "").status, 412);
+    assert_eq!(server.send("LOCK", "/dav/home/f", &[("If", &if_header)], "").status, 412);
     assert_eq!(server.send("LOCK", "/dav/home/f", &[], "").status, 412);
 }
 
 #[test]
 fn locking_a_free_name_creates_an_empty_file() {
     let server = Server::start();
-    let answer = server.send("LOCK", "/dav/home/new", &[], LOCKINFO);
-    assert_eq!(answer.status, 201);
-    let token = answer.header("lock-token").expect("there is a token").trim_matches(['<', '>']).to_owned();
+    let response = server.send("LOCK", "/dav/home/new", &[], LOCKINFO);
+    assert_eq!(response.status, 201);
+    let token = response.header("lock-token").expect("there is a token").trim_matches(['<', '>']).to_owned();
     assert_eq!(server.get("/dav/home/new").header("content-length"), Some("0"));
     assert_eq!(server.put("/dav/home/new", "x").status, 423);
-    let carried = tagged(&server, "/dav/home/new", &token);
-    assert_eq!(server.send("PUT", "/dav/home/new", &[("If", &carried)], "x").status, 204);
+    let if_header = tagged_if_header(&server, "/dav/home/new", &token);
+    assert_eq!(server.send("PUT", "/dav/home/new", &[("If", &if_header)], "x").status, 204);
     assert_eq!(server.send("LOCK", "/dav/home/no/such", &[], LOCKINFO).status, 409);
     assert_eq!(server.send("LOCK", "/dav/home/fresh", &[("If-Match", "*")], LOCKINFO).status, 412);
     assert_eq!(server.get("/dav/home/fresh").status, 404);
 }
 
 #[test]
-fn a_refused_lock_leaves_no_file() {
+fn a_rejected_lock_leaves_no_file() {
     let server = Server::start();
     let long_owner = LOCKINFO.replace("mailto:ann", &"a".repeat(10_000));
     let no_scope = LOCKINFO.replace("exclusive", "sideways");
@@ -190,8 +194,13 @@ fn a_refused_lock_leaves_no_file() {
         (&[], &no_scope),
         (&[("Lock-Token", "<x>")], "<D:lockinfo xmlns:D='DAV:'/>"),
     ] {
-        let answer = server.send("LOCK", "/dav/home/none", headers, body);
-        assert!((400..500).contains(&answer.status), "{headers:?}: {} {}", answer.status, answer.text());
+        let response = server.send("LOCK", "/dav/home/none", headers, body);
+        assert!(
+            (400..500).contains(&response.status),
+            "{headers:?}: {} {}",
+            response.status,
+            response.text()
+        );
         assert_eq!(server.get("/dav/home/none").status, 404, "{headers:?}");
     }
 }
@@ -202,17 +211,17 @@ fn a_conflicting_lock_leaves_no_file() {
     server.status("MKCOL", "/dav/home/d", &[]);
     let shared = LOCKINFO.replace("exclusive", "shared");
     let taken = server.send("LOCK", "/dav/home/d", &[], &shared);
-    // The token allows the new file, but the shared lock covers it.
-    let own = tagged(
+    // The token permits creating the file, but the new exclusive lock conflicts with the shared lock.
+    let if_value = tagged_if_header(
         &server,
         "/dav/home/d/",
         taken.header("lock-token").expect("there is a token").trim_matches(['<', '>']),
     );
-    let refused = server.send("LOCK", "/dav/home/d/new", &[("If", &own)], LOCKINFO);
-    assert_eq!(refused.status, 423);
-    assert!(refused.text().contains("<D:no-conflicting-lock>"), "{}", refused.text());
+    let rejected = server.send("LOCK", "/dav/home/d/new", &[("If", &if_value)], LOCKINFO);
+    assert_eq!(rejected.status, 423);
+    assert!(rejected.text().contains("<D:no-conflicting-lock>"), "{}", rejected.text());
     assert_eq!(server.get("/dav/home/d/new").status, 404);
-    assert_eq!(server.send("LOCK", "/dav/home/d/new", &[("If", &own)], &shared).status, 201);
+    assert_eq!(server.send("LOCK", "/dav/home/d/new", &[("If", &if_value)], &shared).status, 201);
 }
 
 #[test]
@@ -221,7 +230,7 @@ fn a_lock_holds_even_if_its_new_file_was_deleted() {
     let drive = server.drive.clone();
     let actor = server.actor();
     let first = AtomicBool::new(true);
-    // Another client deletes the file after LOCK has created it, and before it is locked.
+    // Another client deletes the file after LOCK has created it but before the lock is taken.
     let delete = move |_: &CommitEvent<'_>| {
         if first.swap(false, Ordering::SeqCst) {
             let drive = drive.clone();
@@ -239,7 +248,7 @@ fn a_lock_holds_even_if_its_new_file_was_deleted() {
 }
 
 #[test]
-fn a_shallow_lock_of_a_folder_protects_its_names() {
+fn depth_zero_folder_lock_protects_its_entries() {
     let server = Server::start();
     server.status("MKCOL", "/dav/home/d", &[]);
     server.put("/dav/home/d/f", "x");
@@ -250,8 +259,8 @@ fn a_shallow_lock_of_a_folder_protects_its_names() {
     assert_eq!(server.send("LOCK", "/dav/home/d/null", &[], LOCKINFO).status, 423);
     assert_eq!(server.get("/dav/home/d/null").status, 404);
     assert_eq!(server.put("/dav/home/d/f", "content is free").status, 204);
-    let carried = tagged(&server, "/dav/home/d/", &token);
-    assert_eq!(server.send("PUT", "/dav/home/d/new", &[("If", &carried)], "x").status, 201);
+    let if_header = tagged_if_header(&server, "/dav/home/d/", &token);
+    assert_eq!(server.send("PUT", "/dav/home/d/new", &[("If", &if_header)], "x").status, 201);
 }
 
 #[test]
@@ -266,8 +275,8 @@ fn a_deep_lock_covers_everything_below() {
     let conflict = server.send("LOCK", "/dav/home/d/e/f", &[], LOCKINFO);
     assert_eq!(conflict.status, 423);
     assert!(conflict.text().contains("<D:no-conflicting-lock"), "{}", conflict.text());
-    let carried = format!("(<{token}>)");
-    assert_eq!(server.send("PUT", "/dav/home/d/e/new", &[("If", &carried)], "y").status, 201);
+    let if_header = format!("(<{token}>)");
+    assert_eq!(server.send("PUT", "/dav/home/d/e/new", &[("If", &if_header)], "y").status, 201);
     // A client can unlock a folder through any member. Source: RFC 4918 § 9.11.
     assert_eq!(server.status("UNLOCK", "/dav/home/d/e/f", &[("Lock-Token", &format!("<{token}>"))]), 204);
     let inner = server.lock("/dav/home/d/e/f", &[]);
@@ -286,7 +295,7 @@ fn a_listing_shows_the_root_of_each_lock() {
     }
     let root = |path: &str| format!("<D:lockroot><D:href>/dav/home/{path}</D:href></D:lockroot>");
     let shared = LOCKINFO.replace("exclusive", "shared");
-    let mut actor = Actor::new(Door::Dav, 0, 0, "ann");
+    let mut actor = Actor::new(Frontend::Dav, 0, 0, "ann");
     for (path, depth) in [("d%20/", "infinity"), ("d%20/e/", "infinity"), ("d%20/f", "0")] {
         let taken = server.send("LOCK", &format!("/dav/home/{path}"), &[("Depth", depth)], &shared);
         assert!(taken.text().contains(&root(path)), "{}", taken.text());
@@ -294,15 +303,15 @@ fn a_listing_shows_the_root_of_each_lock() {
         actor.lock_tokens.push(token.trim_matches(['<', '>']).to_owned());
     }
     let listed = server.propfind("/dav/home/", "infinity", "").text();
-    let times = |path: &str| listed.matches(&root(path)).count();
-    // The folder, its two entries, and the file in the subfolder.
-    assert_eq!((times("d%20/"), times("d%20/e/"), times("d%20/f")), (4, 2, 1), "{listed}");
-    // The node's newest name is removed again. The listing must show the lock under the older one.
+    let count_root = |path: &str| listed.matches(&root(path)).count();
+    // The outer lock appears four times: on the folder, on its two entries, and on the file in the subfolder.
+    assert_eq!((count_root("d%20/"), count_root("d%20/e/"), count_root("d%20/f")), (4, 2, 1), "{listed}");
+    // Add a hard link and remove it again. The listing must show the lock under the original name.
     let file = server.node("d /f").id;
     let name = Name::new("z").expect("the name is valid");
     let ops = vec![
         Op::Link { node: file, parent: NodeId::ROOT, name: name.clone() },
-        Op::Unlink { parent: NodeId::ROOT, name, what: Unlink::File },
+        Op::Unlink { parent: NodeId::ROOT, name, mode: Unlink::File },
     ];
     for op in ops {
         server
@@ -324,8 +333,8 @@ fn several_clients_can_hold_shared_locks() {
     assert_eq!((first.status, second.status), (200, 200));
     assert_eq!(server.send("LOCK", "/dav/home/f", &[], LOCKINFO).status, 423);
     assert_eq!(server.put("/dav/home/f", "y").status, 423);
-    let carried = format!("({})", second.header("lock-token").expect("there is a token"));
-    assert_eq!(server.send("PUT", "/dav/home/f", &[("If", &carried)], "y").status, 204);
+    let if_header = format!("({})", second.header("lock-token").expect("there is a token"));
+    assert_eq!(server.send("PUT", "/dav/home/f", &[("If", &if_header)], "y").status, 204);
 }
 
 #[test]
@@ -334,7 +343,7 @@ fn the_if_header_is_evaluated_and_never_panics() {
     server.put("/dav/home/f", "x");
     server.put("/dav/home/g", "x");
     let token = server.lock("/dav/home/f", &[]);
-    let tag = server.get("/dav/home/f").header("etag").expect("there is a tag").to_owned();
+    let tag = server.get("/dav/home/f").header("etag").expect("there is an ETag").to_owned();
     let put = |path: &str, value: &str| server.send("PUT", path, &[("If", value)], "x").status;
     for garbage in ["(<<[", "()", "(", "x", "(<a>", "<x>", "([\"x\"]", "(Not)", "<a> <b> (<c>)"] {
         assert_eq!(put("/dav/home/f", garbage), 400, "{garbage}");
@@ -357,16 +366,16 @@ fn the_if_header_is_evaluated_and_never_panics() {
 }
 
 #[test]
-fn locks_survive_a_restart_and_end_with_their_file() {
+fn locks_survive_a_restart_and_are_deleted_with_their_file() {
     let server = Server::start();
     server.put("/dav/home/f", "x");
     let token = server.lock("/dav/home/f", &[]);
-    let carried = format!("(<{token}>)");
-    let again = server.restart();
-    assert_eq!(again.put("/dav/home/f", "y").status, 423);
-    assert_eq!(again.send("DELETE", "/dav/home/f", &[("If", &carried)], "").status, 204);
-    assert_eq!(again.put("/dav/home/f", "new").status, 201);
-    assert_eq!(again.put("/dav/home/f", "newer").status, 204);
+    let if_header = format!("(<{token}>)");
+    let restarted = server.restart();
+    assert_eq!(restarted.put("/dav/home/f", "y").status, 423);
+    assert_eq!(restarted.send("DELETE", "/dav/home/f", &[("If", &if_header)], "").status, 204);
+    assert_eq!(restarted.put("/dav/home/f", "new").status, 201);
+    assert_eq!(restarted.put("/dav/home/f", "newer").status, 204);
 }
 
 #[test]

@@ -1,22 +1,22 @@
-//! Tests the WebDAV door with real requests, one file for each part of the protocol.
+//! Tests the WebDAV frontend with real HTTP requests, with one module per area of the protocol.
 
 mod basics;
+mod bounded_memory;
 mod browsers;
-mod bulk;
 mod clients;
 mod copy_move;
-mod crowd;
 mod encodings;
 mod failures;
+mod huge_folder;
 mod links;
 mod locks;
 mod nextcloud;
-mod parts;
+mod normalization;
+mod partial_updates;
 mod projects;
 mod properties;
 mod ranges;
 mod shared;
-mod spellings;
 mod support;
 mod uploads;
 mod well_formed;

@@ -1,28 +1,27 @@
-//! What clients of Nextcloud rely on: entity tags of folders, ids, locks for a user, favourites, and the
-//! headers of what they have stored.
+//! Tests the behavior that Nextcloud clients rely on: folder ETags, file ids, user locks, favorites and
+//! upload response headers.
 
-mod favourites;
+mod favorites;
 mod history;
 
-use crate::support::{Answer, Server, noise};
+use crate::support::{Server, TestResponse, noise};
 use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt, Full};
-use larder_core::{ErrorKind, Name, NodeId, Role};
+use larder_core::{AccountCheck, ErrorKind, Name, NodeId, Role};
 use larder_dav::{DavService, DavSettings, User};
 use larder_drive::Drive;
-use larder_gate::AccountCheck;
-use larder_store::faulty::{Faults, StoreCall};
+use larder_testkit::faulty::{Faults, StoreCall};
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 
-/// Where the client finds the files.
+/// The URL path of the user's files.
 const FILES: &str = "/remote.php/dav/files/ann";
-/// The headers with which a desktop client and rclone name themselves.
+/// The User-Agent headers of the desktop client and of rclone.
 const DESKTOP: (&str, &str) = ("User-Agent", "Mozilla/5.0 (Linux) mirall/3.7.3git (nextcloudcmd)");
 const RCLONE: (&str, &str) = ("User-Agent", "rclone/v1.75.2");
-/// The request of nextcloudcmd 3.7.3 for a folder.
-const ASKED: &str = "<?xml version=\"1.0\" ?>\n\
+/// The PROPFIND body that nextcloudcmd 3.7.3 sends for a folder.
+const PROPFIND_BODY: &str = "<?xml version=\"1.0\" ?>\n\
     <d:propfind xmlns:d=\"DAV:\" xmlns:oc=\"http://owncloud.org/ns\">\n\
     <d:prop>\n<d:resourcetype />\n<d:getlastmodified />\n<d:getcontentlength />\n<d:getetag />\n<oc:size />\n\
     <oc:id />\n<oc:fileid />\n<oc:downloadURL />\n<oc:dDC />\n<oc:permissions />\n<oc:checksums />\n\
@@ -35,45 +34,45 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        Self::over(Server::start().drive)
+        Self::with_drive(Server::start().drive)
     }
 
-    fn over(drive: Arc<Drive>) -> Self {
+    fn with_drive(drive: Arc<Drive>) -> Self {
         let service = DavService::new(drive.clone(), DavSettings::home(0, 0, noise));
         let service = service.for_nextcloud(FILES.to_owned(), "first");
-        Self { server: Server::answering(service.clone(), drive, Role::Owner), service }
+        Self { server: Server::with_service(service.clone(), drive, Role::Owner), service }
     }
 
-    fn list(&self, path: &str) -> Answer {
+    fn list(&self, path: &str) -> TestResponse {
         let headers = [("Depth", "1"), ("Content-Type", "text/xml; charset=utf-8")];
-        self.server.send("PROPFIND", &format!("{FILES}{path}"), &headers, ASKED)
+        self.server.send("PROPFIND", &format!("{FILES}{path}"), &headers, PROPFIND_BODY)
     }
 
-    fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
+    fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> TestResponse {
         self.server.send(method, &format!("{FILES}{path}"), headers, body)
     }
 
     /// Returns the entity tag of a resource.
     fn tag(&self, path: &str) -> String {
-        let answer = self.server.propfind(&format!("{FILES}{path}"), "0", ASKED);
-        answer.element("d:getetag").unwrap_or_else(|| panic!("{path}: {}", answer.text()))
+        let response = self.server.propfind(&format!("{FILES}{path}"), "0", PROPFIND_BODY);
+        response.element("d:getetag").unwrap_or_else(|| panic!("{path}: {}", response.text()))
     }
 }
 
 #[test]
-fn each_entry_has_what_clients_need_to_synchronise() {
+fn each_entry_has_what_clients_need_to_sync() {
     let world = World::new();
     world.send("MKCOL", "/home/sub", &[], "");
     world.send("PUT", "/home/a.txt", &[], "12345");
     let list = world.list("/");
-    // Clients refuse other spellings.
+    // Clients reject any other spelling of the content type.
     assert_eq!(list.header("content-type"), Some("application/xml; charset=utf-8"));
     assert!(list.text().contains("<oc:data-fingerprint>first</oc:data-fingerprint>"), "{}", list.text());
     for listed in [list, world.list("/home"), world.list("/home/sub")] {
         let text = listed.text();
         for response in text.split("<d:response>").skip(1) {
             assert!(response.starts_with(&format!("<d:href>{FILES}/")), "{response}");
-            let (found, _) = response.split_once("HTTP/1.1 200 OK").expect("the found ones come first");
+            let (found, _) = response.split_once("HTTP/1.1 200 OK").expect("the 200 propstat comes first");
             for name in ["d:getetag", "d:getlastmodified", "d:getcontentlength", "oc:id", "oc:permissions"] {
                 assert!(found.contains(&format!("<{name}>")), "{name}: {response}");
             }
@@ -84,7 +83,7 @@ fn each_entry_has_what_clients_need_to_synchronise() {
 }
 
 #[test]
-fn tags_of_folders_change_with_what_is_below() {
+fn folder_etags_change_with_their_descendants() {
     let world = World::new();
     for folder in ["/home/a", "/home/a/b", "/home/c"] {
         world.send("MKCOL", folder, &[], "");
@@ -94,17 +93,17 @@ fn tags_of_folders_change_with_what_is_below() {
     assert_eq!(tags(), before);
     world.send("PUT", "/home/a/b/f", &[], "new");
     let after = tags();
-    for (place, is_changed) in [true, true, true, true, false].into_iter().enumerate() {
-        assert_eq!(after[place] != before[place], is_changed, "{place}: {before:?} {after:?}");
+    for (index, is_changed) in [true, true, true, true, false].into_iter().enumerate() {
+        assert_eq!(after[index] != before[index], is_changed, "{index}: {before:?} {after:?}");
     }
 }
 
 #[test]
-fn a_change_during_a_listing_gives_the_folder_a_new_tag() {
+fn change_during_a_listing_gives_the_folder_a_new_etag() {
     let world = World::new();
     let Server { drive, .. } = &world.server;
     let actor = world.server.actor();
-    // More than the server writes before the client begins to read.
+    // Create more entries than the server buffers before the client starts reading.
     for number in 0..1000 {
         let name = Name::new(format!("folder {number}")).expect("the name is valid");
         drive.make_folder(&actor, NodeId::ROOT, name, 0o755).expect("the folder is created");
@@ -112,11 +111,11 @@ fn a_change_during_a_listing_gives_the_folder_a_new_tag() {
     let before = world.tag("/home");
     let request = Request::builder().method("PROPFIND").uri(format!("{FILES}/home")).header("Depth", "1");
     let request =
-        request.body(Full::new(Bytes::from_static(ASKED.as_bytes()))).expect("the request is valid");
+        request.body(Full::new(Bytes::from_static(PROPFIND_BODY.as_bytes()))).expect("the request is valid");
     let user = User { name: "ann".to_owned(), role: Role::Owner, device: None };
     let runtime = tokio::runtime::Runtime::new().expect("the runtime starts");
     let response = runtime.block_on(world.service.handle(request, user));
-    // The listing is past this name, so the client has to list the folder again.
+    // The listing has already passed this name, so the client will have to list the folder again.
     assert_eq!(world.send("MKCOL", "/home/a", &[], "").status, 201);
     let listed = runtime.block_on(response.into_body().collect()).expect("the whole body arrives").to_bytes();
     let listed = String::from_utf8_lossy(&listed);
@@ -125,7 +124,7 @@ fn a_change_during_a_listing_gives_the_folder_a_new_tag() {
 }
 
 #[test]
-fn tags_of_files_change_with_the_time_but_not_with_the_name() {
+fn file_etags_change_with_mtime_but_not_on_rename() {
     let world = World::new();
     let stored = world.send("PUT", "/home/f", &[("X-OC-Mtime", "1700000000")], "same");
     assert_eq!((stored.status, stored.header("x-oc-mtime")), (201, Some("accepted")));
@@ -154,7 +153,7 @@ fn desktop_clients_see_only_times_that_they_accept() {
         ("4294967295", DESKTOP, last),
     ] {
         world.send("PUT", "/home/f", &[("X-OC-Mtime", sent)], "x");
-        let listed = world.send("PROPFIND", "/home/f", &[("Depth", "0"), agent], ASKED);
+        let listed = world.send("PROPFIND", "/home/f", &[("Depth", "0"), agent], PROPFIND_BODY);
         assert_eq!(listed.element("d:getlastmodified").as_deref(), Some(shown), "{sent}");
         let read = world.send("GET", "/home/f", &[agent], "");
         assert_eq!(read.header("last-modified"), Some(shown), "{sent}");
@@ -168,13 +167,14 @@ fn desktop_clients_see_only_names_that_they_can_send() {
         assert_eq!(world.send("PUT", &format!("/home/{name}"), &[], "x").status, 201, "{name}");
     }
     for (agent, shows_all) in [(DESKTOP, false), (RCLONE, true)] {
-        let listed = world.send("PROPFIND", "/home", &[("Depth", "1"), agent], ASKED).text();
+        let listed = world.send("PROPFIND", "/home", &[("Depth", "1"), agent], PROPFIND_BODY).text();
         assert!(listed.contains("/home/%C3%BC<"), "{listed}");
         assert_eq!(listed.contains("/home/%FF<"), shows_all, "{listed}");
     }
 }
 
-/// Publishes the text `Wikipedia` as the file `big` after it has arrived in pieces. Returns the status.
+/// Publishes the text `Wikipedia` as the file `big`, as the last step of a chunked upload. Returns the
+/// status.
 fn publish(world: &World, headers: &[(&str, &str)]) -> u16 {
     let request = Request::put(format!("{FILES}/home/big"));
     let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
@@ -183,15 +183,15 @@ fn publish(world: &World, headers: &[(&str, &str)]) -> u16 {
     let content = Box::new(|drive: &Arc<Drive>| {
         let mut upload = drive.upload();
         upload.write(b"Wikipedia")?;
-        upload.seal()
+        upload.finalize()
     });
     let runtime = tokio::runtime::Runtime::new().expect("the runtime starts");
-    let answer = world.service.publish(head, user, AccountCheck::default(), content);
-    runtime.block_on(answer).status().as_u16()
+    let response = world.service.publish(head, user, AccountCheck::default(), content);
+    runtime.block_on(response).status().as_u16()
 }
 
 #[test]
-fn a_file_in_pieces_is_published_like_a_put() {
+fn chunked_upload_is_published_like_a_put() {
     let world = World::new();
     let replace = |checksum: &str, tag: &str| {
         let condition = format!("<{FILES}/home/big> ([{tag}])");
@@ -207,30 +207,34 @@ fn a_file_in_pieces_is_published_like_a_put() {
 }
 
 #[test]
-fn a_repeated_publication_does_not_read_the_file_again() {
+fn retried_publish_does_not_reread_the_file() {
     let faults = Faults::default();
-    let world = World::over(Server::failing(&faults).drive);
+    let world = World::with_drive(Server::with_faults(&faults).drive);
     let right = ("OC-Checksum", "ADLER32:11e60398");
     assert_eq!(publish(&world, &[right]), 201);
     faults.fail(StoreCall::Get, 0, u64::MAX, ErrorKind::Corrupt);
     assert_eq!(publish(&world, &[right]), 204);
-    assert_eq!(publish(&world, &[("OC-Checksum", "ADLER32:0")]), 500, "another checksum needs the content");
+    assert_eq!(
+        publish(&world, &[("OC-Checksum", "ADLER32:0")]),
+        500,
+        "a different checksum requires reading the content"
+    );
 }
 
 #[test]
-fn a_file_whose_client_has_left_replaces_no_newer_one() {
+fn abandoned_publish_does_not_overwrite_a_newer_file() {
     let world = World::new();
     for (newer, expected) in [(None, "in pieces"), (Some("newer"), "newer")] {
         world.send("DELETE", "/home/f", &[], "");
-        let (begun, begins) = channel();
-        let (go_on, may_go_on) = channel::<()>();
+        let (started_sender, started) = channel();
+        let (resume, resumed) = channel::<()>();
         let content = Box::new(move |drive: &Arc<Drive>| {
             let mut upload = drive.upload();
             upload.write(b"in pieces")?;
-            begun.send(()).expect("the test waits for this");
-            // Fails once the test goes on.
-            let _ = may_go_on.recv();
-            upload.seal()
+            started_sender.send(()).expect("the test waits for this");
+            // Blocks until the test drops the sender.
+            let _ = resumed.recv();
+            upload.finalize()
         });
         let request = Request::put(format!("{FILES}/home/f")).body(()).expect("the request is valid");
         let user = User { name: "ann".to_owned(), role: Role::Owner, device: None };
@@ -240,15 +244,15 @@ fn a_file_whose_client_has_left_replaces_no_newer_one() {
             let head = request.into_parts().0;
             service.publish(head, user, AccountCheck::default(), content).await.status()
         });
-        begins.recv().expect("the publication begins");
-        // The client, or a proxy, does not wait for the end.
+        started.recv().expect("the publication begins");
+        // Simulate a client or proxy that disconnects before the response.
         publication.abort();
         runtime.block_on(publication).expect_err("the request was dropped");
         if let Some(newer) = newer {
             assert_eq!(world.send("PUT", "/home/f", &[], newer).status, 201);
         }
-        drop(go_on);
-        // Waits for the thread that publishes.
+        drop(resume);
+        // Dropping the runtime waits for the publishing thread.
         drop(runtime);
         assert_eq!(world.server.get(&format!("{FILES}/home/f")).text(), expected);
     }
@@ -270,7 +274,7 @@ fn rclone_can_set_times_and_ask_for_checksums() {
 }
 
 #[test]
-fn a_lock_for_a_user_needs_no_token() {
+fn user_lock_needs_no_token() {
     let world = World::new();
     world.send("PUT", "/home/f", &[], "first");
     let tag = world.tag("/home/f");
@@ -278,8 +282,8 @@ fn a_lock_for_a_user_needs_no_token() {
         let world = &world;
         move |headers: &[(&str, &str)]| {
             let headers = [&[("X-User-Lock", "1")][..], headers].concat();
-            let answer = world.send(method, "/home/f", &headers, "");
-            (answer.status, answer.element("nc:lock").unwrap_or_default(), answer.text())
+            let response = world.send(method, "/home/f", &headers, "");
+            (response.status, response.element("nc:lock").unwrap_or_default(), response.text())
         }
     });
     assert_eq!(lock(&[("If-Match", "\"other\"")]).0, 412);
@@ -290,13 +294,14 @@ fn a_lock_for_a_user_needs_no_token() {
     }
     assert_eq!(lock(&[]).0, 200, "it is extended");
     assert_eq!(world.send("PUT", "/home/f", &[], "second").status, 204);
-    let asked = "<propfind xmlns='DAV:'><prop><lock xmlns='http://nextcloud.org/ns'/></prop></propfind>";
-    let listed = || world.server.propfind(&format!("{FILES}/home/f"), "0", asked).element("nc:lock");
+    let propfind_body =
+        "<propfind xmlns='DAV:'><prop><lock xmlns='http://nextcloud.org/ns'/></prop></propfind>";
+    let listed = || world.server.propfind(&format!("{FILES}/home/f"), "0", propfind_body).element("nc:lock");
     assert_eq!(listed().as_deref(), Some("1"));
     assert_eq!(unlock(&[]).0, 200);
     assert_eq!(listed().as_deref(), Some(""));
     assert_eq!((unlock(&[]).0, unlock(&[]).1), (412, String::new()));
-    // A lock of another kind ends only with its token.
+    // A regular WebDAV lock can be released only with its token.
     world.server.lock(&format!("{FILES}/home/f"), &[]);
     assert_eq!((lock(&[]).0, unlock(&[]).0), (423, 423));
 }
@@ -309,13 +314,13 @@ fn others_see_a_lock_without_downloading_the_file() {
     }
     world.send("PUT", "/home/a/f", &[], "text");
     let permissions = || {
-        let answer = world.server.propfind(&format!("{FILES}/home/a/f"), "0", ASKED);
-        answer.element("oc:permissions").expect("there are permissions")
+        let response = world.server.propfind(&format!("{FILES}/home/a/f"), "0", PROPFIND_BODY);
+        response.element("oc:permissions").expect("there are permissions")
     };
-    // A client lists a folder again if its tag is new, and downloads a file again if the file's tag is.
+    // A client lists a folder again if its ETag changes, and downloads a file again if its ETag changes.
     let tags = || {
-        let above = ["/", "/home/", "/home/a"].map(|path| world.tag(path));
-        (above, ["/home/a/f", "/home/b"].map(|path| world.tag(path)))
+        let ancestors = ["/", "/home/", "/home/a"].map(|path| world.tag(path));
+        (ancestors, ["/home/a/f", "/home/b"].map(|path| world.tag(path)))
     };
     let check = |before: &([String; 3], [String; 2])| {
         let after = tags();
@@ -326,15 +331,15 @@ fn others_see_a_lock_without_downloading_the_file() {
     let drive = &world.server.drive;
     let other = world.server.actor();
     let file = world.server.node("a/f").id;
-    let free = tags();
+    let unlocked_tags = tags();
     assert_eq!(permissions(), "RGDNVW");
     let lock = drive.locks().acquire_for_user(&other, file, 60).expect("nothing else is locked");
-    let locked = check(&free);
+    let locked = check(&unlocked_tags);
     assert_eq!(permissions(), "G");
     drive.locks().release(&other, &lock.token).expect("the lock is held");
     check(&locked);
     assert_eq!(permissions(), "RGDNVW");
-    // The own lock takes nothing away.
+    // A user's own lock does not reduce that user's permissions.
     world.send("LOCK", "/home/a/f", &[("X-User-Lock", "1")], "");
     assert_eq!(permissions(), "RGDNVW");
 }

@@ -1,42 +1,43 @@
-//! Names that clients write in different ways lead to the same file. Source: Unicode Standard Annex #15.
+//! Tests that canonically equivalent Unicode names resolve to the same file. Source: Unicode Standard Annex
+//! #15.
 
 use crate::support::Server;
 use larder_core::{Name, NodeContent, NodeId, NodeKind};
 use larder_store::catalog::NewNode;
 use larder_store::{Durability, Op};
 
-/// `ü.txt` as most systems write it, and as macOS does.
+/// `ü.txt` in the composed form that most systems use, and in the decomposed form that macOS uses.
 const COMPOSED: &str = "/dav/home/%C3%BC.txt";
 const DECOMPOSED: &str = "/dav/home/u%CC%88.txt";
 
-fn names(server: &Server) -> usize {
+fn entry_count(server: &Server) -> usize {
     server.propfind("/dav/home/", "1", "").text().matches("<D:response>").count() - 1
 }
 
 #[test]
-fn a_canonically_equal_name_leads_to_the_same_file() {
-    for (made, asked) in [(COMPOSED, DECOMPOSED), (DECOMPOSED, COMPOSED)] {
+fn equivalent_names_resolve_to_the_same_file() {
+    for (created, requested) in [(COMPOSED, DECOMPOSED), (DECOMPOSED, COMPOSED)] {
         let server = Server::start();
-        assert_eq!(server.put(made, "old").status, 201);
-        assert_eq!(server.get(asked).text(), "old");
-        assert_eq!(server.propfind(asked, "0", "").status, 207);
-        assert_eq!(server.put(asked, "new").status, 204, "the file is replaced");
-        assert_eq!((server.get(made).text().as_str(), names(&server)), ("new", 1));
-        let token = server.lock(asked, &[]);
-        assert_eq!(server.put(made, "x").status, 423);
+        assert_eq!(server.put(created, "old").status, 201);
+        assert_eq!(server.get(requested).text(), "old");
+        assert_eq!(server.propfind(requested, "0", "").status, 207);
+        assert_eq!(server.put(requested, "new").status, 204, "the file is replaced");
+        assert_eq!((server.get(created).text().as_str(), entry_count(&server)), ("new", 1));
+        let token = server.lock(requested, &[]);
+        assert_eq!(server.put(created, "x").status, 423);
         let header = format!("<{token}>");
-        assert_eq!(server.status("UNLOCK", made, &[("Lock-Token", &header)]), 204);
+        assert_eq!(server.status("UNLOCK", created, &[("Lock-Token", &header)]), 204);
         server.put("/dav/home/a", "moved");
-        assert_eq!(server.status("MOVE", "/dav/home/a", &[("Destination", asked)]), 204);
-        assert_eq!((server.get(made).text().as_str(), names(&server)), ("moved", 1));
-        assert_eq!(server.status("MKCOL", asked, &[]), 405);
-        assert_eq!(server.status("DELETE", asked, &[]), 204);
-        assert_eq!((server.get(made).status, names(&server)), (404, 0));
+        assert_eq!(server.status("MOVE", "/dav/home/a", &[("Destination", requested)]), 204);
+        assert_eq!((server.get(created).text().as_str(), entry_count(&server)), ("moved", 1));
+        assert_eq!(server.status("MKCOL", requested, &[]), 405);
+        assert_eq!(server.status("DELETE", requested, &[]), 204);
+        assert_eq!((server.get(created).status, entry_count(&server)), (404, 0));
     }
 }
 
 #[test]
-fn a_display_name_counts_for_all_spellings() {
+fn display_name_applies_to_all_normalizations() {
     let server = Server::start();
     server.put(COMPOSED, "x");
     let set = "<D:propertyupdate xmlns:D='DAV:'><D:set><D:prop><D:displayname>Door</D:displayname></D:prop>\
@@ -49,9 +50,9 @@ fn a_display_name_counts_for_all_spellings() {
 }
 
 #[test]
-fn the_exact_name_comes_first() {
+fn exact_name_takes_precedence() {
     let server = Server::start();
-    // A mount can create both.
+    // A mount can create both forms side by side.
     for (text, content) in [("\u{fc}.txt", "composed"), ("u\u{308}.txt", "decomposed")] {
         server.put("/dav/home/new", content);
         let id = server.node("new").id;
@@ -98,7 +99,7 @@ fn symbolic_links_keep_their_bytes() {
 }
 
 #[test]
-fn destinations_may_be_written_as_they_are() {
+fn destination_may_be_unencoded() {
     let server = Server::start();
     server.put("/dav/home/a", "x");
     let port = server.addr.port();

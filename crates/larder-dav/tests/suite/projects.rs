@@ -1,10 +1,10 @@
-//! Several projects: each is a folder in one list, with its own files, locks and permissions.
+//! Tests multiple projects. Each appears as a top-level folder with its own files, locks and permissions.
 
 use crate::support::{Server, noise};
 use larder_core::{Name, NodeId, ProjectNumber, Role};
 use larder_dav::{DavService, DavSettings, ProjectView};
 use larder_drive::{
-    Actor, Clock, CommitEvent, Door, Drive, DriveParts, ProjectSettings, SeenBy, WriteTarget,
+    Actor, Audience, Clock, CommitEvent, Drive, DriveDeps, Frontend, ProjectSettings, WriteTarget,
 };
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{KvCatalog, ProjectStore, Projects};
@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 const PROPERTIES: &str = "<D:propfind xmlns:D='DAV:'><D:prop><D:quota-used-bytes/><D:lockdiscovery/>\
     <permissions xmlns='http://owncloud.org/ns'/><x xmlns='urn:x'/></D:prop></D:propfind>";
 
-/// A server with the projects `home`, which belongs to the user, and `work`, where the user has another role.
+/// A server with two projects: `home`, which the user owns, and `work`, where the test chooses the user's
+/// role.
 struct World {
     server: Server,
     work: Arc<Drive>,
@@ -30,28 +31,28 @@ impl World {
         let chunks = Arc::new(MemoryChunks::default());
         let leases = chunks.leases().clone();
         let projects = Projects::open(Arc::new(catalog), chunks.clone(), leases).expect("the projects open");
-        let parts = |number| DriveParts {
+        let deps = |number| DriveDeps {
             chunks: projects.chunks(number),
             catalog: projects.catalog(number, clock.now()).expect("the catalog opens"),
             clock: clock.clone(),
             random: noise,
         };
-        let home = Drive::open(parts(ProjectNumber::HOME), Default::default()).expect("the drive opens");
+        let home = Drive::open(deps(ProjectNumber::HOME), Default::default()).expect("the drive opens");
         let settings = ProjectSettings { history_ns: home.retention().history_ns(), shared_quota: None };
-        let work = home.beside(parts(ProjectNumber(1)), settings).expect("the drive opens");
-        let shown = |name: &str, drive: &Arc<Drive>, role| {
+        let work = home.open_sibling(deps(ProjectNumber(1)), settings).expect("the drive opens");
+        let view = |name: &str, drive: &Arc<Drive>, role| {
             let name = Name::new(name).expect("the name is valid");
-            ProjectView { name, drive: drive.clone(), role, first_id: 0, seen_by: SeenBy::Member }
+            ProjectView { name, drive: drive.clone(), role, id_offset: 0, audience: Audience::Member }
         };
         let service = DavService::new(home.clone(), DavSettings::home(0, 0, noise));
         let service =
-            service.with(vec![shown("home", &home, Role::Owner), shown("work", &work, role_in_work)]);
-        Self { server: Server::answering(service.clone(), home, Role::Owner), work, service, chunks }
+            service.with_projects(vec![view("home", &home, Role::Owner), view("work", &work, role_in_work)]);
+        Self { server: Server::with_service(service.clone(), home, Role::Owner), work, service, chunks }
     }
 
-    fn go(&self, method: &str, from: &str, to: &str, more: &[(&str, &str)]) -> u16 {
+    fn copy_or_move(&self, method: &str, from: &str, to: &str, extra_headers: &[(&str, &str)]) -> u16 {
         let to = format!("http://{}/dav/{to}", self.server.addr);
-        let headers = [&[("Destination", to.as_str())][..], more].concat();
+        let headers = [&[("Destination", to.as_str())][..], extra_headers].concat();
         self.server.status(method, &format!("/dav/{from}"), &headers)
     }
 
@@ -77,11 +78,11 @@ fn each_project_is_listed_with_its_own_properties() {
     assert!(work.contains("<D:href>/dav/work/</D:href>") && !work.contains("of home"), "{work}");
     assert!(work.contains("<D:quota-used-bytes>0<") && !work.contains("<D:activelock>"), "{work}");
     assert!(work.contains("<O:permissions>G<"), "{work}");
-    // The free space of one project is not that of the others.
+    // Each project has its own free space, so the project list reports no quota.
     assert!(list.contains("<O:permissions>G<") && !list.contains("<D:quota-used-bytes>"), "{list}");
-    // Clients of Nextcloud take no answer for a full server.
+    // Nextcloud clients interpret a missing value as a full server.
     let nextcloud = service.for_nextcloud("/dav".to_owned(), "first");
-    let nextcloud = Server::answering(nextcloud, server.drive.clone(), Role::Owner);
+    let nextcloud = Server::with_service(nextcloud, server.drive.clone(), Role::Owner);
     let space = "<D:propfind xmlns:D='DAV:'><D:prop><D:quota-available-bytes/></D:prop></D:propfind>";
     let space = nextcloud.propfind("/dav/", "0", space);
     assert_eq!(space.element("d:quota-available-bytes").as_deref(), Some("-3"), "{}", space.text());
@@ -92,9 +93,10 @@ fn each_project_is_listed_with_its_own_properties() {
 #[test]
 fn a_user_without_projects_gets_an_empty_list() {
     let World { server, .. } = World::new(Role::Owner);
-    let service = DavService::new(server.drive.clone(), DavSettings::home(0, 0, noise)).with(Vec::new());
+    let service =
+        DavService::new(server.drive.clone(), DavSettings::home(0, 0, noise)).with_projects(Vec::new());
     server.put("/dav/home/f", "12345");
-    let server = Server::answering(service, server.drive.clone(), Role::Owner);
+    let server = Server::with_service(service, server.drive.clone(), Role::Owner);
     let listed = server.propfind("/dav/", "1", PROPERTIES);
     assert_eq!((listed.status, listed.text().matches("<D:response>").count()), (207, 1), "{}", listed.text());
     assert!(server.get("/dav/").text().contains("This folder is empty"));
@@ -116,53 +118,53 @@ fn a_copy_to_another_project_moves_no_bytes() {
     let server = &world.server;
     server.status("MKCOL", "/dav/home/d", &[]);
     server.put("/dav/home/d/f", vec![7u8; 100_000]);
-    // The same id in both projects.
+    // This file gets the same node id in both projects.
     server.put("/dav/home/g", "of home");
     server.status("MKCOL", "/dav/work/d", &[]);
     server.put("/dav/work/d/f", "old");
     server.put("/dav/work/g", "of work");
     let stored = world.chunks.size();
-    assert_eq!(world.go("COPY", "home/g", "work/g", &[("Overwrite", "F")]), 412);
+    assert_eq!(world.copy_or_move("COPY", "home/g", "work/g", &[("Overwrite", "F")]), 412);
     assert_eq!(world.text("work/g"), "of work");
-    assert_eq!(world.go("COPY", "home/g", "work/g", &[]), 204);
-    assert_eq!(world.go("COPY", "home/d", "work/d", &[]), 204);
-    assert_eq!(world.go("COPY", "home/d", "work/new/", &[]), 201);
+    assert_eq!(world.copy_or_move("COPY", "home/g", "work/g", &[]), 204);
+    assert_eq!(world.copy_or_move("COPY", "home/d", "work/d", &[]), 204);
+    assert_eq!(world.copy_or_move("COPY", "home/d", "work/new/", &[]), 201);
     assert_eq!(world.chunks.size(), stored);
     server.put("/dav/home/g", "changed");
     assert_eq!(world.text("work/g"), "of home");
     assert_eq!(world.text("work/d/f").len(), 100_000);
     assert_eq!(world.text("work/new/f"), world.text("home/d/f"));
     for (to, status) in [("work/no/such", 409), ("work/", 403), ("work", 403), ("other/g", 502)] {
-        assert_eq!(world.go("COPY", "home/g", to, &[]), status, "{to}");
+        assert_eq!(world.copy_or_move("COPY", "home/g", to, &[]), status, "{to}");
     }
 }
 
 #[test]
-fn a_move_between_projects_is_refused() {
+fn a_move_between_projects_is_rejected() {
     let world = World::new(Role::Owner);
     world.server.put("/dav/home/f", "here");
     for to in ["work/f", "work/", "other/f"] {
-        assert_eq!(world.go("MOVE", "home/f", to, &[]), 502, "{to}");
+        assert_eq!(world.copy_or_move("MOVE", "home/f", to, &[]), 502, "{to}");
     }
     assert_eq!(world.text("home/f"), "here");
     assert_eq!(world.server.get("/dav/work/f").status, 404);
 }
 
 #[test]
-fn clients_of_nextcloud_move_files_between_projects() {
+fn nextcloud_clients_can_move_files_between_projects() {
     let world = World::new(Role::Editor);
     world.server.status("MKCOL", "/dav/home/d", &[]);
     world.server.put("/dav/home/d/f", "inside");
     world.server.put("/dav/home/g", "alone");
     let service = world.service.for_nextcloud("/files/ann".to_owned(), "");
-    let server = Server::answering(service, world.server.drive.clone(), Role::Owner);
+    let server = Server::with_service(service, world.server.drive.clone(), Role::Owner);
     for name in ["d", "g"] {
         let to = format!("/files/ann/work/{name}");
         assert_eq!(server.status("MOVE", &format!("/files/ann/home/{name}"), &[("Destination", &to)]), 201);
         assert_eq!(world.server.status("PROPFIND", &format!("/dav/home/{name}"), &[("Depth", "0")]), 404);
     }
     assert_eq!((world.text("work/d/f"), world.text("work/g")), ("inside".to_owned(), "alone".to_owned()));
-    // The new id is unique among the files of all projects.
+    // File IDs are unique across projects. The project list has the ID 0.
     let ids =
         "<D:propfind xmlns:D='DAV:'><D:prop><fileid xmlns='http://owncloud.org/ns'/></D:prop></D:propfind>";
     let id = |path: &str| server.propfind(path, "0", ids).element("oc:fileid").expect("there is an id");
@@ -170,8 +172,8 @@ fn clients_of_nextcloud_move_files_between_projects() {
     assert_eq!(id("/files/ann/home/"), "1");
 }
 
-/// Moves a file to another project as clients of Nextcloud do. Another user replaces it after each of the
-/// first `changes` commits there. Returns the status.
+/// Moves a file to another project the way Nextcloud clients do. Another user replaces the source after each
+/// of the first `changes` commits in the destination project. Returns the status.
 fn move_during_changes(world: &World, changes: usize) -> u16 {
     world.server.put("/dav/home/f", "old");
     let home = world.server.drive.clone();
@@ -183,12 +185,12 @@ fn move_during_changes(world: &World, changes: usize) -> u16 {
             let name = Name::new("f").expect("the name is valid");
             let target =
                 WriteTarget { parent: NodeId::ROOT, name, expect: Vec::new(), mtime: None, mode: 0o644 };
-            upload.finish(&Actor::new(Door::Dav, 0, 0, "ben"), target).expect("the file is replaced");
+            upload.finish(&Actor::new(Frontend::Dav, 0, 0, "ben"), target).expect("the file is replaced");
         }
     };
     let _subscription = world.work.subscribers().subscribe(Box::new(change), None);
     let service = world.service.for_nextcloud("/files/ann".to_owned(), "");
-    let server = Server::answering(service, world.server.drive.clone(), Role::Owner);
+    let server = Server::with_service(service, world.server.drive.clone(), Role::Owner);
     server.status("MOVE", "/files/ann/home/f", &[("Destination", "/files/ann/work/f"), ("Overwrite", "F")])
 }
 
@@ -201,7 +203,7 @@ fn a_move_does_not_fail_because_of_its_own_first_copy() {
 }
 
 #[test]
-fn a_file_that_always_changes_is_not_copied_without_end() {
+fn move_gives_up_if_the_source_keeps_changing() {
     let world = World::new(Role::Editor);
     assert_eq!(move_during_changes(&world, usize::MAX), 412);
     assert_eq!(world.text("home/f"), "newer");
@@ -211,7 +213,7 @@ fn a_file_that_always_changes_is_not_copied_without_end() {
 }
 
 #[test]
-fn a_copy_needs_permission_only_where_it_goes() {
+fn copy_needs_write_access_only_at_the_destination() {
     let world = World::new(Role::Viewer);
     world.server.put("/dav/home/f", "of home");
     for (method, from, to, status) in [
@@ -221,26 +223,27 @@ fn a_copy_needs_permission_only_where_it_goes() {
         // Permitted, but the file does not exist.
         ("COPY", "work/f", "home/g", 404),
     ] {
-        assert_eq!(world.go(method, from, to, &[]), status, "{method} {from} {to}");
+        assert_eq!(world.copy_or_move(method, from, to, &[]), status, "{method} {from} {to}");
     }
     assert_eq!(world.server.put("/dav/work/f", "x").status, 403);
 }
 
 #[test]
-fn locks_of_the_destination_bind_copies_from_other_projects() {
+fn cross_project_copy_respects_destination_locks() {
     let world = World::new(Role::Owner);
     let server = &world.server;
     server.put("/dav/home/f", "of home");
     server.put("/dav/work/f", "of work");
-    // A lock on the source does not matter, although its file has the same id.
+    // A lock on the source does not block the copy, even though the source has the same node ID as the
+    // destination.
     server.lock("/dav/home/f", &[]);
-    assert_eq!(world.go("COPY", "home/f", "work/f", &[]), 204);
+    assert_eq!(world.copy_or_move("COPY", "home/f", "work/f", &[]), 204);
     let token = server.lock("/dav/work/f", &[]);
     let to = format!("http://{}/dav/work/f", server.addr);
-    let refused = server.send("COPY", "/dav/home/f", &[("Destination", &to)], "");
-    assert_eq!(refused.status, 423);
-    assert!(refused.text().contains("<D:href>/dav/work/f</D:href>"), "{}", refused.text());
-    let carried = format!("<{to}> (<{token}>)");
-    assert_eq!(world.go("COPY", "home/f", "work/f", &[("If", &carried)]), 204);
-    assert_eq!(world.go("COPY", "home/f", "work/f", &[("If", &format!("(<{token}>)"))]), 412);
+    let rejected = server.send("COPY", "/dav/home/f", &[("Destination", &to)], "");
+    assert_eq!(rejected.status, 423);
+    assert!(rejected.text().contains("<D:href>/dav/work/f</D:href>"), "{}", rejected.text());
+    let if_header = format!("<{to}> (<{token}>)");
+    assert_eq!(world.copy_or_move("COPY", "home/f", "work/f", &[("If", &if_header)]), 204);
+    assert_eq!(world.copy_or_move("COPY", "home/f", "work/f", &[("If", &format!("(<{token}>)"))]), 412);
 }

@@ -1,8 +1,8 @@
-//! PROPFIND and PROPPATCH. Sources: RFC 4918 § 9.1, § 9.2, § 15; RFC 4331.
+//! Tests PROPFIND and PROPPATCH. Sources: RFC 4918 § 9.1, § 9.2, § 15; RFC 4331.
 
-mod held;
+mod hosted;
 
-use crate::support::{Answer, START_S, Server};
+use crate::support::{START_S, Server, TestResponse};
 
 fn server() -> Server {
     let server = Server::start();
@@ -11,12 +11,12 @@ fn server() -> Server {
     server
 }
 
-fn ask(server: &Server, path: &str, props: &str) -> Answer {
+fn find_props(server: &Server, path: &str, props: &str) -> TestResponse {
     let body = format!("<?xml version='1.0'?><propfind xmlns='DAV:'><prop>{props}</prop></propfind>");
     server.propfind(path, "0", &body)
 }
 
-fn patch(server: &Server, path: &str, inner: &str) -> Answer {
+fn patch(server: &Server, path: &str, inner: &str) -> TestResponse {
     let body = format!(
         "<D:propertyupdate xmlns:D='DAV:' xmlns:Z='urn:schemas-microsoft-com:'>{inner}</D:propertyupdate>"
     );
@@ -27,20 +27,29 @@ fn patch(server: &Server, path: &str, inner: &str) -> Answer {
 fn live_properties_match_the_headers() {
     let server = server();
     let file = server.get("/dav/home/d/f.txt");
-    let all = server.propfind("/dav/home/d/f.txt", "0", "");
-    assert_eq!(all.status, 207);
-    assert_eq!(all.header("content-type"), Some("application/xml; charset=utf-8"));
-    assert_eq!(all.element("D:getetag").as_deref(), file.header("etag"));
-    assert!(all.element("D:getetag").expect("there is a tag").starts_with('"'));
-    assert_eq!(all.element("D:getlastmodified").as_deref(), file.header("last-modified"));
-    assert_eq!(all.element("D:getcontentlength").as_deref(), Some("5"));
-    assert_eq!(all.element("D:getcontenttype").as_deref(), file.header("content-type"));
-    assert_eq!(all.element("D:creationdate").as_deref(), Some("2026-01-01T00:00:00Z"));
-    assert_eq!(all.element("D:displayname").as_deref(), Some("f.txt"));
-    assert_eq!(all.element("D:resourcetype").as_deref(), Some(""));
-    assert!(all.element("D:supportedlock").expect("there are supported locks").contains("<D:exclusive/>"));
-    assert_eq!(all.element("D:lockdiscovery").as_deref(), Some(""));
-    assert!(!all.text().contains("quota") && !all.text().contains("404 Not Found"), "{}", all.text());
+    let allprop_response = server.propfind("/dav/home/d/f.txt", "0", "");
+    assert_eq!(allprop_response.status, 207);
+    assert_eq!(allprop_response.header("content-type"), Some("application/xml; charset=utf-8"));
+    assert_eq!(allprop_response.element("D:getetag").as_deref(), file.header("etag"));
+    assert!(allprop_response.element("D:getetag").expect("there is an ETag").starts_with('"'));
+    assert_eq!(allprop_response.element("D:getlastmodified").as_deref(), file.header("last-modified"));
+    assert_eq!(allprop_response.element("D:getcontentlength").as_deref(), Some("5"));
+    assert_eq!(allprop_response.element("D:getcontenttype").as_deref(), file.header("content-type"));
+    assert_eq!(allprop_response.element("D:creationdate").as_deref(), Some("2026-01-01T00:00:00Z"));
+    assert_eq!(allprop_response.element("D:displayname").as_deref(), Some("f.txt"));
+    assert_eq!(allprop_response.element("D:resourcetype").as_deref(), Some(""));
+    assert!(
+        allprop_response
+            .element("D:supportedlock")
+            .expect("there are supported locks")
+            .contains("<D:exclusive/>")
+    );
+    assert_eq!(allprop_response.element("D:lockdiscovery").as_deref(), Some(""));
+    assert!(
+        !allprop_response.text().contains("quota") && !allprop_response.text().contains("404 Not Found"),
+        "{}",
+        allprop_response.text()
+    );
     let folder = server.propfind("/dav/home/d", "0", "");
     assert!(folder.text().contains("<D:href>/dav/home/d/</D:href>"));
     assert_eq!(folder.element("D:resourcetype").as_deref(), Some("<D:collection/>"));
@@ -50,23 +59,23 @@ fn live_properties_match_the_headers() {
 #[test]
 fn missing_properties_are_404_in_a_separate_propstat() {
     let server = server();
-    let answer =
-        ask(&server, "/dav/home/d/f.txt", "<getetag/><nosuch/><x xmlns='urn:x'/><quota-used-bytes/>");
-    let text = answer.text();
+    let response =
+        find_props(&server, "/dav/home/d/f.txt", "<getetag/><nosuch/><x xmlns='urn:x'/><quota-used-bytes/>");
+    let text = response.text();
     let (found, missing) = text.split_once("</D:propstat>").expect("there are two propstats");
     assert!(found.contains("<D:getetag>") && found.contains("HTTP/1.1 200 OK"), "{text}");
     assert!(missing.contains("HTTP/1.1 404 Not Found") && text.contains("xmlns:n0=\"urn:x\""), "{text}");
     assert!(missing.contains("<D:nosuch/><n0:x/>") && missing.contains("<D:quota-used-bytes/>"), "{text}");
-    let none = ask(&server, "/dav/home/d/f.txt", "<nosuch/>").text();
+    let none = find_props(&server, "/dav/home/d/f.txt", "<nosuch/>").text();
     assert!(none.contains("<D:propstat>") && none.contains("404") && !none.contains("200 OK"), "{none}");
-    let empty = ask(&server, "/dav/home/d/f.txt", "").text();
+    let empty = find_props(&server, "/dav/home/d/f.txt", "").text();
     assert!(empty.contains("<D:propstat>") && empty.contains("200 OK"), "{empty}");
 }
 
 #[test]
 fn depth_decides_how_far_propfind_descends() {
     let server = server();
-    let count = |answer: Answer| answer.text().matches("<D:response>").count();
+    let count = |response: TestResponse| response.text().matches("<D:response>").count();
     assert_eq!(count(server.propfind("/dav/home/", "0", "")), 1);
     assert_eq!(count(server.propfind("/dav/home/", "1", "")), 2);
     assert_eq!(count(server.propfind("/dav/home/", "infinity", "")), 3);
@@ -82,9 +91,9 @@ fn depth_decides_how_far_propfind_descends() {
 fn propname_returns_names_without_values() {
     let server = server();
     patch(&server, "/dav/home/d/f.txt", "<D:set><D:prop><x xmlns='urn:x'>secret</x></D:prop></D:set>");
-    let answer =
+    let response =
         server.propfind("/dav/home/d/f.txt", "0", "<D:propfind xmlns:D='DAV:'><D:propname/></D:propfind>");
-    let text = answer.text();
+    let text = response.text();
     assert!(text.contains("<D:getetag/>") && text.contains("xmlns:x=\"urn:x\""), "{text}");
     assert!(!text.contains("secret") && !text.contains("quota"), "{text}");
 }
@@ -94,8 +103,8 @@ fn include_adds_to_allprop() {
     let server = server();
     let body = "<D:propfind xmlns:D='DAV:'><D:allprop/><D:include><D:quota-used-bytes/><D:getetag/>\
                 </D:include></D:propfind>";
-    let answer = server.propfind("/dav/home/d", "0", body);
-    assert!(answer.element("D:quota-used-bytes").is_some(), "{}", answer.text());
+    let response = server.propfind("/dav/home/d", "0", body);
+    assert!(response.element("D:quota-used-bytes").is_some(), "{}", response.text());
     let file = server.propfind("/dav/home/d/f.txt", "0", body).text();
     assert_eq!(file.matches("<D:getetag>").count(), 1, "{file}");
 }
@@ -103,14 +112,16 @@ fn include_adds_to_allprop() {
 #[test]
 fn quota_is_reported() {
     let server = server();
-    let answer = ask(&server, "/dav/home/", "<quota-available-bytes/><quota-used-bytes/>");
-    assert_eq!(answer.element("D:quota-used-bytes").as_deref(), Some("5"));
-    let available: u64 =
-        answer.element("D:quota-available-bytes").and_then(|n| n.parse().ok()).expect("there is a number");
+    let response = find_props(&server, "/dav/home/", "<quota-available-bytes/><quota-used-bytes/>");
+    assert_eq!(response.element("D:quota-used-bytes").as_deref(), Some("5"));
+    let available: u64 = response
+        .element("D:quota-available-bytes")
+        .and_then(|n| n.parse().ok())
+        .expect("the value is a number");
     assert!(available > 1 << 30);
-    // Some clients ask for it with all other properties.
-    let all = server.propfind("/dav/home/", "0", "");
-    assert_eq!(all.element("D:quota-used-bytes").as_deref(), Some("5"));
+    // Some clients expect the quota in an allprop response.
+    let allprop_response = server.propfind("/dav/home/", "0", "");
+    assert_eq!(allprop_response.element("D:quota-used-bytes").as_deref(), Some("5"));
     assert!(!server.propfind("/dav/home/", "1", "").text().contains("quota"));
 }
 
@@ -119,20 +130,21 @@ fn permissions_say_what_the_user_may_do() {
     let server = server();
     let props = "<current-user-privilege-set/><permissions xmlns='http://owncloud.org/ns'/>";
     for (path, letters) in [("/dav/home/d/f.txt", "GDNVW"), ("/dav/home/d", "GDNVCK"), ("/dav/home", "GCK")] {
-        let answer = ask(&server, path, props);
-        assert_eq!(answer.element("O:permissions").as_deref(), Some(letters), "{path}");
-        assert!(answer.text().contains("<D:privilege><D:write/></D:privilege>"), "{}", answer.text());
+        let response = find_props(&server, path, props);
+        assert_eq!(response.element("O:permissions").as_deref(), Some(letters), "{path}");
+        assert!(response.text().contains("<D:privilege><D:write/></D:privilege>"), "{}", response.text());
     }
-    let above = ask(&server, "/dav/", props);
-    assert_eq!(above.element("O:permissions").as_deref(), Some("G"));
-    assert!(!above.text().contains("D:write"), "{}", above.text());
+    let project_list = find_props(&server, "/dav/", props);
+    assert_eq!(project_list.element("O:permissions").as_deref(), Some("G"));
+    assert!(!project_list.text().contains("D:write"), "{}", project_list.text());
 }
 
 #[test]
 fn a_display_name_lasts_until_the_resource_is_renamed() {
     let server = server();
-    let name =
-        |path: &str| ask(&server, path, "<displayname/>").element("D:displayname").expect("there is a name");
+    let name = |path: &str| {
+        find_props(&server, path, "<displayname/>").element("D:displayname").expect("there is a name")
+    };
     let set = "<D:set><D:prop><D:displayname>A &amp; B</D:displayname></D:prop></D:set>";
     assert!(patch(&server, "/dav/home/d/f.txt", set).text().contains("200 OK"));
     assert_eq!(name("/dav/home/d/f.txt"), "A &amp; B");
@@ -152,24 +164,27 @@ fn dead_properties_are_returned_as_written() {
     let value = "<Z:p xmlns:Z='urn:z' a='1'>x &amp; <q xmlns='urn:q'>y</q></Z:p>";
     let set = format!("<D:set><D:prop>{value}</D:prop></D:set>");
     assert_eq!(patch(&server, "/dav/home/d/f.txt", &set).status, 207);
-    let asked = ask(&server, "/dav/home/d/f.txt", "<p xmlns='urn:z'/>").text();
-    assert!(asked.contains("a=\"1\"") && asked.contains("x &amp; <q xmlns=\"urn:q\">y</q></Z:p>"), "{asked}");
+    let requested = find_props(&server, "/dav/home/d/f.txt", "<p xmlns='urn:z'/>").text();
+    assert!(
+        requested.contains("a=\"1\"") && requested.contains("x &amp; <q xmlns=\"urn:q\">y</q></Z:p>"),
+        "{requested}"
+    );
     assert!(
         server.propfind("/dav/home/d/f.txt", "0", "").text().contains("x &amp; <q"),
         "allprop includes dead properties"
     );
-    let not_asked = ask(&server, "/dav/home/d/f.txt", "<getetag/>").text();
-    assert!(!not_asked.contains("urn:q"), "{not_asked}");
+    let not_requested = find_props(&server, "/dav/home/d/f.txt", "<getetag/>").text();
+    assert!(!not_requested.contains("urn:q"), "{not_requested}");
     assert_eq!(
         patch(&server, "/dav/home/d/f.txt", "<D:remove><D:prop><p xmlns='urn:z'/></D:prop></D:remove>")
             .status,
         207
     );
-    assert!(ask(&server, "/dav/home/d/f.txt", "<p xmlns='urn:z'/>").text().contains("404"));
-    // Properties belong to the resource, so new content keeps them.
+    assert!(find_props(&server, "/dav/home/d/f.txt", "<p xmlns='urn:z'/>").text().contains("404"));
+    // Properties belong to the resource, so they survive an overwrite.
     patch(&server, "/dav/home/d/f.txt", &set);
     server.put("/dav/home/d/f.txt", "new content");
-    assert!(ask(&server, "/dav/home/d/f.txt", "<p xmlns='urn:z'/>").text().contains("200 OK"));
+    assert!(find_props(&server, "/dav/home/d/f.txt", "<p xmlns='urn:z'/>").text().contains("200 OK"));
 }
 
 #[test]
@@ -178,20 +193,20 @@ fn a_patch_is_all_or_nothing() {
     let mixed = "<D:set><D:prop><a xmlns='urn:x'>1</a></D:prop></D:set><D:set><D:prop>\
                  <D:getetag>x</D:getetag></D:prop></D:set>\
                  <D:remove><D:prop><b xmlns='urn:x'/></D:prop></D:remove>";
-    let answer = patch(&server, "/dav/home/d/f.txt", mixed);
-    let text = answer.text();
-    assert_eq!(answer.status, 207);
+    let response = patch(&server, "/dav/home/d/f.txt", mixed);
+    let text = response.text();
+    assert_eq!(response.status, 207);
     assert!(text.contains("403 Forbidden") && text.contains("cannot-modify-protected-property"), "{text}");
     assert_eq!(text.matches("424 Failed Dependency").count(), 2, "{text}");
-    assert!(ask(&server, "/dav/home/d/f.txt", "<a xmlns='urn:x'/>").text().contains("404"));
+    assert!(find_props(&server, "/dav/home/d/f.txt", "<a xmlns='urn:x'/>").text().contains("404"));
     let ordered = "<D:set><D:prop><a xmlns='urn:x'>1</a></D:prop></D:set><D:remove><D:prop><a xmlns='urn:x'/>\
                    </D:prop></D:remove><D:set><D:prop><a xmlns='urn:x'>2</a></D:prop></D:set>";
     assert!(!patch(&server, "/dav/home/d/f.txt", ordered).text().contains("424"));
-    assert!(ask(&server, "/dav/home/d/f.txt", "<a xmlns='urn:x'/>").text().contains(">2</"));
+    assert!(find_props(&server, "/dav/home/d/f.txt", "<a xmlns='urn:x'/>").text().contains(">2</"));
     // Removing a missing property is not an error. Source: RFC 4918 § 14.23.
-    let gone =
+    let removed =
         patch(&server, "/dav/home/d/f.txt", "<D:remove><D:prop><zz xmlns='urn:x'/></D:prop></D:remove>");
-    assert!(gone.text().contains("200 OK"), "{}", gone.text());
+    assert!(removed.text().contains("200 OK"), "{}", removed.text());
     assert_eq!(patch(&server, "/dav/home/none", ordered).status, 404);
     assert_eq!(patch(&server, "/dav/home/d/f.txt", "").status, 400);
 }
@@ -233,7 +248,7 @@ fn windows_times_can_be_set_and_read() {
     for old in ["Tue, 06 May 1969 10:11:12 GMT", "Tue, 01 Jan 1901 00:00:00 GMT"] {
         assert_eq!(modified(old), old);
     }
-    // The zero of file times leaves the time as it is.
+    // A zero Windows FILETIME leaves the time unchanged.
     assert_eq!(modified("Mon, 01 Jan 1601 00:00:00 GMT"), "Tue, 01 Jan 1901 00:00:00 GMT");
     let bad = "<D:set><D:prop><Z:Win32CreationTime>tomorrow</Z:Win32CreationTime></D:prop></D:set>";
     assert!(patch(&server, "/dav/home/d/f.txt", bad).text().contains("409 Conflict"));
@@ -249,23 +264,31 @@ fn executable_sets_the_mode_and_lastmodified_the_time() {
     assert!(!patch(&server, "/dav/home/d/f.txt", set).text().contains("HTTP/1.1 4"));
     let node = server.node("d/f.txt");
     assert_eq!((node.mode & 0o111, node.mtime.secs()), (0o111, 1_234_567_890));
-    let asked = ask(&server, "/dav/home/d/f.txt", "<executable xmlns='http://apache.org/dav/props/'/>");
-    assert_eq!(asked.element("A:executable").as_deref(), Some("T"));
+    let requested =
+        find_props(&server, "/dav/home/d/f.txt", "<executable xmlns='http://apache.org/dav/props/'/>");
+    assert_eq!(requested.element("A:executable").as_deref(), Some("T"));
 }
 
 #[test]
-fn hostile_bodies_are_refused() {
+fn hostile_bodies_are_rejected() {
     let server = server();
     let bomb = "<!DOCTYPE x [<!ENTITY a 'aaaa'><!ENTITY b '&a;&a;&a;'>]><D:propfind xmlns:D='DAV:'>\
                 <D:prop>&b;</D:prop></D:propfind>";
-    let outside =
+    let external_entity =
         "<!DOCTYPE x SYSTEM 'file:///etc/passwd'><D:propfind xmlns:D='DAV:'><D:allprop/></D:propfind>";
     let deep = format!("<D:propfind xmlns:D='DAV:'>{}", "<a>".repeat(10_000));
     let unbound = "<D:propfind xmlns:D='DAV:'><D:prop><x:y/></D:prop></D:propfind>";
     let empty_prefix = "<D:propfind xmlns:D='DAV:'><D:prop><x:y xmlns:x=''/></D:prop></D:propfind>";
-    for body in
-        [bomb, outside, deep.as_str(), unbound, empty_prefix, "<x/>", "text", "<D:propfind xmlns:D='DAV:'/>"]
-    {
+    for body in [
+        bomb,
+        external_entity,
+        deep.as_str(),
+        unbound,
+        empty_prefix,
+        "<x/>",
+        "text",
+        "<D:propfind xmlns:D='DAV:'/>",
+    ] {
         for method in ["PROPFIND", "PROPPATCH"] {
             assert_eq!(
                 server.send(method, "/dav/home/d", &[], body).status,
@@ -292,7 +315,7 @@ fn large_folders_are_listed_completely() {
     for number in 0..2500 {
         assert_eq!(server.put(&format!("/dav/home/{number}"), "x").status, 201);
     }
-    let answer = server.propfind("/dav/home/", "1", "");
-    assert_eq!(answer.text().matches("<D:response>").count(), 2501);
-    assert!(answer.text().ends_with("</D:multistatus>\n"));
+    let response = server.propfind("/dav/home/", "1", "");
+    assert_eq!(response.text().matches("<D:response>").count(), 2501);
+    assert!(response.text().ends_with("</D:multistatus>\n"));
 }

@@ -1,6 +1,6 @@
-//! GET and HEAD: ranges and conditions. Source: RFC 9110 § 13, § 14.
+//! Tests range requests and conditional requests. Source: RFC 9110 § 13, § 14.
 
-use crate::support::{Answer, Server};
+use crate::support::{Server, TestResponse};
 
 const ALPHABET: &str = "abcdefghijklmnopqrstuvwxyz";
 
@@ -10,25 +10,25 @@ fn server() -> Server {
     server
 }
 
-fn ranged(server: &Server, range: &str) -> Answer {
+fn ranged(server: &Server, range: &str) -> TestResponse {
     server.send("GET", "/dav/home/f", &[("Range", range)], "")
 }
 
 #[test]
-fn single_ranges() {
+fn serves_single_ranges() {
     let server = server();
-    for (range, want, shown) in [
+    for (range, want, content_range) in [
         ("bytes=0-2", "abc", "bytes 0-2/26"),
         ("bytes=24-", "yz", "bytes 24-25/26"),
         ("bytes=-3", "xyz", "bytes 23-25/26"),
         ("bytes=-100", ALPHABET, "bytes 0-25/26"),
         ("bytes=25-99", "z", "bytes 25-25/26"),
     ] {
-        let answer = ranged(&server, range);
-        assert_eq!((answer.status, answer.text().as_str()), (206, want), "{range}");
-        assert_eq!(answer.header("content-range"), Some(shown));
-        assert_eq!(answer.header("content-length"), Some(want.len().to_string().as_str()));
-        assert!(answer.header("etag").is_some());
+        let response = ranged(&server, range);
+        assert_eq!((response.status, response.text().as_str()), (206, want), "{range}");
+        assert_eq!(response.header("content-range"), Some(content_range));
+        assert_eq!(response.header("content-length"), Some(want.len().to_string().as_str()));
+        assert!(response.header("etag").is_some());
     }
     let beyond = ranged(&server, "bytes=26-");
     assert_eq!((beyond.status, beyond.header("content-range")), (416, Some("bytes */26")));
@@ -43,10 +43,11 @@ fn single_ranges() {
 #[test]
 fn several_ranges_are_sent_as_multipart() {
     let server = server();
-    let answer = ranged(&server, "bytes=0-1,-2, 10-11");
-    assert_eq!(answer.status, 206);
-    let kind = answer.header("content-type").expect("there is a type");
-    let boundary = kind.strip_prefix("multipart/byteranges; boundary=").expect("the type has a boundary");
+    let response = ranged(&server, "bytes=0-1,-2, 10-11");
+    assert_eq!(response.status, 206);
+    let content_type = response.header("content-type").expect("there is a type");
+    let boundary =
+        content_type.strip_prefix("multipart/byteranges; boundary=").expect("the type has a boundary");
     let part = |range: &str, body: &str| {
         format!(
             "\r\n--{boundary}\r\nContent-Type: application/octet-stream\r\n\
@@ -55,19 +56,19 @@ fn several_ranges_are_sent_as_multipart() {
     };
     let parts = [part("0-1", "ab"), part("24-25", "yz"), part("10-11", "kl")].concat();
     let want = format!("{parts}\r\n--{boundary}--\r\n");
-    assert_eq!(answer.text(), want);
-    assert_eq!(answer.header("content-length"), Some(want.len().to_string().as_str()));
+    assert_eq!(response.text(), want);
+    assert_eq!(response.header("content-length"), Some(want.len().to_string().as_str()));
     let again = ranged(&server, "bytes=0-1,-2");
-    assert_ne!(again.header("content-type"), Some(kind), "the boundary is random");
+    assert_ne!(again.header("content-type"), Some(content_type), "the boundary is random");
 }
 
 #[test]
-fn ten_thousand_ranges_in_one_header_are_refused() {
+fn ten_thousand_ranges_in_one_header_are_rejected() {
     let server = server();
-    // As many ranges as the server's limit for headers allows.
+    // As many ranges as fit within the server's header size limit.
     let many = format!("bytes={}", vec!["0-0"; 10_000].join(","));
-    let answer = ranged(&server, &many);
-    assert_eq!(answer.status, 416, "{}", answer.head);
+    let response = ranged(&server, &many);
+    assert_eq!(response.status, 416, "{}", response.head);
     assert_eq!(ranged(&server, "bytes=0-,0-,0-").status, 200);
 }
 
@@ -83,7 +84,7 @@ fn an_empty_file_has_no_ranges() {
 #[test]
 fn if_range_sends_the_whole_file_after_a_change() {
     let server = server();
-    let tag = server.get("/dav/home/f").header("etag").expect("there is a tag").to_owned();
+    let tag = server.get("/dav/home/f").header("etag").expect("there is an ETag").to_owned();
     let get = |validator: &str| {
         server.send("GET", "/dav/home/f", &[("Range", "bytes=0-1"), ("If-Range", validator)], "").status
     };
@@ -95,9 +96,9 @@ fn if_range_sends_the_whole_file_after_a_change() {
 }
 
 #[test]
-fn conditions_are_checked_in_the_order_of_the_rfc() {
+fn preconditions_are_checked_in_rfc_order() {
     let server = server();
-    let tag = server.get("/dav/home/f").header("etag").expect("there is a tag").to_owned();
+    let tag = server.get("/dav/home/f").header("etag").expect("there is an ETag").to_owned();
     let weak = format!("W/{tag}");
     let get = |headers: &[(&str, &str)]| server.status("GET", "/dav/home/f", headers);
     let same = "Thu, 01 Jan 2026 00:00:00 GMT";
@@ -122,14 +123,14 @@ fn conditions_are_checked_in_the_order_of_the_rfc() {
 }
 
 #[test]
-fn a_compressing_proxy_prevents_no_conditional_write() {
+fn conditional_writes_work_behind_a_compressing_proxy() {
     let server = server();
     let put = |name: &str, value: &str, content: &str| {
         server.send("PUT", "/dav/home/f", &[(name, value)], content).status
     };
     for coding in ["", "-gzip", "-br"] {
         let file = server.get("/dav/home/f");
-        let tag = file.header("etag").expect("there is a tag").trim_end_matches('"');
+        let tag = file.header("etag").expect("there is an ETag").trim_end_matches('"');
         let seen = format!("{}{tag}{coding}\"", if coding.is_empty() { "W/" } else { "" });
         assert_eq!(put("If", &format!("([{seen}])"), &file.text()), 204, "{seen}");
         assert_eq!(put("If-Match", &seen, &format!("new{coding}")), 204, "{seen}");
@@ -147,11 +148,11 @@ fn writes_are_conditional() {
     assert_eq!(put("new", &[("If-None-Match", "*")]), 201);
     assert_eq!(put("none", &[("If-Match", "*")]), 412);
     assert_eq!(put("f", &[("If-Match", "\"stale\"")]), 412);
-    let tag = server.get("/dav/home/f").header("etag").expect("there is a tag").to_owned();
+    let tag = server.get("/dav/home/f").header("etag").expect("there is an ETag").to_owned();
     assert_eq!(put("f", &[("If-Match", &tag)]), 204);
     assert_eq!(put("f", &[("If-Match", &tag)]), 412);
     assert_eq!(server.status("DELETE", "/dav/home/f", &[("If-Match", &tag)]), 412);
-    let tag = server.get("/dav/home/f").header("etag").expect("there is a tag").to_owned();
+    let tag = server.get("/dav/home/f").header("etag").expect("there is an ETag").to_owned();
     assert_eq!(server.status("DELETE", "/dav/home/f", &[("If-Match", &tag)]), 204);
     assert_eq!(server.status("MKCOL", "/dav/home/d", &[("If-Match", "*")]), 412);
     assert_eq!(server.status("MKCOL", "/dav/home/d", &[("If-None-Match", "*")]), 201);

@@ -1,22 +1,23 @@
-//! What share links show: a part of a drive, files as attachments, and folders as archives.
+//! Tests what share links serve: a subtree of a drive, files as attachments, and folders as zip archives.
 
-use crate::support::{Answer, Server, noise};
-use larder_core::{ChunkId, DrivePath, Extent, Head, Name, Node, NodeContent, NodeId, NodeKind, Role};
+use crate::support::{Server, TestResponse, noise};
+use larder_core::{
+    AccountCheck, ChunkId, DrivePath, Extent, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, Role,
+};
 use larder_dav::{DavService, DavSettings, RequestedArchive, ShareService, SharedNode, User};
-use larder_gate::AccountCheck;
 use larder_store::catalog::NewNode;
 use larder_store::{Durability, Op};
 use std::ops::Range;
 
 const SECRET: &str = "secret";
 
-/// Serves `node` of the drive of `server` as a new server does, which remembers nothing.
+/// Serves `node` from the drive of `server` through a new share service with no cached state.
 pub(crate) fn share(server: &Server, node: &Node) -> Server {
     let settings = DavSettings { prefix: "/s".to_owned(), ..DavSettings::home(0, 0, noise) };
     let service = ShareService::new(settings);
     let drive = server.drive.clone();
     let id = node.id;
-    Server::listening(drive.clone(), move |request| {
+    Server::with_handler(drive.clone(), move |request| {
         let service = service.clone();
         let node = drive.node(id).expect("the node exists");
         let shared = SharedNode {
@@ -25,32 +26,32 @@ pub(crate) fn share(server: &Server, node: &Node) -> Server {
             drive: drive.clone(),
             name: node.name.clone().expect("the node has a name"),
             node,
-            base: String::new(),
+            base_path: String::new(),
             account_check: AccountCheck::default(),
-            about: "<ann>".to_owned(),
-            takes_files: false,
-            shows_pictures: true,
+            description: "<ann>".to_owned(),
+            allows_upload: false,
+            shows_thumbnails: true,
         };
         async move { service.show(request.into_parts().0, shared).await }
     })
 }
 
-fn make(server: &Server, parent: &str, name: &str, content: NodeContent) {
+fn create_node(server: &Server, parent: &str, name: &str, content: NodeContent) {
     let kind = if matches!(content, NodeContent::File(_)) { NodeKind::File } else { NodeKind::Symlink };
     let id = server.drive.catalog().new_id().expect("an id is reserved");
     let node =
         Box::new(NewNode { id, kind, mode: 0o644, uid: 0, gid: 0, content, mtime: None, draft: false });
     let parent = if parent.is_empty() { NodeId::ROOT } else { server.node(parent).id };
     let op = Op::Create { parent, name: Name::new(name).expect("the name is valid"), node };
-    let made = server.drive.commit(&server.actor(), Vec::new(), vec![op], Durability::Process);
-    made.expect("the change is committed");
+    let committed = server.drive.commit(&server.actor(), Vec::new(), vec![op], Durability::Process);
+    committed.expect("the change is committed");
 }
 
 fn link(server: &Server, name: &str, target: &str) {
-    make(server, "d", name, NodeContent::Target(target.as_bytes().to_vec()));
+    create_node(server, "d", name, NodeContent::Target(target.as_bytes().to_vec()));
 }
 
-/// A server with files in the folder `d`, and one outside of it.
+/// Starts a server with several files in the folder `d` and one file outside it.
 fn server() -> Server {
     let server = Server::start();
     for folder in ["d", "d/sub", "d/sub/empty"] {
@@ -65,8 +66,8 @@ fn server() -> Server {
     server
 }
 
-/// Returns the paths and contents of an archive, after a check of all its checksums and positions.
-fn unpacked(archive: &[u8]) -> Vec<(String, Vec<u8>)> {
+/// Verifies all checksums and offsets in a zip archive, and returns its paths and contents.
+fn unpack(archive: &[u8]) -> Vec<(String, Vec<u8>)> {
     let number = |at: usize, len: usize| {
         archive[at..at + len].iter().rev().fold(0, |number, byte| (number << 8) | usize::from(*byte))
     };
@@ -87,56 +88,57 @@ fn unpacked(archive: &[u8]) -> Vec<(String, Vec<u8>)> {
         assert!(size == 0 || number(content + size + 4, 4) == crc, "the checksum follows the content");
         entries.push((String::from_utf8_lossy(name).into_owned(), bytes.to_vec()));
     }
-    assert_eq!(at, end, "the directory ends where the end begins");
+    assert_eq!(at, end, "the central directory is followed by the end record");
     entries
 }
 
-fn part(links: &Server, range: Range<usize>, tag: &str) -> Answer {
+fn get_range(share_server: &Server, range: Range<usize>, tag: &str) -> TestResponse {
     let range = format!("bytes={}-{}", range.start, range.end - 1);
-    links.send("GET", "/s/secret/?zip", &[("Range", &range), ("If-Range", tag)], "")
+    share_server.send("GET", "/s/secret/?zip", &[("Range", &range), ("If-Range", tag)], "")
 }
 
 #[test]
-fn a_shared_folder_is_the_top_of_everything() {
+fn nothing_outside_a_shared_folder_is_reachable() {
     let server = server();
     link(&server, "up", "../outside");
     link(&server, "root", "/outside");
     link(&server, "own", "/sub/small");
-    let links = share(&server, &server.node("d"));
+    let share_server = share(&server, &server.node("d"));
     for path in ["/s/secret", "/s/secret/", "/s/secret/sub"] {
-        let page = links.get(path);
+        let page = share_server.get(path);
         assert_eq!((page.status, page.header("content-disposition")), (200, None), "{path}");
         let text = page.text();
         assert!(text.contains("href=\"?zip\"") && !text.contains("outside"), "{text}");
-        assert_eq!(text.contains("Folder above"), path.ends_with("sub"), "{path}: {text}");
+        assert_eq!(text.contains("Parent folder"), path.ends_with("sub"), "{path}: {text}");
         assert!(text.contains("&lt;ann&gt;") && !text.contains("<ann>"), "{text}");
         let policy = page.header("content-security-policy").expect("there is a policy");
         assert!(policy.starts_with("default-src 'none';") && !policy.contains("script"), "{policy}");
     }
-    let page = links.get("/s/secret").text();
+    let page = share_server.get("/s/secret").text();
     assert!(page.contains("&lt;b&gt;.html") && !page.contains("<b>"), "{page}");
-    assert_eq!(links.get("/s/secret/own").text(), "x");
+    assert_eq!(share_server.get("/s/secret/own").text(), "x");
     for path in ["/s/secret/up", "/s/secret/root", "/s/secret/outside", "/s/other", "/s/secret/sub/none"] {
-        assert_eq!(links.get(path).status, 404, "{path}");
+        assert_eq!(share_server.get(path).status, 404, "{path}");
     }
     for path in ["/s/secret/../outside", "/s/secret/%2e%2e/outside", "/s/secret/sub%2f..%2f..%2foutside"] {
-        assert_eq!(links.get(path).status, 400, "{path}");
+        assert_eq!(share_server.get(path).status, 400, "{path}");
     }
     for method in ["PUT", "DELETE", "POST", "PROPFIND", "LOCK", "MOVE"] {
-        assert_eq!(links.status(method, "/s/secret/sub/small", &[]), 405, "{method}");
+        assert_eq!(share_server.status(method, "/s/secret/sub/small", &[]), 405, "{method}");
     }
 }
 
 #[test]
 fn shared_files_are_attachments_and_can_be_resumed() {
     let server = server();
-    let links = share(&server, &server.node("d"));
-    let html = links.get("/s/secret/%3Cb%3E.html");
+    let share_server = share(&server, &server.node("d"));
+    let html = share_server.get("/s/secret/%3Cb%3E.html");
     assert_eq!((html.status, html.header("content-disposition")), (200, Some("attachment")));
     assert!(html.header("content-security-policy").is_some_and(|policy| policy.starts_with("sandbox")));
-    let tag = html.header("etag").expect("there is a tag");
-    assert_eq!(links.status("GET", "/s/secret/%3Cb%3E.html", &[("If-None-Match", tag)]), 304);
-    let rest = links.send("GET", "/s/secret/%3Cb%3E.html", &[("Range", "bytes=16-"), ("If-Range", tag)], "");
+    let tag = html.header("etag").expect("there is an ETag");
+    assert_eq!(share_server.status("GET", "/s/secret/%3Cb%3E.html", &[("If-None-Match", tag)]), 304);
+    let rest =
+        share_server.send("GET", "/s/secret/%3Cb%3E.html", &[("Range", "bytes=16-"), ("If-Range", tag)], "");
     assert_eq!((rest.status, rest.text().as_str()), (206, "</script>"));
 
     let file = share(&server, &server.node("d/sub/small"));
@@ -153,13 +155,13 @@ fn shared_files_are_attachments_and_can_be_resumed() {
 fn an_archive_has_all_files_and_its_announced_length() {
     let server = server();
     link(&server, "to-file", "sub/small");
-    let links = share(&server, &server.node("d"));
-    let archive = links.get("/s/secret?zip");
+    let share_server = share(&server, &server.node("d"));
+    let archive = share_server.get("/s/secret?zip");
     assert_eq!(archive.header("content-length"), Some(archive.body.len().to_string().as_str()));
     assert_eq!(archive.header("content-type"), Some("application/zip"));
     let name = archive.header("content-disposition").expect("there is a name");
     assert_eq!(name, "attachment; filename=\"d.zip\"; filename*=UTF-8''d.zip");
-    let entries = unpacked(&archive.body);
+    let entries = unpack(&archive.body);
     let sizes: Vec<(&str, usize)> = entries.iter().map(|(path, bytes)| (&path[..], bytes.len())).collect();
     let expected = [
         ("<b>.html", 25),
@@ -172,100 +174,105 @@ fn an_archive_has_all_files_and_its_announced_length() {
     ];
     assert_eq!(sizes, expected);
     assert_eq!(entries[3].1, server.get("/dav/home/d/sub/large").body);
-    assert!(unpacked(&links.get("/s/secret/sub/empty/?zip").body).is_empty());
-    let head = links.send("HEAD", "/s/secret?zip", &[], "");
+    assert!(unpack(&share_server.get("/s/secret/sub/empty/?zip").body).is_empty());
+    let head = share_server.send("HEAD", "/s/secret?zip", &[], "");
     assert_eq!((head.header("content-length"), head.body.len()), (archive.header("content-length"), 0));
 }
 
 #[test]
-fn members_get_archives_of_folders_and_chosen_files() {
+fn members_can_download_folders_and_selections_as_archives() {
     let server = server();
     let service = DavService::new(server.drive.clone(), DavSettings::home(0, 0, noise));
-    let with = |only: Option<&[&str]>| {
+    let server_for_selection = |only: Option<&[&str]>| {
         let parsed = |path: &&str| DrivePath::parse(path).expect("the path is valid");
         let only = only.map(|only| only.iter().map(parsed).collect());
         let service = service.clone();
-        Server::listening(server.drive.clone(), move |mut request| {
+        Server::with_handler(server.drive.clone(), move |mut request| {
             let service = service.clone();
-            request.extensions_mut().insert(RequestedArchive { only: only.clone() });
+            request.extensions_mut().insert(RequestedArchive { selection: only.clone() });
             let user = User { name: "vic".to_owned(), role: Role::Viewer, device: None };
             async move { service.handle(request, user).await }
         })
     };
-    let whole = with(None);
-    let archive = whole.get("/dav/home/d");
+    let without_selection = server_for_selection(None);
+    let archive = without_selection.get("/dav/home/d");
     assert_eq!(archive.body, share(&server, &server.node("d")).get("/s/secret?zip").body);
-    assert_eq!(whole.get("/dav/home").header("content-type"), Some("application/zip"));
-    assert_eq!((whole.get("/dav/home/outside").status, whole.get("/dav/home/none").status), (404, 404));
+    assert_eq!(without_selection.get("/dav/home").header("content-type"), Some("application/zip"));
+    assert_eq!(
+        (without_selection.get("/dav/home/outside").status, without_selection.get("/dav/home/none").status),
+        (404, 404)
+    );
 
-    let chosen = unpacked(&with(Some(&["d/sub/empty", "d/sub/small", "outside"])).get("/dav/home/").body);
+    let chosen = unpack(
+        &server_for_selection(Some(&["d/sub/empty", "d/sub/small", "outside"])).get("/dav/home/").body,
+    );
     let paths: Vec<&str> = chosen.iter().map(|(path, _)| &path[..]).collect();
     assert_eq!(paths, ["d/sub/empty/", "d/sub/small", "outside"]);
-    let folder = unpacked(&with(Some(&["sub"])).get("/dav/home/d/").body);
+    let folder = unpack(&server_for_selection(Some(&["sub"])).get("/dav/home/d/").body);
     let paths: Vec<&str> = folder.iter().map(|(path, _)| &path[..]).collect();
     assert_eq!(paths, ["sub/", "sub/empty/", "sub/large", "sub/small"]);
-    assert_eq!(with(Some(&["sub", "gone"])).get("/dav/home/d/").status, 404);
+    assert_eq!(server_for_selection(Some(&["sub", "gone"])).get("/dav/home/d/").status, 404);
 }
 
 #[test]
-fn each_file_of_an_archive_has_a_path_of_its_own() {
+fn archive_paths_never_collide() {
     let server = Server::start();
     assert_eq!(server.status("MKCOL", "/dav/home/d", &[]), 201);
-    // Two names in Latin-1, and one that Windows takes for a path.
+    // Two Latin-1 names, and one with a backslash that Windows would treat as a path separator.
     let names = ["a%5Cb", "a_b", "%E4", "%F6"];
     for name in names {
         assert_eq!(server.put(&format!("/dav/home/d/{name}"), name).status, 201, "{name}");
     }
     let archive = share(&server, &server.node("d")).get("/s/secret?zip");
     let expected = names.map(|name| (name.to_owned(), name.as_bytes().to_vec()));
-    assert_eq!(unpacked(&archive.body), expected);
+    assert_eq!(unpack(&archive.body), expected);
 }
 
 #[test]
 fn an_archive_can_be_resumed_at_any_byte() {
     let server = server();
-    let links = share(&server, &server.node("d"));
-    let whole = links.get("/s/secret/?zip");
-    let tag = whole.header("etag").expect("there is a tag").to_owned();
-    let len = whole.body.len();
-    // Around each border of a record, and in the middle of the large file.
+    let share_server = share(&server, &server.node("d"));
+    let full_archive = share_server.get("/s/secret/?zip");
+    let tag = full_archive.header("etag").expect("there is an ETag").to_owned();
+    let len = full_archive.body.len();
+    // Offsets around each record boundary, and in the middle of the large file.
     let mut starts: Vec<usize> = (1..len.min(400)).step_by(37).collect();
     starts.extend([1_000_000, 2_799_999, 2_800_200]);
     starts.extend((len - 900..len).step_by(41));
     for start in starts {
-        // With and without the checksums that an earlier request has computed.
-        for links in [&links, &share(&server, &server.node("d"))] {
-            let rest = part(links, start..len, &tag);
+        // Test with and without the checksums cached by an earlier request.
+        for share_server in [&share_server, &share(&server, &server.node("d"))] {
+            let rest = get_range(share_server, start..len, &tag);
             assert_eq!(rest.status, 206, "{start}");
-            assert!(rest.body == whole.body[start..], "{start}: other bytes");
+            assert!(rest.body == full_archive.body[start..], "{start}: the bytes differ");
         }
         let end = (start + 100).min(len);
-        assert!(part(&links, start..end, &tag).body == whole.body[start..end], "{start}");
+        assert!(get_range(&share_server, start..end, &tag).body == full_archive.body[start..end], "{start}");
     }
-    assert_eq!(links.status("GET", "/s/secret/?zip", &[("If-None-Match", &tag)]), 304);
-    assert_eq!(links.status("GET", "/s/secret/?zip", &[("If-Match", "\"other\"")]), 412);
+    assert_eq!(share_server.status("GET", "/s/secret/?zip", &[("If-None-Match", &tag)]), 304);
+    assert_eq!(share_server.status("GET", "/s/secret/?zip", &[("If-Match", "\"other\"")]), 412);
     let beyond = format!("bytes={len}-");
-    assert_eq!(links.status("GET", "/s/secret/?zip", &[("Range", &beyond)]), 416);
+    assert_eq!(share_server.status("GET", "/s/secret/?zip", &[("Range", &beyond)]), 416);
 
     server.put("/dav/home/d/sub/small", "y");
-    let changed = part(&links, 100..len, &tag);
+    let changed = get_range(&share_server, 100..len, &tag);
     assert_eq!((changed.status, changed.body.len()), (200, len), "the whole new archive");
     assert_ne!(changed.header("etag"), Some(tag.as_str()));
 }
 
 #[test]
-fn archives_beyond_four_gibibytes_have_larger_fields() {
+fn archives_over_4_gib_use_zip64() {
     let server = server();
     let size_bytes = (1 << 32) + 5;
     let extents = vec![Extent { id: ChunkId::HOLE, len_bytes: size_bytes }];
-    let hole = Head { size_bytes, allocated_bytes: 0, depth: 0, extents };
-    make(&server, "d/sub/empty", "hole", NodeContent::File(hole));
+    let hole = ManifestRoot { size_bytes, allocated_bytes: 0, depth: 0, extents };
+    create_node(&server, "d/sub/empty", "hole", NodeContent::File(hole));
     server.put("/dav/home/d/sub/empty/z", "last");
-    let links = share(&server, &server.node("d/sub/empty"));
-    let head = links.send("HEAD", "/s/secret/?zip", &[], "");
+    let share_server = share(&server, &server.node("d/sub/empty"));
+    let head = share_server.send("HEAD", "/s/secret/?zip", &[], "");
     let len: u64 =
         head.header("content-length").expect("there is a length").parse().expect("the text is a number");
-    let start = links.send("GET", "/s/secret/?zip", &[("Range", "bytes=0-62")], "");
+    let start = share_server.send("GET", "/s/secret/?zip", &[("Range", "bytes=0-62")], "");
     let field = [&b"\x01\0\x10\0"[..], &size_bytes.to_le_bytes(), &size_bytes.to_le_bytes()].concat();
     assert!(start.body.ends_with(&field), "{:?}", start.body);
     assert_eq!(len - size_bytes, 392, "the records, and the small file");

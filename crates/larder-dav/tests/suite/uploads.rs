@@ -1,15 +1,15 @@
-//! PUT and PATCH publish a file completely or not at all. Sources: RFC 9110 § 9.3.4, § 14.5; sabre/dav "HTTP
+//! Tests that PUT and PATCH publish a file atomically. Sources: RFC 9110 § 9.3.4, § 14.5; sabre/dav "HTTP
 //! PATCH".
 
 use crate::support;
-use crate::support::{Answer, Server};
+use crate::support::{Server, TestResponse};
 use larder_drive::WriteTarget;
 use std::io::{Read, Write};
 
 const PATCH: (&str, &str) = ("Content-Type", "application/x-sabredav-partialupdate");
 
 #[test]
-fn short_put_keeps_the_old_file() {
+fn truncated_put_keeps_the_old_file() {
     let server = Server::start();
     server.put("/dav/home/f", "old");
     for request in [
@@ -20,22 +20,22 @@ fn short_put_keeps_the_old_file() {
         let mut stream = server.connect();
         stream.write_all(request.as_bytes()).expect("the data is sent");
         stream.shutdown(std::net::Shutdown::Write).expect("the connection is half closed");
-        let mut answer = Vec::new();
-        let _ = stream.read_to_end(&mut answer);
-        assert!(!answer.starts_with(b"HTTP/1.1 2"), "{}", String::from_utf8_lossy(&answer));
+        let mut response = Vec::new();
+        let _ = stream.read_to_end(&mut response);
+        assert!(!response.starts_with(b"HTTP/1.1 2"), "{}", String::from_utf8_lossy(&response));
     }
     assert_eq!(server.get("/dav/home/f").text(), "old");
     assert_eq!(server.get("/dav/home/new").status, 404);
 }
 
 #[test]
-fn entity_tag_and_checksum_belong_to_this_upload() {
+fn concurrent_overwrite_does_not_mix_up_etag_or_checksum() {
     let server = Server::start();
     let tag_of =
-        |path: &str, body: &str| server.put(path, body).header("etag").expect("there is a tag").to_owned();
+        |path: &str, body: &str| server.put(path, body).header("etag").expect("there is an ETag").to_owned();
     let tag = tag_of("/dav/home/tag", "mine");
     let other = tag_of("/dav/home/other", "theirs");
-    // Another upload replaces the first one after its commit and before its response.
+    // Another upload replaces the file between the first upload's commit and its response.
     let drive = server.drive.clone();
     let actor = server.actor();
     let first = std::sync::atomic::AtomicBool::new(true);
@@ -55,9 +55,9 @@ fn entity_tag_and_checksum_belong_to_this_upload() {
     };
     let subscription = server.drive.subscribers().subscribe(Box::new(replace), None);
     let sum = ("OC-Checksum", "SHA1:8034c43d15bb7ef42e2cc24255217acfc5f4b2f4");
-    let answer = server.send("PUT", "/dav/home/f", &[sum], "mine");
+    let response = server.send("PUT", "/dav/home/f", &[sum], "mine");
     drop(subscription);
-    assert_eq!((answer.status, answer.header("etag")), (201, Some(&*tag)), "{}", answer.text());
+    assert_eq!((response.status, response.header("etag")), (201, Some(&*tag)), "{}", response.text());
     assert_eq!(server.get("/dav/home/f").header("etag"), Some(&*other));
     let find = "<D:propfind xmlns:D='DAV:'><D:prop><x:checksums xmlns:x='http://owncloud.org/ns'/></D:prop>\
                 </D:propfind>";
@@ -101,7 +101,7 @@ fn a_body_must_have_its_announced_length() {
             "PUT /dav/home/f HTTP/1.1\r\nHost: h\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\
              X-Expected-Entity-Length: {announced}\r\n\r\n5\r\nhello\r\n0\r\n\r\n"
         );
-        Answer::parse(&server.raw(head)).status
+        TestResponse::parse(&server.raw(head)).status
     };
     assert_eq!(chunked("6"), 400);
     assert_eq!(server.get("/dav/home/f").status, 404);
@@ -117,39 +117,40 @@ fn expect_100_continue_is_answered_before_the_body() {
                 Connection: close\r\n\r\n";
     stream.write_all(head.as_bytes()).expect("the data is sent");
     let mut interim = [0; 25];
-    stream.read_exact(&mut interim).expect("the server answers");
+    stream.read_exact(&mut interim).expect("the server responds");
     assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
     stream.write_all(b"hello").expect("the data is sent");
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).expect("the answer is read");
-    assert_eq!(Answer::parse(&answer).status, 201);
-    // The request is refused before its body is sent.
-    let refused = head.replace("/f ", "/no/such/f ");
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).expect("the response is read");
+    assert_eq!(TestResponse::parse(&response).status, 201);
+    // The request is rejected before its body is sent.
+    let rejected = head.replace("/f ", "/no/such/f ");
     let mut stream = server.connect();
-    stream.write_all(refused.as_bytes()).expect("the data is sent");
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).expect("the answer is read");
-    assert!(answer.starts_with(b"HTTP/1.1 409"), "{}", String::from_utf8_lossy(&answer));
+    stream.write_all(rejected.as_bytes()).expect("the data is sent");
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).expect("the response is read");
+    assert!(response.starts_with(b"HTTP/1.1 409"), "{}", String::from_utf8_lossy(&response));
 }
 
-/// Sends a request with the body `new`. Calls `meanwhile` once the server waits for that. Returns the status.
-fn send_during(server: &Server, head: &str, meanwhile: impl FnOnce()) -> u16 {
+/// Sends a request with the body `new`, calling `during_pause` while the server waits for the body. Returns
+/// the status.
+fn send_with_pause(server: &Server, head: &str, during_pause: impl FnOnce()) -> u16 {
     let mut stream = server.connect();
     let fields = "Host: h\r\nContent-Length: 3\r\nExpect: 100-continue\r\nConnection: close\r\n\r\n";
     stream.write_all(format!("{head}\r\n{fields}").as_bytes()).expect("the data is sent");
     let mut interim = [0; 25];
-    stream.read_exact(&mut interim).expect("the server answers");
-    meanwhile();
+    stream.read_exact(&mut interim).expect("the server responds");
+    during_pause();
     stream.write_all(b"new").expect("the data is sent");
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).expect("the answer is read");
-    Answer::parse(&answer).status
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).expect("the response is read");
+    TestResponse::parse(&response).status
 }
 
 #[test]
-fn only_other_content_disturbs_a_conditional_upload() {
+fn conditional_upload_ignores_property_changes() {
     let server = Server::start();
-    let tag = server.put("/dav/home/f", "old").header("etag").expect("there is a tag").to_owned();
+    let tag = server.put("/dav/home/f", "old").header("etag").expect("there is an ETag").to_owned();
     let replace = format!("PUT /dav/home/f HTTP/1.1\r\nIf-Match: {tag}");
     let (name, kind) = PATCH;
     let append = format!("PATCH /dav/home/f HTTP/1.1\r\n{name}: {kind}\r\nX-Update-Range: append");
@@ -158,56 +159,56 @@ fn only_other_content_disturbs_a_conditional_upload() {
     for (head, content) in [(&replace, "new"), (&append, "oldnew")] {
         server.put("/dav/home/f", "old");
         let set = || assert_eq!(server.send("PROPPATCH", "/dav/home/f", &[], property).status, 207);
-        assert_eq!(send_during(&server, head, set), 204, "{head}");
+        assert_eq!(send_with_pause(&server, head, set), 204, "{head}");
         assert_eq!(server.get("/dav/home/f").text(), content);
         server.put("/dav/home/f", "old");
         let write = || assert_eq!(server.put("/dav/home/f", "other").status, 204);
-        assert_eq!(send_during(&server, head, write), 412, "{head}");
+        assert_eq!(send_with_pause(&server, head, write), 412, "{head}");
         server.put("/dav/home/f", "old");
         let rename = || {
             assert_eq!(server.status("MOVE", "/dav/home/f", &[("Destination", "/dav/home/g")]), 201);
         };
-        assert_eq!(send_during(&server, head, rename), 412, "{head}");
+        assert_eq!(send_with_pause(&server, head, rename), 412, "{head}");
         assert_eq!(server.status("DELETE", "/dav/home/g", &[]), 204);
     }
 }
 
 #[test]
-fn a_full_quota_refuses_before_the_first_byte() {
+fn a_full_quota_rejects_before_the_first_byte() {
     let server = Server::start();
     server.put("/dav/home/f", "0123456789");
-    server.drive.quota().set(15);
-    let first_answer = |path: &str, len: u64| {
+    server.drive.quota().set_limit(15);
+    let first_response = |path: &str, len: u64| {
         let head = format!(
             "PUT {path} HTTP/1.1\r\nHost: h\r\nContent-Length: {len}\r\nExpect: 100-continue\r\n\
              Connection: close\r\n\r\n"
         );
         let mut stream = server.connect();
         stream.write_all(head.as_bytes()).expect("the data is sent");
-        let mut answer = [0; 12];
-        stream.read_exact(&mut answer).expect("the server answers");
-        String::from_utf8_lossy(&answer).into_owned()
+        let mut response = [0; 12];
+        stream.read_exact(&mut response).expect("the server responds");
+        String::from_utf8_lossy(&response).into_owned()
     };
-    assert_eq!(first_answer("/dav/home/new", 6), "HTTP/1.1 507");
-    assert_eq!(first_answer("/dav/home/new", 5), "HTTP/1.1 100");
-    assert_eq!(first_answer("/dav/home/f", 16), "HTTP/1.1 507");
-    assert_eq!(first_answer("/dav/home/f", 15), "HTTP/1.1 100", "it replaces ten bytes");
-    let ask = "<D:propfind xmlns:D='DAV:'><D:prop><D:quota-available-bytes/><D:quota-used-bytes/></D:prop>\
+    assert_eq!(first_response("/dav/home/new", 6), "HTTP/1.1 507");
+    assert_eq!(first_response("/dav/home/new", 5), "HTTP/1.1 100");
+    assert_eq!(first_response("/dav/home/f", 16), "HTTP/1.1 507");
+    assert_eq!(first_response("/dav/home/f", 15), "HTTP/1.1 100", "it replaces ten bytes");
+    let propfind_body = "<D:propfind xmlns:D='DAV:'><D:prop><D:quota-available-bytes/><D:quota-used-bytes/></D:prop>\
                </D:propfind>";
-    let quota = server.propfind("/dav/home/", "0", ask);
+    let quota = server.propfind("/dav/home/", "0", propfind_body);
     assert_eq!(quota.element("D:quota-available-bytes").as_deref(), Some("5"));
     assert_eq!(quota.element("D:quota-used-bytes").as_deref(), Some("10"));
 }
 
 #[test]
-fn unfinished_uploads_of_a_sender_share_a_quota() {
+fn unfinished_uploads_count_against_their_senders_quota() {
     let server = Server::start();
-    server.drive.quota().set(10);
-    let mut unfinished = server.drive.quota().upload_space("ann");
+    server.drive.quota().set_limit(10);
+    let mut unfinished = server.drive.quota().reserve_upload("ann");
     unfinished.grow_to(6).expect("it fits");
     assert_eq!(server.put("/dav/home/f", "12345").status, 507);
     assert_eq!(server.put("/dav/home/f", "1234").status, 201);
-    server.drive.quota().upload_space("another").grow_to(6).expect("no one waits for the uploads of others");
+    server.drive.quota().reserve_upload("another").grow_to(6).expect("other users' uploads do not count");
     drop(unfinished);
     assert_eq!(server.put("/dav/home/f", "123456789").status, 204);
 }
@@ -268,16 +269,16 @@ fn a_byte_in_the_middle_of_a_large_file_is_replaced() {
 }
 
 #[test]
-fn encoded_bodies_are_refused() {
+fn encoded_bodies_are_rejected() {
     let server = Server::start();
     assert_eq!(server.send("PUT", "/dav/home/f", &[("Content-Encoding", "gzip")], "x").status, 415);
 }
 
 #[test]
-fn old_chunks_of_owncloud_do_not_become_files() {
+fn rejects_legacy_owncloud_chunks() {
     let server = Server::start();
-    let refused = server.send("PUT", "/dav/home/film-chunking-7-2-0", &[("OC-Chunked", "1")], "x");
-    assert!(refused.status == 400 && refused.text().contains("OC-Chunked"), "{}", refused.text());
+    let rejected = server.send("PUT", "/dav/home/film-chunking-7-2-0", &[("OC-Chunked", "1")], "x");
+    assert!(rejected.status == 400 && rejected.text().contains("OC-Chunked"), "{}", rejected.text());
     assert_eq!(server.get("/dav/home/film-chunking-7-2-0").status, 404);
 }
 
@@ -290,10 +291,10 @@ fn a_download_keeps_its_version() {
     stream
         .write_all(b"GET /dav/home/f HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n")
         .expect("the data is sent");
-    let mut answer = vec![0; 1000];
-    stream.read_exact(&mut answer).expect("the server answers");
+    let mut response = vec![0; 1000];
+    stream.read_exact(&mut response).expect("the server responds");
     assert_eq!(server.put("/dav/home/f", "new").status, 204);
     assert_eq!(server.status("DELETE", "/dav/home/f", &[]), 204);
-    stream.read_to_end(&mut answer).expect("the rest is read");
-    assert!(Answer::parse(&answer).body == old);
+    stream.read_to_end(&mut response).expect("the rest is read");
+    assert!(TestResponse::parse(&response).body == old);
 }

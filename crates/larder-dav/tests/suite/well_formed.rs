@@ -1,5 +1,6 @@
-//! Whatever clients store as properties, and whatever the underlying attributes contain, a listing is
-//! well-formed XML that two independent parsers accept, and it lists what exists.
+//! Property tests for listings. Whatever clients store as properties and whatever the underlying attributes
+//! contain, a listing must be well-formed XML that two independent parsers accept, and must list exactly the
+//! existing entries.
 
 use crate::support::Server;
 use larder_core::NodeId;
@@ -84,9 +85,9 @@ const TOKENS: &[&str] = &[
     "<D:response><D:href>/dav/home/invented</D:href></D:response>",
 ];
 /// The property that the tests set.
-const P: (&str, &str) = ("urn:p", "p");
-const ALL: &str = "";
-const NAMES: &str = "<D:propfind xmlns:D='DAV:'><D:propname/></D:propfind>";
+const PROPERTY: (&str, &str) = ("urn:p", "p");
+const ALLPROP: &str = "";
+const PROPNAME: &str = "<D:propfind xmlns:D='DAV:'><D:propname/></D:propfind>";
 
 /// Generates text from the fragments and from arbitrary characters.
 fn text() -> impl Strategy<Value = String> {
@@ -99,10 +100,10 @@ fn text() -> impl Strategy<Value = String> {
 
 /// Lists the folder, which has one file, and checks the response with two parsers. Returns the text of all
 /// elements called `name`.
-fn listed(server: &Server, body: &str, name: (&str, &str)) -> Result<Vec<String>, TestCaseError> {
-    let answer = server.propfind("/dav/home/", "1", body);
-    prop_assert_eq!(answer.status, 207);
-    let text = String::from_utf8(answer.body).map_err(|error| TestCaseError::fail(error.to_string()))?;
+fn list_and_check(server: &Server, body: &str, name: (&str, &str)) -> Result<Vec<String>, TestCaseError> {
+    let response = server.propfind("/dav/home/", "1", body);
+    prop_assert_eq!(response.status, 207);
+    let text = String::from_utf8(response.body).map_err(|error| TestCaseError::fail(error.to_string()))?;
     if let Some(Err(error)) = xml::EventReader::from_str(&text).into_iter().find(Result::is_err) {
         return Err(TestCaseError::fail(format!("{error}: {text}")));
     }
@@ -139,9 +140,10 @@ fn accepted_properties_are_listed_as_xml_with_the_same_text() {
         );
         let patched = server.send("PROPPATCH", "/dav/home/f", &[], &body);
         prop_assert!(matches!(patched.status, 207 | 400), "{}", patched.status);
-        let values = listed(&server, ALL, P)?;
+        let values = list_and_check(&server, ALLPROP, PROPERTY)?;
         if patched.status == 207 && patched.text().contains("200 OK") {
-            // XML 1.0 § 2.11. The parser leaves out some ends of lines, for example that of `&amp;\r`.
+            // Normalize line endings per XML 1.0 § 2.11, because roxmltree misses some of them, for example
+            // in `&amp;\r`.
             let body = body.replace("\r\n", "\n").replace('\r', "\n");
             let document = roxmltree::Document::parse(&body);
             let document =
@@ -149,7 +151,7 @@ fn accepted_properties_are_listed_as_xml_with_the_same_text() {
             let sent = document.descendants().find(|node| node.has_tag_name(("urn:p", "p")));
             prop_assert_eq!(values.first().cloned(), sent.map(all_text));
         }
-        listed(&server, NAMES, P).map(drop)
+        list_and_check(&server, PROPNAME, PROPERTY).map(drop)
     });
 }
 
@@ -180,8 +182,8 @@ fn listings_are_valid_xml_whatever_the_store_contains() {
         if commit(set(Some(value))).is_err() {
             return Ok(());
         }
-        for body in [ALL, NAMES, windows] {
-            listed(&server, body, P)?;
+        for body in [ALLPROP, PROPNAME, windows] {
+            list_and_check(&server, body, PROPERTY)?;
         }
         commit(set(None)).map(drop).map_err(|error| TestCaseError::fail(error.to_string()))
     });
@@ -201,12 +203,12 @@ fn listings_are_valid_xml_for_any_lock_owner() {
         if locked.status == 400 {
             return Ok(());
         }
-        let own = locked.text();
-        let document = roxmltree::Document::parse(&own);
-        let document = document.map_err(|error| TestCaseError::fail(format!("{error}: {own}")))?;
+        let lock_response = locked.text();
+        let document = roxmltree::Document::parse(&lock_response);
+        let document = document.map_err(|error| TestCaseError::fail(format!("{error}: {lock_response}")))?;
         let sent = document.descendants().find(|node| node.has_tag_name(("DAV:", "owner")));
         let sent = sent.map(all_text).into_iter().collect::<Vec<_>>();
-        prop_assert_eq!(listed(&server, ALL, ("DAV:", "owner"))?, sent);
+        prop_assert_eq!(list_and_check(&server, ALLPROP, ("DAV:", "owner"))?, sent);
         let token = locked.header("lock-token").unwrap_or_default();
         prop_assert_eq!(server.status("UNLOCK", "/dav/home/f", &[("Lock-Token", token)]), 204);
         Ok(())
@@ -219,7 +221,7 @@ fn listings_are_valid_xml_for_any_file_name() {
     let name: Vec<u8> = (1..=254).filter(|byte| *byte != b'/').collect();
     let name = larder_core::Name::new(name).expect("the name is valid");
     server.drive.make_folder(&server.actor(), NodeId::ROOT, name, 0o755).expect("the folder was created");
-    for body in [ALL, NAMES] {
+    for body in [ALLPROP, PROPNAME] {
         let text = server.propfind("/dav/home/", "1", body).text();
         roxmltree::Document::parse(&text).unwrap_or_else(|error| panic!("{error}: {text}"));
     }

@@ -1,20 +1,20 @@
-//! Filters a catalog by a device's rules.
+//! Filters a catalog by a device's selective sync rules.
 //!
-//! An excluded node has no name here. Creating, renaming or linking something to an excluded name fails, so
-//! that nothing hidden is replaced or mixed with visible nodes. A folder that contains something hidden
-//! cannot be deleted. Nodes can still be found by id: a file that a process has open stays open.
+//! Excluded nodes do not appear in lookups or listings. Creating, renaming or linking to an excluded name
+//! fails, so hidden nodes are never replaced or mixed with visible nodes. A folder with hidden contents
+//! cannot be deleted. Lookup by id still works, so files that are already open remain usable.
 
 use super::match_cache::MatchCache;
 use super::name_check::NameCheck;
 use super::{DeviceRules, Placements};
 use larder_core::{Error, Name, Node, NodeId, Result, Timestamp, stop};
-use larder_policy::rules::FolderRules;
+use larder_policy::selective_sync::FolderRules;
 use larder_store::Op;
 use larder_store::catalog::{
     Arrival, Author, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview, CatalogRecords,
-    Commit, Committed, Counts, Cursor, Deleted, DirEntry, FormerName, KnownSize, Location, OldVersion,
-    Outbox, PAGE, PastChangeVisitor, RawRecord, RawTable, RecordCursor, RecordScan, RecordTable, Replace,
-    Unlink, VersionedRecord,
+    Commit, Committed, Counts, Cursor, Deleted, DirEntry, FormerName, Location, OldVersion, Outbox,
+    PAGE_SIZE, PastChangeVisitor, RawRecord, RawTable, RecordCursor, RecordScan, RecordTable, Replace,
+    SizeEstimate, Unlink, VersionedRecord,
 };
 use larder_store::locks::LockTable;
 use parking_lot::Mutex;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 pub struct FilteredCatalog {
     inner: Arc<dyn Catalog>,
     placements: Arc<Placements>,
-    /// Cached matches of one request; `None` if this lives longer than a request.
+    /// Per-request cache of rule matches. `None` if this catalog outlives a single request.
     match_cache: Option<Mutex<MatchCache>>,
 }
 
@@ -34,8 +34,8 @@ impl FilteredCatalog {
         Self { inner, placements, match_cache: None }
     }
 
-    /// Like [`FilteredCatalog::new`], for one request: caches how the rules match, as if folders did not move
-    /// until it ends. A commit checks the rules again.
+    /// Like [`FilteredCatalog::new`], but scoped to one request. Rule matches are cached on the assumption
+    /// that folders do not move during the request. Commits recheck the rules.
     pub(crate) fn for_request(inner: Arc<dyn Catalog>, placements: Arc<Placements>) -> Self {
         let match_cache = Some(Mutex::new(MatchCache::new(placements.current())));
         Self { inner, placements, match_cache }
@@ -47,72 +47,73 @@ impl FilteredCatalog {
         if device_rules.rules.is_empty() {
             return Ok(None);
         }
-        let within = match &self.match_cache {
-            None => MatchCache::new(device_rules).at(&*self.inner, parent)?,
+        let folder_rules = match &self.match_cache {
+            None => MatchCache::new(device_rules).rules_in(&*self.inner, parent)?,
             Some(match_cache) => {
                 let mut match_cache = match_cache.lock();
                 if !Arc::ptr_eq(match_cache.device_rules(), &device_rules) {
                     *match_cache = MatchCache::new(device_rules);
                 }
-                match_cache.at(&*self.inner, parent)?
+                match_cache.rules_in(&*self.inner, parent)?
             }
         };
-        Ok(within.may_hide().then_some(within))
+        Ok(folder_rules.may_hide().then_some(folder_rules))
     }
 
-    /// Returns `node`, to which `name` in `parent` leads, unless the rules hide it.
-    fn shown(&self, parent: NodeId, name: &Name, node: Node) -> Result<Node> {
+    /// Returns `node`, the target of `name` in `parent`, unless the rules hide it.
+    fn require_visible(&self, parent: NodeId, name: &Name, node: Node) -> Result<Node> {
         match self.hiding_rules(parent)? {
-            Some(within) if !within.placement(name, node.kind).is_shown() => {
+            Some(folder_rules) if !folder_rules.placement(name, node.kind).is_shown() => {
                 Err(Error::not_found(format!("{name} does not exist")))
             }
             _ => Ok(node),
         }
     }
 
-    fn name_check(&self, device_rules: Arc<DeviceRules>, is_applied: bool) -> NameCheck<'_> {
-        NameCheck { catalog: &*self.inner, match_cache: MatchCache::new(device_rules), is_applied }
+    fn name_check(&self, device_rules: Arc<DeviceRules>, is_applying: bool) -> NameCheck<'_> {
+        NameCheck { catalog: &*self.inner, match_cache: MatchCache::new(device_rules), is_applying }
     }
 
-    /// Lists the names that the present rules show.
-    fn list_shown(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
+    /// Lists the entries that are visible under the current rules.
+    fn list_visible(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
         let Some(rules) = self.hiding_rules(parent)? else { return self.inner.list(parent, after, limit) };
-        let mut shown: Vec<DirEntry> = Vec::new();
+        let mut visible: Vec<DirEntry> = Vec::new();
         let mut after = after.cloned();
-        // A short page would be taken for the last one.
-        while shown.len() < limit {
-            // Reads whole pages, because many entries in a row may be hidden.
-            let page = self.inner.list(parent, after.as_ref(), limit.max(PAGE))?;
+        // Fill the page, because callers treat a short page as the last one.
+        while visible.len() < limit {
+            // Read whole pages, because many entries in a row may be hidden.
+            let page = self.inner.list(parent, after.as_ref(), limit.max(PAGE_SIZE))?;
             let Some(last) = page.last() else { break };
             after = Some(last.name.clone());
             for entry in page {
                 stop::check()?;
                 let decision = rules.placement(&entry.name, entry.node.kind);
-                shown.extend(decision.is_shown().then_some(entry));
+                visible.extend(decision.is_shown().then_some(entry));
             }
         }
-        shown.truncate(limit);
-        Ok(shown)
+        visible.truncate(limit);
+        Ok(visible)
     }
 }
 
 impl Catalog for FilteredCatalog {
     fn lookup(&self, parent: NodeId, name: &Name) -> Result<Node> {
-        self.shown(parent, name, self.inner.lookup(parent, name)?)
+        self.require_visible(parent, name, self.inner.lookup(parent, name)?)
     }
 
-    fn lookup_here(&self, parent: NodeId, name: &Name) -> Result<Node> {
-        self.shown(parent, name, self.inner.lookup_here(parent, name)?)
+    fn lookup_local(&self, parent: NodeId, name: &Name) -> Result<Node> {
+        self.require_visible(parent, name, self.inner.lookup_local(parent, name)?)
     }
 
     fn list(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
         loop {
             let device_rules = self.placements.current();
-            let shown = self.list_shown(parent, after, limit)?;
-            // The rules may have changed while the listing waited for a server. Clients are not notified of
-            // names that were unknown then, so the list must follow the present rules.
+            let visible = self.list_visible(parent, after, limit)?;
+            // The rules may have changed while the listing was waiting for the server. A rule change only
+            // notifies clients about names that the device already knew, so it may have missed the names
+            // listed here. List again unless the rules are still the same.
             if Arc::ptr_eq(&device_rules, &self.placements.current()) {
-                return Ok(shown);
+                return Ok(visible);
             }
         }
     }
@@ -123,11 +124,11 @@ impl Catalog for FilteredCatalog {
         if device_rules.rules.is_empty() {
             return Ok(());
         }
-        // Folders are searched here, before the commit, so that no other commit has to wait.
+        // Scan folders before the commit, so that the scan does not block other commits.
         let mut check = self.name_check(device_rules, false);
         check.check_all(ops)?;
         ops.iter().try_for_each(|op| match op {
-            Op::Unlink { parent, name, what: Unlink::Tree }
+            Op::Unlink { parent, name, mode: Unlink::Tree }
             | Op::Rename { to: (parent, name), replace: Replace::Tree, .. } => {
                 check.check_tree(*parent, name)
             }
@@ -147,22 +148,22 @@ impl Catalog for FilteredCatalog {
 }
 
 impl CatalogRecords for FilteredCatalog {
-    larder_store::forward_catalog!(this => this.inner; record, records_page, stored, stored_page);
+    larder_store::forward_catalog!(this => this.inner; record, records_page, versioned_record, versioned_records_page);
 }
 
 impl CatalogHistory for FilteredCatalog {
     larder_store::forward_catalog!(this => this.inner;
-        versions_page, deleted_page, deleted_as, all_deleted, author_at, next_lost_name, each_past_change,
-        moved_away, arrivals
+        versions_page, deleted_page, deletions_at, all_deleted, author_at, next_removed_name, for_each_past_change,
+        former_names, arrivals
     );
 }
 
 impl CatalogFeed for FilteredCatalog {
-    larder_store::forward_catalog!(this => this.inner; changes, now, stamps);
+    larder_store::forward_catalog!(this => this.inner; changes, latest_cursor, change_tokens);
 }
 
 impl CatalogOverview for FilteredCatalog {
     larder_store::forward_catalog!(this => this.inner;
-        first_xattrs_from, first_node_from, newest_ctime, was_given, counts, used_bytes, known_size
+        first_xattrs_from, first_node_from, newest_ctime, was_id_assigned, counts, used_bytes, estimate_size
     );
 }

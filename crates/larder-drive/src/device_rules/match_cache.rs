@@ -1,40 +1,43 @@
-//! Caches how the rules match at the folders that a request visits.
+//! Caches the rule match state of the folders that a request visits.
 //!
-//! Each folder is matched once, starting from its parent, so that the cost of a path is the number of its
-//! names times the number of rules. Some folders on the way stay in the cache, so that returning to a higher
-//! folder costs a few names and not the whole path.
+//! Each folder is matched once, starting from its parent's state, so a path costs O(components × rules).
+//! Ancestors at regular depth intervals, called landmarks, stay cached. Moving back up the tree therefore
+//! rematches only a few components instead of the whole path.
 
 use super::DeviceRules;
-use larder_core::name::DEPTH_MAX;
+use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{DrivePath, Location, Name, NodeId, Result, existing, stop};
-use larder_policy::rules::FolderRules;
+use larder_policy::selective_sync::FolderRules;
 use larder_store::Catalog;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Maximum number of cached folders: each holds a path of at most 4 KiB.
-const KEPT_MAX: usize = 128;
+const MAX_CACHED_FOLDERS: usize = 128;
 /// Folders whose depth is a multiple of this stay in the cache.
-const LANDMARK: usize = 32;
-const _: () = assert!(DEPTH_MAX / LANDMARK <= KEPT_MAX / 2, "the landmarks of a path leave room for others");
+const LANDMARK_INTERVAL: usize = 32;
+const _: () = assert!(
+    MAX_PATH_DEPTH / LANDMARK_INTERVAL <= MAX_CACHED_FOLDERS / 2,
+    "the landmarks of one path must not fill the cache"
+);
 
-/// The cached folders. They are assumed not to move while the cache lives.
+/// Match state by folder. Assumes that folders do not move during the lifetime of the cache.
 pub(super) struct MatchCache {
     device_rules: Arc<DeviceRules>,
-    kept: HashMap<NodeId, CachedMatch>,
+    cached: HashMap<NodeId, CachedMatch>,
     /// Folders that a commit is about to create, with their parent and name.
-    made: HashMap<NodeId, Location>,
+    pending_folders: HashMap<NodeId, Location>,
 }
 
 #[derive(Clone)]
 struct CachedMatch {
     depth: usize,
-    within: Arc<FolderRules>,
+    rules: Arc<FolderRules>,
 }
 
 impl MatchCache {
     pub(super) fn new(device_rules: Arc<DeviceRules>) -> Self {
-        Self { device_rules, kept: HashMap::new(), made: HashMap::new() }
+        Self { device_rules, cached: HashMap::new(), pending_folders: HashMap::new() }
     }
 
     pub(super) fn device_rules(&self) -> &Arc<DeviceRules> {
@@ -42,78 +45,78 @@ impl MatchCache {
     }
 
     /// Adds a folder that a commit is about to create.
-    pub(super) fn make(&mut self, folder: NodeId, parent: NodeId, name: Name) {
-        self.made.insert(folder, (parent, name));
+    pub(super) fn add_pending(&mut self, folder: NodeId, parent: NodeId, name: Name) {
+        self.pending_folders.insert(folder, (parent, name));
     }
 
     /// Returns true if a commit is about to create the folder.
-    pub(super) fn makes(&self, folder: NodeId) -> bool {
-        self.made.contains_key(&folder)
+    pub(super) fn is_pending(&self, folder: NodeId) -> bool {
+        self.pending_folders.contains_key(&folder)
     }
 
-    /// Returns the rules as they apply in `folder`. For a deleted folder, the remaining part of its path
-    /// counts.
+    /// Returns the rules as they apply in `folder`. A deleted folder is matched by the part of its path that
+    /// still exists.
     ///
     /// # Errors
-    /// Errors from the index; `Unavailable` if the request was abandoned.
-    pub(super) fn at(&mut self, catalog: &dyn Catalog, folder: NodeId) -> Result<Arc<FolderRules>> {
-        let mut below = Vec::new();
-        let mut at = folder;
-        while !self.kept.contains_key(&at)
-            && let Some((parent, name)) = self.entry(catalog, at)?
-            && below.len() < DEPTH_MAX
+    /// Index errors; `Unavailable` if the request was abandoned.
+    pub(super) fn rules_in(&mut self, catalog: &dyn Catalog, folder: NodeId) -> Result<Arc<FolderRules>> {
+        let mut uncached = Vec::new();
+        let mut rules_in = folder;
+        while !self.cached.contains_key(&rules_in)
+            && let Some((parent, name)) = self.location_of(catalog, rules_in)?
+            && uncached.len() < MAX_PATH_DEPTH
         {
             stop::check()?;
-            below.push((at, name));
-            at = parent;
+            uncached.push((rules_in, name));
+            rules_in = parent;
         }
-        let mut mark = self.kept.get(&at).cloned().unwrap_or_else(|| {
-            let within = Arc::new(self.device_rules.rules.within(&DrivePath::default()));
-            CachedMatch { depth: 0, within }
+        let mut state = self.cached.get(&rules_in).cloned().unwrap_or_else(|| {
+            let rules = Arc::new(self.device_rules.rules.for_folder(&DrivePath::default()));
+            CachedMatch { depth: 0, rules }
         });
-        while let Some((id, name)) = below.pop() {
+        while let Some((id, name)) = uncached.pop() {
             stop::check()?;
-            mark = CachedMatch { depth: mark.depth + 1, within: Arc::new(mark.within.enter(&name)) };
-            if below.is_empty() || mark.depth.is_multiple_of(LANDMARK) {
-                self.insert(id, mark.clone());
+            state = CachedMatch { depth: state.depth + 1, rules: Arc::new(state.rules.enter(&name)) };
+            if uncached.is_empty() || state.depth.is_multiple_of(LANDMARK_INTERVAL) {
+                self.insert(id, state.clone());
             }
         }
-        Ok(mark.within)
+        Ok(state.rules)
     }
 
     /// Returns the path of `name` in `folder`, for messages.
     pub(super) fn path(&self, catalog: &dyn Catalog, folder: NodeId, name: &Name) -> DrivePath {
         let mut names = vec![name.clone()];
-        let mut at = folder;
-        while names.len() < DEPTH_MAX
-            && let Ok(Some((parent, name))) = self.entry(catalog, at)
+        let mut ancestor = folder;
+        while names.len() < MAX_PATH_DEPTH
+            && let Ok(Some((parent, name))) = self.location_of(catalog, ancestor)
         {
             names.push(name);
-            at = parent;
+            ancestor = parent;
         }
         names.reverse();
         names.into()
     }
 
     /// Returns the parent of a folder and its name there; `None` for the root and for deleted folders.
-    fn entry(&self, catalog: &dyn Catalog, folder: NodeId) -> Result<Option<Location>> {
+    fn location_of(&self, catalog: &dyn Catalog, folder: NodeId) -> Result<Option<Location>> {
         if folder == NodeId::ROOT {
             return Ok(None);
         }
-        if let Some(entry) = self.made.get(&folder) {
-            return Ok(Some(entry.clone()));
+        if let Some(location_of) = self.pending_folders.get(&folder) {
+            return Ok(Some(location_of.clone()));
         }
         Ok(existing(catalog.node(folder))?.and_then(|node| Some((node.parent, node.name?))))
     }
 
-    fn insert(&mut self, folder: NodeId, mark: CachedMatch) {
-        if self.kept.len() >= KEPT_MAX {
-            self.kept.retain(|_, mark| mark.depth.is_multiple_of(LANDMARK));
-            if self.kept.len() > KEPT_MAX / 2 {
-                // Landmarks of many paths fill the cache.
-                self.kept.clear();
+    fn insert(&mut self, folder: NodeId, state: CachedMatch) {
+        if self.cached.len() >= MAX_CACHED_FOLDERS {
+            self.cached.retain(|_, state| state.depth.is_multiple_of(LANDMARK_INTERVAL));
+            if self.cached.len() > MAX_CACHED_FOLDERS / 2 {
+                // The cache is filled with landmarks from many different paths.
+                self.cached.clear();
             }
         }
-        self.kept.insert(folder, mark);
+        self.cached.insert(folder, state);
     }
 }

@@ -1,11 +1,11 @@
-//! The rules of a device, which decide what parts of a drive it shows, keeps and fetches.
+//! Selective sync rules, which decide what a device shows, pins and fetches.
 //!
-//! Excluded nodes are hidden at the catalog ([`FilteredCatalog`]), so that no door can show them. Rules are
-//! text with a version. A device stores them in its own catalog, so that they apply without its server and
-//! after a restart.
+//! Excluded nodes are hidden at the catalog level ([`FilteredCatalog`]), so no frontend can expose them.
+//! Rules are versioned text. A device stores them in its own catalog, so they also apply offline and after a
+//! restart.
 //!
-//! - `filtered_catalog` filters a catalog; `match_cache` caches how the rules match along a path.
-//! - `path` finds the path of a node; `rule_changes` finds the names that a change of the rules affects.
+//! - `filtered_catalog` filters a catalog, and `match_cache` caches rule matches along a path.
+//! - `path` computes the path of a node, and `rule_changes` finds the names affected by a rule change.
 //!
 //! See `docs/design/devices.md`.
 
@@ -19,8 +19,8 @@ pub use filtered_catalog::FilteredCatalog;
 pub use path::NodePath;
 
 use larder_core::{DrivePath, Node, NodeId, NodeKind, Result};
-use larder_policy::rules::{Decision, Placement, Rules};
-use larder_protocol::RulesRecord;
+use larder_device_proto::RulesRecord;
+use larder_policy::selective_sync::{Decision, Placement, Rules};
 use larder_store::catalog::record_keys::rules;
 use larder_store::catalog::{RawTable, entries};
 use larder_store::{Catalog, CatalogChange, DirEntry, Op};
@@ -30,30 +30,32 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 /// Maximum number of names in one notification.
-const NOTIFIED_MAX: usize = 1000;
+const MAX_NAMES_PER_NOTIFICATION: usize = 1000;
 
-/// The rules of one device, which may change at any time.
+/// Holds the current rules of one device, which may change at any time. The rules give each path a placement:
+/// pinned, on-demand or excluded.
 pub struct Placements {
     current: RwLock<Arc<DeviceRules>>,
-    /// The former rules since the last [`Update`] that reported all names. Its lock is held during an update.
-    former: Mutex<Vec<Rules>>,
+    /// Rule sets that were replaced since the last [`PlacementsUpdate`] that finished reporting its changes.
+    /// The lock is held for the duration of an update.
+    unreported: Mutex<Vec<Rules>>,
 }
 
 /// One version of the rules.
 #[derive(Debug, Default)]
 pub struct DeviceRules {
     /// The text, as the user wrote it.
-    pub ruled: RulesRecord,
+    pub record: RulesRecord,
     /// The parsed rules.
     pub rules: Rules,
 }
 
 impl DeviceRules {
-    /// Parses rules. An invalid pattern disables only its own rule. If this release does not understand the
-    /// text at all, `before` stays in force.
-    fn read(ruled: RulesRecord, before: &Rules) -> Self {
-        let parsed = ruled.text.parse::<Rules>().or_else(|error| {
-            let rules = Rules::parse_stored(&ruled.text);
+    /// Parses rules. An invalid pattern disables only its own rule. If this release cannot parse the text at
+    /// all, `previous` stays in effect.
+    fn parse(record: RulesRecord, previous: &Rules) -> Self {
+        let parsed = record.text.parse::<Rules>().or_else(|error| {
+            let rules = Rules::parse_stored(&record.text);
             if rules.is_ok() {
                 tracing::warn!(%error, "a rule has an invalid pattern and matches nothing");
             }
@@ -61,9 +63,9 @@ impl DeviceRules {
         });
         let rules = parsed.unwrap_or_else(|error| {
             tracing::warn!(%error, "parsing the new rules failed; keeping the previous ones");
-            before.clone()
+            previous.clone()
         });
-        Self { ruled, rules }
+        Self { record, rules }
     }
 
     /// Returns the placement of a path.
@@ -72,39 +74,39 @@ impl DeviceRules {
     }
 }
 
-/// A node of a catalog, with everything below it.
+/// A catalog node and all its descendants.
 pub struct Subtree<'a> {
     /// The catalog.
     pub catalog: &'a dyn Catalog,
-    /// The node.
-    pub top: Node,
+    /// The root of the subtree.
+    pub root: Node,
     /// The path of the node.
     pub path: DrivePath,
 }
 
 impl Subtree<'_> {
-    /// Calls `visit` for the node if it is not a folder; otherwise for every node below it that is not a
-    /// folder and that the catalog shows. Skips folders for which `opens` returns false.
-    pub fn each(
+    /// Calls `visit` for every visible non-folder node in the subtree, including the root if it is not a
+    /// folder. Skips folders for which `should_descend` returns false.
+    pub fn for_each_file(
         self,
-        opens: impl Fn(&DrivePath) -> bool,
+        should_descend: impl Fn(&DrivePath) -> bool,
         mut visit: impl FnMut(&DrivePath, Node) -> Result<()>,
     ) -> Result<()> {
-        if !self.top.is_folder() {
-            return visit(&self.path, self.top);
+        if !self.root.is_folder() {
+            return visit(&self.path, self.root);
         }
-        let mut folders = vec![(self.top.id, self.path)];
+        let mut folders = vec![(self.root.id, self.path)];
         while let Some((folder, path)) = folders.pop() {
-            if !opens(&path) {
+            if !should_descend(&path) {
                 continue;
             }
             for entry in entries(self.catalog, folder) {
                 let DirEntry { name, node } = entry?;
-                let at = path.join(name);
+                let child_path = path.join(name);
                 if node.is_folder() {
-                    folders.push((node.id, at));
+                    folders.push((node.id, child_path));
                 } else {
-                    visit(&at, node)?;
+                    visit(&child_path, node)?;
                 }
             }
         }
@@ -113,10 +115,10 @@ impl Subtree<'_> {
 }
 
 impl Placements {
-    /// Creates rules that are in force until others are adopted.
-    pub fn fixed(ruled: RulesRecord) -> Self {
-        let current = RwLock::new(Arc::new(DeviceRules::read(ruled, &Rules::default())));
-        Self { current, former: Mutex::default() }
+    /// Creates a rule set that stays in effect until it is updated.
+    pub fn fixed(record: RulesRecord) -> Self {
+        let current = RwLock::new(Arc::new(DeviceRules::parse(record, &Rules::default())));
+        Self { current, unreported: Mutex::default() }
     }
 
     /// Loads the rules that the device stored.
@@ -124,36 +126,40 @@ impl Placements {
     /// # Errors
     /// Errors from the index; `Corrupt` if the record cannot be read.
     pub fn load(catalog: &dyn Catalog) -> Result<Self> {
-        Ok(Self::fixed(RulesRecord::decode(catalog.record(RawTable::Rules, rules::OWN)?.as_deref())?))
+        Ok(Self::fixed(RulesRecord::decode(catalog.record(RawTable::Rules, rules::LOCAL)?.as_deref())?))
     }
 
-    /// Returns the present rules.
+    /// Returns the current rules.
     pub fn current(&self) -> Arc<DeviceRules> {
         self.current.read().clone()
     }
 
-    /// Returns the placement of a node at its present path in `catalog`.
+    /// Returns the placement of a node at its current path in `catalog`.
     pub fn decide(&self, catalog: &dyn Catalog, node: &Node) -> Result<Decision> {
-        let path = NodePath::find(catalog, node)?.path();
+        let path = NodePath::for_node(catalog, node)?.into_path();
         Ok(self.current().decide(&path, node.kind))
     }
 
     /// Returns the rule behind a decision, as text for users.
-    pub fn why(&self, decision: Decision) -> String {
+    pub fn explain(&self, decision: Decision) -> String {
         let device_rules = self.current();
-        let rule = decision.rule.and_then(|at| Some((at, device_rules.rules.rules().get(at)?)));
+        let rule = decision.rule.and_then(|index| Some((index, device_rules.rules.rules().get(index)?)));
         rule.map_or_else(
-            || "no rule: fetched when it is opened".to_owned(),
-            |(at, rule)| format!("rule {}: {rule}", at + 1),
+            || "no rule: fetched on demand".to_owned(),
+            |(index, rule)| format!("rule {}: {rule}", index + 1),
         )
     }
 
-    /// Returns the files in `known` of which at least one name is pinned.
-    pub fn pinned(&self, known: &dyn Catalog) -> Result<HashSet<NodeId>> {
+    /// Returns the files in the catalog `local_catalog` that are pinned under at least one of their names.
+    pub fn pinned(&self, local_catalog: &dyn Catalog) -> Result<HashSet<NodeId>> {
         let device_rules = self.current();
         let mut pinned = HashSet::new();
-        let all = Subtree { catalog: known, top: known.node(NodeId::ROOT)?, path: DrivePath::default() };
-        all.each(
+        let whole_tree = Subtree {
+            catalog: local_catalog,
+            root: local_catalog.node(NodeId::ROOT)?,
+            path: DrivePath::default(),
+        };
+        whole_tree.for_each_file(
             |path| device_rules.rules.may_pin_below(path),
             |at, node| {
                 if device_rules.decide(at, node.kind).placement == Placement::Pinned {
@@ -165,62 +171,63 @@ impl Placements {
         Ok(pinned)
     }
 
-    /// Begins an update of the rules. Waits for the present one, if there is one.
-    pub(crate) fn update(&self) -> Update<'_> {
-        Update { placements: self, former: self.former.lock() }
+    /// Starts a rule update, waiting for any update in progress to finish.
+    pub(crate) fn update(&self) -> PlacementsUpdate<'_> {
+        PlacementsUpdate { placements: self, unreported: self.unreported.lock() }
     }
 }
 
-/// An update of the rules. No other one begins until it is dropped.
-pub(crate) struct Update<'a> {
+/// A rule update in progress. Blocks other updates until dropped.
+pub(crate) struct PlacementsUpdate<'a> {
     placements: &'a Placements,
-    former: MutexGuard<'a, Vec<Rules>>,
+    unreported: MutexGuard<'a, Vec<Rules>>,
 }
 
-impl Update<'_> {
-    /// Returns the operation that stores `ruled`; `None` if these rules are already in force.
-    pub(crate) fn record(&self, ruled: &RulesRecord) -> Option<Op> {
-        let is_new = self.placements.current().ruled != *ruled;
+impl PlacementsUpdate<'_> {
+    /// Returns the operation that stores `record`, or `None` if these rules are already in effect.
+    pub(crate) fn store_op(&self, record: &RulesRecord) -> Option<Op> {
+        let is_new = self.placements.current().record != *record;
         is_new.then(|| Op::SetRecord {
             table: RawTable::Rules,
-            key: rules::OWN.to_vec(),
-            value: Some(ruled.encode()),
+            key: rules::LOCAL.to_vec(),
+            value: Some(record.encode()),
         })
     }
 
-    /// Puts `ruled` into force.
-    pub(crate) fn apply(&mut self, ruled: &RulesRecord) {
-        let before = self.placements.current();
-        *self.placements.current.write() = Arc::new(DeviceRules::read(ruled.clone(), &before.rules));
-        self.former.push(before.rules.clone());
+    /// Makes `record` the current rules.
+    pub(crate) fn apply(&mut self, record: &RulesRecord) {
+        let previous = self.placements.current();
+        *self.placements.current.write() = Arc::new(DeviceRules::parse(record.clone(), &previous.rules));
+        self.unreported.push(previous.rules.clone());
     }
 
-    /// Passes the names that appear or disappear to `report`, among those in `known`: no client has seen any
-    /// others. Returns false if the rules have not changed.
+    /// Calls `report` with the names that became visible or hidden. Only `local_catalog`, the catalog of
+    /// names that the device already has, is searched, because clients cannot have seen any other names.
+    /// Returns false if the rules have not changed.
     ///
     /// # Errors
-    /// Errors from the catalog. Then the next update reports the names.
+    /// Catalog errors. After an error, the next update reports the names.
     pub(crate) fn report(
         &mut self,
-        known: &dyn Catalog,
+        local_catalog: &dyn Catalog,
         mut report: impl FnMut(&[CatalogChange]),
     ) -> Result<bool> {
-        if self.former.is_empty() {
+        if self.unreported.is_empty() {
             return Ok(false);
         }
         let device_rules = self.placements.current();
         let mut changes = Vec::new();
-        for was in &*self.former {
-            report_changes(known, was, &device_rules.rules, |change| {
+        for previous in &*self.unreported {
+            report_changes(local_catalog, previous, &device_rules.rules, |change| {
                 changes.push(change);
-                if changes.len() >= NOTIFIED_MAX {
+                if changes.len() >= MAX_NAMES_PER_NOTIFICATION {
                     report(&changes);
                     changes.clear();
                 }
             })?;
         }
         report(&changes);
-        self.former.clear();
+        self.unreported.clear();
         Ok(true)
     }
 }

@@ -1,4 +1,4 @@
-//! Refuses commits that would replace something hidden, or mix it with visible nodes.
+//! Rejects commits that would replace hidden nodes or mix them with visible nodes.
 
 use super::match_cache::MatchCache;
 use larder_core::{Error, ErrorKind, Name, Node, NodeId, NodeKind, Result, stop};
@@ -9,34 +9,36 @@ use larder_store::catalog::{Catalog, DirEntry, entries};
 pub(super) struct NameCheck<'a> {
     pub(super) catalog: &'a dyn Catalog,
     pub(super) match_cache: MatchCache,
-    /// Other commits wait for this one, so no server is asked. [`Catalog::prepare`] did that.
-    pub(super) is_applied: bool,
+    /// True while the commit is being applied. Other commits are blocked then, so lookups stay local.
+    /// [`Catalog::prepare`] has already queried the server.
+    pub(super) is_applying: bool,
 }
 
 impl NameCheck<'_> {
     fn lookup(&self, parent: NodeId, name: &Name) -> Result<Node> {
-        if self.is_applied {
-            self.catalog.lookup_here(parent, name)
+        if self.is_applying {
+            self.catalog.lookup_local(parent, name)
         } else {
             self.catalog.lookup(parent, name)
         }
     }
 
-    /// Refuses a name that the rules hide, either for a new node of this `kind` or for the node that has the
-    /// name.
+    /// Rejects `name` if the rules would hide a new node of this `kind` there, or if they hide the node that
+    /// already has the name.
     fn check_name(&mut self, parent: NodeId, name: &Name, kind: NodeKind) -> Result<()> {
-        let within = self.match_cache.at(self.catalog, parent)?;
-        if !within.may_hide() {
+        let folder_rules = self.match_cache.rules_in(self.catalog, parent)?;
+        if !folder_rules.may_hide() {
             return Ok(());
         }
-        let there = match self.lookup(parent, name) {
+        let existing_kind = match self.lookup(parent, name) {
             Ok(node) => Some(node.kind),
-            // The operation itself returns a better error.
+            // Leave it to the operation itself, which reports a more specific error if it needs the name or
+            // the parent to exist.
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => None,
             Err(error) => return Err(error),
         };
-        for kind in [Some(kind), there].into_iter().flatten() {
-            let decision = within.placement(name, kind);
+        for kind in [Some(kind), existing_kind].into_iter().flatten() {
+            let decision = folder_rules.placement(name, kind);
             if !decision.is_shown() {
                 let rules = self.match_cache.device_rules().rules.rules();
                 let rule = decision.rule.map_or_else(String::new, |rule| rules[rule].to_string());
@@ -47,25 +49,26 @@ impl NameCheck<'_> {
         Ok(())
     }
 
-    /// Refuses to delete a folder that contains something hidden.
+    /// Rejects the deletion of a folder with hidden contents.
     pub(super) fn check_tree(&mut self, parent: NodeId, name: &Name) -> Result<()> {
         let mut folders = match self.lookup(parent, name) {
             Ok(node) if node.is_folder() => vec![node.id],
             _ => return Ok(()),
         };
         while let Some(folder) = folders.pop() {
-            let within = self.match_cache.at(self.catalog, folder)?;
-            if !within.may_hide() {
+            let folder_rules = self.match_cache.rules_in(self.catalog, folder)?;
+            if !folder_rules.may_hide() {
                 continue;
             }
             for entry in entries(self.catalog, folder) {
                 stop::check()?;
                 let DirEntry { name, node } = entry?;
-                let decision = within.placement(&name, node.kind);
+                let decision = folder_rules.placement(&name, node.kind);
                 if !decision.is_shown() || decision.is_passage {
-                    let at = self.match_cache.path(self.catalog, folder, &name);
-                    let what = format!("the folder contains {at}, which is hidden on this device");
-                    return Err(Error::new(ErrorKind::NotEmpty, what));
+                    let hidden_path = self.match_cache.path(self.catalog, folder, &name);
+                    let message =
+                        format!("the folder contains {hidden_path}, which is hidden on this device");
+                    return Err(Error::new(ErrorKind::NotEmpty, message));
                 }
                 folders.extend(node.is_folder().then_some(node.id));
             }
@@ -74,7 +77,7 @@ impl NameCheck<'_> {
     }
 
     fn kind_of(&self, parent: NodeId, name: &Name) -> NodeKind {
-        // The operation itself refuses a missing name.
+        // The operation itself fails if the name is missing.
         self.lookup(parent, name).map_or(NodeKind::File, |node| node.kind)
     }
 
@@ -95,25 +98,25 @@ impl NameCheck<'_> {
                 self.check_name(b.0, &b.1, self.kind_of(a.0, &a.1))
             }
             Op::Unlink { parent, name, .. } => self.check_name(*parent, name, self.kind_of(*parent, name)),
-            // Also for `Op::Revive`: writes to a file that the server removed have to be saved, even if the
-            // rules hide every name that it could get.
+            // Other operations are not checked. That includes `Op::Revive`, because writes to a file that the
+            // server deleted must be saved even if the rules hide every name that the file could get.
             _ => Ok(()),
         }
     }
 
-    /// Checks operations in order. A folder that they create contains nothing hidden, so names in it are not
-    /// checked again when the commit is applied.
+    /// Checks the operations in order. A newly created folder cannot have hidden contents, so names inside it
+    /// are not rechecked when the commit is applied.
     pub(super) fn check_all(&mut self, ops: &[Op]) -> Result<()> {
         for op in ops {
             let Op::Create { parent, name, node } = op else {
                 self.check(op)?;
                 continue;
             };
-            if !self.is_applied || !self.match_cache.makes(*parent) {
+            if !self.is_applying || !self.match_cache.is_pending(*parent) {
                 self.check(op)?;
             }
             if node.kind == NodeKind::Folder {
-                self.match_cache.make(node.id, *parent, name.clone());
+                self.match_cache.add_pending(node.id, *parent, name.clone());
             }
         }
         Ok(())

@@ -1,6 +1,6 @@
-//! Finds the path of a node, which the rules match.
+//! Computes the path of a node for rule matching.
 
-use larder_core::name::DEPTH_MAX;
+use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{DrivePath, Name, Node, NodeId, Result, existing};
 use larder_store::Catalog;
 
@@ -8,37 +8,37 @@ use larder_store::Catalog;
 pub struct NodePath(Vec<Name>);
 
 impl NodePath {
-    /// Returns the place of `folder`. For a deleted folder, only the names that are left of its path.
-    pub fn of_folder(catalog: &dyn Catalog, folder: NodeId) -> Result<Self> {
+    /// Returns the path of `folder`. For a deleted folder, returns only the components that still exist.
+    pub fn for_folder(catalog: &dyn Catalog, folder: NodeId) -> Result<Self> {
         Ok(Self(Self::folders(catalog, folder)?.into_iter().map(|(_, name)| name).collect()))
     }
 
-    /// Returns the folders from the root, exclusive, down to `folder`, each with its name.
+    /// Returns the id and name of each folder from just below the root down to `folder`.
     pub fn folders(catalog: &dyn Catalog, folder: NodeId) -> Result<Vec<(NodeId, Name)>> {
         let mut folders = Vec::new();
-        let mut at = folder;
-        while at != NodeId::ROOT && folders.len() < DEPTH_MAX {
-            let Some(node) = existing(catalog.node(at))? else { break };
+        let mut current = folder;
+        while current != NodeId::ROOT && folders.len() < MAX_PATH_DEPTH {
+            let Some(node) = existing(catalog.node(current))? else { break };
             let Some(name) = node.name else { break };
-            folders.push((at, name));
-            at = node.parent;
+            folders.push((current, name));
+            current = node.parent;
         }
         folders.reverse();
         Ok(folders)
     }
 
-    /// Returns the place of `node` under the last name that it got.
-    pub fn find(catalog: &dyn Catalog, node: &Node) -> Result<Self> {
+    /// Returns the path of `node`, using its most recently added name.
+    pub fn for_node(catalog: &dyn Catalog, node: &Node) -> Result<Self> {
         if node.id == NodeId::ROOT {
             return Ok(Self(Vec::new()));
         }
-        let mut place = Self::of_folder(catalog, node.parent)?;
-        place.0.extend(node.name.clone());
-        Ok(place)
+        let mut path = Self::for_folder(catalog, node.parent)?;
+        path.0.extend(node.name.clone());
+        Ok(path)
     }
 
-    /// Converts the place to a path.
-    pub fn path(self) -> DrivePath {
+    /// Converts the components to a `DrivePath`.
+    pub fn into_path(self) -> DrivePath {
         self.0.into()
     }
 }

@@ -2,33 +2,33 @@
 //! affect.
 
 use larder_core::{DrivePath, NodeId, Result};
-use larder_policy::rules::Rules;
+use larder_policy::selective_sync::Rules;
 use larder_store::catalog::entries;
 use larder_store::{Catalog, CatalogChange};
 
-/// Calls `report` with each name that only one of the two sets of rules shows. Nodes below a folder appear
-/// and disappear with it, and are not reported.
+/// Calls `report` for each name that is visible under exactly one of the two rule sets. Descendants of a
+/// reported folder are implied and not reported separately.
 pub(super) fn report_changes(
-    known: &dyn Catalog,
-    was: &Rules,
-    is: &Rules,
+    local_catalog: &dyn Catalog,
+    old: &Rules,
+    new: &Rules,
     mut report: impl FnMut(CatalogChange),
 ) -> Result<()> {
     let mut folders = vec![(NodeId::ROOT, DrivePath::default())];
     while let Some((parent, path)) = folders.pop() {
-        if !is.may_differ_below(was, &path) {
+        if !new.may_differ_below(old, &path) {
             continue;
         }
-        for entry in entries(known, parent) {
+        for entry in entries(local_catalog, parent) {
             let entry = entry?;
-            let at = path.join(entry.name.clone());
+            let child_path = path.join(entry.name.clone());
             let name = entry.name;
             let node = entry.node.id;
             let kind = entry.node.kind;
-            match (was.placement(&at, kind).is_shown(), is.placement(&at, kind).is_shown()) {
-                (true, false) => report(CatalogChange::Unnamed { parent, name, node }),
-                (false, true) => report(CatalogChange::Named { parent, name, node }),
-                (true, true) if entry.node.is_folder() => folders.push((node, at)),
+            match (old.placement(&child_path, kind).is_shown(), new.placement(&child_path, kind).is_shown()) {
+                (true, false) => report(CatalogChange::Unlinked { parent, name, node }),
+                (false, true) => report(CatalogChange::Linked { parent, name, node }),
+                (true, true) if entry.node.is_folder() => folders.push((node, child_path)),
                 _ => {}
             }
         }

@@ -1,33 +1,34 @@
-//! Limits the extended attributes of a node.
+//! Limits the number and total size of a node's extended attributes.
 //!
-//! Listings, copies and answers to devices read all attributes of a node at once. Without a limit, one client
-//! could make a node that takes gigabytes of memory to list.
+//! Listings, copies and responses to devices read all attributes of a node at once. Without a limit, a client
+//! could create a node that takes gigabytes of memory to list.
 
-use crate::{Actor, Door};
+use crate::{Actor, Frontend};
 use larder_core::{Error, ErrorKind, NodeId, Result, existing};
-use larder_protocol::XATTRS_MAX;
-use larder_store::catalog::{CREATE_XATTRS_BYTES, XATTR_MAX_BYTES, XATTR_NAME_MAX_BYTES};
+use larder_device_proto::MAX_XATTRS;
+use larder_store::catalog::{MAX_CREATE_XATTRS_BYTES, MAX_XATTR_BYTES, MAX_XATTR_NAME_BYTES};
 use larder_store::{Catalog, Op};
 use std::collections::{BTreeMap, HashSet};
 
-/// The most bytes that the names and values of all attributes of a node take: as many as a device can send
-/// with a new node, and as it receives.
-const NODE_MAX_BYTES: usize = CREATE_XATTRS_BYTES;
-/// Up to this number of attributes never take more than [`NODE_MAX_BYTES`], regardless of their lengths.
-const FEW: usize = NODE_MAX_BYTES / (XATTR_NAME_MAX_BYTES + XATTR_MAX_BYTES);
+/// Maximum total size of a node's attribute names and values. Equals the amount that a device can send with a
+/// new node, or receive.
+const MAX_BYTES_PER_NODE: usize = MAX_CREATE_XATTRS_BYTES;
+/// This many attributes always fit in [`MAX_BYTES_PER_NODE`], regardless of their lengths.
+const ALWAYS_FITTING_COUNT: usize = MAX_BYTES_PER_NODE / (MAX_XATTR_NAME_BYTES + MAX_XATTR_BYTES);
 
-/// The names of changed attributes, each with the length of its new value; `None` if it is removed.
+/// Maps each changed attribute to the length of its new value, or to `None` if it is being removed.
 type AttributeChanges<'a> = BTreeMap<&'a [u8], Option<usize>>;
 
-/// Checks that `ops` give no node more attributes than allowed. An earlier release had no limit, so a node
-/// that has more can still lose some.
+/// Checks that `ops` keep every node within the attribute limits. An earlier release had no limits, so a node
+/// may already exceed them. Changes that do not make such a node's attributes any larger are allowed.
 ///
-/// Nodes that `ops` create are not checked: a copy has as many attributes as its source, and requests have a
-/// limited length. Concurrent commits do not see one another, and may exceed the limit once by the attributes
-/// that they add.
+/// Nodes created by `ops` are not checked, because a copy has no more attributes than its source and request
+/// sizes are bounded. Concurrent commits do not see each other, so together they can overshoot the limit
+/// once.
 ///
 /// # Errors
-/// `NoSpace`; `Invalid` for a device, which would wait for a full disk; errors of the catalog.
+/// `NoSpace` if a limit would be exceeded. A device gets `Invalid` instead, because it would treat `NoSpace`
+/// as a full disk and wait. Catalog errors.
 pub(super) fn check(catalog: &dyn Catalog, actor: &Actor, ops: &[Op]) -> Result<()> {
     let mut created = HashSet::new();
     let mut changed: BTreeMap<NodeId, AttributeChanges<'_>> = BTreeMap::new();
@@ -44,41 +45,41 @@ pub(super) fn check(catalog: &dyn Catalog, actor: &Actor, ops: &[Op]) -> Result<
     }
     for (node, changed) in changed {
         if !fits(catalog, node, &changed)? {
-            let kind = if actor.door == Door::Api { ErrorKind::Invalid } else { ErrorKind::NoSpace };
-            let what = format!(
-                "node {node} would have more than {XATTRS_MAX} extended attributes, or more than \
-                 {NODE_MAX_BYTES} bytes of them"
+            let kind = if actor.frontend == Frontend::Api { ErrorKind::Invalid } else { ErrorKind::NoSpace };
+            let message = format!(
+                "node {node} would have more than {MAX_XATTRS} extended attributes, or more than \
+                 {MAX_BYTES_PER_NODE} bytes of them"
             );
-            return Err(Error::new(kind, what));
+            return Err(Error::new(kind, message));
         }
     }
     Ok(())
 }
 
-/// Returns true if the attributes of `node` are within the limits after the change, or not more than before.
+/// Returns true if the change leaves the attributes of `node` within the limits, or no larger than before.
 fn fits(catalog: &dyn Catalog, node: NodeId, changed: &AttributeChanges<'_>) -> Result<bool> {
     let names = catalog.xattrs(node)?;
-    if names.len() + changed.len() <= FEW {
+    if names.len() + changed.len() <= ALWAYS_FITTING_COUNT {
         return Ok(true);
     }
-    let new = changed.iter().filter_map(|(name, value)| Some(name.len() + (*value)?));
-    let mut count = new.clone().count();
-    let mut bytes: usize = new.sum();
+    let new_sizes = changed.iter().filter_map(|(name, value)| Some(name.len() + (*value)?));
+    let mut count = new_sizes.clone().count();
+    let mut bytes: usize = new_sizes.sum();
     let mut before_bytes = 0;
     for name in &names {
         let value = match catalog.xattr(node, name) {
-            // Its length is unknown, and others can still be changed.
+            // Count a corrupt value as empty, so that the other attributes can still be changed.
             Err(error) if error.kind() == ErrorKind::Corrupt => Some(Vec::new()),
             value => existing(value)?,
         };
-        // It may have been removed since the names were listed.
+        // The attribute may have been removed since the names were listed.
         let Some(value) = value else { continue };
-        let own_bytes = name.len() + value.len();
-        before_bytes += own_bytes;
+        let attribute_bytes = name.len() + value.len();
+        before_bytes += attribute_bytes;
         if !changed.contains_key(&name[..]) {
             count += 1;
-            bytes += own_bytes;
+            bytes += attribute_bytes;
         }
     }
-    Ok(count <= XATTRS_MAX.max(names.len()) && bytes <= NODE_MAX_BYTES.max(before_bytes))
+    Ok(count <= MAX_XATTRS.max(names.len()) && bytes <= MAX_BYTES_PER_NODE.max(before_bytes))
 }

@@ -1,4 +1,4 @@
-//! Changes of names in the committed tree: new folders, removals and renames.
+//! Namespace operations on the committed tree: creating folders, removing and renaming.
 
 use super::tree::is_concurrent_change;
 use crate::{Actor, Drive, WriteTarget, acl, retry_on_conflict};
@@ -8,18 +8,18 @@ use larder_core::{
 use larder_store::catalog::{NewNode, Replace, Unlink};
 use larder_store::{Durability, Expect, Op};
 
-/// Where a copied or renamed node goes, and the conditions for it.
+/// The destination of a copy or rename, with its preconditions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Destination {
-    /// Its new folder and name.
+    /// The new parent folder and name.
     pub to: Location,
-    /// What it may replace there.
+    /// What may be replaced at the destination.
     pub replace: Replace,
-    /// Further preconditions of the commit.
+    /// Additional preconditions for the commit.
     pub expect: Vec<Expect>,
 }
 
-/// Replaces nothing, and has no further preconditions.
+/// Creates a destination that replaces nothing and has no additional preconditions.
 impl From<Location> for Destination {
     fn from(to: Location) -> Self {
         Self { to, replace: Replace::Nothing, expect: Vec::new() }
@@ -27,13 +27,13 @@ impl From<Location> for Destination {
 }
 
 impl Drive {
-    /// Returns a stamp for each folder, with which a client that has listed it before knows that something
-    /// below it has changed since. Take the stamp before the listing: in the other order, a change is missed.
+    /// Returns a change token for each folder. Clients compare tokens to detect whether anything below a
+    /// folder has changed since they listed it. Get the token before listing, or a change can be missed.
     ///
     /// # Errors
-    /// `Unsupported` on a device; errors of the catalog.
-    pub fn stamps(&self, folders: &[NodeId]) -> Result<Vec<u64>> {
-        self.catalog().stamps(folders, self.now())
+    /// `Unsupported` on a device; catalog errors.
+    pub fn change_tokens(&self, folders: &[NodeId]) -> Result<Vec<u64>> {
+        self.catalog().change_tokens(folders, self.now())
     }
 
     /// Creates a folder.
@@ -45,11 +45,12 @@ impl Drive {
         self.node(self.make_folder_at(actor, target)?)
     }
 
-    /// Creates a folder if the preconditions of `target` hold, and returns its id. If the folder above has a
-    /// default ACL, that decides the permissions.
+    /// Creates a folder if the preconditions of `target` hold, and returns its id. If the parent has a
+    /// default ACL, that ACL determines the permissions.
     ///
     /// # Errors
-    /// `Exists`; `NotFound` or `NotADirectory` for the parent; `Conflict` for a precondition; `Locked`.
+    /// `Exists`; `NotFound` if the parent does not exist; `NotADirectory` if the parent is not a folder;
+    /// `Conflict` if a precondition fails; `Locked`.
     pub fn make_folder_at(&self, actor: &Actor, target: WriteTarget) -> Result<NodeId> {
         let id = self.catalog().new_id()?;
         let node = NewNode {
@@ -62,15 +63,15 @@ impl Drive {
             mtime: target.mtime,
             draft: false,
         };
-        let ops = acl::creation_without_mode(self.catalog(), (target.parent, target.name), node)?;
+        let ops = acl::create_ops_without_mode(self.catalog(), (target.parent, target.name), node)?;
         self.commit(actor, target.expect, ops, Durability::Power)?;
         Ok(id)
     }
 
-    /// Creates those folders of a path that do not exist.
+    /// Creates all missing folders in `path`, like `mkdir -p`.
     ///
     /// # Errors
-    /// `NotADirectory`; `Locked`; errors of the catalog.
+    /// `NotADirectory`; `Locked`; catalog errors.
     pub fn make_folders(&self, actor: &Actor, path: &DrivePath, mode: u16) -> Result<()> {
         let mut parent = NodeId::ROOT;
         for name in path.names() {
@@ -80,66 +81,73 @@ impl Drive {
             }
             let target = WriteTarget { parent, name: name.clone(), expect: Vec::new(), mtime: None, mode };
             parent = match self.make_folder_at(actor, target) {
-                // Another request was faster.
+                // A concurrent request created the folder first.
                 Err(error) if error.kind() == ErrorKind::Exists => self.lookup(parent, name)?.id,
-                made => made?,
+                result => result?,
             };
         }
         Ok(())
     }
 
-    /// Removes a name. [`Unlink::Tree`] removes a folder with its content in one commit, regardless of its
-    /// size. Starts again if a concurrent change makes the name lead to another node.
+    /// Removes a name. [`Unlink::Tree`] removes a folder and its contents in one commit, regardless of size.
+    /// Retries if the name is concurrently changed to refer to another node.
     ///
     /// # Errors
     /// Same as [`Op::Unlink`]; `Locked`.
-    pub fn remove(&self, actor: &Actor, parent: NodeId, name: &Name, what: Unlink) -> Result<()> {
+    pub fn remove(&self, actor: &Actor, parent: NodeId, name: &Name, mode: Unlink) -> Result<()> {
         retry_on_conflict(is_concurrent_change, || {
             let node = self.catalog().lookup(parent, name)?;
             let expect = vec![Expect::Name(parent, name.clone(), Some(node.id))];
-            let op = Op::Unlink { parent, name: name.clone(), what };
+            let op = Op::Unlink { parent, name: name.clone(), mode };
             self.commit(actor, expect, vec![op], Durability::Power).map(drop)
         })
     }
 
-    /// Renames a node and replaces an existing target in the same commit, if the preconditions of `to` hold.
+    /// Renames a node, atomically replacing an existing target, if the preconditions of `to` hold.
     ///
     /// # Errors
-    /// Same as [`Op::Rename`]; `Conflict` if a precondition no longer holds, or if one of the names leads to
-    /// another node by then; `Locked`.
+    /// Same as [`Op::Rename`]; `Conflict` if a precondition fails or either name now refers to another node;
+    /// `Locked`.
     pub fn rename(&self, actor: &Actor, from: Location, to: impl Into<Destination>) -> Result<()> {
         let node = self.lookup(from.0, &from.1)?.id;
         self.rename_node(actor, node, from, to.into())
     }
 
-    /// Does the same for the node that `from` is known to lead to.
+    /// Like [`Drive::rename`], for callers that have already resolved `from` to `node`.
     ///
     /// # Errors
     /// Same as [`Drive::rename`].
     pub fn rename_node(&self, actor: &Actor, node: NodeId, from: Location, to: Destination) -> Result<()> {
         let Destination { to, replace, mut expect } = to;
         let replaced = self.catalog().lookup(to.0, &to.1).ok();
-        // A rename that removes nothing is checked faster, and beside other commits.
+        // A rename that replaces nothing is cheaper to check and can run concurrently with other commits.
         let replace = if replaced.is_some() { replace } else { Replace::Nothing };
-        // A draft that is created from now on must not be replaced: that would delete it for good.
+        // Require both names to be unchanged. Otherwise the rename could replace a draft that is created
+        // after this point, and the draft would be lost permanently.
         expect.push(Expect::Name(from.0, from.1.clone(), Some(node)));
         expect.push(Expect::Name(to.0, to.1.clone(), replaced.map(|node| node.id)));
         self.commit(actor, expect, vec![Op::Rename { from, to, replace }], Durability::Power).map(drop)
     }
 
-    /// Moves one name of `file` onto another name of the same file, if the preconditions of `to` hold.
-    /// [`Destination::replace`] does not matter. rename(2) keeps both names in this case; here `from` is
-    /// removed. Source: RFC 4918 § 9.9.
+    /// Moves one hard link of `file` onto another hard link of the same file, if the preconditions of `to`
+    /// hold. [`Destination::replace`] is ignored. Unlike rename(2), which keeps both names in this case, this
+    /// removes `from` (RFC 4918 § 9.9).
     ///
     /// # Errors
-    /// `NotFound`; `IsADirectory`; `Conflict` if a precondition no longer holds, or if one of the names leads
-    /// to another file by then; `Locked`.
-    pub fn join(&self, actor: &Actor, file: NodeId, from: Location, to: Destination) -> Result<()> {
+    /// `NotFound`; `IsADirectory`; `Conflict` if a precondition fails or either name now refers to another
+    /// file; `Locked`.
+    pub fn rename_onto_hard_link(
+        &self,
+        actor: &Actor,
+        file: NodeId,
+        from: Location,
+        to: Destination,
+    ) -> Result<()> {
         let Destination { to, mut expect, .. } = to;
         expect.push(Expect::Name(from.0, from.1.clone(), Some(file)));
         expect.push(Expect::Name(to.0, to.1.clone(), Some(file)));
         let ops = vec![
-            Op::Unlink { parent: to.0, name: to.1.clone(), what: Unlink::File },
+            Op::Unlink { parent: to.0, name: to.1.clone(), mode: Unlink::File },
             Op::Rename { from, to, replace: Replace::Nothing },
         ];
         self.commit(actor, expect, ops, Durability::Power).map(drop)

@@ -1,5 +1,5 @@
-//! The only way to change the files of a drive: a commit, which locks, privileges and quotas have permitted,
-//! and of which subscribers learn.
+//! The commit path, through which every file change goes. It enforces locks, privileges and quotas, and
+//! notifies subscribers.
 
 use super::attribute_limit;
 use super::shared_time::SharedTime;
@@ -7,7 +7,7 @@ use crate::actor::Authors;
 use crate::horizon::Horizon;
 use crate::privileges::{Privileges, RestoredPrivileges};
 use crate::{
-    Actor, Clock, CommitEvent, Door, DriveParts, HeldContents, KeyedLock, KeyedLocks, Locks, Quota,
+    Actor, Clock, CommitEvent, DriveDeps, Frontend, HostedContents, KeyedLock, KeyedLocks, Locks, Quota,
     SnapshotPin, Subscribers,
 };
 use larder_core::{ErrorKind, NodeId, OpId, Result, Timestamp};
@@ -15,7 +15,7 @@ use larder_store::{Catalog, CatalogChange, ChunkStore, Commit, Committed, Durabi
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// The committing part of a drive.
+/// Checks, applies and announces the commits of a drive.
 #[derive(Clone)]
 pub struct Commits {
     catalog: Arc<dyn Catalog>,
@@ -23,49 +23,48 @@ pub struct Commits {
     clock: Clock,
     locks: Locks,
     quota: Arc<Quota>,
-    held: Arc<HeldContents>,
+    hosted: Arc<HostedContents>,
     authors: Arc<Authors>,
     known_time: Arc<SharedTime>,
-    /// Lets each user make one large copy at a time, so that the copies of one user cost others no more than
-    /// one.
+    /// Limits each user to one large copy at a time, which bounds the impact on other users.
     copy_locks: Arc<KeyedLocks>,
     privileges: Arc<Privileges>,
     subscribers: Subscribers,
     horizon: Horizon,
-    /// Hidden folders of copies and restores that failed and could not be undone either.
-    hidden: Arc<Mutex<Vec<NodeId>>>,
+    /// Hidden folders left behind by failed copies and restores whose rollback also failed.
+    pending_rollbacks: Arc<Mutex<Vec<NodeId>>>,
 }
 
-/// What has a say in each commit.
-pub(super) struct CommitParts {
+/// The components that take part in every commit.
+pub(super) struct CommitDeps {
     pub(super) locks: Locks,
     pub(super) quota: Arc<Quota>,
-    pub(super) held: Arc<HeldContents>,
+    pub(super) hosted: Arc<HostedContents>,
     pub(super) authors: Authors,
     pub(super) known_time: Arc<SharedTime>,
     pub(super) copy_locks: Arc<KeyedLocks>,
 }
 
 impl Commits {
-    pub(super) fn new(parts: &DriveParts, others: CommitParts) -> Self {
+    pub(super) fn new(deps: &DriveDeps, commit_deps: CommitDeps) -> Self {
         Self {
-            catalog: parts.catalog.clone(),
-            chunks: parts.chunks.clone(),
-            clock: parts.clock.clone(),
-            locks: others.locks,
-            quota: others.quota,
-            held: others.held,
-            authors: Arc::new(others.authors),
-            known_time: others.known_time,
-            copy_locks: others.copy_locks,
+            catalog: deps.catalog.clone(),
+            chunks: deps.chunks.clone(),
+            clock: deps.clock.clone(),
+            locks: commit_deps.locks,
+            quota: commit_deps.quota,
+            hosted: commit_deps.hosted,
+            authors: Arc::new(commit_deps.authors),
+            known_time: commit_deps.known_time,
+            copy_locks: commit_deps.copy_locks,
             privileges: Arc::default(),
             subscribers: Subscribers::default(),
             horizon: Horizon::default(),
-            hidden: Arc::default(),
+            pending_rollbacks: Arc::default(),
         }
     }
 
-    /// Returns the same for a view of the drive, which has another catalog.
+    /// Returns a clone that commits through the catalog of a view of the drive.
     pub(super) fn for_view(&self, catalog: Arc<dyn Catalog>) -> Self {
         Self { locks: self.locks.for_view(catalog.clone()), catalog, ..self.clone() }
     }
@@ -83,18 +82,18 @@ impl Commits {
     }
 
     /// Returns true on a device, which queues its commits for the server.
-    pub(crate) fn are_queued(&self) -> bool {
+    pub(crate) fn has_outbox(&self) -> bool {
         self.catalog.outbox().is_some()
     }
 
-    /// Commits `ops` as `actor`, after [`crate::privileges`] has removed privileges that the actor may not
-    /// set, and notifies subscribers. A commit through another door than a mount returns only when every
-    /// mount shows it, except a mount whose kernel does not respond.
+    /// Commits `ops` as `actor` and notifies subscribers. [`crate::privileges`] first strips any privileges
+    /// that the actor may not set. Unless the commit comes from a mount, the call returns only after the
+    /// change is visible in every mount whose kernel is responsive.
     ///
     /// # Errors
-    /// `Locked` if a lock or an open file prevents it; `Conflict` if an expectation does not hold; `NoSpace`,
-    /// or `Invalid` for a device, if a node would get too many extended attributes; the errors that each
-    /// [`Op`] names.
+    /// `Locked` if a lock or an open file blocks the change; `Conflict` if a precondition fails; `NoSpace` if
+    /// a node would exceed the extended attribute limits (a device gets `Invalid` instead); the errors
+    /// documented on each [`Op`].
     pub fn commit(
         &self,
         actor: &Actor,
@@ -104,24 +103,23 @@ impl Commits {
     ) -> Result<Committed> {
         let committed = match actor.op_id {
             Some(op_id) => self.commit_once(actor, op_id, expect, ops)?,
-            None => self
-                .held
-                .with_holders(expect, ops, |expect, ops| self.commit_checked(actor, None, expect, ops))?,
+            None => self.hosted.with_host_records(expect, ops, |expect, ops| {
+                self.commit_checked(actor, None, expect, ops)
+            })?,
         };
         if durability == Durability::Power {
             self.chunks.sync_to(committed.position)?;
         }
-        // The kernel may be waiting for this very request of its mount, so a mount must not wait for its
-        // kernel.
-        if actor.door != Door::Mount && !committed.changes.is_empty() {
+        // A mount must not wait for its kernel, because the kernel may be blocked on this very request.
+        if actor.frontend != Frontend::Mount && !committed.changes.is_empty() {
             self.subscribers.flush();
         }
         Ok(committed)
     }
 
-    /// Does the same as [`Commits::commit`], at most once for each `op_id` (the idempotency key). A repeated
-    /// call changes nothing and succeeds, even if a lock would refuse the change by then. The commit survives
-    /// a crash of this process; [`Commits::wait_durable`] makes any number of them durable.
+    /// Like [`Commits::commit`], but applies at most once per idempotency key `op_id`. A repeated call
+    /// succeeds without changing anything, even if a lock would now block the change. The commit survives a
+    /// process crash. Call [`Commits::wait_durable`] to make a batch of such commits durable.
     pub fn commit_once(
         &self,
         actor: &Actor,
@@ -129,11 +127,12 @@ impl Commits {
         expect: Vec<Expect>,
         ops: Vec<Op>,
     ) -> Result<Committed> {
-        if self.catalog.is_done(op_id)? {
+        if self.catalog.is_applied(op_id)? {
             Ok(Committed::default())
         } else {
-            self.held
-                .with_holders(expect, ops, |expect, ops| self.commit_checked(actor, Some(op_id), expect, ops))
+            self.hosted.with_host_records(expect, ops, |expect, ops| {
+                self.commit_checked(actor, Some(op_id), expect, ops)
+            })
         }
     }
 
@@ -144,12 +143,13 @@ impl Commits {
         Ok(())
     }
 
-    /// Commits a part of a copy or a restore, whose contents this server has already, or had.
+    /// Commits one batch of a copy or restore, which refers only to content that this server has or once had.
     pub(super) fn commit_copies(&self, actor: &Actor, ops: Vec<Op>) -> Result<Committed> {
-        self.held.with_holders_of_copies(ops, |expect, ops| self.commit_checked(actor, None, expect, ops))
+        self.hosted
+            .with_host_records_for_copies(ops, |expect, ops| self.commit_checked(actor, None, expect, ops))
     }
 
-    /// Commits operations that locks, privileges and limits permit, and notifies all mounts.
+    /// Checks `ops` against locks, privileges and limits, commits them, and notifies all mounts.
     fn commit_checked(
         &self,
         actor: &Actor,
@@ -158,36 +158,38 @@ impl Commits {
         ops: Vec<Op>,
     ) -> Result<Committed> {
         // Slow checks run before any lock is taken.
-        expect.extend(self.quota.expected_size(&ops)?);
+        expect.extend(self.quota.size_precondition(&ops)?);
         self.catalog.prepare(&ops)?;
         self.subscribers.expect_attrs(actor.mount, &ops);
         attribute_limit::check(&*self.catalog, actor, &ops)?;
         let restored = RestoredPrivileges::find(&*self.catalog, actor, &ops)?;
-        // A request for a lock waits until the commit is made, but not until it is durable.
+        // The permit blocks lock requests until the commit is applied. It is released before the commit
+        // becomes durable.
         let permit = self.locks.permit(actor, &ops)?;
-        expect.extend(permit.expected(actor));
-        let (turn, ops) = self.privileges.allow(actor, restored, ops)?;
-        let _pending = (actor.door != Door::Mount).then(|| self.subscribers.pending_notification());
-        let committed = self.apply(op_id, expect, self.authors.sign(actor, ops), Durability::Process)?;
-        drop((turn, permit));
+        expect.extend(permit.precondition(actor));
+        let (guard, ops) = self.privileges.filter_ops(actor, restored, ops)?;
+        let _pending = (actor.frontend != Frontend::Mount).then(|| self.subscribers.pending_notification());
+        let committed =
+            self.apply(op_id, expect, self.authors.append_author(actor, ops), Durability::Process)?;
+        drop((guard, permit));
         // Notify at once: the commit is already visible.
         self.notify_commit(actor, &committed.changes);
         Ok(committed)
     }
 
-    /// Lets a mirror store the state of its server, which has made all checks. `commit` gets the time of the
-    /// commit, and returns the changes of which subscribers are notified.
+    /// Lets a mirror apply state from its server, which has already done all checks. The callback `commit`
+    /// receives the commit time and returns the changes to announce to subscribers.
     pub fn store_server_state(
         &self,
         commit: impl FnOnce(Timestamp) -> Result<Vec<CatalogChange>>,
     ) -> Result<Vec<CatalogChange>> {
         let pending = self.horizon.begin(|| self.clock.now());
-        self.known_time.note_commit(pending.at());
+        self.known_time.record_commit(pending.at());
         commit(pending.at()).inspect(|changes| self.subscribers.notify(changes))
     }
 
-    /// Does the same as [`Commits::store_server_state`], and returns only when every mount shows the changes,
-    /// as [`Commits::commit`] does. A request of a mount must not call it.
+    /// Like [`Commits::store_server_state`], but waits until the changes are visible in every mount, as
+    /// [`Commits::commit`] does. Must not be called while handling a mount request.
     pub fn store_and_show_server_state(
         &self,
         commit: impl FnOnce(Timestamp) -> Result<Vec<CatalogChange>>,
@@ -201,7 +203,7 @@ impl Commits {
         Ok(changes)
     }
 
-    /// Commits without a lock check, for files that passed it when they were opened.
+    /// Commits without checking locks, for files whose locks were checked on open.
     pub(crate) fn commit_unchecked(
         &self,
         actor: &Actor,
@@ -209,62 +211,66 @@ impl Commits {
         ops: Vec<Op>,
         durability: Durability,
     ) -> Result<Committed> {
-        expect.extend(self.quota.expected_size(&ops)?);
+        expect.extend(self.quota.size_precondition(&ops)?);
         self.subscribers.expect_attrs(actor.mount, &ops);
-        let commit = |expect, ops| self.apply(None, expect, self.authors.sign(actor, ops), durability);
-        let committed = self.held.with_holders(expect, ops, commit)?;
+        let commit =
+            |expect, ops| self.apply(None, expect, self.authors.append_author(actor, ops), durability);
+        let committed = self.hosted.with_host_records(expect, ops, commit)?;
         self.notify_commit(actor, &committed.changes);
         Ok(committed)
     }
 
     fn notify_commit(&self, actor: &Actor, changes: &[CatalogChange]) {
-        self.subscribers.notify_commit(CommitEvent { door: actor.door, mount: actor.mount, changes });
+        self.subscribers.notify_commit(CommitEvent { frontend: actor.frontend, mount: actor.mount, changes });
     }
 
     fn apply(
         &self,
         op_id: Option<OpId>,
-        expect: Vec<Expect>,
+        preconditions: Vec<Expect>,
         ops: Vec<Op>,
         durability: Durability,
     ) -> Result<Committed> {
         let pending = self.horizon.begin(|| self.clock.now());
-        // First, because it must be durable once the commit is.
-        self.known_time.note_commit(pending.at());
-        self.quota.commit_within(&*self.catalog, Commit { at: pending.at(), op_id, expect, ops, durability })
+        // Record the time first, so that it is durable whenever the commit is.
+        self.known_time.record_commit(pending.at());
+        self.quota.commit_within_quota(
+            &*self.catalog,
+            Commit { at: pending.at(), op_id, preconditions, ops, durability },
+        )
     }
 
-    /// Pins all versions that are current now: none of them is purged before the result is dropped.
-    pub fn hold(&self) -> SnapshotPin {
-        self.horizon.hold(|| self.clock.now())
+    /// Pins all current versions, so that none of them is purged until the pin is dropped.
+    pub fn pin_snapshot(&self) -> SnapshotPin {
+        self.horizon.pin(|| self.clock.now())
     }
 
-    /// Returns `time`, or the earlier one from which on readers may still use versions.
-    pub(crate) fn unread_until(&self, time: Timestamp) -> Timestamp {
-        self.horizon.at_most(time)
+    /// Returns `time`, or the time of the oldest snapshot that a reader may still be using if that is
+    /// earlier.
+    pub(crate) fn cap_at_oldest_reader(&self, time: Timestamp) -> Timestamp {
+        self.horizon.cap(time)
     }
 
-    /// Waits until `actor` makes no other large copy.
+    /// Acquires the large-copy lock of `actor`, waiting for that user's other copy to finish.
     pub(super) fn lock_copies(&self, actor: &Actor) -> Result<KeyedLock<'_>> {
         self.copy_locks.lock(&actor.user)
     }
 
-    /// Undoes the copies and restores that failed and could not be undone then. A restored folder is in the
-    /// history again.
-    pub(crate) fn discard_failed(&self) {
-        let left = std::mem::take(&mut *self.hidden.lock());
-        left.into_iter().for_each(|folder| self.discard_hidden(folder));
+    /// Retries the rollback of failed copies and restores. A partly restored folder returns to the history.
+    pub(crate) fn retry_rollbacks(&self) {
+        let folders = std::mem::take(&mut *self.pending_rollbacks.lock());
+        folders.into_iter().for_each(|folder| self.discard_hidden(folder));
     }
 
-    /// Undoes a copy or a restore whose folder no door shows yet.
+    /// Rolls back a copy or restore whose folder is still hidden from all frontends.
     pub(super) fn discard_hidden(&self, folder: NodeId) {
         let ops = vec![Op::Discard { node: folder }];
         if let Err(error) = self.apply(None, Vec::new(), ops, Durability::Process)
-            // If the folder has its name, only what followed that commit has failed.
+            // If the folder is already visible, the final commit succeeded and only a later step failed.
             && !matches!(error.kind(), ErrorKind::Invalid | ErrorKind::NotFound)
         {
-            tracing::warn!(%error, node = folder.0, "failed copy or restore is hidden until the next purge");
-            self.hidden.lock().push(folder);
+            tracing::warn!(%error, node = folder.0, "could not roll back a failed copy or restore; it stays hidden until the next purge");
+            self.pending_rollbacks.lock().push(folder);
         }
     }
 }

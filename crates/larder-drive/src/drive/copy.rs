@@ -1,8 +1,8 @@
-//! Copies: new nodes that refer to the same chunks, without copying content.
+//! Copies files and folders by creating new nodes that reference the same chunks. No content is duplicated.
 
-use super::copied_from::TakenChunks;
-use super::hashes::store_hash;
-use super::steps::DraftFolder;
+use super::cross_project::SharedChunks;
+use super::draft_folder::DraftFolder;
+use super::hashes::store_hash_op;
 use crate::{Actor, Commits, Destination, Drive, KeyedLock, Tree, acl, is_within};
 use larder_core::{Error, Location, Node, NodeId, Result, existing, stop};
 use larder_store::catalog::{NewNode, Replace, Unlink, XattrMode};
@@ -18,47 +18,48 @@ pub enum CopyDepth {
     Infinity,
 }
 
-/// Makes one copy, and tries again if other commits interfere. A large folder is copied only once: the next
-/// attempt only gives the copy its name. Dropping the copier removes a copy without a name.
+/// Performs one copy, which the caller can retry if concurrent commits interfere. A large folder is copied
+/// only once, into a hidden draft, so a retry only has to publish that draft under its name. Dropping the
+/// copier removes an unpublished copy.
 pub struct Copier<'a> {
     tree: &'a Tree,
     commits: &'a Commits,
-    /// The tree that has the source.
-    from: &'a Tree,
-    /// For a source in another project: its drive, and the chunks of this one.
-    elsewhere: Option<(&'a Drive, &'a dyn ChunkStore)>,
+    /// The tree that contains the source.
+    source_tree: &'a Tree,
+    /// For a cross-project copy: the source drive and the destination's chunk store.
+    cross_project: Option<(&'a Drive, &'a dyn ChunkStore)>,
     actor: &'a Actor,
-    /// Copies get the access control lists of their sources, not those of their new folder.
+    /// If true, copies keep the ACLs of their sources instead of inheriting from the destination folder.
     keeps_acls: bool,
-    /// Copies belong to the owners of their sources, not to the actor.
+    /// If true, copies keep the owners of their sources instead of belonging to the actor.
     keeps_owners: bool,
-    /// Lists folders as of the time that is copied; `None` for the present.
-    past: Option<PastEntries<'a>>,
-    /// Decides before each commit whether the copy may go on; `None` if it always may.
-    permission: Option<&'a dyn Fn() -> Result<()>>,
-    /// A large copy without a name.
-    unfinished: Option<Copy<'a>>,
+    /// Lists folders as of an earlier time. `None` copies the current state.
+    past_entries: Option<PastEntries<'a>>,
+    /// Optional permission check that runs before each commit.
+    permission_check: Option<&'a dyn Fn() -> Result<()>>,
+    /// A large copy that has been built but not yet published.
+    unfinished: Option<CopyJob<'a>>,
 }
 
 /// The entries of a folder.
 type Entries<'a> = Box<dyn Iterator<Item = Result<DirEntry>> + 'a>;
-/// Lists a folder as it was.
+/// Lists the entries that a folder had at an earlier time.
 pub(crate) type PastEntries<'a> = Box<dyn Fn(NodeId) -> Entries<'a> + 'a>;
 
-/// The source, the place and the depth of a copy.
-type Request = (NodeId, Location, CopyDepth);
+/// The source, destination and depth of a copy.
+type CopyRequest = (NodeId, Location, CopyDepth);
 
 /// A copy in progress.
-struct Copy<'a> {
-    of: Request,
-    steps: DraftFolder<'a>,
-    /// The default access control list of the folder that gets the copy.
+struct CopyJob<'a> {
+    request: CopyRequest,
+    draft: DraftFolder<'a>,
+    /// The default ACL of the destination folder.
     default_acl: Option<Vec<u8>>,
-    /// Ids of sources without extended attributes. Looked up again for each commit.
-    bare: Range<u64>,
-    /// The chunks that another project has; `None` for a copy within a project.
-    taken: Option<TakenChunks<'a>>,
-    /// Held from the first commit on, until the copy is complete or removed.
+    /// A range of source ids known to have no extended attributes. Reset on each commit.
+    ids_without_xattrs: Range<u64>,
+    /// Chunks taken from the source project. `None` for a copy within a project.
+    shared_chunks: Option<SharedChunks<'a>>,
+    /// The user's large-copy lock, held from the first commit until the copy completes or is removed.
     lock: Option<KeyedLock<'a>>,
 }
 
@@ -68,14 +69,14 @@ impl Drive {
         self.copier_from(self, actor)
     }
 
-    /// Does the same for a source in `from`, which may be the drive of another project of the same server.
-    /// The actor must be allowed to read there.
+    /// Like [`Drive::copier`], for a source in `from`, which may be another project on the same server. The
+    /// actor must have read access to `from`.
     pub fn copier_from<'a>(&'a self, from: &'a Drive, actor: &'a Actor) -> Copier<'a> {
-        let elsewhere = (!self.is_same_project(from)).then(|| (from, self.chunks()));
-        Copier { from: from.tree(), elsewhere, ..Copier::new(self.tree(), self.commits(), actor) }
+        let cross_project = (!self.is_same_project(from)).then(|| (from, self.chunks()));
+        Copier { source_tree: from.tree(), cross_project, ..Copier::new(self.tree(), self.commits(), actor) }
     }
 
-    /// Does the same as [`Copier::copy`], in one attempt.
+    /// Runs [`Copier::copy`] once, without retrying.
     pub fn copy(
         &self,
         actor: &Actor,
@@ -87,35 +88,35 @@ impl Drive {
     }
 }
 
-impl Copy<'_> {
-    /// Commits the operations so far.
-    fn store(&mut self) -> Result<()> {
-        self.bare = 0..0;
-        self.record_chunks()?;
-        self.steps.store()?;
-        if let Some(taken) = &mut self.taken {
-            taken.release();
+impl CopyJob<'_> {
+    /// Commits the pending operations.
+    fn commit_batch(&mut self) -> Result<()> {
+        self.ids_without_xattrs = 0..0;
+        self.record_possession()?;
+        self.draft.commit_batch()?;
+        if let Some(shared_chunks) = &mut self.shared_chunks {
+            shared_chunks.release();
         }
         Ok(())
     }
 
-    /// Returns the names of a source's extended attributes. Most sources have none, so those with higher ids
-    /// are looked up with it.
-    fn xattrs_of(&mut self, source: NodeId, catalog: &dyn Catalog) -> Result<Vec<Vec<u8>>> {
-        if self.bare.contains(&source.0) {
+    /// Returns the names of a source's extended attributes. Most nodes have none, so the lookup also finds
+    /// the next node that has any, which saves the lookups for all ids in between.
+    fn xattr_names(&mut self, source: NodeId, catalog: &dyn Catalog) -> Result<Vec<Vec<u8>>> {
+        if self.ids_without_xattrs.contains(&source.0) {
             return Ok(Vec::new());
         }
         let next = catalog.first_xattrs_from(source)?;
         if next == Some(source) {
             return catalog.xattrs(source);
         }
-        self.bare = source.0..next.map_or(u64::MAX, |next| next.0);
+        self.ids_without_xattrs = source.0..next.map_or(u64::MAX, |next| next.0);
         Ok(Vec::new())
     }
 
-    /// Lets the next commit refer to chunks of another project.
-    fn record_chunks(&mut self) -> Result<()> {
-        self.taken.as_mut().map_or(Ok(()), TakenChunks::record)
+    /// Records possession of the source project's chunks, so that the next commit may reference them.
+    fn record_possession(&mut self) -> Result<()> {
+        self.shared_chunks.as_mut().map_or(Ok(()), SharedChunks::record_possession)
     }
 }
 
@@ -125,77 +126,81 @@ impl<'a> Copier<'a> {
         Self {
             tree,
             commits,
-            from: tree,
-            elsewhere: None,
+            source_tree: tree,
+            cross_project: None,
             actor,
             keeps_acls: false,
             keeps_owners: false,
-            past: None,
-            permission: None,
+            past_entries: None,
+            permission_check: None,
             unfinished: None,
         }
     }
 
-    /// Makes the copy one that restores its source: it has the same access control lists. On a server, it has
-    /// the same owner, too: another one might read what is private. A device cannot decide that. With
-    /// `past`, the copy of a folder has what the folder had then.
-    pub(crate) fn restoring(self, past: Option<PastEntries<'a>>) -> Self {
-        Self { keeps_acls: true, keeps_owners: !self.commits.are_queued(), past, ..self }
+    /// Turns the copy into a restore, which keeps the source's ACLs. On a server it also keeps the owner,
+    /// because a different owner might gain access to private data. A device cannot choose the owner. If
+    /// `past_entries` is given, folders are copied with their earlier contents.
+    pub(crate) fn for_restore(self, past_entries: Option<PastEntries<'a>>) -> Self {
+        Self { keeps_acls: true, keeps_owners: !self.commits.has_outbox(), past_entries, ..self }
     }
 
-    /// Calls `permission` before each commit. An error of it ends the copy, which then leaves nothing.
-    pub fn permitted_by(self, permission: &'a dyn Fn() -> Result<()>) -> Self {
-        Self { permission: Some(permission), ..self }
+    /// Calls `permission_check` before each commit. An error aborts the copy and leaves nothing behind.
+    pub fn with_permission_check(self, permission_check: &'a dyn Fn() -> Result<()>) -> Self {
+        Self { permission_check: Some(permission_check), ..self }
     }
 
     fn check_permission(&self) -> Result<()> {
-        self.permission.map_or(Ok(()), |permission| permission())
+        self.permission_check.map_or(Ok(()), |permission_check| permission_check())
     }
 
-    /// Copies `source` to `to` if its preconditions hold at the last commit. That one shows the copy as a
-    /// whole, and moves a replaced node to the history. The copy keeps modification times, permissions and
-    /// extended attributes, but no privileges, see [`crate::privileges`]. The actor becomes the owner. Access
-    /// control lists come from the default one of the new folder, as with cp(1).
+    /// Copies `source` to `to`, provided that the preconditions of `to` hold at the final commit. That commit
+    /// makes the whole copy visible atomically, and moves any replaced node to the history.
+    ///
+    /// The copy keeps modification times, permissions and extended attributes, but not privileges (see
+    /// [`crate::privileges`]). The actor becomes the owner. ACLs are inherited from the destination folder's
+    /// default ACL, as with cp(1).
     ///
     /// # Errors
-    /// `Exists` as [`Destination::replace`] demands; `Invalid` for a copy into itself, or over a folder that
-    /// holds the source; `NotFound` for a missing parent; `Conflict` if a precondition no longer holds, and
-    /// another attempt may succeed; `Locked`; `QuotaExceeded`; errors of [`Copier::permitted_by`].
+    /// `Exists` if [`Destination::replace`] forbids replacing the target; `Invalid` for a copy into itself or
+    /// over a folder that contains the source; `NotFound` for a missing parent; `Conflict` if a precondition
+    /// fails, in which case a retry may succeed; `Locked`; `QuotaExceeded`; errors from the callback passed
+    /// to [`Copier::with_permission_check`].
     pub fn copy(&mut self, source: NodeId, depth: CopyDepth, to: impl Into<Destination>) -> Result<Node> {
         let Destination { to, replace, mut expect } = to.into();
-        let _hold = self.elsewhere.map_or(self.commits, |(from, _)| from.commits()).hold();
-        let source = self.from.node(source)?;
-        let old = self.tree.catalog().lookup(to.0, &to.1).ok();
-        if self.elsewhere.is_none() {
-            self.check_apart(&source, to.0, old.as_ref())?;
+        let _pin =
+            self.cross_project.map_or(self.commits, |(source_tree, _)| source_tree.commits()).pin_snapshot();
+        let source = self.source_tree.node(source)?;
+        let replaced = self.tree.catalog().lookup(to.0, &to.1).ok();
+        if self.cross_project.is_none() {
+            self.check_no_overlap(&source, to.0, replaced.as_ref())?;
         }
-        if old.is_none() {
-            self.commits.quota().check_room(source.head().map_or(0, |head| head.allocated_bytes))?;
+        if replaced.is_none() {
+            self.commits.quota().check_room(source.manifest_root().map_or(0, |root| root.allocated_bytes))?;
         }
         let mut ops = Vec::new();
-        if let Some(old) = &old {
-            ops.push(removal(old, &to, replace)?);
-            // The last commit checks this again, when a large copy has been made.
-            self.commits.locks().check_ahead(self.actor, &ops)?;
+        if let Some(replaced) = &replaced {
+            ops.push(removal_op(replaced, &to, replace)?);
+            // Fail early, before making a large copy. The final commit checks again.
+            self.commits.locks().check_early(self.actor, &ops)?;
         }
-        expect.push(Expect::Name(to.0, to.1.clone(), old.map(|node| node.id)));
-        let of = (source.id, to.clone(), depth);
-        // An unfinished copy for another request is dropped first: the new one may wait for its lock.
-        let unfinished = self.unfinished.take().filter(|copy| copy.of == of);
-        let mut copy = unfinished.map_or_else(|| self.make(&source, of), Ok)?;
+        expect.push(Expect::Name(to.0, to.1.clone(), replaced.map(|node| node.id)));
+        let request = (source.id, to.clone(), depth);
+        // Drop an unfinished copy from a different request first, or the new copy could block on its lock.
+        let unfinished = self.unfinished.take().filter(|copy| copy.request == request);
+        let mut copy = unfinished.map_or_else(|| self.build(&source, request), Ok)?;
         self.check_permission()?;
-        if let Err(error) = copy.steps.publish(to, ops, expect) {
-            self.unfinished = Some(copy).filter(|copy| copy.steps.is_hidden());
+        if let Err(error) = copy.draft.publish(to, ops, expect) {
+            self.unfinished = Some(copy).filter(|copy| copy.draft.is_hidden());
             return Err(error);
         }
-        self.tree.node(copy.steps.top())
+        self.tree.node(copy.draft.root())
     }
 
-    /// Refuses a copy into the source itself, and one that replaces a folder that holds the source.
-    fn check_apart(&self, source: &Node, parent: NodeId, old: Option<&Node>) -> Result<()> {
+    /// Rejects copying a folder into itself, or over a folder that contains the source.
+    fn check_no_overlap(&self, source: &Node, parent: NodeId, replaced: Option<&Node>) -> Result<()> {
         let catalog = &**self.tree.catalog();
-        let overwrites_source = match old {
-            Some(old) => is_within(catalog, source.id, old.id)?,
+        let overwrites_source = match replaced {
+            Some(replaced) => is_within(catalog, source.id, replaced.id)?,
             None => false,
         };
         if overwrites_source || (source.is_folder() && is_within(catalog, parent, source.id)?) {
@@ -206,58 +211,60 @@ impl<'a> Copier<'a> {
         Ok(())
     }
 
-    fn make(&self, source: &Node, of: Request) -> Result<Copy<'a>> {
-        let top = self.tree.catalog().new_id()?;
-        let to = of.1.clone();
-        let depth = of.2;
-        let default_acl = acl::default_of(&**self.tree.catalog(), to.0)?;
-        let steps = DraftFolder::new(self.commits, self.actor, top);
-        let taken = self.elsewhere.map(|(from, chunks)| TakenChunks::new(from, chunks));
-        let mut copy = Copy { of, steps, default_acl, bare: 0..0, taken, lock: None };
-        self.add(&mut copy, source, top, to)?;
+    fn build(&self, source: &Node, request: CopyRequest) -> Result<CopyJob<'a>> {
+        let root = self.tree.catalog().new_id()?;
+        let to = request.1.clone();
+        let depth = request.2;
+        let default_acl = acl::default_acl(&**self.tree.catalog(), to.0)?;
+        let draft = DraftFolder::new(self.commits, self.actor, root);
+        let shared_chunks =
+            self.cross_project.map(|(source_folder, chunks)| SharedChunks::new(source_folder, chunks));
+        let mut copy =
+            CopyJob { request, draft, default_acl, ids_without_xattrs: 0..0, shared_chunks, lock: None };
+        self.add_node(&mut copy, source, root, to)?;
         let is_deep = depth == CopyDepth::Infinity && source.is_folder();
-        let mut folders = Vec::from_iter(is_deep.then_some((source.id, top)));
-        while let Some((from, to)) = folders.pop() {
-            for entry in self.entries(from) {
+        let mut folders = Vec::from_iter(is_deep.then_some((source.id, root)));
+        while let Some((source_folder, to)) = folders.pop() {
+            for entry in self.entries(source_folder) {
                 let entry = entry?;
-                if copy.steps.is_full() {
+                if copy.draft.is_full() {
                     if copy.lock.is_none() {
                         copy.lock = Some(self.commits.lock_copies(self.actor)?);
                     }
                     self.check_permission()?;
-                    copy.store()?;
+                    copy.commit_batch()?;
                 }
                 let id = self.tree.catalog().new_id()?;
-                self.add(&mut copy, &entry.node, id, (to, entry.name))?;
+                self.add_node(&mut copy, &entry.node, id, (to, entry.name))?;
                 folders.extend(entry.node.is_folder().then_some((entry.node.id, id)));
             }
         }
-        copy.record_chunks()?;
+        copy.record_possession()?;
         Ok(copy)
     }
 
     /// Returns the entries of a folder to copy.
     fn entries(&self, folder: NodeId) -> Entries<'a> {
-        match &self.past {
-            None => Box::new(self.from.entries(folder)),
-            Some(past) => past(folder),
+        match &self.past_entries {
+            None => Box::new(self.source_tree.entries(folder)),
+            Some(past_entries) => past_entries(folder),
         }
     }
 
     /// Adds the operations that copy one node, without its members, as node `id`.
-    fn add(&self, copy: &mut Copy<'_>, source: &Node, id: NodeId, to: Location) -> Result<()> {
+    fn add_node(&self, copy: &mut CopyJob<'_>, source: &Node, id: NodeId, to: Location) -> Result<()> {
         stop::step()?;
-        if let Some(taken) = &mut copy.taken {
-            taken.add(source)?;
+        if let Some(shared_chunks) = &mut copy.shared_chunks {
+            shared_chunks.add(source)?;
         }
-        let catalog = &**self.from.catalog();
+        let catalog = &**self.source_tree.catalog();
         let mut xattrs = Vec::new();
-        for name in copy.xattrs_of(source.id, catalog)? {
-            // It may have been removed since it was listed.
+        for name in copy.xattr_names(source.id, catalog)? {
+            // The attribute may have been removed since it was listed.
             xattrs.extend(existing(catalog.xattr(source.id, &name))?.map(|value| (name, value)));
         }
-        let actor = (self.actor.uid, self.actor.gid);
-        let (uid, gid) = if self.keeps_owners { (source.uid, source.gid) } else { actor };
+        let actor_ids = (self.actor.uid, self.actor.gid);
+        let (uid, gid) = if self.keeps_owners { (source.uid, source.gid) } else { actor_ids };
         let node = NewNode {
             id,
             kind: source.kind,
@@ -272,31 +279,32 @@ impl<'a> Copier<'a> {
             let (parent, name) = to;
             vec![Op::Create { parent, name, node: Box::new(node) }]
         } else {
-            // Nodes that are copied into a new folder inherit the same list.
-            acl::creation_of_copy(copy.default_acl.as_deref(), to, node, &mut xattrs)?
+            // Every node in the copy inherits the same default ACL.
+            acl::create_ops_for_copy(copy.default_acl.as_deref(), to, node, &mut xattrs)?
         };
-        creation.into_iter().for_each(|op| copy.steps.push(op));
+        creation.into_iter().for_each(|op| copy.draft.push(op));
         for (name, value) in xattrs {
-            copy.steps.push(Op::SetXattr { node: id, name, value: Some(value), mode: XattrMode::Any });
+            copy.draft.push(Op::SetXattr { node: id, name, value: Some(value), mode: XattrMode::Any });
         }
-        // Within a project, copies share the hash of their content.
-        if let Some((from, _)) = self.elsewhere
-            && let Some(head) = source.head()
-            && let Some(hash) = from.hashes().verified(head)?
+        // Within a project the stored content hash is already shared, so only cross-project copies need it
+        // stored.
+        if let Some((source_tree, _)) = self.cross_project
+            && let Some(root) = source.manifest_root()
+            && let Some(hash) = source_tree.hashes().verified(root)?
         {
-            store_hash(head, hash).into_iter().for_each(|op| copy.steps.push(op));
+            store_hash_op(root, hash).into_iter().for_each(|op| copy.draft.push(op));
         }
         Ok(())
     }
 }
 
-/// Returns the operation that removes `old`, which the copy replaces.
-fn removal(old: &Node, (parent, name): &Location, replace: Replace) -> Result<Op> {
-    let what = match replace {
+/// Returns the operation that removes `replaced`, which the copy replaces.
+fn removal_op(replaced: &Node, (parent, name): &Location, replace: Replace) -> Result<Op> {
+    let mode = match replace {
         Replace::Nothing => return Err(Error::exists(format!("{name} already exists"))),
         Replace::Tree => Unlink::Tree,
-        Replace::Posix if old.is_folder() => Unlink::EmptyFolder,
+        Replace::Posix if replaced.is_folder() => Unlink::EmptyFolder,
         Replace::Posix => Unlink::File,
     };
-    Ok(Op::Unlink { parent: *parent, name: name.clone(), what })
+    Ok(Op::Unlink { parent: *parent, name: name.clone(), mode })
 }

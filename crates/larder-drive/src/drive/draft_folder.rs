@@ -1,38 +1,38 @@
-//! Fills a folder in several commits, so that others never wait long for one. No door shows the folder before
-//! the last commit.
+//! Builds a large folder over several commits, so that no single commit blocks others for long. The folder
+//! stays hidden from all frontends until the final commit.
 
 use crate::{Actor, Commits};
 use larder_core::{Location, NodeId, Result};
 use larder_store::{Durability, Expect, Op};
 
-/// The most operations in one commit. Other commits wait for each one.
-const STEP_OPS: usize = 1000;
+/// Maximum number of operations per commit. Bounds how long other commits are blocked.
+const MAX_BATCH_OPS: usize = 1000;
 
-/// A folder that is created or restored with its contents, in one commit if they are few. Dropping this
-/// without [`DraftFolder::publish`] undoes the commits that were made.
+/// A folder that is being created or restored together with its contents. A small folder needs only one
+/// commit. Dropping this value without calling [`DraftFolder::publish`] rolls back all its commits.
 pub(crate) struct DraftFolder<'a> {
     commits: &'a Commits,
     actor: &'a Actor,
     /// The folder. The first operation creates or restores it.
-    top: NodeId,
+    root: NodeId,
     /// The operations that are not committed yet.
     ops: Vec<Op>,
-    /// A part was committed, and `top` is a draft.
+    /// True once a batch has been committed, which leaves `root` as a draft.
     is_hidden: bool,
 }
 
 impl<'a> DraftFolder<'a> {
-    /// Starts with the folder `top`.
-    pub(crate) fn new(commits: &'a Commits, actor: &'a Actor, top: NodeId) -> Self {
-        Self { commits, actor, top, ops: Vec::new(), is_hidden: false }
+    /// Creates an empty batch of operations for building the folder `root`.
+    pub(crate) fn new(commits: &'a Commits, actor: &'a Actor, root: NodeId) -> Self {
+        Self { commits, actor, root, ops: Vec::new(), is_hidden: false }
     }
 
-    /// Returns the folder.
-    pub(crate) fn top(&self) -> NodeId {
-        self.top
+    /// Returns the id of the folder.
+    pub(crate) fn root(&self) -> NodeId {
+        self.root
     }
 
-    /// Returns true if a part was committed and is hidden.
+    /// Returns true if some batches have been committed and the folder is still hidden.
     pub(crate) fn is_hidden(&self) -> bool {
         self.is_hidden
     }
@@ -42,53 +42,59 @@ impl<'a> DraftFolder<'a> {
         self.ops.push(op);
     }
 
-    /// Returns true if the operations should be committed before others are added. A device commits all at
-    /// once: it queues its changes for the server, which does not have drafts.
+    /// Returns true if the pending operations should be committed before more are added. A device always uses
+    /// a single commit, because it queues its changes for the server, which does not see its drafts.
     pub(crate) fn is_full(&self) -> bool {
-        self.ops.len() >= STEP_OPS && !self.commits.are_queued()
+        self.ops.len() >= MAX_BATCH_OPS && !self.commits.has_outbox()
     }
 
-    /// Commits the operations so far, where no door shows their effect. If this fails, all that was committed
-    /// is undone.
+    /// Commits the pending operations while keeping the folder hidden. On failure, rolls back all earlier
+    /// commits.
     ///
     /// # Errors
-    /// The errors of the operations; `Locked`.
-    pub(crate) fn store(&mut self) -> Result<()> {
+    /// Errors from the operations; `Locked`.
+    pub(crate) fn commit_batch(&mut self) -> Result<()> {
         match self.ops.first_mut() {
             None => return Ok(()),
             Some(_) if self.is_hidden => {}
             Some(Op::Create { node, .. }) => node.draft = true,
-            Some(_) => self.ops.push(Op::Conceal { node: self.top }),
+            Some(_) => self.ops.push(Op::Conceal { node: self.root }),
         }
-        let stored = self.commits.commit_copies(self.actor, std::mem::take(&mut self.ops));
-        if stored.is_err() {
+        let result = self.commits.commit_copies(self.actor, std::mem::take(&mut self.ops));
+        if result.is_err() {
             self.discard();
         }
-        stored?;
+        result?;
         self.is_hidden = true;
         Ok(())
     }
 
     fn discard(&mut self) {
         if std::mem::take(&mut self.is_hidden) {
-            self.commits.discard_hidden(self.top);
+            self.commits.discard_hidden(self.root);
         }
     }
 
-    /// Commits the rest, after `before` and if `expect` holds. The folder appears as `to` with its contents.
-    /// If this fails and the folder is still hidden, it can be repeated.
+    /// If the preconditions in `expect` hold, commits the operations in `leading_ops` and then the remaining
+    /// operations, which makes the folder visible at `to`. After a failure, the call can be retried if the
+    /// folder is still hidden.
     ///
     /// # Errors
-    /// `Exists` if the name is taken; `Conflict` if an expectation does not hold; the errors of
-    /// [`DraftFolder::store`].
-    pub(crate) fn publish(&mut self, to: Location, mut before: Vec<Op>, expect: Vec<Expect>) -> Result<()> {
+    /// `Exists` if the name is taken; `Conflict` if a precondition fails; errors from
+    /// [`DraftFolder::commit_batch`].
+    pub(crate) fn publish(
+        &mut self,
+        to: Location,
+        mut leading_ops: Vec<Op>,
+        expect: Vec<Expect>,
+    ) -> Result<()> {
         if self.is_hidden {
-            self.store()?;
-            before.push(Op::Link { node: self.top, parent: to.0, name: to.1 });
+            self.commit_batch()?;
+            leading_ops.push(Op::Link { node: self.root, parent: to.0, name: to.1 });
         } else {
-            before.append(&mut self.ops);
+            leading_ops.append(&mut self.ops);
         }
-        self.commits.commit(self.actor, expect, before, Durability::Power)?;
+        self.commits.commit(self.actor, expect, leading_ops, Durability::Power)?;
         self.is_hidden = false;
         Ok(())
     }

@@ -1,98 +1,99 @@
-//! The files and folders that users have marked as favourites. Each user has marks of their own. They change
-//! neither the file nor what others see of it.
+//! Per-user favorite files and folders. Marking a favorite does not modify the node and is invisible to other
+//! users.
 //!
-//! The key of a mark in [`RawTable::Favourites`] is the name of the user, a zero, and the id of the node.
+//! Keys in [`RawTable::Favorites`] consist of the user name, a zero byte and the node id.
 
 use crate::{Clock, is_in_tree};
 use larder_core::{Error, NodeId, Result};
 use larder_store::catalog::RawTable;
 use larder_store::{Catalog, Commit, Durability, Op};
 
-/// The most favourites of a user in a project. Clients show them in a single list.
-const FAVOURITES_MAX: usize = 1000;
+/// Maximum number of favorites per user and project. Clients show them in a single list.
+const MAX_FAVORITES: usize = 1000;
 
-/// The favourites of all users in a project.
-pub struct Favourites<'a> {
+/// The favorites of all users in a project.
+pub struct Favorites<'a> {
     pub(super) catalog: &'a dyn Catalog,
     pub(super) clock: &'a Clock,
 }
 
-impl Favourites<'_> {
-    /// Returns the nodes that `user` has marked, by their ids: at most 1,000. Some may be deleted since.
+impl Favorites<'_> {
+    /// Returns the ids of the favorites of `user` in ascending order, at most 1,000. Some of the nodes may
+    /// have been deleted.
     pub fn list(&self, user: &str) -> Result<Vec<NodeId>> {
-        let start = keys_of(user);
-        let marks =
-            self.catalog.records_page(RawTable::Favourites, Some(start.as_slice()), FAVOURITES_MAX)?;
-        let ids = marks.iter().map_while(|(key, _)| key.strip_prefix(&start[..])?.first_chunk());
+        let prefix = key_prefix(user);
+        let favorites =
+            self.catalog.records_page(RawTable::Favorites, Some(prefix.as_slice()), MAX_FAVORITES)?;
+        let ids = favorites.iter().map_while(|(key, _)| key.strip_prefix(&prefix[..])?.first_chunk());
         Ok(ids.map(|id| NodeId(u64::from_be_bytes(*id))).collect())
     }
 
-    /// Returns true if `user` has marked the node.
-    pub fn has(&self, user: &str, node: NodeId) -> Result<bool> {
-        Ok(self.catalog.record(RawTable::Favourites, &key(user, node))?.is_some())
+    /// Returns true if `node` is a favorite of `user`.
+    pub fn contains(&self, user: &str, node: NodeId) -> Result<bool> {
+        Ok(self.catalog.record(RawTable::Favorites, &key(user, node))?.is_some())
     }
 
-    /// Returns the operations that mark a node for `user`, or remove the mark.
+    /// Returns the operations that add `node` to, or remove it from, the favorites of `user`.
     ///
     /// # Errors
-    /// `Denied` beyond 1,000 favourites; errors of the catalog.
-    pub fn ops(&self, user: &str, node: NodeId, is_favourite: bool) -> Result<Vec<Op>> {
-        if self.has(user, node)? == is_favourite {
+    /// `Denied` if the user would exceed 1,000 favorites; catalog errors.
+    pub fn set_ops(&self, user: &str, node: NodeId, is_favorite: bool) -> Result<Vec<Op>> {
+        if self.contains(user, node)? == is_favorite {
             return Ok(Vec::new());
         }
-        let mut ops = vec![mark(user, node, is_favourite)];
-        if !is_favourite {
+        let mut ops = vec![set_favorite_op(user, node, is_favorite)];
+        if !is_favorite {
             return Ok(ops);
         }
         let others = self.list(user)?;
-        if others.len() >= FAVOURITES_MAX {
-            // Deleted ones make room.
+        if others.len() >= MAX_FAVORITES {
+            // Make room by dropping favorites whose nodes have been deleted.
             for other in others {
                 if !is_in_tree(self.catalog, other)? {
-                    ops.push(mark(user, other, false));
+                    ops.push(set_favorite_op(user, other, false));
                 }
             }
             if ops.len() == 1 {
-                let what =
-                    format!("{user} has {FAVOURITES_MAX} favourites in this project: remove one first");
-                return Err(Error::denied(what));
+                let message =
+                    format!("{user} already has {MAX_FAVORITES} favorites in this project: remove one first");
+                return Err(Error::denied(message));
             }
         }
         Ok(ops)
     }
 
-    /// Removes all marks of a user who has left the project.
-    pub fn forget(&self, user: &str) -> Result<()> {
+    /// Removes all favorites of a user who has left the project.
+    pub fn remove_all(&self, user: &str) -> Result<()> {
         loop {
-            let marks = self.list(user)?;
-            if marks.is_empty() {
+            let favorites = self.list(user)?;
+            if favorites.is_empty() {
                 return Ok(());
             }
-            let ops = marks.into_iter().map(|node| mark(user, node, false)).collect();
-            // Requests at the same time may have exceeded the limit, so there can be more.
+            let ops = favorites.into_iter().map(|node| set_favorite_op(user, node, false)).collect();
+            // Concurrent requests may have exceeded the limit, so there can be more than one page.
             self.catalog.commit(Commit::new(self.clock.now(), ops, Durability::Power))?;
         }
     }
 }
 
-/// Returns the beginning of the keys of a user, whose name contains no zero.
-fn keys_of(user: &str) -> Vec<u8> {
+/// Returns the key prefix for a user. User names never contain a zero byte.
+fn key_prefix(user: &str) -> Vec<u8> {
     [user.as_bytes(), &[0]].concat()
 }
 
 fn key(user: &str, node: NodeId) -> Vec<u8> {
-    [&keys_of(user)[..], &node.0.to_be_bytes()].concat()
+    [&key_prefix(user)[..], &node.0.to_be_bytes()].concat()
 }
 
-fn mark(user: &str, node: NodeId, is_favourite: bool) -> Op {
-    let value = is_favourite.then(Vec::new);
-    Op::SetRecord { table: RawTable::Favourites, key: key(user, node), value }
+fn set_favorite_op(user: &str, node: NodeId, is_favorite: bool) -> Op {
+    let value = is_favorite.then(Vec::new);
+    Op::SetRecord { table: RawTable::Favorites, key: key(user, node), value }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Actor, Door, Drive, DriveParts, DriveSettings};
+    use crate::{Actor, Drive, DriveDeps, DriveSettings, Frontend};
     use larder_core::{ErrorKind, Name, Timestamp};
     use larder_store::KvCatalog;
     use larder_store::catalog::Unlink;
@@ -100,40 +101,40 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn users_have_marks_of_their_own_and_deleted_files_make_room() {
+    fn limit_is_per_user_and_deleted_favorites_make_room() {
         let clock = Clock::manual(Timestamp(0));
         let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
         let random = |bytes: &mut [u8]| bytes.fill(7);
         let chunks = Arc::new(MemoryChunks::default());
-        let parts = DriveParts { chunks, catalog: Arc::new(catalog), clock, random };
-        let drive = Drive::open(parts, DriveSettings::default()).expect("the drive opens");
-        let actor = Actor::new(Door::Dav, 0, 0, "ann");
+        let deps = DriveDeps { chunks, catalog: Arc::new(catalog), clock, random };
+        let drive = Drive::open(deps, DriveSettings::default()).expect("the drive opens");
+        let actor = Actor::new(Frontend::Dav, 0, 0, "ann");
         let name = |number: usize| Name::new(number.to_string()).expect("the name is valid");
         let folder =
             |number| drive.make_folder(&actor, NodeId::ROOT, name(number), 0o755).expect("it is created").id;
-        let folders: Vec<NodeId> = (0..=FAVOURITES_MAX).map(folder).collect();
-        let mark = |user: &str, number: usize| {
-            let ops = drive.favourites().ops(user, folders[number], true)?;
+        let folders: Vec<NodeId> = (0..=MAX_FAVORITES).map(folder).collect();
+        let add_favorite = |user: &str, number: usize| {
+            let ops = drive.favorites().set_ops(user, folders[number], true)?;
             drive.commit(&actor, Vec::new(), ops, Durability::Process).map(drop)
         };
 
-        for number in 0..FAVOURITES_MAX {
-            mark("ann", number).expect("there is room");
+        for number in 0..MAX_FAVORITES {
+            add_favorite("ann", number).expect("there is room");
         }
-        let last = folders[FAVOURITES_MAX];
-        assert_eq!(mark("ann", FAVOURITES_MAX).map_err(|error| error.kind()), Err(ErrorKind::Denied));
-        mark("an", FAVOURITES_MAX).expect("another user has room");
+        let last = folders[MAX_FAVORITES];
+        assert_eq!(add_favorite("ann", MAX_FAVORITES).map_err(|error| error.kind()), Err(ErrorKind::Denied));
+        add_favorite("an", MAX_FAVORITES).expect("another user has room");
         drive.remove(&actor, NodeId::ROOT, &name(5), Unlink::Tree).expect("the folder is removed");
-        mark("ann", FAVOURITES_MAX).expect("there is room again");
-        assert!(drive.favourites().has("ann", last).expect("the mark is readable"));
-        assert!(!drive.favourites().has("ann", folders[5]).expect("the mark is readable"));
-        assert_eq!(drive.favourites().list("ann").expect("the marks are readable").len(), FAVOURITES_MAX);
+        add_favorite("ann", MAX_FAVORITES).expect("there is space again");
+        assert!(drive.favorites().contains("ann", last).expect("the mark is readable"));
+        assert!(!drive.favorites().contains("ann", folders[5]).expect("the mark is readable"));
+        assert_eq!(drive.favorites().list("ann").expect("the favorites are readable").len(), MAX_FAVORITES);
 
-        // As if two requests had taken the last place at the same time.
-        let ops = vec![super::mark("ann", folder(FAVOURITES_MAX + 1), true)];
-        drive.commit(&actor, Vec::new(), ops, Durability::Process).expect("the mark is stored");
-        drive.favourites().forget("ann").expect("the marks are removed");
-        assert_eq!(drive.favourites().list("ann").expect("the marks are readable"), []);
-        assert_eq!(drive.favourites().list("an").expect("the marks are readable"), [last]);
+        // Simulate two requests that took the last slot at the same time.
+        let ops = vec![super::set_favorite_op("ann", folder(MAX_FAVORITES + 1), true)];
+        drive.commit(&actor, Vec::new(), ops, Durability::Process).expect("the favorite is stored");
+        drive.favorites().remove_all("ann").expect("the marks are removed");
+        assert_eq!(drive.favorites().list("ann").expect("the favorites are readable"), []);
+        assert_eq!(drive.favorites().list("an").expect("the favorites are readable"), [last]);
     }
 }

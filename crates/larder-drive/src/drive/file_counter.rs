@@ -1,5 +1,5 @@
-//! Counts files in the background, so that no reader waits for it. `quota` plans a count when only an upper
-//! bound is known. A write that needs the exact number counts by itself.
+//! Computes a project's exact usage in the background, so that readers never wait for it. `quota` schedules a
+//! count when only an upper bound is known. A write that needs the exact number counts synchronously.
 
 use crate::{Stoppable, Worker};
 use larder_core::Stop;
@@ -8,55 +8,55 @@ use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
-/// Counts the files of one project after another. The drives of a server share it.
+/// Counts the files of one project at a time. Shared by all drives of a server.
 #[derive(Default)]
 pub(super) struct FileCounter {
-    planned: Arc<PlannedCounts>,
-    /// Started by the first count; `None` if that failed.
-    worker: OnceLock<Option<Worker<PlannedCounts>>>,
+    queue: Arc<CountQueue>,
+    /// Started on first use. `None` if the thread failed to start.
+    worker: OnceLock<Option<Worker<CountQueue>>>,
 }
 
 #[derive(Default)]
-struct PlannedCounts {
-    /// The catalogs of projects, each at most once. The files of the first one are being counted.
+struct CountQueue {
+    /// Queued catalogs, without duplicates. The first is currently being counted.
     catalogs: Mutex<VecDeque<Arc<dyn Catalog>>>,
     changed: Condvar,
     stop: Stop,
 }
 
 impl FileCounter {
-    /// Counts the files in `catalog` soon. Does nothing if that is planned already.
-    pub(super) fn plan(&self, catalog: &Arc<dyn Catalog>) {
-        if self.worker.get_or_init(|| PlannedCounts::start(&self.planned)).is_none() {
+    /// Queues a count of the files in `catalog`, unless it is already queued.
+    pub(super) fn schedule(&self, catalog: &Arc<dyn Catalog>) {
+        if self.worker.get_or_init(|| CountQueue::start(&self.queue)).is_none() {
             return;
         }
-        let mut catalogs = self.planned.catalogs.lock();
-        if !catalogs.iter().any(|planned| Arc::ptr_eq(planned, catalog)) {
+        let mut catalogs = self.queue.catalogs.lock();
+        if !catalogs.iter().any(|queued| Arc::ptr_eq(queued, catalog)) {
             catalogs.push_back(catalog.clone());
-            self.planned.changed.notify_all();
+            self.queue.changed.notify_all();
         }
     }
 }
 
-impl PlannedCounts {
-    fn start(planned: &Arc<Self>) -> Option<Worker<Self>> {
-        let worker = Worker::spawn("larder-count", planned, Self::run);
+impl CountQueue {
+    fn start(queue: &Arc<Self>) -> Option<Worker<Self>> {
+        let worker = Worker::spawn("larder-count", queue, Self::run);
         if let Err(error) = &worker {
-            tracing::warn!(%error, "starting the thread that counts files failed");
+            tracing::warn!(%error, "failed to start the file counting thread");
         }
         worker.ok()
     }
 
     fn run(&self) {
         while let Some(catalog) = self.next() {
-            if let Err(error) = self.stop.during(|| catalog.used_bytes()) {
-                tracing::debug!(%error, "files not counted");
+            if let Err(error) = self.stop.scope(|| catalog.used_bytes()) {
+                tracing::debug!(%error, "failed to count files");
             }
             self.catalogs.lock().pop_front();
         }
     }
 
-    /// Waits for the next catalog. Returns `None` once the thread has to end.
+    /// Waits for the next catalog. Returns `None` when the thread should exit.
     fn next(&self) -> Option<Arc<dyn Catalog>> {
         let mut catalogs = self.catalogs.lock();
         self.changed.wait_while(&mut catalogs, |catalogs| catalogs.is_empty() && !self.stop.is_set());
@@ -64,9 +64,9 @@ impl PlannedCounts {
     }
 }
 
-impl Stoppable for PlannedCounts {
+impl Stoppable for CountQueue {
     fn stop(&self) {
-        // Locked, so that the thread is either before its look at the flag or waits.
+        // Hold the lock so that the thread cannot miss the wakeup between checking the flag and waiting.
         let _catalogs = self.catalogs.lock();
         self.stop.set();
         self.changed.notify_all();

@@ -1,19 +1,19 @@
-//! A drive, and the services that it hands out. `services` makes them, and gives each the parts that it
-//! needs.
+//! The drive and the services that it exposes. `services` constructs them and wires up their dependencies.
 //!
-//! Only committed versions exist here: [`mount`](crate::mount) has the changes of open files. Whether a user
-//! may open the drive is decided before, in `larder-team`.
+//! This layer deals only with committed versions. Uncommitted changes to open files live in
+//! [`mount`](crate::mount). Access to the drive is authorized earlier, in `larder-services`.
 
 mod attribute_limit;
 pub(crate) mod changes;
 pub(crate) mod commits;
 pub(crate) mod content;
-mod copied_from;
 pub(crate) mod copy;
-pub(crate) mod favourites;
+mod cross_project;
+pub(crate) mod draft_folder;
+pub(crate) mod favorites;
 mod file_counter;
 pub(crate) mod hashes;
-pub(crate) mod held;
+pub(crate) mod hosted;
 mod local_state;
 pub(crate) mod purge;
 pub(crate) mod quota;
@@ -23,7 +23,6 @@ pub(crate) mod search;
 pub(crate) mod services;
 mod shared_time;
 pub(crate) mod sorted;
-pub(crate) mod steps;
+pub(crate) mod temp_file;
 pub(crate) mod tree;
-pub(crate) mod unnamed_file;
 pub(crate) mod upload;

@@ -1,4 +1,5 @@
-//! Reads one committed version of a file. Chunks that are not on this device come from `fetch`.
+//! Reads one committed version of a file. Chunks that are not stored locally are fetched by the `fetch`
+//! module.
 
 use super::content::read_extent;
 use crate::fetch::{Chunks, PAGE_BYTES, ReadContext};
@@ -17,36 +18,36 @@ pub struct FileReader {
     drive: Arc<Drive>,
     node: Node,
     size_bytes: u64,
-    /// For a long file: the manifest pages on the way to the position that was read last.
-    trail: Mutex<ManifestCursor>,
-    _hold: SnapshotPin,
+    /// For large files, caches the manifest pages leading to the most recently read offset.
+    cursor: Mutex<ManifestCursor>,
+    _pin: SnapshotPin,
 }
 
-/// The most chunks in one prefetch: 8 MiB of the smallest ones.
-const AHEAD_MAX: usize = 128;
-/// The number of bytes that have to arrive from a device before a reader gets them: as many as a door sends
-/// at once.
-const NEXT_BYTES: u64 = 1 << 20;
+/// Maximum number of chunks per prefetch (8 MiB at the minimum chunk size).
+const MAX_PREFETCH_CHUNKS: usize = 128;
+/// The number of bytes that must arrive from a device before the reader is woken. Equals the amount that a
+/// frontend sends to its client at once.
+const WAKE_BYTES: u64 = 1 << 20;
 
 impl Drive {
     /// Creates a reader for the version that `node` describes. Reads nothing yet.
     ///
     /// # Errors
-    /// `IsADirectory` or `Invalid` if the node is not a file; `Corrupt` if its head is inconsistent.
+    /// `IsADirectory` or `Invalid` if the node is not a file; `Corrupt` if its manifest root is inconsistent.
     pub fn reader(self: &Arc<Self>, node: &Node) -> Result<FileReader> {
         // Pin before the manifest is read, so that none of it can be purged from here on.
-        let hold = self.commits().hold();
-        let head = node.head().ok_or_else(|| {
+        let pin = self.commits().pin_snapshot();
+        let root = node.manifest_root().ok_or_else(|| {
             let kind = if node.is_folder() { ErrorKind::IsADirectory } else { ErrorKind::Invalid };
             Error::new(kind, format!("node {} is not a file", node.id))
         })?;
-        let trail = Mutex::new(ManifestCursor::new(head)?);
+        let cursor = Mutex::new(ManifestCursor::new(root)?);
         Ok(FileReader {
             drive: self.clone(),
             node: node.clone(),
-            size_bytes: head.size_bytes,
-            trail,
-            _hold: hold,
+            size_bytes: root.size_bytes,
+            cursor,
+            _pin: pin,
         })
     }
 }
@@ -62,41 +63,41 @@ impl FileReader {
         &self.node
     }
 
-    /// Returns the extent that holds byte `offset`, reading the manifest pages on the way there; `None` at or
-    /// after the end of the file.
+    /// Returns the extent that holds byte `offset`, reading any manifest pages that are needed to find it.
+    /// Returns `None` at or after the end of the file.
     pub fn extent(&self, offset: u64) -> Result<Option<LocatedExtent>> {
-        let page = |id: &ChunkId| self.drive.contents().chunk(self.node.id, id).map(Some);
-        Ok(self.trail.lock().locate(offset, page)?.map(ManifestEntry::located))
+        let load_page = |id: &ChunkId| self.drive.contents().chunk(self.node.id, id).map(Some);
+        Ok(self.cursor.lock().locate(offset, load_page)?.map(ManifestEntry::located))
     }
 
-    /// Does the same as [`FileReader::extent`], but returns `None` instead of waiting.
+    /// Like [`FileReader::extent`], but returns `None` instead of blocking.
     fn try_extent(&self, offset: u64) -> Option<LocatedExtent> {
-        match self.trail.try_lock()?.locate(offset, |id: &ChunkId| Ok(self.drive.contents().try_chunk(id))) {
+        match self.cursor.try_lock()?.locate(offset, |id: &ChunkId| Ok(self.drive.contents().try_chunk(id))) {
             Ok(Some(ManifestEntry::Extent(located))) => Some(located),
             _ => None,
         }
     }
 
-    /// Appends the bytes of `part`, a part of chunk `id` of this version.
+    /// Appends a fragment of chunk `id` of this version to the buffer.
     ///
     /// # Errors
     /// Same as [`FileReader::read`].
-    pub(crate) fn part(&self, id: &ChunkId, part: Fragment, into: &mut Vec<u8>) -> Result<()> {
-        append_part(id, &self.drive.contents().chunk(self.node.id, id)?, part, into)
+    pub(crate) fn read_fragment(&self, id: &ChunkId, part: Fragment, buffer: &mut Vec<u8>) -> Result<()> {
+        append_fragment(id, &self.drive.contents().chunk(self.node.id, id)?, part, buffer)
     }
 
-    /// Returns bytes from `offset` on: at least one and at most `max_bytes`, but not past the end of a chunk.
-    /// Empty only at the end of the file. No bytes are copied.
+    /// Reads between 1 and `max_bytes` bytes at `offset` without copying, stopping at a chunk boundary. The
+    /// result is empty only at the end of the file.
     ///
     /// # Errors
-    /// `Corrupt` if the stored bytes differ from the written ones.
+    /// `Corrupt` if the stored data is damaged.
     pub fn read(&self, offset: u64, max_bytes: usize) -> Result<Bytes> {
         let Some(located) = self.extent(offset)? else { return Ok(Bytes::new()) };
-        let body = |id: &ChunkId, _| self.drive.contents().chunk(self.node.id, id).map(Some);
-        Ok(read_extent(located, offset, max_bytes as u64, body)?.unwrap_or_default())
+        let load_chunk = |id: &ChunkId, _| self.drive.contents().chunk(self.node.id, id).map(Some);
+        Ok(read_extent(located, offset, max_bytes as u64, load_chunk)?.unwrap_or_default())
     }
 
-    /// Does the same as [`FileReader::read`], but returns `None` instead of waiting.
+    /// Like [`FileReader::read`], but returns `None` instead of blocking.
     pub fn try_read(&self, offset: u64, max_bytes: usize) -> Option<Bytes> {
         if offset >= self.size_bytes {
             return Some(Bytes::new());
@@ -107,28 +108,28 @@ impl FileReader {
         .ok()?
     }
 
-    /// Does the same as [`FileReader::read`] for a caller that reads on to `end`. Chunks that it takes whole
-    /// are not cached, so that their memory, still in the processor's caches, is reused for the next one.
+    /// Like [`FileReader::read`], for a caller that reads sequentially up to `end`. Fully consumed chunks
+    /// bypass the cache, so their memory can be reused while it is still hot in the CPU caches.
     ///
     /// # Errors
     /// Same as [`FileReader::read`].
     pub fn stream(&self, offset: u64, end: u64) -> Result<Bytes> {
-        let body = |id: &ChunkId, whole| {
-            if whole {
-                self.drive.contents().chunk_once(self.node.id, id).map(Some)
+        let load_chunk = |id: &ChunkId, needs_whole_chunk| {
+            if needs_whole_chunk {
+                self.drive.contents().chunk_uncached(self.node.id, id).map(Some)
             } else {
                 self.drive.contents().chunk(self.node.id, id).map(Some)
             }
         };
         let Some(located) = self.extent(offset)? else { return Ok(Bytes::new()) };
-        Ok(read_extent(located, offset, end.saturating_sub(offset), body)?.unwrap_or_default())
+        Ok(read_extent(located, offset, end.saturating_sub(offset), load_chunk)?.unwrap_or_default())
     }
 
-    /// Does the same as [`FileReader::stream`], but returns `None` instead of waiting.
+    /// Like [`FileReader::stream`], but returns `None` instead of blocking.
     pub fn try_stream(&self, offset: u64, end: u64) -> Option<Bytes> {
-        let body = |id: &ChunkId, whole| {
-            if whole {
-                Ok(self.drive.contents().try_chunk_once(id))
+        let load_chunk = |id: &ChunkId, needs_whole_chunk| {
+            if needs_whole_chunk {
+                Ok(self.drive.contents().try_chunk_uncached(id))
             } else {
                 Ok(self.drive.contents().try_chunk(id))
             }
@@ -136,67 +137,72 @@ impl FileReader {
         if offset >= self.size_bytes {
             return Some(Bytes::new());
         }
-        read_extent(self.try_extent(offset)?, offset, end.saturating_sub(offset), body).ok()?
+        read_extent(self.try_extent(offset)?, offset, end.saturating_sub(offset), load_chunk).ok()?
     }
 
-    /// Fetches the next bytes of `range` if only a device or the copy has them, and then calls `then`, so
-    /// that no thread waits. Returns false, and does not call `then`, if they can be read at once, or if a
-    /// read will report why not.
-    pub fn fetch_next(&self, range: Range<u64>, then: impl FnOnce(Result<()>) + Send + 'static) -> bool {
-        if !self.drive.held().may_fetch() {
+    /// Fetches the start of `range` from a device or the backup without blocking a thread, then calls
+    /// `on_done`. Returns false without calling `on_done` if the bytes are already readable, or if a read
+    /// would report an error itself.
+    pub fn fetch_next(&self, range: Range<u64>, on_done: impl FnOnce(Result<()>) + Send + 'static) -> bool {
+        if !self.drive.hosted().may_fetch() {
             return false;
         }
-        let mut listed: Vec<ChunkId> = Vec::new();
-        let mut needed = 0;
-        let mut at = range.start;
-        while at < range.end
-            && listed.len() < AHEAD_MAX
-            && let Ok(Some(LocatedExtent { start, extent })) = self.extent(at)
+        let mut ids: Vec<ChunkId> = Vec::new();
+        let mut needed_count = 0;
+        let mut offset = range.start;
+        while offset < range.end
+            && ids.len() < MAX_PREFETCH_CHUNKS
+            && let Ok(Some(LocatedExtent { start, extent })) = self.extent(offset)
         {
             if !extent.id.is_hole() {
-                listed.push(extent.id);
+                ids.push(extent.id);
             }
-            if at < range.start + NEXT_BYTES {
-                needed = listed.len();
+            if offset < range.start + WAKE_BYTES {
+                needed_count = ids.len();
             }
-            at = start + extent.len_bytes;
+            offset = start + extent.len_bytes;
         }
-        let (next, soon) = listed.split_at(needed);
-        self.drive.held().fetch_missing(self.node.id, next, soon, then)
+        let (next, upcoming) = ids.split_at(needed_count);
+        self.drive.hosted().fetch_missing(self.node.id, next, upcoming, on_done)
     }
 
-    /// Reads or fetches the chunks of `range` in the background, up to the first manifest page that is not in
-    /// memory. The call itself takes up to a millisecond for 8 MiB.
+    /// Loads the chunks of `range` in the background, up to the first manifest page that is not in memory.
+    /// The call itself takes up to a millisecond for 8 MiB.
     pub fn prefetch(&self, range: Range<u64>) {
-        let mut soon = Chunks::new();
-        let mut at = range.start;
-        while at < range.end && soon.len() < AHEAD_MAX {
-            let page = |id: &ChunkId| Ok(self.drive.contents().try_chunk(id));
-            let Ok(Some(listed)) = self.trail.lock().locate(at, page) else { break };
-            let Extent { id, len_bytes } = listed.located().extent;
-            let is_page = matches!(listed, ManifestEntry::Page(_));
-            if !id.is_hole() && soon.iter().all(|(other, _)| *other != id) {
+        let mut upcoming = Chunks::new();
+        let mut offset = range.start;
+        while offset < range.end && upcoming.len() < MAX_PREFETCH_CHUNKS {
+            let load_page = |id: &ChunkId| Ok(self.drive.contents().try_chunk(id));
+            let Ok(Some(entry)) = self.cursor.lock().locate(offset, load_page) else { break };
+            let Extent { id, len_bytes } = entry.located().extent;
+            let is_page = matches!(entry, ManifestEntry::Page(_));
+            if !id.is_hole() && upcoming.iter().all(|(other, _)| *other != id) {
                 let bytes = if is_page { PAGE_BYTES } else { u32::try_from(len_bytes).unwrap_or(u32::MAX) };
-                soon.push((id, bytes));
+                upcoming.push((id, bytes));
             }
             if is_page {
                 break;
             }
-            at = listed.located().start + len_bytes;
+            offset = entry.located().start + len_bytes;
         }
-        self.drive.contents().read_ahead(self.node.id, soon, ReadContext::default());
+        self.drive.contents().read_ahead(self.node.id, upcoming, ReadContext::default());
     }
 }
 
-/// Appends the bytes of `part`, a part of chunk `id`, which has this body.
+/// Appends a fragment of chunk `id`, whose data is `body`, to the buffer.
 ///
 /// # Errors
-/// `Corrupt` if the chunk has another length than its extent.
-pub(super) fn append_part(id: &ChunkId, body: &[u8], part: Fragment, into: &mut Vec<u8>) -> Result<()> {
-    let BackingStore::Chunk { skip, whole, .. } = part.backing else { return Ok(()) };
-    if body.len() != whole as usize {
-        return Err(Error::corrupt(format!("chunk {id} differs in length from its extent")));
+/// `Corrupt` if the chunk's length differs from its extent's.
+pub(super) fn append_fragment(
+    id: &ChunkId,
+    body: &[u8],
+    fragment: Fragment,
+    buffer: &mut Vec<u8>,
+) -> Result<()> {
+    let BackingStore::Chunk { skip, chunk_len, .. } = fragment.backing else { return Ok(()) };
+    if body.len() != chunk_len as usize {
+        return Err(Error::corrupt(format!("the length of chunk {id} does not match its extent")));
     }
-    into.extend_from_slice(&body[skip as usize..skip as usize + part.len as usize]);
+    buffer.extend_from_slice(&body[skip as usize..skip as usize + fragment.len as usize]);
     Ok(())
 }

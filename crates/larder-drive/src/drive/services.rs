@@ -1,21 +1,22 @@
-//! Opens a drive: makes its services, and hands them out. No other file sees the fields of a drive.
+//! Opens a drive, constructs its services and provides accessors for them. The fields of `Drive` are private
+//! to this file.
 //!
-//! State has three ranges. All projects of a server share `ServerState`. All views of a project, which the
-//! rules of devices filter, share `Project`. A view has only the services of its own that show or change
-//! names.
+//! State has three scopes. `ServerState` is shared by all projects of a server. `ProjectState` is shared by
+//! all views of a project, where a view is the drive filtered by a device's rules. Each view has its own
+//! instances of only those services that read or change names.
 
-use super::commits::CommitParts;
+use super::commits::CommitDeps;
 use super::file_counter::FileCounter;
-use super::hashes::ContentHashes;
+use super::hashes::BackgroundHasher;
 use super::shared_time::SharedTime;
-use super::sorted::SortedFolders;
+use super::sorted::FolderIndexCache;
 use crate::actor::Authors;
 use crate::cache::Caches;
 use crate::components::jitter;
-use crate::names::NameMemory;
+use crate::names::SearchMemory;
 use crate::{
-    Actor, Clock, Commits, Contents, DriveParts, DriveSettings, Favourites, Fetch, FilesInUse,
-    FilteredCatalog, Hashes, HeldContents, KeyedLocks, Listing, Locks, Placements, Quota, Retention,
+    Actor, Clock, Commits, Contents, DriveDeps, DriveSettings, Favorites, Fetcher, FilesInUse,
+    FilteredCatalog, Hashes, HostedContents, KeyedLocks, Listing, Locks, Placements, Quota, Retention,
     RulesUpdate, Search, SharedQuota, Subscribers, Tree, UnsavedFiles,
 };
 use larder_core::{DrivePath, Name, Node, NodeId, Result, Timestamp};
@@ -27,7 +28,7 @@ use std::sync::Arc;
 pub struct ProjectSettings {
     /// Retention of replaced and deleted versions, in nanoseconds.
     pub history_ns: i64,
-    /// The quota that it shares with other projects.
+    /// The quota that the project shares with other projects.
     pub shared_quota: Option<Arc<dyn SharedQuota>>,
 }
 
@@ -38,31 +39,31 @@ struct ServerState {
     copy_locks: Arc<KeyedLocks>,
     known_time: Arc<SharedTime>,
     file_counter: Arc<FileCounter>,
-    sorted: Arc<SortedFolders>,
-    hashes: Arc<ContentHashes>,
-    name_memory: Arc<NameMemory>,
+    folder_indexes: Arc<FolderIndexCache>,
+    background_hasher: Arc<BackgroundHasher>,
+    search_memory: Arc<SearchMemory>,
 }
 
 impl ServerState {
-    fn new(parts: &DriveParts, settings: &DriveSettings) -> Result<Self> {
+    fn new(deps: &DriveDeps, settings: &DriveSettings) -> Result<Self> {
         Ok(Self {
             caches: Arc::new(Caches::new(settings.chunk_cache_bytes)),
             copy_locks: Arc::default(),
-            known_time: Arc::new(SharedTime::load(parts, settings.history_ns)?),
+            known_time: Arc::new(SharedTime::load(deps, settings.history_ns)?),
             file_counter: Arc::default(),
-            sorted: Arc::default(),
-            hashes: Arc::default(),
-            name_memory: Arc::default(),
+            folder_indexes: Arc::default(),
+            background_hasher: Arc::default(),
+            search_memory: Arc::default(),
         })
     }
 }
 
-/// What all views of a project share.
-struct Project {
-    parts: DriveParts,
+/// The state that all views of a project share.
+struct ProjectState {
+    deps: DriveDeps,
     settings: DriveSettings,
     server: ServerState,
-    busy: Arc<FilesInUse>,
+    files_in_use: Arc<FilesInUse>,
     unsaved: UnsavedFiles,
     quota: Arc<Quota>,
     contents: Contents,
@@ -70,20 +71,20 @@ struct Project {
     retention: Retention,
 }
 
-/// How a project is tied to others.
-enum Ties {
-    /// It has all its content, and may share a quota with other projects of its server.
+/// Whether a drive runs on a server or on a device.
+enum DriveRole {
+    /// The drive stores its own content, and may share a quota with other projects on its server.
     Server(Option<Arc<dyn SharedQuota>>),
-    /// It fetches from a server, and shows what the rules of its device allow.
-    Device(Fetch, Arc<Placements>),
+    /// The drive fetches content from a server, and shows only what the device's rules allow.
+    Device(Fetcher, Arc<Placements>),
 }
 
-/// A drive. Every door works through it, and through the services that it hands out.
+/// A project's file tree and its services. Every frontend accesses files through a `Drive`.
 ///
 /// # Examples
 /// ```rust
 /// use larder_core::{DrivePath, Name, NodeId};
-/// use larder_drive::{Actor, Clock, Door, Drive, DriveParts, DriveSettings, WriteTarget};
+/// use larder_drive::{Actor, Clock, Frontend, Drive, DriveDeps, DriveSettings, WriteTarget};
 /// use larder_store::KvCatalog;
 /// use larder_store::memory::{MemoryChunks, MemoryKv};
 /// use std::sync::Arc;
@@ -91,21 +92,21 @@ enum Ties {
 /// let clock = Clock::system();
 /// let catalog = Arc::new(KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0))?);
 /// let random = |bytes: &mut [u8]| bytes.fill(7); // a real program needs random bytes
-/// let parts = DriveParts { chunks: Arc::new(MemoryChunks::default()), catalog, clock, random };
+/// let parts = DriveDeps { chunks: Arc::new(MemoryChunks::default()), catalog, clock, random };
 /// let drive = Drive::open(parts, DriveSettings::default())?;
 ///
 /// let mut upload = drive.upload();
 /// upload.write(b"milk, bread")?;
 /// let name = Name::new("shopping.txt")?;
 /// let target = WriteTarget { parent: NodeId::ROOT, name, expect: Vec::new(), mtime: None, mode: 0o644 };
-/// upload.finish(&Actor::new(Door::Dav, 1000, 1000, "anna"), target)?;
+/// upload.finish(&Actor::new(Frontend::Dav, 1000, 1000, "anna"), target)?;
 ///
 /// let node = drive.resolve(&DrivePath::parse("/shopping.txt")?)?;
 /// assert_eq!(drive.reader(&node)?.read(0, usize::MAX)?, "milk, bread");
 /// # Ok::<(), larder_core::Error>(())
 /// ```
 pub struct Drive {
-    project: Arc<Project>,
+    project: Arc<ProjectState>,
     tree: Tree,
     commits: Commits,
     listing: Listing,
@@ -113,97 +114,123 @@ pub struct Drive {
 }
 
 impl Drive {
-    /// Opens a drive over `parts`.
-    pub fn open(parts: DriveParts, settings: DriveSettings) -> Result<Arc<Self>> {
-        Self::new(ServerState::new(&parts, &settings)?, parts, settings, Ties::Server(None))
+    /// Opens a drive over `deps`.
+    pub fn open(deps: DriveDeps, settings: DriveSettings) -> Result<Arc<Self>> {
+        Self::new(ServerState::new(&deps, &settings)?, deps, settings, DriveRole::Server(None))
     }
 
-    /// Opens a drive whose catalog may refer to chunks that its chunk store lacks; `fetch` fetches those. The
-    /// catalog in `parts` must be a [`FilteredCatalog`] that uses `placements`.
+    /// Opens a drive whose catalog may refer to chunks that its chunk store lacks; `fetcher` fetches those.
+    /// The catalog in `deps` must be a [`FilteredCatalog`] that uses `placements`.
     pub fn open_remote(
-        parts: DriveParts,
+        deps: DriveDeps,
         settings: DriveSettings,
-        fetch: Fetch,
+        fetcher: Fetcher,
         placements: Arc<Placements>,
     ) -> Result<Arc<Self>> {
-        Self::new(ServerState::new(&parts, &settings)?, parts, settings, Ties::Device(fetch, placements))
+        Self::new(ServerState::new(&deps, &settings)?, deps, settings, DriveRole::Device(fetcher, placements))
     }
 
-    /// Opens the drive of another project of the server whose first project this is. They share the cache of
-    /// chunks, known time, the locks of large copies, the limits of sorted folders, the turns in which hashes
-    /// are computed, and the memory for searches. Locks, files in use and subscribers belong to each project.
-    /// So a project must have only one drive: a second one would not know its files in use.
-    pub fn beside(&self, parts: DriveParts, settings: ProjectSettings) -> Result<Arc<Self>> {
+    /// Opens another project's drive on the same server. Call this on the drive of the server's first
+    /// project.
+    ///
+    /// The drives share the chunk cache, known time, large-copy locks, background hashing, and the memory
+    /// budgets for sorted listings and search. Locks, files in use and subscribers are per drive, so each
+    /// project must be opened only once. A second drive would not know which files are in use.
+    pub fn open_sibling(&self, deps: DriveDeps, settings: ProjectSettings) -> Result<Arc<Self>> {
         let ProjectSettings { history_ns, shared_quota } = settings;
         let settings = DriveSettings { history_ns, ..self.project.settings.clone() };
-        Self::new(self.project.server.clone(), parts, settings, Ties::Server(shared_quota))
+        Self::new(self.project.server.clone(), deps, settings, DriveRole::Server(shared_quota))
     }
 
-    fn new(server: ServerState, parts: DriveParts, settings: DriveSettings, ties: Ties) -> Result<Arc<Self>> {
-        let (shared_quota, from_server, placements) = match ties {
-            Ties::Server(shared_quota) => (shared_quota, None, None),
-            Ties::Device(fetch, placements) => (None, Some(fetch), Some(placements)),
+    fn new(
+        server: ServerState,
+        deps: DriveDeps,
+        settings: DriveSettings,
+        role: DriveRole,
+    ) -> Result<Arc<Self>> {
+        let (shared_quota, server_fetcher, placements) = match role {
+            DriveRole::Server(shared_quota) => (shared_quota, None, None),
+            DriveRole::Device(fetcher, placements) => (None, Some(fetcher), Some(placements)),
         };
-        let ServerState { caches, copy_locks, known_time, file_counter, sorted, hashes, name_memory } =
-            server.clone();
-        let DriveParts { catalog, chunks, clock, .. } = parts.clone();
-        Locks::load(&parts, known_time.compare(settings.history_ns).0)?;
-        let is_own = catalog.outbox().is_none();
-        if is_own {
-            hashes.note_opened(&parts);
+        let ServerState {
+            caches,
+            copy_locks,
+            known_time,
+            file_counter,
+            folder_indexes,
+            background_hasher,
+            search_memory,
+        } = server.clone();
+        let DriveDeps { catalog, chunks, clock, .. } = deps.clone();
+        Locks::load(&deps, known_time.compare(settings.history_ns).0)?;
+        let is_server = catalog.outbox().is_none();
+        if is_server {
+            background_hasher.register(&deps);
         }
         let tree = Tree::new(catalog.clone(), placements);
-        let busy = Arc::<FilesInUse>::default();
-        let quota = Arc::new(Quota::new(&parts, shared_quota, is_own.then_some(file_counter)));
-        let held = Arc::new(HeldContents::new(parts.clone()));
-        let others = CommitParts {
-            locks: Locks::new(parts.clone(), busy.clone()),
+        let files_in_use = Arc::<FilesInUse>::default();
+        let quota = Arc::new(Quota::new(&deps, shared_quota, is_server.then_some(file_counter)));
+        let hosted = Arc::new(HostedContents::new(deps.clone()));
+        let commit_deps = CommitDeps {
+            locks: Locks::new(deps.clone(), files_in_use.clone()),
             quota: quota.clone(),
-            held: held.clone(),
-            authors: Authors::new(settings.local_name, is_own),
+            hosted: hosted.clone(),
+            authors: Authors::new(settings.local_name, is_server),
             known_time: known_time.clone(),
             copy_locks,
         };
-        let commits = Commits::new(&parts, others);
-        let listing = Listing::new(tree.clone(), is_own.then(|| catalog.clone()), sorted);
-        let search = Search::new(tree.clone(), name_memory);
-        let hashes = Hashes::new(parts.clone(), held.clone(), hashes);
-        let contents = Contents { chunks, caches, tree: tree.clone(), from_server, held };
+        let commits = Commits::new(&deps, commit_deps);
+        let listing = Listing::new(tree.clone(), is_server.then(|| catalog.clone()), folder_indexes);
+        let search = Search::new(tree.clone(), search_memory);
+        let hashes = Hashes::new(deps.clone(), hosted.clone(), background_hasher);
+        let contents = Contents { chunks, caches, tree: tree.clone(), server_fetcher, hosted };
         let history_ns = settings.history_ns.into();
         let retention = Retention { catalog, clock, commits: commits.clone(), known_time, history_ns };
         let unsaved = UnsavedFiles::default();
-        let project = Project { parts, settings, server, busy, unsaved, quota, contents, hashes, retention };
+        let project = ProjectState {
+            deps,
+            settings,
+            server,
+            files_in_use,
+            unsaved,
+            quota,
+            contents,
+            hashes,
+            retention,
+        };
         Ok(Arc::new(Self { project: Arc::new(project), tree, commits, listing, search }))
     }
 
-    /// Returns this drive filtered by a device's rules: same locks, commits and content, but only the names
-    /// that the rules show. Only for a drive that has all its content.
+    /// Returns a view of this drive that shows only the names allowed by a device's rules. The view shares
+    /// locks, commits and content with this drive. Only valid for a drive that stores all its content
+    /// locally.
     pub fn filtered_by(&self, placements: Arc<Placements>) -> Arc<Self> {
-        self.view(FilteredCatalog::new(self.catalog_of_records(), placements.clone()), placements)
+        self.view(FilteredCatalog::new(self.shared_catalog(), placements.clone()), placements)
     }
 
-    /// Does the same for a single request. Each folder is matched against the rules once and assumed not to
-    /// move.
+    /// Like [`Drive::filtered_by`], for a single request. Each folder is matched against the rules once and
+    /// assumed not to move.
     pub fn filtered_for_request(&self, placements: Arc<Placements>) -> Arc<Self> {
-        self.view(FilteredCatalog::for_request(self.catalog_of_records(), placements.clone()), placements)
+        self.view(FilteredCatalog::for_request(self.shared_catalog(), placements.clone()), placements)
     }
 
-    /// Returns true if rules decide which names are shown. To create a name may then need a request to the
-    /// server, which may have a hidden node of that name.
+    /// Returns true if selective sync rules apply. Creating a name may then require a request to the server,
+    /// which may have a hidden node with that name.
     pub fn has_rules(&self) -> bool {
         self.placements().is_some_and(|placements| !placements.current().rules.is_empty())
     }
 
-    /// Begins an update of this device's rules. Waits for the present one, if there is one.
+    /// Starts an update of this device's rules, waiting for any update in progress to finish.
     ///
-    /// Request the rules from the server only after this call. Then an older answer never replaces a newer
-    /// one. Versions do not show which of two answers is older if the server was restored from a backup.
+    /// Request the rules from the server only after this call, so that an older response never overwrites a
+    /// newer one. Rule versions cannot be used for ordering, because the server may have been restored from a
+    /// backup.
     pub fn begin_rules_update(&self) -> RulesUpdate<'_> {
         let update = self.placements().map(|placements| placements.update());
         RulesUpdate { catalog: self.catalog(), clock: self.clock(), subscribers: self.subscribers(), update }
     }
 
-    /// Returns the view of this drive through a catalog that `placements` filter.
+    /// Returns a view of this drive that uses `catalog`, which is filtered by `placements`.
     fn view(&self, catalog: FilteredCatalog, placements: Arc<Placements>) -> Arc<Self> {
         let tree = Tree::new(Arc::new(catalog), Some(placements));
         Arc::new(Self {
@@ -225,54 +252,54 @@ impl Drive {
         &self.tree
     }
 
-    /// Returns the way to change them.
+    /// Returns the service that commits changes.
     pub fn commits(&self) -> &Commits {
         &self.commits
     }
 
-    /// Returns the WebDAV locks. They bind every door.
+    /// Returns the WebDAV locks, which apply to every frontend.
     pub fn locks(&self) -> &Locks {
         self.commits.locks()
     }
 
-    /// Returns those who learn of commits.
+    /// Returns the subscribers to commit notifications.
     pub fn subscribers(&self) -> &Subscribers {
         self.commits.subscribers()
     }
 
-    /// Returns the sorted pages of folders.
+    /// Returns the service for sorted, paginated folder listings.
     pub fn listing(&self) -> &Listing {
         &self.listing
     }
 
-    /// Returns the search for names and for recent files.
+    /// Returns the service for name search and recent files.
     pub fn search(&self) -> &Search {
         &self.search
     }
 
-    /// Returns the favourites of users.
-    pub fn favourites(&self) -> Favourites<'_> {
-        Favourites { catalog: self.catalog(), clock: self.clock() }
+    /// Returns the users' favorites.
+    pub fn favorites(&self) -> Favorites<'_> {
+        Favorites { catalog: self.catalog(), clock: self.clock() }
     }
 
-    /// Returns the end of the history, and the known time.
+    /// Returns the history retention service, which also tracks known time.
     pub fn retention(&self) -> &Retention {
         &self.project.retention
     }
 
-    /// Returns the space and its limits.
+    /// Returns the quota and usage service.
     pub fn quota(&self) -> &Arc<Quota> {
         &self.project.quota
     }
 
-    /// Returns the verified chunks of files.
+    /// Returns the service that reads verified chunks.
     pub fn contents(&self) -> &Contents {
         &self.project.contents
     }
 
-    /// Returns the contents that devices hold.
-    pub fn held(&self) -> &HeldContents {
-        &self.project.contents.held
+    /// Returns the project's device-hosted content.
+    pub fn hosted(&self) -> &HostedContents {
+        &self.project.contents.hosted
     }
 
     /// Returns the hashes of whole files.
@@ -280,14 +307,14 @@ impl Drive {
         &self.project.hashes
     }
 
-    /// Returns what fetches chunks from the server; `None` for a drive that mirrors no server.
-    pub fn fetching(&self) -> Option<&Fetch> {
-        self.project.contents.from_server.as_ref()
+    /// Returns the fetcher that downloads chunks from the server, or `None` if this drive is not a mirror.
+    pub fn fetcher(&self) -> Option<&Fetcher> {
+        self.project.contents.server_fetcher.as_ref()
     }
 
     /// Returns the files that mounts have open for writing or locked.
     pub fn files_in_use(&self) -> &FilesInUse {
-        &self.project.busy
+        &self.project.files_in_use
     }
 
     /// Returns the files whose written bytes could not be stored.
@@ -306,19 +333,20 @@ impl Drive {
         &**self.tree.catalog()
     }
 
-    /// Returns the catalog for versioned records only, which no door shows and no lock binds.
-    pub fn catalog_of_records(&self) -> Arc<dyn Catalog> {
+    /// Returns a shared handle to the catalog. Use it only for versioned records, which frontends do not
+    /// expose and locks do not cover.
+    pub fn shared_catalog(&self) -> Arc<dyn Catalog> {
         self.tree.catalog().clone()
     }
 
     /// Returns the chunk store. Reads should go through [`Drive::contents`] instead.
     pub fn chunks(&self) -> &dyn ChunkStore {
-        &*self.project.parts.chunks
+        &*self.project.deps.chunks
     }
 
     /// Returns the clock.
     pub fn clock(&self) -> &Clock {
-        &self.project.parts.clock
+        &self.project.deps.clock
     }
 
     /// Returns the current time.
@@ -326,9 +354,9 @@ impl Drive {
         self.clock().now()
     }
 
-    /// Returns the jitter of a retry, for [`larder_policy::Retry`].
+    /// Returns a random value to use as jitter for [`larder_policy::Retry`].
     pub fn jitter(&self) -> u32 {
-        jitter(self.project.parts.random)
+        jitter(self.project.deps.random)
     }
 
     /// Returns the options with which the drive was opened.
@@ -337,19 +365,19 @@ impl Drive {
     }
 
     /// Returns true if content and names may have to be requested from a server, which takes time.
-    pub fn fetches(&self) -> bool {
-        self.fetching().is_some()
+    pub fn is_remote(&self) -> bool {
+        self.fetcher().is_some()
     }
 
-    /// Stops fetching. Call it before mounts end: readers that wait for another machine get an error.
+    /// Stops fetching, so that readers waiting for a remote machine fail. Call this before unmounting.
     pub fn stop_fetching(&self) {
-        if let Some(fetch) = self.contents().fetch() {
-            fetch.end();
+        if let Some(fetcher) = self.contents().fetcher() {
+            fetcher.shut_down();
         }
     }
 }
 
-/// Short forms of the calls that nearly every request makes.
+/// Shortcuts for the calls that nearly every request makes.
 impl Drive {
     /// Calls [`Tree::node`].
     pub fn node(&self, id: NodeId) -> Result<Node> {

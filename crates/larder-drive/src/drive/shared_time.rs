@@ -3,9 +3,9 @@
 //!
 //! See `docs/decisions/0061-history-expires-by-uptime.md`.
 
-use crate::{Clock, DriveParts};
+use crate::{Clock, DriveDeps};
 use larder_core::{DAY_NS, HOUR_NS, Result, Timestamp};
-use larder_policy::known_time::{KnownTime, leap_max_ns};
+use larder_policy::known_time::{KnownTime, max_jump_ns};
 use larder_store::catalog::RawTable;
 use larder_store::catalog::record_keys::settings::{KNOWN_TIME, KNOWN_UPTIME};
 use larder_store::{Catalog, Commit, Durability, Op};
@@ -22,92 +22,98 @@ pub(crate) struct SharedTime {
     clock: Clock,
     /// The catalog of the first project.
     catalog: Arc<dyn Catalog>,
-    /// The most by which the clock may leap in one boot, by the history of the first project.
-    leap_max_ns: i64,
-    /// The part of [`KnownTime::leapt_ns`] that a user has confirmed as real time.
+    /// Maximum accepted clock jump per boot, derived from the first project's retention period.
+    jump_limit_ns: i64,
+    /// The part of [`KnownTime::jumped_ns`] that a user has confirmed as real time.
     confirmed_ns: AtomicI64,
 }
 
-/// What is stored.
+/// The persisted state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct TimeRecord {
-    known: KnownTime,
-    /// The known time of the newest commit that was made while the clock was behind.
-    behind: Timestamp,
+    known_time: KnownTime,
+    /// Known time of the most recent commit made while the clock was behind.
+    last_slow_commit: Timestamp,
 }
 
 impl SharedTime {
-    /// Loads the known time of the first project, which keeps its history for `history_ns`. Without a record,
-    /// it is the newest change; an empty drive has nothing to lose and accepts the clock.
-    pub(super) fn load(parts: &DriveParts, history_ns: i64) -> Result<Self> {
-        let DriveParts { catalog, clock, .. } = parts;
-        let state = match TimeRecord::read(&**catalog, clock)? {
+    /// Loads known time from the first project, whose retention period is `history_ns`. If no record exists,
+    /// starts from the time of the newest change. An empty drive has nothing to lose, so it trusts the clock.
+    pub(super) fn load(deps: &DriveDeps, history_ns: i64) -> Result<Self> {
+        let DriveDeps { catalog, clock, .. } = deps;
+        let state = match TimeRecord::load(&**catalog, clock)? {
             Some(stored) => stored,
             None => {
                 let is_empty = catalog.counts()?.nodes <= 1;
                 let at = if is_empty { clock.now() } else { catalog.newest_ctime()?.min(clock.now()) };
-                TimeRecord { known: KnownTime::new(at), behind: NEVER }
+                TimeRecord { known_time: KnownTime::new(at), last_slow_commit: NEVER }
             }
         };
         Ok(Self {
             state: Mutex::new(state),
             clock: clock.clone(),
             catalog: catalog.clone(),
-            leap_max_ns: leap_max_ns(history_ns),
+            jump_limit_ns: max_jump_ns(history_ns),
             confirmed_ns: AtomicI64::new(0),
         })
     }
 
-    /// Returns known time as of the last comparison.
-    pub(super) fn known(&self) -> Timestamp {
-        self.state.lock().known.at
+    /// Returns known time as of the last comparison with the clock.
+    pub(super) fn known_time(&self) -> Timestamp {
+        self.state.lock().known_time.at
     }
 
     /// Returns the known time of the newest commit that was made while the clock was behind.
-    pub(super) fn behind(&self) -> Timestamp {
-        self.state.lock().behind
+    pub(super) fn last_slow_commit(&self) -> Timestamp {
+        self.state.lock().last_slow_commit
     }
 
-    /// Compares the clock with known time. Returns the accepted time and, if the clock is far ahead of it, by
-    /// how much. A wrong clock costs a project that keeps its history for `history_ns` at most half of it.
+    /// Compares the clock with known time. Returns the accepted time (the current time, as far as the clock
+    /// is trusted) and, if the clock is far ahead, by how much. A wrong clock can shorten a retention period
+    /// of `history_ns` by at most half.
     pub(super) fn compare(&self, history_ns: i64) -> (Timestamp, Option<Duration>) {
-        let known = &mut self.state.lock().known;
+        let known_time = &mut self.state.lock().known_time;
         let now = self.clock.now();
-        let ahead_ns = known.advance(now, self.clock.uptime_ns(), self.leap_max_ns);
-        // The accepted leap may be too long for a project with a shorter history than the first one.
-        let leapt_ns = known.leapt_ns.min(self.leap_max_ns) - self.confirmed_ns.load(Ordering::Relaxed);
-        let excess_ns = leapt_ns.saturating_sub(leap_max_ns(history_ns)).max(0);
-        // Time servers correct smaller differences. They are not worth a warning.
+        let ahead_ns = known_time.advance(now, self.clock.uptime_ns(), self.jump_limit_ns);
+        // The accepted clock jump may be too large for a project whose retention period is shorter than the
+        // first project's.
+        let unconfirmed_jump_ns =
+            known_time.jumped_ns.min(self.jump_limit_ns) - self.confirmed_ns.load(Ordering::Relaxed);
+        let excess_ns = unconfirmed_jump_ns.saturating_sub(max_jump_ns(history_ns)).max(0);
+        // Time servers correct smaller differences, so those do not deserve a warning.
         let ahead = (ahead_ns > HOUR_NS).then(|| Duration::from_nanos(ahead_ns.unsigned_abs()));
-        (Timestamp(now.min(known.at).0.saturating_sub(excess_ns)), ahead)
+        (Timestamp(now.min(known_time.at).0.saturating_sub(excess_ns)), ahead)
     }
 
-    /// Accepts the clock, however far it is off, and stores that.
+    /// Trusts the clock, however far off it is, and persists the result.
     pub(super) fn accept_clock(&self) -> Result<()> {
         let mut state = self.state.lock();
-        state.known =
-            KnownTime { at: self.clock.now(), uptime_ns: Some(self.clock.uptime_ns()), ..state.known };
-        state.behind = state.behind.min(state.known.at);
-        self.confirmed_ns.store(state.known.leapt_ns, Ordering::Relaxed);
+        state.known_time =
+            KnownTime { at: self.clock.now(), uptime_ns: Some(self.clock.uptime_ns()), ..state.known_time };
+        state.last_slow_commit = state.last_slow_commit.min(state.known_time.at);
+        self.confirmed_ns.store(state.known_time.jumped_ns, Ordering::Relaxed);
         drop(state);
         self.store()
     }
 
-    /// Stores known time, unless the stored one is of this boot and less than an hour older.
-    pub(super) fn keep_hourly(&self) -> Result<()> {
-        // The next start in this boot must see that the clock was compared before.
-        let is_recent = TimeRecord::read(&*self.catalog, &self.clock)?.is_some_and(|stored| {
-            stored.known.uptime_ns.is_some() && self.known().0.saturating_sub(stored.known.at.0) < HOUR_NS
+    /// Stores known time, unless the stored value is from this boot and less than an hour old.
+    pub(super) fn store_if_stale(&self) -> Result<()> {
+        // The stored value must be from this boot, so that a process that restarts without a reboot sees that
+        // the clock has already been compared.
+        let is_recent = TimeRecord::load(&*self.catalog, &self.clock)?.is_some_and(|stored| {
+            stored.known_time.uptime_ns.is_some()
+                && self.known_time().0.saturating_sub(stored.known_time.at.0) < HOUR_NS
         });
         if is_recent { Ok(()) } else { self.store() }
     }
 
-    /// Stores known time if the time of a commit shows that the clock is far behind it, at most once an hour.
-    pub(super) fn note_commit(&self, at: Timestamp) {
-        let is_news = self.state.lock().committed(at, self.clock.uptime_ns());
-        if is_news && let Err(error) = self.store() {
-            // This process still knows it, and the next purge stores it.
-            tracing::warn!(%error, "recording that the clock is behind failed");
+    /// Records that the clock is far behind known time, if the commit time `at` shows this. Writes at most
+    /// once an hour.
+    pub(super) fn record_commit(&self, at: Timestamp) {
+        let is_new = self.state.lock().record_commit(at, self.clock.uptime_ns());
+        if is_new && let Err(error) = self.store() {
+            // The value remains in memory, and the next purge stores it.
+            tracing::warn!(%error, "failed to record that the clock is behind");
         }
     }
 
@@ -115,7 +121,7 @@ impl SharedTime {
     pub(super) fn store(&self) -> Result<()> {
         let state = *self.state.lock();
         let mut ops = Vec::new();
-        for (key, value) in [KNOWN_TIME, KNOWN_UPTIME].into_iter().zip(state.encode(self.clock.boot())) {
+        for (key, value) in [KNOWN_TIME, KNOWN_UPTIME].into_iter().zip(state.encode(self.clock.boot_id())) {
             if self.catalog.record(RawTable::Settings, key)? != value {
                 ops.push(Op::SetRecord { table: RawTable::Settings, key: key.to_vec(), value });
             }
@@ -124,48 +130,51 @@ impl SharedTime {
             return Ok(());
         }
         let at = self.clock.now();
-        let commit = Commit { at, op_id: None, expect: Vec::new(), ops, durability: Durability::Process };
+        let commit =
+            Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Process };
         self.catalog.commit(commit).map(drop)
     }
 }
 
 impl TimeRecord {
-    fn read(catalog: &dyn Catalog, clock: &Clock) -> Result<Option<Self>> {
+    fn load(catalog: &dyn Catalog, clock: &Clock) -> Result<Option<Self>> {
         let [time, uptime] = [KNOWN_TIME, KNOWN_UPTIME].map(|key| catalog.record(RawTable::Settings, key));
-        Ok(Self::decode([time?, uptime?], clock.boot()))
+        Ok(Self::decode([time?, uptime?], clock.boot_id()))
     }
 
-    /// Registers a commit at this time. Returns true if the record has to be stored.
-    fn committed(&mut self, at: Timestamp, uptime_ns: i64) -> bool {
-        let time = self.known.by_uptime(uptime_ns);
-        let is_news = time.0.saturating_sub(at.0) > DAY_NS && time.0.saturating_sub(self.behind.0) >= HOUR_NS;
-        if is_news {
-            self.behind = time;
+    /// Registers a commit made at time `at`. Returns true if the record has changed and has to be stored.
+    fn record_commit(&mut self, at: Timestamp, uptime_ns: i64) -> bool {
+        let time = self.known_time.advanced_by_uptime(uptime_ns);
+        let is_new =
+            time.0.saturating_sub(at.0) > DAY_NS && time.0.saturating_sub(self.last_slow_commit.0) >= HOUR_NS;
+        if is_new {
+            self.last_slow_commit = time;
         }
-        is_news
+        is_new
     }
 
     /// Returns the values of [`KNOWN_TIME`] and [`KNOWN_UPTIME`].
-    fn encode(&self, boot: Option<String>) -> [Option<Vec<u8>>; 2] {
-        let KnownTime { at, uptime_ns, leapt_ns } = self.known;
-        let uptime = uptime_ns.zip(boot).map(|(uptime_ns, boot)| {
-            [[at.0, uptime_ns, leapt_ns].map(i64::to_be_bytes).as_flattened(), boot.as_bytes()].concat()
+    fn encode(&self, boot_id: Option<String>) -> [Option<Vec<u8>>; 2] {
+        let KnownTime { at, uptime_ns, jumped_ns } = self.known_time;
+        let uptime = uptime_ns.zip(boot_id).map(|(uptime_ns, boot_id)| {
+            [[at.0, uptime_ns, jumped_ns].map(i64::to_be_bytes).as_flattened(), boot_id.as_bytes()].concat()
         });
-        [Some([at.0, self.behind.0].map(i64::to_be_bytes).concat()), uptime]
+        [Some([at.0, self.last_slow_commit.0].map(i64::to_be_bytes).concat()), uptime]
     }
 
-    /// Reads these values. The uptime counts only if it belongs to the same time, and to this boot.
-    fn decode([time, uptime]: [Option<Vec<u8>>; 2], boot: Option<String>) -> Option<Self> {
-        let [at, behind] = numbers(&time?)?.map(Timestamp);
-        let of_boot =
-            uptime.zip(boot).and_then(|(uptime, boot)| numbers(uptime.strip_suffix(boot.as_bytes())?));
-        let known = match of_boot {
-            Some([of, uptime_ns, leapt_ns]) if of == at.0 => {
-                KnownTime { at, uptime_ns: Some(uptime_ns), leapt_ns }
+    /// Decodes both records. The uptime is used only if it matches the stored time and the current boot.
+    fn decode([time, uptime]: [Option<Vec<u8>>; 2], boot_id: Option<String>) -> Option<Self> {
+        let [at, last_slow_commit] = numbers(&time?)?.map(Timestamp);
+        let same_boot = uptime
+            .zip(boot_id)
+            .and_then(|(uptime, boot_id)| numbers(uptime.strip_suffix(boot_id.as_bytes())?));
+        let known_time = match same_boot {
+            Some([stored_at, uptime_ns, jumped_ns]) if stored_at == at.0 => {
+                KnownTime { at, uptime_ns: Some(uptime_ns), jumped_ns }
             }
             _ => KnownTime::new(at),
         };
-        Some(Self { known, behind })
+        Some(Self { known_time, last_slow_commit })
     }
 }
 
@@ -179,17 +188,21 @@ fn numbers<const N: usize>(bytes: &[u8]) -> Option<[i64; N]> {
 mod tests {
     use super::*;
 
-    const KNOWN: KnownTime = KnownTime { at: Timestamp(10 * DAY_NS), uptime_ns: Some(5), leapt_ns: 7 };
+    const KNOWN: KnownTime = KnownTime { at: Timestamp(10 * DAY_NS), uptime_ns: Some(5), jumped_ns: 7 };
 
     #[test]
     fn commits_while_the_clock_is_behind_are_recorded_hourly() {
-        let mut record = TimeRecord { known: KNOWN, behind: NEVER };
-        let mut noted = |at: i64, uptime: i64| record.committed(Timestamp(at), uptime);
-        assert!(!noted(10 * DAY_NS, 5) && !noted(9 * DAY_NS, 5) && !noted(400 * DAY_NS, 5));
-        assert!(noted(8 * DAY_NS, 6));
-        assert!(!noted(-8 * DAY_NS, 7) && !noted(-8 * DAY_NS, HOUR_NS));
-        assert!(noted(8 * DAY_NS, HOUR_NS + 6));
-        assert_eq!(record.behind, Timestamp(10 * DAY_NS + HOUR_NS + 1));
+        let mut record = TimeRecord { known_time: KNOWN, last_slow_commit: NEVER };
+        let mut record_commit = |at: i64, uptime: i64| record.record_commit(Timestamp(at), uptime);
+        assert!(
+            !record_commit(10 * DAY_NS, 5)
+                && !record_commit(9 * DAY_NS, 5)
+                && !record_commit(400 * DAY_NS, 5)
+        );
+        assert!(record_commit(8 * DAY_NS, 6));
+        assert!(!record_commit(-8 * DAY_NS, 7) && !record_commit(-8 * DAY_NS, HOUR_NS));
+        assert!(record_commit(8 * DAY_NS, HOUR_NS + 6));
+        assert_eq!(record.last_slow_commit, Timestamp(10 * DAY_NS + HOUR_NS + 1));
     }
 
     #[test]
@@ -197,15 +210,19 @@ mod tests {
         let bytes = |numbers: &[i64]| numbers.iter().flat_map(|n| n.to_be_bytes()).collect::<Vec<u8>>();
         let time = bytes(&[10 * DAY_NS, 3]);
         let uptime = |at_ns| [bytes(&[at_ns, 5, 7]), b"a".to_vec()].concat();
-        let record = TimeRecord { known: KNOWN, behind: Timestamp(3) };
+        let record = TimeRecord { known_time: KNOWN, last_slow_commit: Timestamp(3) };
         assert_eq!(record.encode(Some("a".into())), [Some(time.clone()), Some(uptime(10 * DAY_NS))]);
-        let read =
-            |uptime, boot: &str| TimeRecord::decode([Some(time.clone()), Some(uptime)], Some(boot.into()));
+        let read = |uptime, boot_id: &str| {
+            TimeRecord::decode([Some(time.clone()), Some(uptime)], Some(boot_id.into()))
+        };
         assert_eq!(read(uptime(10 * DAY_NS), "a"), Some(record));
-        for (uptime, boot) in
+        for (uptime, boot_id) in
             [(uptime(10 * DAY_NS), "b"), (uptime(12 * DAY_NS), "a"), (b"short".to_vec(), "")]
         {
-            assert_eq!(read(uptime, boot), Some(TimeRecord { known: KnownTime::new(KNOWN.at), ..record }));
+            assert_eq!(
+                read(uptime, boot_id),
+                Some(TimeRecord { known_time: KnownTime::new(KNOWN.at), ..record })
+            );
         }
         assert_eq!(TimeRecord::decode([Some(b"short".to_vec()), None], None), None);
     }

@@ -1,5 +1,5 @@
-//! Files without a name in the staging folder, for bytes that no restart needs. The system deletes such a
-//! file when it is closed, also after a crash.
+//! Anonymous temporary files in the staging folder, for data that need not survive a restart. The kernel
+//! deletes such a file when it is closed, even after a crash.
 
 use crate::DriveSettings;
 use larder_core::{Error, Result};
@@ -10,18 +10,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The folder for such files; `None` for anonymous memory.
+/// The folder for temporary files, or `None` to keep them in anonymous memory.
 pub(crate) type StagingDir = Option<Arc<PathBuf>>;
 
-/// Returns the folder for the unnamed files of a drive with these settings, and creates it.
-pub(crate) fn place(settings: &DriveSettings) -> StagingDir {
-    let folder = match (&settings.staging, &settings.data) {
+/// Returns the staging folder of a drive with these settings, creating the folder if necessary.
+pub(crate) fn staging_dir(settings: &DriveSettings) -> StagingDir {
+    let folder = match (&settings.staging_dir, &settings.data_dir) {
         (Some(staging), _) => staging.clone(),
         (None, Some(data)) => data.join("staging"),
         (None, None) => return None,
     };
     if let Err(error) = std::fs::create_dir_all(&folder) {
-        tracing::warn!(%error, folder = %folder.display(), "creating the staging folder failed");
+        tracing::warn!(%error, folder = %folder.display(), "failed to create the staging folder");
     }
     Some(Arc::new(folder))
 }
@@ -30,32 +30,37 @@ pub(crate) fn place(settings: &DriveSettings) -> StagingDir {
 ///
 /// # Errors
 /// `NoSpace` and other errors of the disk.
-pub(crate) fn create(place: &StagingDir) -> Result<File> {
-    let made = match place {
+pub(crate) fn create(staging_dir: &StagingDir) -> Result<File> {
+    let result = match staging_dir {
         None => rustix::fs::memfd_create("larder-staging", MemfdFlags::CLOEXEC),
         Some(folder) => {
             let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
             match rustix::fs::open(folder.as_path(), flags, Mode::from_raw_mode(0o600)) {
                 // Some file systems lack O_TMPFILE. Old kernels treat the call as an open of the folder.
                 Err(Errno::OPNOTSUPP | Errno::ISDIR | Errno::NOENT) => return create_and_unlink(folder),
-                made => made,
+                result => result,
             }
         }
     };
-    made.map(File::from).map_err(|errno| failed(errno.into()))
+    result.map(File::from).map_err(|errno| staging_error(errno.into()))
 }
 
-/// Returns the error of a call on such a file.
-pub(crate) fn failed(error: std::io::Error) -> Error {
+/// Wraps an I/O error from a staging file.
+pub(crate) fn staging_error(error: std::io::Error) -> Error {
     Error::io("staging file", error)
 }
 
 fn create_and_unlink(folder: &Path) -> Result<File> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let path = folder.join(format!("{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed)));
-    let file =
-        File::options().read(true).write(true).create(true).truncate(true).open(&path).map_err(failed)?;
-    std::fs::remove_file(&path).map_err(failed)?;
+    let file = File::options()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .open(&path)
+        .map_err(staging_error)?;
+    std::fs::remove_file(&path).map_err(staging_error)?;
     Ok(file)
 }
 

@@ -1,18 +1,19 @@
-//! Uploads of whole files: the bytes stream into chunks, and one commit publishes them. Content that the new
-//! version shares with a committed one, or that a record keeps, is carried over by reference.
+//! Whole-file uploads. Bytes are streamed into chunks and published in a single commit. Existing content can
+//! be reused by reference if it belongs to a committed version, or if a catalog record protects it from
+//! garbage collection.
 //!
-//! Dropping an upload aborts it: the old file stays, and garbage collection removes the chunks already
-//! stored.
+//! Dropping an upload aborts it. The old file is unchanged, and garbage collection removes the chunks stored
+//! so far.
 
-use super::content::next_part;
-use super::read::append_part;
+use super::content::read_next_block;
+use super::read::append_fragment;
 use crate::fragment::Fragment;
-use crate::rechunk::{Material, Rechunker};
+use crate::rechunk::{ChunkIo, Rechunker};
 use crate::{Actor, Drive, FileReader, acl};
 use larder_core::chunker::MIN_BYTES;
 use larder_core::{
-    ChunkId, Error, ErrorKind, Head, HeadBuilder, Location, ManifestCursor, ManifestEntry, Name, Node,
-    NodeContent, NodeId, NodeKind, Result, Timestamp, existing, stop,
+    ChunkId, Error, ErrorKind, Location, ManifestBuilder, ManifestCursor, ManifestEntry, ManifestRoot, Name,
+    Node, NodeContent, NodeId, NodeKind, Result, Timestamp, existing, stop,
 };
 use larder_store::catalog::{NewNode, XattrMode};
 use larder_store::{Durability, Expect, Lease, Op};
@@ -20,40 +21,40 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// Maximum number of attempts to publish if the target name keeps changing.
-const TRIES: usize = 8;
+const MAX_PUBLISH_ATTEMPTS: usize = 8;
 
-/// The most names that are tried for a file that must not replace another one.
-const NAMES_MAX: u32 = 10_000;
+/// Maximum number of numbered names to try for a file that must not replace another.
+const MAX_NUMBERED_NAMES: u32 = 10_000;
 
-/// The most extents that one call carries over.
-const CARRIED_MAX: usize = 4096;
-/// The most bytes that one such call reads, from small chunks and from chunks that are carried over in part.
-const CARRIED_MAX_BYTES: u64 = 8 << 20;
+/// Maximum number of extents reused per `append_range` call.
+const MAX_REUSED_EXTENTS: usize = 4096;
+/// Maximum number of bytes read per `append_range` call, from small or partly reused chunks.
+const MAX_REUSE_READ_BYTES: u64 = 8 << 20;
 
 /// Receives the bytes of one file. Holds at most 3 MiB of them and one page of extents in memory, regardless
 /// of the file's size.
 pub struct FileUpload {
-    rechunker: Rechunker<UploadMaterial>,
+    rechunker: Rechunker<UploadIo>,
     written_bytes: u64,
 }
 
-/// Stores the chunks of an upload, and reads the chunks that are carried over.
-struct UploadMaterial {
+/// Stores the chunks of an upload, and reads the chunks that it reuses.
+struct UploadIo {
     drive: Arc<Drive>,
     lease: Lease,
-    head: HeadBuilder,
-    /// Protects carried-over chunks from the purge.
-    carried: Option<Arc<FileReader>>,
+    manifest: ManifestBuilder,
+    /// The reader of the version whose chunks are being reused. It protects those chunks from being purged.
+    source_reader: Option<Arc<FileReader>>,
     read_bytes: u64,
 }
 
-impl Material for UploadMaterial {
-    fn read(&mut self, fragment: Fragment, into: &mut Vec<u8>) -> Result<()> {
+impl ChunkIo for UploadIo {
+    fn read(&mut self, fragment: Fragment, buffer: &mut Vec<u8>) -> Result<()> {
         let Some(id) = fragment.chunk() else { return Err(Error::invalid("only chunks can be read")) };
         self.read_bytes += fragment.len;
-        match &self.carried {
-            Some(reader) => reader.part(&id, fragment, into),
-            None => append_part(&id, &self.drive.chunks().get(&id)?, fragment, into),
+        match &self.source_reader {
+            Some(reader) => reader.read_fragment(&id, fragment, buffer),
+            None => append_fragment(&id, &self.drive.chunks().get(&id)?, fragment, buffer),
         }
     }
 
@@ -61,9 +62,9 @@ impl Material for UploadMaterial {
         self.drive.chunks().put(&self.lease, id, body).map(drop)
     }
 
-    fn list(&mut self, id: ChunkId, len_bytes: u64) -> Result<()> {
-        let Self { drive, lease, head, .. } = self;
-        head.push(id, len_bytes, |id, page| drive.chunks().put(lease, &id, page).map(drop))
+    fn push_extent(&mut self, id: ChunkId, len_bytes: u64) -> Result<()> {
+        let Self { drive, lease, manifest, .. } = self;
+        manifest.push(id, len_bytes, |id, page| drive.chunks().put(lease, &id, page).map(drop))
     }
 }
 
@@ -82,28 +83,28 @@ pub struct WriteTarget {
     pub mode: u16,
 }
 
-/// Returns the expectations of a commit for which `place` still has to lead to the file `node` with this
-/// content, or to nothing if there is no `node`. Other attributes of the file may change.
-pub fn unchanged(place: Location, node: Option<&Node>) -> Vec<Expect> {
-    let (folder, name) = place;
-    let content = node.and_then(|node| Some(Expect::Content(node.id, node.head()?.clone())));
+/// Returns preconditions that require `location` to still refer to `node` with the same content, or to be
+/// vacant if `node` is `None`. The file's other attributes may change.
+pub fn expect_unchanged(location: Location, node: Option<&Node>) -> Vec<Expect> {
+    let (folder, name) = location;
+    let content = node.and_then(|node| Some(Expect::Content(node.id, node.manifest_root()?.clone())));
     [Expect::Name(folder, name, node.map(|node| node.id))].into_iter().chain(content).collect()
 }
 
-/// Returns the expectations of a commit that publishes a file at `place`, which led to `before` when the
-/// request began. There are none while the client waits. Once it has left, its user may have stored a newer
-/// file there, which has to stay.
-pub fn unless_awaited(place: Location, before: Option<&Node>) -> Vec<Expect> {
-    if stop::check().is_ok() { Vec::new() } else { unchanged(place, before) }
+/// Returns the preconditions for publishing a file at `location`, which referred to `original` when the
+/// request started. No preconditions are needed while the client is still connected. After a disconnect, the
+/// user may have stored a newer file there, which must not be overwritten.
+pub fn preconditions_if_disconnected(location: Location, original: Option<&Node>) -> Vec<Expect> {
+    if stop::check().is_ok() { Vec::new() } else { expect_unchanged(location, original) }
 }
 
 impl Drive {
     /// Starts an upload.
     pub fn upload(self: &Arc<Self>) -> FileUpload {
         let lease = self.chunks().lease();
-        let head = HeadBuilder::default();
-        let material = UploadMaterial { drive: self.clone(), lease, head, carried: None, read_bytes: 0 };
-        FileUpload { rechunker: Rechunker::new(material), written_bytes: 0 }
+        let manifest = ManifestBuilder::default();
+        let io = UploadIo { drive: self.clone(), lease, manifest, source_reader: None, read_bytes: 0 };
+        FileUpload { rechunker: Rechunker::new(io), written_bytes: 0 }
     }
 }
 
@@ -115,72 +116,75 @@ impl FileUpload {
     /// after an error.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.written_bytes = self.written_bytes.saturating_add(bytes.len() as u64);
-        self.rechunker.bytes(bytes)
+        self.rechunker.add_bytes(bytes)
     }
 
-    /// Appends bytes of a committed version: as much of `range` as takes bounded time. Returns the offset
-    /// where it stopped; call it again from there. Chunks and holes are carried over by reference; only
-    /// chunks around the ends of the range are read.
+    /// Appends `range` from a committed version, doing a bounded amount of work. Returns the offset reached,
+    /// from which the caller should continue. Chunks and holes are reused by reference, so only chunks near
+    /// the ends of the range are read.
     ///
     /// # Errors
-    /// `Invalid` if the range ends after the end of the file; errors of reading and storing.
-    pub fn carry(&mut self, reader: &Arc<FileReader>, range: Range<u64>) -> Result<u64> {
-        let material = self.rechunker.material();
-        material.carried = Some(reader.clone());
-        material.read_bytes = 0;
-        let mut at = range.start;
-        for _ in 0..CARRIED_MAX {
-            if at >= range.end || self.rechunker.material().read_bytes >= CARRIED_MAX_BYTES {
+    /// `Invalid` if the range extends past the end of the file; read and store errors.
+    pub fn append_range(&mut self, reader: &Arc<FileReader>, range: Range<u64>) -> Result<u64> {
+        let io = self.rechunker.io();
+        io.source_reader = Some(reader.clone());
+        io.read_bytes = 0;
+        let mut offset = range.start;
+        for _ in 0..MAX_REUSED_EXTENTS {
+            if offset >= range.end || self.rechunker.io().read_bytes >= MAX_REUSE_READ_BYTES {
                 break;
             }
-            let located = reader.extent(at)?;
-            let located = located.ok_or_else(|| Error::invalid("range ends after the end of the file"))?;
+            let located = reader.extent(offset)?;
+            let located =
+                located.ok_or_else(|| Error::invalid("the range extends past the end of the file"))?;
             let extent = Fragment::from_extent(located.start, located.extent);
-            let fragment = extent.part(at, extent.end().min(range.end));
+            let fragment = extent.slice(offset, extent.end().min(range.end));
             self.rechunker.add(fragment)?;
             self.written_bytes = self.written_bytes.saturating_add(fragment.len);
-            at = fragment.end();
+            offset = fragment.end();
         }
-        Ok(at)
+        Ok(offset)
     }
 
-    /// Appends content that a record of this project keeps. It is carried over by reference; only chunks
-    /// where two contents meet are read, and cut again. The commit that publishes the result must expect that
-    /// the record still exists, because garbage collection may have deleted chunks before they were protected
-    /// here.
+    /// Appends content that a record in this project protects from garbage collection. The content is reused
+    /// by reference, and only the chunks at its boundaries are read and rechunked. The publishing commit must
+    /// have a precondition that the record still exists, because otherwise garbage collection may have
+    /// deleted chunks before this call leased them.
     ///
     /// # Errors
-    /// `NotFound` for chunks that were deleted; errors of reading and storing.
-    pub fn append(&mut self, content: &Head) -> Result<()> {
-        let mut trail = ManifestCursor::new(content)?;
-        let mut at = 0;
-        while at < content.size_bytes {
-            let UploadMaterial { drive, lease, .. } = self.rechunker.material();
-            let found = trail.locate(at, |page| drive.chunks().get(page).map(Some))?;
-            let located = found.map(ManifestEntry::located);
-            let located = located.ok_or_else(|| Error::corrupt("content is shorter than its head says"))?;
+    /// `NotFound` if chunks have been deleted; read and store errors.
+    pub fn append(&mut self, content: &ManifestRoot) -> Result<()> {
+        let mut cursor = ManifestCursor::new(content)?;
+        let mut offset = 0;
+        while offset < content.size_bytes {
+            let UploadIo { drive, lease, .. } = self.rechunker.io();
+            let entry = cursor.locate(offset, |page| drive.chunks().get(page).map(Some))?;
+            let located = entry.map(ManifestEntry::located);
+            let located =
+                located.ok_or_else(|| Error::corrupt("content is shorter than its manifest root says"))?;
             let fragment = Fragment::from_extent(located.start, located.extent);
             match fragment.chunk() {
-                // A content ended here, so the chunk is short. Many short chunks would make the file slow.
+                // This is the short final chunk of a part. Rechunk it, because many short chunks make a file
+                // slow.
                 Some(id) if fragment.len < MIN_BYTES as u64 => {
                     let mut bytes = Vec::new();
-                    append_part(&id, &drive.chunks().get(&id)?, fragment, &mut bytes)?;
-                    self.rechunker.bytes(&bytes)?;
+                    append_fragment(&id, &drive.chunks().get(&id)?, fragment, &mut bytes)?;
+                    self.rechunker.add_bytes(&bytes)?;
                 }
                 chunk => {
-                    chunk.iter().for_each(|id| lease.hold(id));
+                    chunk.iter().for_each(|id| lease.protect(id));
                     self.rechunker.add(fragment)?;
                 }
             }
             self.written_bytes = self.written_bytes.saturating_add(fragment.len);
-            at = fragment.end();
+            offset = fragment.end();
         }
         Ok(())
     }
 
-    /// Returns the drive that gets the file.
+    /// Returns the destination drive.
     pub(super) fn drive(&mut self) -> &Arc<Drive> {
-        &self.rechunker.material().drive
+        &self.rechunker.io().drive
     }
 
     /// Returns the number of bytes received so far.
@@ -191,28 +195,29 @@ impl FileUpload {
     /// Publishes the file in one durable commit.
     ///
     /// # Errors
-    /// Same as [`FileUpload::seal`] and [`SealedUpload::publish`]. The old file stays.
+    /// Same as [`FileUpload::finalize`] and [`FinalizedUpload::publish`]. After an error, the old file is
+    /// unchanged.
     pub fn finish(self, actor: &Actor, target: WriteTarget) -> Result<Published> {
-        self.seal()?.publish(actor, target, Vec::new())
+        self.finalize()?.publish(actor, target, Vec::new())
     }
 
-    /// Stores the remaining bytes. The content is then complete, and only its publication is missing.
+    /// Stores the remaining bytes and finalizes the content, without publishing it.
     ///
     /// # Errors
     /// Same as [`FileUpload::write`].
-    pub fn seal(self) -> Result<SealedUpload> {
-        let UploadMaterial { drive, lease, head, carried, .. } = self.rechunker.finish()?;
-        let head = head.finish(|id, page| drive.chunks().put(&lease, &id, page).map(drop))?;
-        Ok(SealedUpload { drive, head, _lease: lease, _carried: carried })
+    pub fn finalize(self) -> Result<FinalizedUpload> {
+        let UploadIo { drive, lease, manifest: root, source_reader, .. } = self.rechunker.finish()?;
+        let root = root.finish(|id, page| drive.chunks().put(&lease, &id, page).map(drop))?;
+        Ok(FinalizedUpload { drive, root, _lease: lease, _source_reader: source_reader })
     }
 }
 
 /// Complete content that is not published yet.
-pub struct SealedUpload {
+pub struct FinalizedUpload {
     drive: Arc<Drive>,
-    head: Head,
+    root: ManifestRoot,
     _lease: Lease,
-    _carried: Option<Arc<FileReader>>,
+    _source_reader: Option<Arc<FileReader>>,
 }
 
 /// The result of a published upload.
@@ -221,15 +226,15 @@ pub struct Published {
     /// The file's node.
     pub id: NodeId,
     /// The content that this upload published. Another commit may have replaced it since.
-    pub head: Head,
+    pub root: ManifestRoot,
     /// True if the file did not exist before.
     pub created: bool,
 }
 
-impl SealedUpload {
-    /// Returns the head of the content's manifest.
-    pub fn head(&self) -> &Head {
-        &self.head
+impl FinalizedUpload {
+    /// Returns the manifest root of the content.
+    pub fn root(&self) -> &ManifestRoot {
+        &self.root
     }
 
     /// Passes all bytes of the content to `visit`, in order. Each chunk is read and verified once.
@@ -237,11 +242,11 @@ impl SealedUpload {
     /// # Errors
     /// Errors of [`larder_store::ChunkStore::get`].
     pub fn read(&self, mut visit: impl FnMut(&[u8])) -> Result<()> {
-        let mut trail = ManifestCursor::new(&self.head)?;
-        let mut at = 0;
-        while let Some(bytes) = next_part(&mut trail, at, self.drive.chunks())? {
+        let mut cursor = ManifestCursor::new(&self.root)?;
+        let mut offset = 0;
+        while let Some(bytes) = read_next_block(&mut cursor, offset, self.drive.chunks())? {
             visit(&bytes);
-            at += bytes.len() as u64;
+            offset += bytes.len() as u64;
         }
         Ok(())
     }
@@ -249,8 +254,8 @@ impl SealedUpload {
     /// Publishes the content and sets extended attributes in the same durable commit.
     ///
     /// # Errors
-    /// `IsADirectory` if the name leads to a folder; `Conflict` if an expectation no longer holds; `Locked`;
-    /// `NoSpace`. The old file stays.
+    /// `IsADirectory` if the name refers to a folder; `Conflict` if a precondition no longer holds; `Locked`;
+    /// `NoSpace`. After an error, the old file is unchanged.
     pub fn publish(
         self,
         actor: &Actor,
@@ -268,80 +273,88 @@ impl SealedUpload {
         })
     }
 
-    /// Publishes the content, and carries out other operations in the same durable commit. `also` returns
-    /// these operations. It gets the id of the file, and true if the file is new.
+    /// Publishes the content together with additional operations in one durable commit. `extra_ops` returns
+    /// those operations, given the file's id and whether the file is new.
     ///
     /// # Errors
-    /// Same as [`SealedUpload::publish`]; the errors that each [`Op`] names.
+    /// Same as [`FinalizedUpload::publish`], plus the errors documented on each [`Op`].
     pub fn publish_with(
         self,
         actor: &Actor,
         target: WriteTarget,
-        also: impl Fn(NodeId, bool) -> Vec<Op>,
+        extra_ops: impl Fn(NodeId, bool) -> Vec<Op>,
     ) -> Result<Published> {
-        for _ in 0..TRIES {
-            let seen = existing(self.drive.catalog().lookup(target.parent, &target.name))?;
-            match self.attempt(actor, &target, &also, seen.as_ref()) {
+        for _ in 0..MAX_PUBLISH_ATTEMPTS {
+            let existing_node = existing(self.drive.catalog().lookup(target.parent, &target.name))?;
+            match self.try_publish(actor, &target, &extra_ops, existing_node.as_ref()) {
                 Err(error)
                     if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Locked)
-                        && self.moved(&target, seen.as_ref()) => {}
+                        && self.target_changed(&target, existing_node.as_ref()) => {}
                 Err(error) => return Err(error),
-                Ok(id) => return Ok(Published { id, head: self.head, created: seen.is_none() }),
+                Ok(id) => return Ok(Published { id, root: self.root, created: existing_node.is_none() }),
             }
         }
-        Err(Error::conflict(format!("{}: changed {TRIES} times while it was being written", target.name)))
+        Err(Error::conflict(format!(
+            "{}: changed {MAX_PUBLISH_ATTEMPTS} times while it was being written",
+            target.name
+        )))
     }
 
-    /// Publishes the content as a new file, and carries out `also` in the same durable commit. If the name is
-    /// taken, the file gets one with a number, such as `name (2).ext`. Returns its name.
+    /// Publishes the content as a new file, applying `extra_ops` in the same durable commit. If the name is
+    /// taken, a numbered name such as `name (2).ext` is used. Returns the final name.
     ///
     /// # Errors
-    /// `Exists` if 10,000 names are taken; otherwise the same as [`SealedUpload::publish`].
-    pub fn publish_beside(self, actor: &Actor, mut target: WriteTarget, also: Vec<Op>) -> Result<Name> {
-        let wanted = target.name.clone();
-        for number in 1..=NAMES_MAX {
+    /// `Exists` if 10,000 names are taken; otherwise the same as [`FinalizedUpload::publish`].
+    pub fn publish_with_unique_name(
+        self,
+        actor: &Actor,
+        mut target: WriteTarget,
+        extra_ops: Vec<Op>,
+    ) -> Result<Name> {
+        let requested_name = target.name.clone();
+        for number in 1..=MAX_NUMBERED_NAMES {
             if number > 1 {
-                target.name = wanted.labelled(&number.to_string())?;
+                target.name = requested_name.with_label(&number.to_string())?;
             }
-            if self.moved(&target, None) {
+            if self.target_changed(&target, None) {
                 continue;
             }
-            match self.attempt(actor, &target, &|_, _| also.clone(), None) {
-                // Another file has got the name meanwhile.
-                Err(error) if error.kind() == ErrorKind::Conflict && self.moved(&target, None) => {}
+            match self.try_publish(actor, &target, &|_, _| extra_ops.clone(), None) {
+                // Another file took the name concurrently.
+                Err(error) if error.kind() == ErrorKind::Conflict && self.target_changed(&target, None) => {}
                 published => return published.map(|_| target.name),
             }
         }
-        Err(Error::exists(format!("{NAMES_MAX} names for {wanted} are taken")))
+        Err(Error::exists(format!("{MAX_NUMBERED_NAMES} names for {requested_name} are taken")))
     }
 
-    fn attempt(
+    fn try_publish(
         &self,
         actor: &Actor,
         target: &WriteTarget,
-        also: &dyn Fn(NodeId, bool) -> Vec<Op>,
-        seen: Option<&Node>,
+        extra_ops: &dyn Fn(NodeId, bool) -> Vec<Op>,
+        existing_node: Option<&Node>,
     ) -> Result<NodeId> {
         let mut expect = target.expect.clone();
-        expect.push(Expect::Name(target.parent, target.name.clone(), seen.map(|node| node.id)));
+        expect.push(Expect::Name(target.parent, target.name.clone(), existing_node.map(|node| node.id)));
         let mtime = target.mtime.unwrap_or_else(|| self.drive.now());
-        let (id, mut ops) = match seen {
+        let (id, mut ops) = match existing_node {
             Some(node) if node.is_file() => {
-                let head = self.head.clone();
-                (node.id, vec![Op::SetContent { node: node.id, head, mtime, interim: None, base: None }])
+                let root = self.root.clone();
+                (node.id, vec![Op::SetContent { node: node.id, root, mtime, interim: None, base: None }])
             }
             Some(node) if node.is_folder() => {
                 return Err(Error::new(ErrorKind::IsADirectory, format!("{} is a folder", target.name)));
             }
             Some(_) => return Err(Error::denied(format!("{} is not a regular file", target.name))),
-            None => self.creation(actor, target)?,
+            None => self.create_ops(actor, target)?,
         };
-        ops.extend(also(id, seen.is_none()));
+        ops.extend(extra_ops(id, existing_node.is_none()));
         self.drive.commit(actor, expect, ops, Durability::Power)?;
         Ok(id)
     }
 
-    fn creation(&self, actor: &Actor, target: &WriteTarget) -> Result<(NodeId, Vec<Op>)> {
+    fn create_ops(&self, actor: &Actor, target: &WriteTarget) -> Result<(NodeId, Vec<Op>)> {
         let id = self.drive.catalog().new_id()?;
         let node = NewNode {
             id,
@@ -349,17 +362,17 @@ impl SealedUpload {
             mode: target.mode,
             uid: actor.uid,
             gid: actor.gid,
-            content: NodeContent::File(self.head.clone()),
+            content: NodeContent::File(self.root.clone()),
             mtime: target.mtime,
             draft: false,
         };
-        let place = (target.parent, target.name.clone());
-        Ok((id, acl::creation_without_mode(self.drive.catalog(), place, node)?))
+        let location = (target.parent, target.name.clone());
+        Ok((id, acl::create_ops_without_mode(self.drive.catalog(), location, node)?))
     }
 
-    /// Returns true if the name leads to another node than `seen`.
-    fn moved(&self, target: &WriteTarget, seen: Option<&Node>) -> bool {
-        let now = self.drive.catalog().lookup(target.parent, &target.name).ok();
-        now.map(|node| node.id) != seen.map(|node| node.id)
+    /// Returns true if the name no longer refers to `existing_node`.
+    fn target_changed(&self, target: &WriteTarget, existing_node: Option<&Node>) -> bool {
+        let current = self.drive.catalog().lookup(target.parent, &target.name).ok();
+        current.map(|node| node.id) != existing_node.map(|node| node.id)
     }
 }

@@ -1,5 +1,5 @@
-//! Carries out the calls that the planner starts: verifies each chunk, answers the reads that wait for it,
-//! and stores it. Chunks that follow one another quickly are stored together, because that takes less time.
+//! Executes the planner's fetch calls: verifies each chunk, completes the reads waiting for it, and stores
+//! it. Chunks that arrive in quick succession are stored in batches, which is faster.
 
 use super::scheduler::Call;
 use super::{FetchReason, FetchState};
@@ -12,14 +12,15 @@ use larder_store::Lease;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Chunks that wait for the next one are stored once they have this many bytes together. With 256 KiB at a
-/// time, the kernel takes 0.08 s more for each GiB.
-const TOGETHER_BYTES: usize = 1 << 20;
-/// The longest time between two chunks that follow one another quickly. Over a slower connection, storing
-/// takes little of the time, and the planner has to learn when each chunk arrives.
-const QUICK: Duration = Duration::from_millis(50);
-/// The number of such chunks in a row before any of them waits. Until then, each is stored at once.
-const QUICK_MIN: u32 = 16;
+/// Batch size in bytes at which buffered chunks are stored. A smaller size of 256 KiB costs 0.08 s more
+/// kernel time per GiB.
+const BATCH_BYTES: usize = 1 << 20;
+/// Maximum gap between chunks for batching to apply. On a slower connection, storing is a small share of the
+/// time, and the planner needs to see each arrival.
+const MAX_BATCHING_GAP: Duration = Duration::from_millis(50);
+/// Number of consecutive chunks that must arrive in quick succession before batching starts. Until then, each
+/// chunk is stored immediately.
+const MIN_QUICK_CHUNKS: u32 = 16;
 
 /// Chunks of a call that were passed to their readers, but are not stored yet.
 #[derive(Default)]
@@ -35,67 +36,66 @@ impl UnstoredChunks {
 }
 
 impl FetchState {
-    /// Requests the chunks of a call, and handles each as it arrives. The call goes on only when a chunk is
-    /// stored or waits for the next ones, so each call holds at most [`TOGETHER_BYTES`] and one more chunk
-    /// that are not stored yet.
+    /// Requests the chunks of a call and handles each as it arrives. Receiving pauses while chunks are being
+    /// stored, so a call never holds more unstored data than [`BATCH_BYTES`] plus one chunk.
     pub(super) fn run_call(&self, call: &Call) {
-        let _span = tracing::debug_span!("fetch", node = %call.of, chunks = call.parts.len()).entered();
-        let lease = self.source.is_stored(call.of).then(|| self.chunks.lease());
-        let ids: Vec<ChunkId> = call.parts.iter().map(|(_, id)| *id).collect();
+        let _span = tracing::debug_span!("fetch", node = %call.file, chunks = call.requests.len()).entered();
+        let lease = self.source.should_store(call.file).then(|| self.chunks.lease());
+        let ids: Vec<ChunkId> = call.requests.iter().map(|(_, id)| *id).collect();
         let mut unstored = UnstoredChunks::default();
         let mut last_arrival = None;
-        let mut take = |at: usize, body| {
-            let Some(body) = self.verified(call, at, body) else { return Ok(()) };
-            let (request, id) = call.parts[at];
+        let mut on_chunk = |index: usize, body| {
+            let Some(body) = self.verify(call, index, body) else { return Ok(()) };
+            let (request, id) = call.requests[index];
             self.prefetch_buffer.insert_unstored(id, body.clone());
-            self.hand_over(call.of, &id, &body, lease.is_some());
+            self.deliver(call.file, &id, &body, lease.is_some());
             unstored.requests.push(request);
             unstored.chunks.push((id, body));
-            let is_quick = self.is_quick(&mut last_arrival);
-            if !is_quick || lease.is_none() || unstored.bytes() >= TOGETHER_BYTES {
-                self.store(call.of, lease.as_ref(), std::mem::take(&mut unstored));
+            let is_quick = self.expects_quick_arrival(&mut last_arrival);
+            if !is_quick || lease.is_none() || unstored.bytes() >= BATCH_BYTES {
+                self.store(call.file, lease.as_ref(), std::mem::take(&mut unstored));
             }
             Ok(())
         };
-        let asked = if call.is_focused {
-            self.fetch_slices(call, &ids, &mut take)
+        let result = if call.is_focused {
+            self.fetch_slices(call, &ids, &mut on_chunk)
         } else {
-            self.source.chunks(call.of, &ids, &call.cancel, &mut take)
+            self.source.chunks(call.file, &ids, &call.cancel, &mut on_chunk)
         };
-        self.store(call.of, lease.as_ref(), unstored);
+        self.store(call.file, lease.as_ref(), unstored);
         if call.is_focused {
-            self.return_rest(call, asked);
-        } else if let Err(error) = asked {
-            self.fail_rest(&call.parts, &error);
+            self.requeue_remaining(call, result);
+        } else if let Err(error) = result {
+            self.fail_remaining(&call.requests, &error);
         }
     }
 
     /// Records the arrival of a chunk. Returns true if the next one will probably follow quickly.
-    fn is_quick(&self, last_arrival: &mut Option<Tick>) -> bool {
+    fn expects_quick_arrival(&self, last_arrival: &mut Option<Tick>) -> bool {
         let now = self.now();
         let Some(last) = last_arrival.replace(now) else { return false };
-        if now.since(last) > QUICK {
-            self.quick_chunks.store(0, Ordering::Relaxed);
+        if now.since(last) > MAX_BATCHING_GAP {
+            self.quick_arrivals.store(0, Ordering::Relaxed);
             return false;
         }
-        self.quick_chunks.fetch_add(1, Ordering::Relaxed) >= QUICK_MIN
+        self.quick_arrivals.fetch_add(1, Ordering::Relaxed) >= MIN_QUICK_CHUNKS
     }
 
-    /// Returns the body that the server sent for a part of a call. Reports a wrong or missing one as a
-    /// failure.
-    fn verified(&self, call: &Call, at: usize, body: Option<Bytes>) -> Option<Bytes> {
-        let (request, id) = call.parts[at];
+    /// Verifies the chunk body received for entry `index` of a call. Reports a corrupt or missing body to the
+    /// planner as a failure.
+    fn verify(&self, call: &Call, index: usize, body: Option<Bytes>) -> Option<Bytes> {
+        let (request, id) = call.requests[index];
         let (failure, error) = match body {
             Some(body) if ChunkId::from_body(&body) == id => return Some(body),
             Some(_) => {
                 let error = Error::corrupt(format!("the server sent wrong content for chunk {id}"));
-                tracing::warn!(node = %call.of, %error, "received wrong content; retrying");
-                (RequestFailure::WrongBody, error)
+                tracing::warn!(node = %call.file, %error, "received wrong content; retrying");
+                (RequestFailure::HashMismatch, error)
             }
-            None => (RequestFailure::Refused(ErrorKind::Conflict), gone(&id)),
+            None => (RequestFailure::Rejected(ErrorKind::Conflict), chunk_gone_error(&id)),
         };
         let mut scheduler = self.scheduler.lock();
-        if scheduler.close(request) {
+        if scheduler.close_request(request) {
             let event = PlannerEvent::Failed(request, failure, jitter(self.random));
             scheduler.dispatch(self.now(), event);
         }
@@ -103,13 +103,14 @@ impl FetchState {
         None
     }
 
-    /// Stores chunks of file `of`, and reports each to the planner. Without a lease, they are not stored.
-    fn store(&self, of: NodeId, lease: Option<&Lease>, unstored: UnstoredChunks) {
+    /// Stores chunks of `file`, and reports each to the planner. If `lease` is `None`, the chunks are
+    /// reported as not stored.
+    fn store(&self, file: NodeId, lease: Option<&Lease>, unstored: UnstoredChunks) {
         let UnstoredChunks { requests, chunks } = unstored;
         let are_stored =
             chunks.len() > 1 && lease.is_some_and(|lease| self.chunks.put_all(lease, &chunks).is_ok());
         for (request, (id, body)) in requests.into_iter().zip(chunks) {
-            // If not all could be stored, perhaps some can.
+            // If the batch failed, try each chunk individually.
             let put = |lease| if are_stored { Ok(()) } else { self.chunks.put(lease, &id, &body).map(drop) };
             let stored = lease.map(put).transpose();
             self.prefetch_buffer.remove_unstored(&id);
@@ -117,14 +118,15 @@ impl FetchState {
                 Ok(Some(())) => (PlannerEvent::Arrived(request), None),
                 Ok(None) => (PlannerEvent::NotStored(request, ErrorKind::Unsupported), None),
                 Err(error) => {
-                    tracing::warn!(node = %of, chunk = %id, %error, "storing a fetched chunk failed");
+                    tracing::warn!(node = %file, chunk = %id, %error, "failed to store a fetched chunk");
                     (PlannerEvent::NotStored(request, error.kind()), Some(error))
                 }
             };
             let mut scheduler = self.scheduler.lock();
-            // Reads that began while the chunk was being stored get it, too, even if storing it failed.
-            scheduler.readers.arrived(&id, &body, self.latest());
-            if scheduler.close(request) {
+            // Deliver the chunk again, for reads that began while it was being stored, even if storing it
+            // failed.
+            scheduler.readers.deliver(&id, &body, self.read_deadline());
+            if scheduler.close_request(request) {
                 scheduler.dispatch(self.now(), event);
             } else if matches!(event, PlannerEvent::Arrived(_)) {
                 // The request was abandoned meanwhile. The chunk need not be requested again.
@@ -134,51 +136,54 @@ impl FetchState {
         }
     }
 
-    /// Passes a verified chunk to its readers. If it `is_stored` next, later ones read it from there.
-    fn hand_over(&self, of: NodeId, id: &ChunkId, body: &Bytes, is_stored: bool) {
+    /// Passes a verified chunk to the waiting readers. If `will_be_stored`, the chunk is about to be stored,
+    /// and later readers get it from the store.
+    fn deliver(&self, file: NodeId, id: &ChunkId, body: &Bytes, will_be_stored: bool) {
         let mut scheduler = self.scheduler.lock();
-        let reader = scheduler.readers.arrived(id, body, self.latest());
+        let reader = scheduler.readers.deliver(id, body, self.read_deadline());
         let unread_bytes = match &reader {
             None => 0,
-            Some(_) if is_stored => body.len(),
+            Some(_) if will_be_stored => body.len(),
             Some(_) => usize::MAX,
         };
         self.prefetch_buffer.add(id, body, unread_bytes);
-        let why = FetchReason::new(&scheduler.requested, of, reader.and_then(|reader| reader.program));
-        self.causes.lock().note(of, why, body.len() as u64, self.clock.now());
-        self.answer(&mut scheduler);
+        let reason = FetchReason::new(&scheduler.requested, file, reader.and_then(|reader| reader.process));
+        self.causes.lock().record(file, reason, body.len() as u64, self.clock.now());
+        self.callback(&mut scheduler);
     }
 
-    /// Fails the requests that a call had not completed when it ended.
-    fn fail_rest(&self, parts: &[(RequestId, ChunkId)], error: &Error) {
+    /// Fails the requests that had not been satisfied yet when their call failed.
+    fn fail_remaining(&self, requests: &[(RequestId, ChunkId)], error: &Error) {
         let failure = match error.kind() {
-            ErrorKind::Unavailable if self.source.is_many() || error.is_elsewhere() => RequestFailure::Absent,
+            ErrorKind::Unavailable if self.source.is_multi_host() || error.is_hosted_elsewhere() => {
+                RequestFailure::HostUnreachable
+            }
             ErrorKind::Unavailable
             | ErrorKind::RateLimited
             | ErrorKind::OutOfMemory
             | ErrorKind::Internal => RequestFailure::Unavailable { retry_after: error.retry_after() },
-            ErrorKind::Corrupt => RequestFailure::WrongBody,
-            kind => RequestFailure::Refused(kind),
+            ErrorKind::Corrupt => RequestFailure::HashMismatch,
+            kind => RequestFailure::Rejected(kind),
         };
-        // One jitter for all, so that they are retried together.
+        // Use the same jitter for all requests, so that they are retried together.
         let jitter = jitter(self.random);
         let now = self.now();
         let mut scheduler = self.scheduler.lock();
-        let open = parts.iter().filter(|(request, _)| scheduler.close(*request));
-        let open: Vec<_> = open.copied().collect();
-        let is_away = error.is_elsewhere() && !self.source.is_many();
-        for (request, id) in &open {
-            tracing::debug!(chunk = %id, %error, "fetching a chunk failed");
-            scheduler.readers.failed(id, is_away);
+        let unsatisfied = requests.iter().filter(|(request, _)| scheduler.close_request(*request));
+        let unsatisfied: Vec<_> = unsatisfied.copied().collect();
+        let is_unreachable = error.is_hosted_elsewhere() && !self.source.is_multi_host();
+        for (request, id) in &unsatisfied {
+            tracing::debug!(chunk = %id, %error, "failed to fetch a chunk");
+            scheduler.readers.record_failure(id, is_unreachable);
             scheduler.dispatch(now, PlannerEvent::Failed(*request, failure, jitter));
         }
-        if !open.is_empty() && scheduler.outage.update(now, self.source.received()).lasts() {
-            scheduler.give_up(now, Some(error), |_| true);
+        if !unsatisfied.is_empty() && scheduler.outage.update(now, self.source.received()).is_active() {
+            scheduler.fail_reads(now, Some(error), |_| true);
         }
         self.pump(&mut scheduler, Some(error));
     }
 }
 
-fn gone(id: &ChunkId) -> Error {
+fn chunk_gone_error(id: &ChunkId) -> Error {
     Error::conflict(format!("the server no longer has chunk {id}: the file changed while it was being read"))
 }

@@ -1,49 +1,49 @@
-//! Remembers why bytes were fetched recently, so that users can find out. No decision depends on this list,
-//! and a restart forgets it.
+//! Records the reasons for recent fetches, so that users can see what caused the traffic. The list is purely
+//! informational and is not persisted.
 
-use super::reading_program::Program;
+use super::reading_process::ReadingProcess;
 use super::requested_files::RequestedFiles;
-use super::{Fetch, pinned_files};
+use super::{Fetcher, pinned_files};
 use larder_core::{NodeId, Timestamp};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Maximum number of remembered causes.
-const CAUSES_MAX: usize = 256;
+const MAX_CAUSES: usize = 256;
 
-/// Why something was fetched.
+/// Why chunks were fetched.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FetchReason {
-    /// A process read it, or readahead expected it to.
-    Read(Arc<Program>),
+    /// A process read the chunks, or readahead expected that process to read them.
+    Read(Arc<ReadingProcess>),
     /// A user requested the file.
-    Asked,
-    /// A rule keeps the file on this device.
+    Requested,
+    /// A rule pins the file to this device.
     Pinned,
-    /// The device needed it: neither a reading process nor a request is known.
-    Own,
+    /// An internal fetch, with no known reading process or user request.
+    Internal,
 }
 
 impl FetchReason {
-    /// Returns why a chunk of `of` is fetched: its reader, else the request for the file.
-    pub(super) fn new(requested: &RequestedFiles, of: NodeId, reader: Option<Arc<Program>>) -> Self {
-        let file = requested.get(of);
-        match (reader, file.map(|file| file.transfer.priority)) {
-            (Some(program), _) => FetchReason::Read(program),
+    /// Attributes a chunk of file `file` to its reader, or else to the request for the file.
+    pub(super) fn new(requested: &RequestedFiles, file: NodeId, reader: Option<Arc<ReadingProcess>>) -> Self {
+        let request = requested.get(file);
+        match (reader, request.map(|request| request.request.priority)) {
+            (Some(process), _) => FetchReason::Read(process),
             (None, Some(pinned_files::PRIORITY)) => FetchReason::Pinned,
-            (None, Some(_)) => FetchReason::Asked,
-            (None, None) => FetchReason::Own,
+            (None, Some(_)) => FetchReason::Requested,
+            (None, None) => FetchReason::Internal,
         }
     }
 }
 
-/// The bytes fetched of one file for one reason.
+/// The amount fetched for one file and one reason.
 #[derive(Clone, Debug)]
 pub struct Cause {
     /// The file.
-    pub of: NodeId,
+    pub file: NodeId,
     /// The reason.
-    pub why: FetchReason,
+    pub reason: FetchReason,
     /// Bytes received.
     pub bytes: u64,
     /// Chunks received.
@@ -56,32 +56,32 @@ pub struct Cause {
 #[derive(Default)]
 pub(super) struct Causes {
     /// Ordered by time, the newest last.
-    latest: VecDeque<Cause>,
-    /// Bytes received for any cause.
+    recent: VecDeque<Cause>,
+    /// Total bytes received.
     pub(super) received_bytes: u64,
 }
 
 impl Causes {
-    /// Records that `bytes` of file `of` arrived.
-    pub(super) fn note(&mut self, of: NodeId, why: FetchReason, bytes: u64, at: Timestamp) {
+    /// Records that a chunk of `file` arrived, whose length is `bytes`.
+    pub(super) fn record(&mut self, file: NodeId, reason: FetchReason, bytes: u64, at: Timestamp) {
         self.received_bytes += bytes;
-        let same = self.latest.iter().rposition(|cause| cause.of == of && cause.why == why);
-        let mut cause = match same.and_then(|same| self.latest.remove(same)) {
+        let position = self.recent.iter().rposition(|cause| cause.file == file && cause.reason == reason);
+        let mut cause = match position.and_then(|position| self.recent.remove(position)) {
             Some(cause) => cause,
-            None => Cause { of, why, bytes: 0, chunks: 0, at },
+            None => Cause { file, reason, bytes: 0, chunks: 0, at },
         };
         (cause.bytes, cause.chunks, cause.at) = (cause.bytes + bytes, cause.chunks + 1, at);
-        if self.latest.len() >= CAUSES_MAX {
-            self.latest.pop_front();
+        if self.recent.len() >= MAX_CAUSES {
+            self.recent.pop_front();
         }
-        self.latest.push_back(cause);
+        self.recent.push_back(cause);
     }
 }
 
-impl Fetch {
+impl Fetcher {
     /// Returns the latest causes, the newest first.
     pub fn causes(&self) -> Vec<Cause> {
-        self.shared.causes.lock().latest.iter().rev().cloned().collect()
+        self.shared.causes.lock().recent.iter().rev().cloned().collect()
     }
 }
 
@@ -90,17 +90,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn chunks_with_one_cause_are_merged_and_the_list_is_bounded() {
+    fn merges_chunks_with_the_same_cause_and_bounds_the_list() {
         let mut causes = Causes::default();
-        let reader = |pid| FetchReason::Read(Arc::new(Program { pid, name: "cat".into(), file: None }));
+        let reader =
+            |pid| FetchReason::Read(Arc::new(ReadingProcess { pid, name: "cat".into(), executable: None }));
         for at in 0..10 {
-            causes.note(NodeId(2), reader(1), 100, Timestamp(at));
+            causes.record(NodeId(2), reader(1), 100, Timestamp(at));
         }
-        causes.note(NodeId(2), reader(2), 1, Timestamp(10));
-        causes.note(NodeId(2), reader(1), 100, Timestamp(11));
-        let last = causes.latest.back().expect("a cause was recorded");
-        assert_eq!((causes.latest.len(), last.bytes, last.chunks, last.at), (2, 1100, 11, Timestamp(11)));
-        (0..1000).for_each(|node| causes.note(NodeId(node), FetchReason::Asked, 1, Timestamp(12)));
-        assert_eq!((causes.latest.len(), causes.received_bytes), (CAUSES_MAX, 2101));
+        causes.record(NodeId(2), reader(2), 1, Timestamp(10));
+        causes.record(NodeId(2), reader(1), 100, Timestamp(11));
+        let last = causes.recent.back().expect("a cause was recorded");
+        assert_eq!((causes.recent.len(), last.bytes, last.chunks, last.at), (2, 1100, 11, Timestamp(11)));
+        (0..1000).for_each(|node| causes.record(NodeId(node), FetchReason::Requested, 1, Timestamp(12)));
+        assert_eq!((causes.recent.len(), causes.received_bytes), (MAX_CAUSES, 2101));
     }
 }

@@ -1,258 +1,265 @@
-//! Requests files, and pauses, resumes and cancels their fetches. Only the requests change here, and
-//! `records` stores them. `planner_feed` finds out what the files lack, and has it fetched.
+//! User commands that request, pause, resume and cancel file fetches. This module only updates the requests.
+//! `records` persists them, and `planner_feed` finds and schedules the missing chunks.
 
-use super::Fetch;
+use super::Fetcher;
 use super::records::{self, FetchRecord};
 use super::requested_files::Phase;
 use super::residency::survey;
 use super::scheduler::Scheduler;
 use larder_core::{Error, Node, NodeId, Result, Timestamp, name};
+use larder_device_proto::SendingPause;
 use larder_policy::plan::{PlannerEvent, Priority, Urgency};
 use larder_policy::{Amount, Tick, TransferScope};
-use larder_protocol::SendingPause;
 use larder_store::catalog::entries;
 use larder_store::{Catalog, ChunkStore, Op};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Maximum number of unfinished files: 30 MB of memory, and as many records.
-pub const FILES_MAX: usize = 100_000;
+/// Maximum number of unfinished file requests. Each has a stored record, and together they use 30 MB of
+/// memory.
+pub const MAX_REQUESTED_FILES: usize = 100_000;
 
-/// An action on requested files.
+/// A command that applies to requested files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum FetchOrder {
-    /// Stops their fetch until they are resumed.
+pub enum FetchCommand {
+    /// Pauses the fetch until it is resumed.
     Pause,
-    /// Continues paused files.
+    /// Resumes a paused fetch.
     Resume,
-    /// Ends their fetch. Chunks that have arrived stay.
+    /// Cancels the fetch, keeping the chunks that have already arrived.
     Cancel,
 }
 
-/// Returns when this device may send again; `None` if the user allows it now.
-pub type SendingTimes = Box<dyn Fn() -> Option<Timestamp> + Send + Sync>;
+/// Returns when this device may next send data, or `None` if sending is currently allowed.
+pub type SendingSchedule = Box<dyn Fn() -> Option<Timestamp> + Send + Sync>;
 
-impl Fetch {
-    /// Sets the times at which the user lets this device send. Without this call, that is always.
-    pub fn set_sending_times(&self, times: SendingTimes) {
-        *self.shared.sending_times.write() = times;
+impl Fetcher {
+    /// Sets the schedule during which this device may send data. By default, sending is always allowed.
+    pub fn set_sending_schedule(&self, schedule: SendingSchedule) {
+        *self.shared.sending_schedule.write() = schedule;
     }
 
-    /// Returns the present pause of pushes, and of what others read from this device.
+    /// Returns the current pause on outgoing data, if any. A pause applies both to pushing changes and to
+    /// serving reads from other machines.
     pub fn sending_pause(&self) -> Option<SendingPause> {
-        let switches = self.shared.scheduler.lock().requested.switches;
-        if switches.all || switches.up {
+        let pause_flags = self.shared.scheduler.lock().requested.pause_flags;
+        if pause_flags.all || pause_flags.up {
             return Some(SendingPause { until: None });
         }
-        let until = (self.shared.sending_times.read())();
+        let until = (self.shared.sending_schedule.read())();
         until.is_some().then_some(SendingPause { until })
     }
 
-    /// Carries out an order and returns the number of files that it applies to. The switches for everything
-    /// and for a direction are independent of those of single files.
+    /// Executes a command and returns the number of affected files. The global and per-direction pauses are
+    /// independent of per-file pauses.
     ///
     /// # Errors
-    /// `NotFound` if nothing below the scope is being fetched; errors from the index.
-    pub fn order(&self, order: FetchOrder, scope: TransferScope<NodeId>) -> Result<usize> {
+    /// `NotFound` if nothing in the scope is being fetched; index errors.
+    pub fn command(&self, command: FetchCommand, scope: TransferScope<NodeId>) -> Result<usize> {
         let shared = &*self.shared;
-        let _one = shared.records.lock();
-        let meant = match scope {
-            TransferScope::Only(top) => {
-                let mut below = self.unfinished();
-                below.retain(|id| is_below(&*shared.catalog, *id, top));
-                if below.is_empty() {
+        let _guard = shared.records.lock();
+        let targets = match scope {
+            TransferScope::Only(root) => {
+                let mut files = self.unfinished();
+                files.retain(|id| is_at_or_below(&*shared.catalog, *id, root));
+                if files.is_empty() {
                     return Err(Error::not_found("nothing is being fetched at this path"));
                 }
-                below
+                files
             }
-            _ if order != FetchOrder::Cancel => return self.switch(order == FetchOrder::Pause, scope),
+            _ if command != FetchCommand::Cancel => {
+                return self.set_paused(command == FetchCommand::Pause, scope);
+            }
             TransferScope::Up => return Ok(0),
             TransferScope::All | TransferScope::Down => self.unfinished(),
         };
-        self.order_files(order, meant.into_iter())
+        self.apply_to_files(command, targets.into_iter())
     }
 
-    /// Applies an order to files, and returns how many it has changed. The caller has locked the records.
-    pub(super) fn order_files(
+    /// Applies a command to `files` and returns how many changed. The caller must hold the records lock.
+    pub(super) fn apply_to_files(
         &self,
-        order: FetchOrder,
+        command: FetchCommand,
         files: impl Iterator<Item = NodeId>,
     ) -> Result<usize> {
         let shared = &*self.shared;
         let mut scheduler = shared.scheduler.lock();
-        let ops: Vec<_> = files.filter_map(|id| scheduler.apply_order(shared.now(), order, id)).collect();
+        let ops: Vec<_> = files.filter_map(|id| scheduler.apply_command(shared.now(), command, id)).collect();
         shared.pump(&mut scheduler, None);
         shared.feed_cv.notify_one();
         drop(scheduler);
-        let met = ops.len();
-        shared.records.store(ops).map(|()| met)
+        let affected = ops.len();
+        shared.records.store(ops).map(|()| affected)
     }
 
-    /// Pauses or resumes everything or one direction.
-    fn switch(&self, is_paused: bool, scope: TransferScope<NodeId>) -> Result<usize> {
+    /// Pauses or resumes all transfers, or all transfers in one direction.
+    fn set_paused(&self, is_paused: bool, scope: TransferScope<NodeId>) -> Result<usize> {
         let shared = &*self.shared;
         let mut scheduler = shared.scheduler.lock();
-        let switches = scheduler.requested.switches.after(is_paused, scope);
-        scheduler.requested.switches = switches;
-        scheduler.hold_fetches(shared.now());
+        let pause_flags = scheduler.requested.pause_flags.apply(is_paused, scope);
+        scheduler.requested.pause_flags = pause_flags;
+        scheduler.update_pause(shared.now());
         shared.pump(&mut scheduler, None);
-        let met = scheduler.requested.unfinished();
+        let affected = scheduler.requested.unfinished_count();
         drop(scheduler);
-        shared.records.store(vec![records::of_switches(switches)]).map(|()| met)
+        shared.records.store(vec![records::pause_flags_op(pause_flags)]).map(|()| affected)
     }
 
-    /// Returns the user's limit for the fetch of a file, in bytes per second. Reads by programs are not
+    /// Returns the user's rate limit for fetching a file, in bytes per second. Reads by applications are not
     /// limited.
-    pub fn limit_of(&self, file: NodeId) -> Option<u64> {
+    pub fn rate_limit(&self, file: NodeId) -> Option<u64> {
         let scheduler = self.shared.scheduler.lock();
-        scheduler.requested.files.get(&file)?.transfer.limit_bytes_per_s
+        scheduler.requested.files.get(&file)?.request.limit_bytes_per_s
     }
 
     /// Returns the requested files that may still lack chunks.
     pub fn unfinished(&self) -> Vec<NodeId> {
         let scheduler = self.shared.scheduler.lock();
         let files = scheduler.requested.files.iter();
-        files.filter(|(_, file)| !file.phase.has_ended()).map(|(id, _)| *id).collect()
+        files.filter(|(_, file)| !file.phase.is_finished()).map(|(id, _)| *id).collect()
     }
 }
 
 impl Scheduler {
-    /// Applies an order to one file. Returns the record to store if that changed anything.
-    fn apply_order(&mut self, now: Tick, order: FetchOrder, id: NodeId) -> Option<Op> {
-        let file = self.requested.files.get_mut(&id).filter(|file| !file.phase.has_ended())?;
+    /// Applies a command to one file. Returns the record update if anything changed.
+    fn apply_command(&mut self, now: Tick, command: FetchCommand, id: NodeId) -> Option<Op> {
+        let file = self.requested.files.get_mut(&id).filter(|file| !file.phase.is_finished())?;
         let was_paused = file.phase == Phase::Paused;
-        let phase = match order {
-            FetchOrder::Pause if !was_paused => Phase::Paused,
-            FetchOrder::Resume if was_paused => Phase::Waiting,
-            FetchOrder::Cancel => Phase::CANCELLED,
+        let phase = match command {
+            FetchCommand::Pause if !was_paused => Phase::Paused,
+            FetchCommand::Resume if was_paused => Phase::Waiting,
+            FetchCommand::Cancel => Phase::CANCELLED,
             _ => return None,
         };
-        file.transfer.is_paused = order == FetchOrder::Pause;
-        let transfer = (order != FetchOrder::Cancel).then_some(file.transfer);
+        file.request.is_paused = command == FetchCommand::Pause;
+        let record = (command != FetchCommand::Cancel).then_some(file.request);
         if let Phase::Transferring { job, are_pages, .. } = file.phase {
             let progress = self.planner.progress(job, now).filter(|_| !are_pages);
-            if let (Some((_, here)), Some(progress)) = (&mut file.known, progress) {
-                *here = progress.done;
+            if let (Some((_, local)), Some(progress)) = (&mut file.amounts, progress) {
+                *local = progress.done;
             }
-            self.requested.enter(id, phase, now);
+            self.requested.set_phase(id, phase, now);
             self.cancel(now, job);
         } else {
-            self.requested.enter(id, phase, now);
+            self.requested.set_phase(id, phase, now);
         }
-        let readers = match order {
-            FetchOrder::Pause if self.settings.pause_holds_readers => self.readers.hold(id),
-            FetchOrder::Pause => Vec::new(),
-            FetchOrder::Resume | FetchOrder::Cancel => self.readers.let_go(id),
+        let readers = match command {
+            FetchCommand::Pause if self.settings.pause_blocks_readers => self.readers.pause(id),
+            FetchCommand::Pause => Vec::new(),
+            FetchCommand::Resume | FetchCommand::Cancel => self.readers.resume(id),
         };
         readers.into_iter().for_each(|event| self.dispatch(now, event));
-        Some(records::of_file(id, transfer.as_ref()))
+        Some(records::file_op(id, record.as_ref()))
     }
 }
 
-/// Result of [`Fetch::ask`].
+/// Result of [`Fetcher::request_files`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FetchSummary {
     /// Files that are being fetched now.
     pub files: u64,
-    /// Bytes that these files lack.
+    /// Total bytes missing from those files.
     pub missing_bytes: u64,
-    /// Files that lack nothing.
+    /// Files that are already fully local.
     pub here_files: u64,
-    /// Bytes on this device, of all these files.
+    /// Total local bytes across all files.
     pub here_bytes: u64,
 }
 
-impl Fetch {
-    /// Requests a file, or all files below a folder, with a `priority`. A fetch fails after `ttl` without
-    /// progress, and moves at most `limit_bytes_per_s`. Folders that are not in the catalog yet are listed at
-    /// the server. Files that are being fetched already take over all of these values.
+impl Fetcher {
+    /// Requests a file, or all files below a folder, with the given `priority`. Each fetch fails after `ttl`
+    /// without progress and is rate limited to `limit_bytes_per_s`. Folders not yet in the catalog are listed
+    /// from the server. Files that are already being fetched adopt the new settings.
     ///
     /// # Errors
-    /// Errors from listing folders; `Unavailable` beyond [`FILES_MAX`].
-    pub fn ask(
+    /// Errors from listing folders; `Unavailable` above [`MAX_REQUESTED_FILES`] files.
+    pub fn request_files(
         &self,
-        top: NodeId,
+        root: NodeId,
         priority: Priority,
         ttl: Option<Duration>,
         limit_bytes_per_s: Option<u64>,
     ) -> Result<FetchSummary> {
-        let (wanted, asked) = self.find_lacking(top)?;
-        self.add(wanted, FetchRecord::new(priority.number(), ttl, limit_bytes_per_s))?;
-        Ok(asked)
+        let (files_to_request, summary) = self.find_incomplete(root)?;
+        self.add_requests(files_to_request, FetchRecord::new(priority.number(), ttl, limit_bytes_per_s))?;
+        Ok(summary)
     }
 
-    /// Returns what a fetch of a file or folder would request.
-    pub fn lacking(&self, top: NodeId) -> Result<FetchSummary> {
-        self.find_lacking(top).map(|(_, lacking)| lacking)
+    /// Returns a summary of what fetching a file or folder would request, without requesting anything.
+    pub fn summary(&self, root: NodeId) -> Result<FetchSummary> {
+        self.find_incomplete(root).map(|(_, summary)| summary)
     }
 
-    /// Requests files without looking for what they lack, which takes seconds for a very long one.
+    /// Requests files without first determining their missing chunks, which can take seconds for a very large
+    /// file.
     ///
     /// # Errors
-    /// Errors of the index; `Unavailable` beyond [`FILES_MAX`].
-    pub fn ask_unsurveyed(&self, files: &[NodeId], priority: Priority, ttl: Duration) -> Result<()> {
-        let wanted = files.iter().map(|file| (*file, None)).collect();
-        self.add(wanted, FetchRecord::new(priority.number(), Some(ttl), None))
+    /// Index errors; `Unavailable` above [`MAX_REQUESTED_FILES`] files.
+    pub fn request_without_survey(&self, files: &[NodeId], priority: Priority, ttl: Duration) -> Result<()> {
+        let files_to_request = files.iter().map(|file| (*file, None)).collect();
+        self.add_requests(files_to_request, FetchRecord::new(priority.number(), Some(ttl), None))
     }
 
-    /// Returns the operation that records such a request for one file. A commit that is the reason for it
-    /// contains this operation, so that no crash comes between them.
-    pub(crate) fn request_record(&self, file: NodeId, priority: Priority, ttl: Duration) -> Op {
+    /// Returns the operation that persists a request for `file`. Include it in the commit that makes the
+    /// request necessary, so that a crash cannot separate the two.
+    pub(crate) fn request_op(&self, file: NodeId, priority: Priority, ttl: Duration) -> Op {
         let order = self.shared.scheduler.lock().requested.next_order;
-        records::of_file(
+        records::file_op(
             file,
             Some(&FetchRecord { order, ..FetchRecord::new(priority.number(), Some(ttl), None) }),
         )
     }
 
-    /// Returns the files at and below `top` that lack chunks.
-    fn find_lacking(&self, top: NodeId) -> Result<(FileAmounts, FetchSummary)> {
+    /// Returns the files at and below `root` that lack chunks.
+    fn find_incomplete(&self, root: NodeId) -> Result<(FileAmounts, FetchSummary)> {
         let catalog = &*self.shared.catalog;
-        let mut lacking = LackingFiles::default();
-        lacking.count(&*self.shared.chunks, &catalog.node(top)?)?;
-        while let Some(folder) = lacking.folders.pop() {
+        let mut incomplete = IncompleteFiles::default();
+        incomplete.visit(&*self.shared.chunks, &catalog.node(root)?)?;
+        while let Some(folder) = incomplete.unlisted_folders.pop() {
             for entry in entries(catalog, folder) {
                 let node = entry?.node;
                 if !node.draft {
-                    lacking.count(&*self.shared.chunks, &node)?;
+                    incomplete.visit(&*self.shared.chunks, &node)?;
                 }
             }
         }
-        Ok((lacking.wanted, lacking.summary))
+        Ok((incomplete.files_to_request, incomplete.summary))
     }
 
-    /// Makes the same `request` for each of the `wanted` files.
-    fn add(&self, wanted: FileAmounts, request: FetchRecord) -> Result<()> {
+    /// Makes the same `request` for each of the `files_to_request` files.
+    fn add_requests(&self, files_to_request: FileAmounts, request: FetchRecord) -> Result<()> {
         let shared = &*self.shared;
         let urgency = Urgency::Requested(Priority::new(request.priority)?);
-        let _one = shared.records.lock();
+        let _guard = shared.records.lock();
         let now = shared.now();
-        let mut added = Vec::with_capacity(wanted.len());
+        let mut added = Vec::with_capacity(files_to_request.len());
         {
             let requested = &shared.scheduler.lock().requested;
-            if requested.unfinished() + wanted.len() > FILES_MAX {
-                return Err(too_many());
+            if requested.unfinished_count() + files_to_request.len() > MAX_REQUESTED_FILES {
+                return Err(too_many_files_error());
             }
-            for (order, id) in (requested.next_order..).zip(wanted.keys()) {
-                let order = requested.get(*id).map_or(order, |file| file.transfer.order);
+            for (order, id) in (requested.next_order..).zip(files_to_request.keys()) {
+                let order = requested.get(*id).map_or(order, |file| file.request.order);
                 added.push((*id, FetchRecord { order, ..request }));
             }
         }
         shared
             .records
-            .store(added.iter().map(|(id, record)| records::of_file(*id, Some(record))).collect())?;
+            .store(added.iter().map(|(id, record)| records::file_op(*id, Some(record))).collect())?;
         let mut scheduler = shared.scheduler.lock();
-        for (id, transfer) in added {
+        for (id, record) in added {
             // A new request for a paused file resumes it.
-            scheduler.apply_order(shared.now(), FetchOrder::Resume, id);
-            match scheduler.requested.replace_request(id, transfer, now) {
+            scheduler.apply_command(shared.now(), FetchCommand::Resume, id);
+            match scheduler.requested.replace_request(id, record, now) {
                 Some(Some(job)) if scheduler.requested.is_waiting(id) => scheduler.cancel(now, job),
                 Some(Some(job)) => scheduler.dispatch(now, PlannerEvent::Reprioritize(job, urgency)),
                 Some(None) => {}
-                None => scheduler.requested.add(id, transfer, wanted.get(&id).copied().flatten(), now),
+                None => {
+                    scheduler.requested.add(id, record, files_to_request.get(&id).copied().flatten(), now)
+                }
             }
         }
         shared.pump(&mut scheduler, None);
@@ -261,49 +268,56 @@ impl Fetch {
     }
 }
 
-/// Files to request, each with its total amount and the amount on this device, if these are known.
+/// Files to request, each with its total amount and the amount that is already on this device, if these are
+/// known.
 type FileAmounts = BTreeMap<NodeId, Option<(Amount, Amount)>>;
 
-/// The files that a walk has found to lack chunks.
+/// The files with missing chunks that a walk has found so far.
 #[derive(Default)]
-struct LackingFiles {
-    wanted: FileAmounts,
+struct IncompleteFiles {
+    files_to_request: FileAmounts,
     summary: FetchSummary,
     /// The folders that are not listed yet.
-    folders: Vec<NodeId>,
+    unlisted_folders: Vec<NodeId>,
 }
 
-impl LackingFiles {
-    fn count(&mut self, chunks: &dyn ChunkStore, node: &Node) -> Result<()> {
-        let Some(head) = node.head() else {
-            self.folders.extend(node.is_folder().then_some(node.id));
+impl IncompleteFiles {
+    fn visit(&mut self, chunks: &dyn ChunkStore, node: &Node) -> Result<()> {
+        let Some(root) = node.manifest_root() else {
+            self.unlisted_folders.extend(node.is_folder().then_some(node.id));
             return Ok(());
         };
-        let found = survey(chunks, head, None)?;
-        self.summary.here_bytes += found.here.bytes;
-        if found.missing.is_empty() {
+        let file_survey = survey(chunks, root, None)?;
+        self.summary.here_bytes += file_survey.local.bytes;
+        if file_survey.missing.is_empty() {
             self.summary.here_files += 1;
-        } else if self.wanted.insert(node.id, Some((found.total, found.here))).is_none() {
+        } else if self
+            .files_to_request
+            .insert(node.id, Some((file_survey.total, file_survey.local)))
+            .is_none()
+        {
             self.summary.files += 1;
-            self.summary.missing_bytes += found.total.bytes - found.here.bytes;
+            self.summary.missing_bytes += file_survey.total.bytes - file_survey.local.bytes;
         }
-        if self.wanted.len() > FILES_MAX { Err(too_many()) } else { Ok(()) }
+        if self.files_to_request.len() > MAX_REQUESTED_FILES { Err(too_many_files_error()) } else { Ok(()) }
     }
 }
 
-fn too_many() -> Error {
-    Error::unavailable(format!("more than {FILES_MAX} files would be fetched; fetch fewer at a time"))
+fn too_many_files_error() -> Error {
+    Error::unavailable(format!(
+        "more than {MAX_REQUESTED_FILES} files would be fetched; fetch fewer at a time"
+    ))
 }
 
-/// Returns true if a node is `top` or below it.
-pub(super) fn is_below(catalog: &dyn Catalog, id: NodeId, top: NodeId) -> bool {
-    let mut at = id;
-    for _ in 0..=name::DEPTH_MAX {
-        if at == top {
+/// Returns true if a node is `root` or below it.
+pub(super) fn is_at_or_below(catalog: &dyn Catalog, id: NodeId, root: NodeId) -> bool {
+    let mut ancestor = id;
+    for _ in 0..=name::MAX_PATH_DEPTH {
+        if ancestor == root {
             return true;
         }
-        match catalog.node(at) {
-            Ok(node) if at != NodeId::ROOT => at = node.parent,
+        match catalog.node(ancestor) {
+            Ok(node) if ancestor != NodeId::ROOT => ancestor = node.parent,
             _ => return false,
         }
     }

@@ -1,89 +1,99 @@
-//! Both ends of a focused sync in a drive: the call that fetches what a requested file lacks from neighbours,
-//! and the search for what a neighbour lacks.
+//! Both sides of focused sync: fetching a requested file's missing chunks from peers, and finding the chunks
+//! that a peer is missing.
 //!
-//! Such a call is one of the planner's. So priorities, time limits, pauses and progress are those of any
-//! fetch. It fails nothing: what it has not brought is requested by id.
+//! A focused sync is an ordinary planner call, so priorities, deadlines, pauses and progress work as for any
+//! other fetch. It is best effort. Chunks that it does not deliver are then requested by id.
 //!
-//! See `docs/decisions/0580-focused-sync-is-one-call-of-the-planner.md`.
+//! See `docs/decisions/0580-focused-sync-in-the-planner.md`.
 
-use super::residency::{Survey, page_here};
+use super::residency::{Survey, local_page};
 use super::scheduler::Call;
-use super::{Fetch, FetchState};
-use larder_core::{ChunkId, Head, PageWalk, Result};
-use larder_policy::peers::Summary;
+use super::{FetchState, Fetcher};
+use larder_core::{ChunkId, ManifestRoot, PageWalk, Result};
+use larder_device_proto::{ChunkCallback, MAX_FETCH_CHUNKS, SliceCipher, SliceRequest, WantedSlices};
+use larder_policy::peers::BloomFilter;
 use larder_policy::plan::PlannerEvent;
-use larder_protocol::{ChunkCallback, FETCHED_MAX, SealedFile, SliceRequest, WantedSlices};
 use std::collections::HashSet;
 
-impl Fetch {
-    /// Returns the slices of a file that are not in the filters of `request`, and what seals them.
-    /// Returns `None` if the request is invalid, or the file has another content here. Asks no server.
-    pub fn slices_for(&self, request: &SliceRequest<'_>) -> Option<(SealedFile, Vec<ChunkId>)> {
+impl Fetcher {
+    /// Returns the chunks of a file that are not in the Bloom filters of `request`, and the `SliceCipher`
+    /// that encrypts them. Returns `None` if the request is invalid or the local file has different content.
+    /// Does not contact the server.
+    pub fn slices_for(&self, request: &SliceRequest<'_>) -> Option<(SliceCipher, Vec<ChunkId>)> {
         let shared = &*self.shared;
-        let summary = Summary::from_bytes(request.summary)?;
-        // The server may never have had these contents, and an answer would confirm a guess of them.
-        let node = shared.catalog.node(request.of).ok().filter(|node| !node.draft && node.nlink > 0)?;
-        let head = node.head()?;
-        let file = Some(SealedFile::new(head)).filter(|file| file.id() == request.file_id)?;
-        let mut slices = shared.slices_of(head).ok()?;
-        slices.retain(|id| !summary.may_have(id));
+        let filter = BloomFilter::from_bytes(request.filters)?;
+        // The server may never have seen a draft or deleted file, and responding would let a peer confirm a
+        // guess of its content.
+        let node = shared.catalog.node(request.node).ok().filter(|node| !node.draft && node.nlink > 0)?;
+        let root = node.manifest_root()?;
+        let cipher = Some(SliceCipher::new(root)).filter(|cipher| cipher.id() == request.file_id)?;
+        let mut slices = shared.known_slices(root).ok()?;
+        slices.retain(|id| !filter.may_contain(id));
         slices.truncate(request.count);
-        Some((file, slices))
+        Some((cipher, slices))
     }
 }
 
 impl FetchState {
-    /// Returns true if the missing chunks of a requested file are fetched in one call, from neighbours. More
-    /// than [`FETCHED_MAX`] are better shared among several sources.
-    pub(super) fn is_focused(&self, found: &Survey) -> bool {
-        let fits = found.missing.len() <= FETCHED_MAX && found.total.chunks <= Summary::CHUNKS_MAX as u64;
-        fits && !found.are_pages && self.source.neighbours().is_some()
+    /// Returns true if a requested file's missing chunks should be fetched from peers in a single call. If
+    /// more than [`MAX_FETCH_CHUNKS`] chunks are missing, it is better to spread them over several sources.
+    pub(super) fn should_use_focused_sync(&self, survey: &Survey) -> bool {
+        let fits =
+            survey.missing.len() <= MAX_FETCH_CHUNKS && survey.total.chunks <= BloomFilter::MAX_CHUNKS as u64;
+        fits && !survey.are_pages && self.source.peer_origin().is_some()
     }
 
-    /// Carries out such a call for the chunks `missing`.
+    /// Runs a focused sync for the `missing` chunks.
     pub(super) fn fetch_slices(
         &self,
         call: &Call,
         missing: &[ChunkId],
-        arrived: ChunkCallback<'_>,
+        on_chunk: ChunkCallback<'_>,
     ) -> Result<()> {
-        let node = self.catalog.node(call.of)?;
-        let Some((head, neighbours)) = node.head().zip(self.source.neighbours()) else { return Ok(()) };
-        let all = &self.slices_of(head)?;
-        let wanted =
-            WantedSlices { of: call.of, head, all, missing, random: self.random, cancel: &call.cancel };
-        neighbours.slices(&wanted, arrived)
+        let node = self.catalog.node(call.file)?;
+        let Some((root, peers)) = node.manifest_root().zip(self.source.peer_origin()) else { return Ok(()) };
+        let all_slices = &self.known_slices(root)?;
+        let wanted = WantedSlices {
+            node: call.file,
+            manifest_root: root,
+            all_slices,
+            missing,
+            random: self.random,
+            cancel: &call.cancel,
+        };
+        peers.slices(&wanted, on_chunk)
     }
 
-    /// Gives the requests that such a call has left open back to the planner.
-    pub(super) fn return_rest(&self, call: &Call, outcome: Result<()>) {
+    /// Hands the requests that a focused sync did not satisfy back to the planner.
+    pub(super) fn requeue_remaining(&self, call: &Call, outcome: Result<()>) {
         if let Err(error) = outcome {
-            tracing::debug!(%error, "fetching a chunk failed");
+            tracing::debug!(%error, "failed to fetch a chunk");
         }
         let mut scheduler = self.scheduler.lock();
-        // Each goes to the front of the queue.
-        for (request, _) in call.parts.iter().rev() {
-            if scheduler.close(*request) {
-                scheduler.dispatch(self.now(), PlannerEvent::Returned(*request));
+        // Iterate in reverse, because each request goes to the front of the queue.
+        for (request, _) in call.requests.iter().rev() {
+            if scheduler.close_request(*request) {
+                scheduler.dispatch(self.now(), PlannerEvent::Requeued(*request));
             }
         }
         self.pump(&mut scheduler, None);
     }
 
-    /// Returns the chunks of a content, each once, as far as its pages are here and a summary has room.
-    fn slices_of(&self, head: &Head) -> Result<Vec<ChunkId>> {
+    /// Returns the distinct chunks listed in the locally available manifest pages, stopping once the Bloom
+    /// filter's capacity is reached.
+    fn known_slices(&self, root: &ManifestRoot) -> Result<Vec<ChunkId>> {
         let mut seen = HashSet::new();
         let mut slices = Vec::new();
         PageWalk::default().visit(
-            head,
-            |page| page_here(&*self.chunks, page),
+            root,
+            |page| local_page(&*self.chunks, page),
             |extents, levels| {
                 if levels == 0 {
                     slices.extend(
                         extents.iter().map(|extent| extent.id).filter(|id| !id.is_hole() && seen.insert(*id)),
                     );
                 }
-                Ok(slices.len() < Summary::CHUNKS_MAX)
+                Ok(slices.len() < BloomFilter::MAX_CHUNKS)
             },
         )?;
         Ok(slices)

@@ -1,26 +1,25 @@
-//! The threads that wait for work. The one that began to wait last is woken first.
+//! A LIFO wait queue for idle worker threads.
 //!
-//! [`Condvar`] wakes the one that has waited longest, so all threads take turns. The allocator keeps memory
-//! for each of them. A single reader then goes through the memory of all threads, which is more than the
-//! caches of a processor hold.
+//! [`Condvar`] wakes threads in FIFO order, so work rotates through all of them. Because the allocator keeps
+//! memory per thread, a single reader would then cycle through more memory than the CPU caches hold.
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::sync::Arc;
 
-/// Threads that wait for a change of a state that has a lock. Wake them while that lock is held, or after a
-/// change that was made under it. Otherwise a thread that is about to wait would miss the change.
+/// Threads waiting for a change to mutex-protected state. To avoid lost wakeups, wake them while holding the
+/// mutex, or after a change made under it.
 #[derive(Default)]
 pub(super) struct IdleThreads(Mutex<Vec<Arc<Condvar>>>);
 
 impl IdleThreads {
-    /// Waits until another thread wakes this one. Releases the lock of `guard` meanwhile.
+    /// Blocks until woken, releasing `guard` while waiting.
     pub(super) fn wait<T>(&self, guard: &mut MutexGuard<'_, T>) {
         let signal = Arc::new(Condvar::new());
         self.0.lock().push(signal.clone());
         signal.wait(guard);
     }
 
-    /// Wakes the thread that began to wait last, if one waits.
+    /// Wakes the thread that started waiting most recently, if any.
     pub(super) fn wake_one(&self) {
         let last = self.0.lock().pop();
         if let Some(signal) = last {
@@ -28,7 +27,7 @@ impl IdleThreads {
         }
     }
 
-    /// Wakes all threads that wait.
+    /// Wakes all waiting threads.
     pub(super) fn wake_all(&self) {
         let all = std::mem::take(&mut *self.0.lock());
         for signal in all {
@@ -43,11 +42,11 @@ mod tests {
     use std::sync::mpsc;
     use std::time::Duration;
 
-    /// The longest time that the test waits for a thread.
-    const LIMIT: Duration = Duration::from_secs(30);
+    /// How long the test waits for a thread.
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     #[test]
-    fn the_thread_that_waited_last_is_woken_first() {
+    fn wakes_the_most_recent_waiter_first() {
         let shared = Arc::new((Mutex::new(()), IdleThreads::default()));
         let (sender, woken) = mpsc::channel();
         for number in 0..4 {
@@ -56,7 +55,7 @@ mod tests {
             std::thread::spawn(move || {
                 let (lock, idle) = &*thread_shared;
                 idle.wait(&mut lock.lock());
-                // The test may have ended.
+                // The test may have finished already.
                 let _ = sender.send(number);
             });
             let (lock, idle) = &*shared;
@@ -70,10 +69,10 @@ mod tests {
         }
         for number in [3, 2] {
             shared.1.wake_one();
-            assert_eq!(woken.recv_timeout(LIMIT), Ok(number));
+            assert_eq!(woken.recv_timeout(TIMEOUT), Ok(number));
         }
         shared.1.wake_all();
-        let mut others = [(); 2].map(|()| woken.recv_timeout(LIMIT).expect("the thread is woken"));
+        let mut others = [(); 2].map(|()| woken.recv_timeout(TIMEOUT).expect("the thread is woken"));
         others.sort_unstable();
         assert_eq!(others, [0, 1]);
         shared.1.wake_one();

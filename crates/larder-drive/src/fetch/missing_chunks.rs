@@ -1,108 +1,109 @@
-//! Fetches the chunks that reads lack, and those that will probably be read next.
+//! Fetches the chunks that reads are missing, and prefetches those likely to be read next.
 //!
-//! `readers` keeps the reads that wait, and `scheduler` carries out the calls.
-//! [`larder_policy::ServerOutage`] decides how long a read waits for a silent server.
+//! `readers` tracks the waiting reads, and `scheduler` runs the calls. [`larder_policy::ServerOutage`]
+//! decides how long a read waits for an unresponsive server.
 
-use super::readers::{Bodies, ReadCallback, Reader, WaitingRead};
-use super::reading_program::{Program, ReadContext};
+use super::readers::{ChunkBodies, ReadCallback, Reader, WaitingRead};
+use super::reading_process::{ReadContext, ReadingProcess};
 use super::scheduler::Scheduler;
-use super::{ChunkSource, Fetch, FetchState, ending};
+use super::{ChunkSource, FetchState, Fetcher, shutdown_error};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, NodeId, Result, chunker};
 use larder_policy::plan::{PlannerEvent, TransferRequest, Urgency};
-use larder_policy::retry::URGENT_CEILING;
+use larder_policy::retry::MAX_URGENT_DELAY;
 use larder_policy::{Amount, ReadWait, Tick, TransferScope};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of chunks fetched ahead at a time; hints beyond it are dropped.
-const AHEAD_MAX: usize = 1024;
-/// Time limit for fetching a chunk for which no program waits.
-const AHEAD_LIFETIME: Duration = Duration::from_secs(30);
-/// Time limit for a read after one that has failed because a machine is away. The chunk is requested once
-/// more within [`URGENT_CEILING`], and arrives if that machine is back.
-const REPEATED_WAIT: Duration = URGENT_CEILING.saturating_add(Duration::from_secs(1));
-/// Assumed length of a chunk whose reader does not know it: the mean.
-const SIZE_BYTES: u32 = chunker::AVG_BYTES as u32;
+const MAX_PREFETCH_CHUNKS: usize = 1024;
+/// Deadline for fetching a chunk that no application is waiting for.
+const PREFETCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for a read that is retried after it failed because a machine was unreachable. The chunk is
+/// requested again within [`MAX_URGENT_DELAY`], so this is long enough for it to arrive if that machine is
+/// back.
+const RETRIED_READ_TIMEOUT: Duration = MAX_URGENT_DELAY.saturating_add(Duration::from_secs(1));
+/// Assumed length of a chunk of unknown size (the average chunk size).
+const ASSUMED_CHUNK_BYTES: u32 = chunker::AVG_BYTES as u32;
 
-/// Chunks with their lengths in bytes, each once.
+/// Distinct chunks with their lengths in bytes.
 pub(crate) type Chunks = Vec<(ChunkId, u32)>;
 
-/// The chunks that a read lacks on this device.
+/// The chunks that a read needs, but that are not stored locally.
 pub(crate) struct MissingChunks {
     /// The file whose content contains the chunks.
-    pub(crate) of: NodeId,
+    pub(crate) file: NodeId,
     pub(crate) chunks: Chunks,
     /// The chunks that will probably be read next.
-    pub(crate) soon: Chunks,
+    pub(crate) upcoming: Chunks,
     pub(crate) context: ReadContext,
 }
 
 impl MissingChunks {
     /// Describes a read by this process itself.
-    pub(crate) fn new(of: NodeId, chunks: Chunks) -> Self {
-        Self { of, chunks, soon: Vec::new(), context: ReadContext::default() }
+    pub(crate) fn new(file: NodeId, chunks: Chunks) -> Self {
+        Self { file, chunks, upcoming: Vec::new(), context: ReadContext::default() }
     }
 }
 
-/// A read that may begin.
+/// A read that has passed the checks in `admit`, and may wait for its chunks.
 struct AdmittedRead<'a> {
     reader: &'a Reader,
-    /// The time at which the read ends, even if chunks are still missing.
+    /// When the read fails if chunks are still missing.
     deadline: Tick,
     chunks: Chunks,
-    answer: ReadCallback,
+    callback: ReadCallback,
 }
 
-impl Fetch {
-    /// Fetches the missing chunks of a read, and then calls `answer`: with all of its chunks, or with an
-    /// error.
+impl Fetcher {
+    /// Fetches the missing chunks of a read, then calls `callback` with all of them or with an error.
     ///
     /// # Errors
-    /// `Unavailable` if they did not arrive in time, or fetching has ended; `Corrupt` if the server sends
-    /// wrong bytes; `Denied` for an indexer. A chunk that cannot be stored is not an error.
-    pub(crate) fn request(&self, wanted: MissingChunks, answer: ReadCallback) {
+    /// `Unavailable` on timeout or after fetching has stopped; `Corrupt` if the server sends wrong data;
+    /// `Denied` if the reader is a file indexer, which may not trigger downloads. Failing to store a chunk is
+    /// not an error.
+    pub(crate) fn request(&self, missing: MissingChunks, callback: ReadCallback) {
         let shared = &*self.shared;
-        let program = shared.permitted_reader(wanted.context);
-        let soon = shared.missing(wanted.soon);
+        let process = shared.permitted_reader(missing.context);
+        let upcoming = shared.filter_missing(missing.upcoming);
         let mut scheduler = shared.scheduler.lock();
-        match shared.admit(&mut scheduler, program) {
-            Ok((program, deadline)) => {
-                let reader = Reader { of: wanted.of, context: wanted.context, program };
-                let read = AdmittedRead { reader: &reader, deadline, chunks: wanted.chunks, answer };
+        match shared.admit(&mut scheduler, process) {
+            Ok((process, deadline)) => {
+                let reader = Reader { file: missing.file, context: missing.context, process };
+                let read = AdmittedRead { reader: &reader, deadline, chunks: missing.chunks, callback };
                 shared.begin_read(&mut scheduler, read);
-                shared.begin_ahead(&mut scheduler, reader, soon);
+                shared.begin_prefetch(&mut scheduler, reader, upcoming);
             }
-            Err(error) => scheduler.readers.answer(answer, Err(error)),
+            Err(error) => scheduler.readers.complete(callback, Err(error)),
         }
         shared.pump(&mut scheduler, None);
     }
 
-    /// Does the same as [`Fetch::request`], and waits for the chunks.
-    pub(crate) fn wait_for(&self, wanted: MissingChunks) -> Result<Bodies> {
+    /// Blocking version of [`Fetcher::request`].
+    pub(crate) fn wait_for(&self, missing: MissingChunks) -> Result<ChunkBodies> {
         let (sender, receiver) = std::sync::mpsc::sync_channel(1);
         // Sending fails only if this thread has panicked.
-        self.request(wanted, Box::new(move |bodies| _ = sender.send(bodies)));
-        receiver.recv().unwrap_or_else(|_| Err(ending()))
+        self.request(missing, Box::new(move |bodies| _ = sender.send(bodies)));
+        receiver.recv().unwrap_or_else(|_| Err(shutdown_error()))
     }
 
-    /// Fetches chunk `id`, which the content of file `of` contains.
-    pub(crate) fn chunk(&self, of: NodeId, id: &ChunkId) -> Result<Bytes> {
-        let mut bodies = self.wait_for(MissingChunks::new(of, vec![(*id, SIZE_BYTES)]))?;
+    /// Fetches chunk `id`, which the content of file `file` contains.
+    pub(crate) fn chunk(&self, file: NodeId, id: &ChunkId) -> Result<Bytes> {
+        let mut bodies = self.wait_for(MissingChunks::new(file, vec![(*id, ASSUMED_CHUNK_BYTES)]))?;
         Ok(bodies.remove(id).expect("a read gets all of its chunks"))
     }
 
-    /// Fetches chunks that a reader of file `of` will probably need soon. This is a hint only.
-    pub(crate) fn read_ahead(&self, of: NodeId, soon: Chunks, context: ReadContext) {
+    /// Fetches chunks that a reader of file `file` will probably need soon. This is a hint only.
+    pub(crate) fn read_ahead(&self, file: NodeId, upcoming: Chunks, context: ReadContext) {
         let shared = &*self.shared;
-        let soon = shared.missing(soon);
-        if soon.is_empty() {
+        let upcoming = shared.filter_missing(upcoming);
+        if upcoming.is_empty() {
             return;
         }
-        let Ok(program) = shared.permitted_reader(context) else { return };
+        let Ok(process) = shared.permitted_reader(context) else { return };
         let mut scheduler = shared.scheduler.lock();
-        if !scheduler.ended && scheduler.network_mode.refusal(false).is_none() {
-            shared.begin_ahead(&mut scheduler, Reader { of, context, program }, soon);
+        if !scheduler.is_shut_down && scheduler.network_mode.rejection(false).is_none() {
+            shared.begin_prefetch(&mut scheduler, Reader { file, context, process }, upcoming);
             shared.pump(&mut scheduler, None);
         }
     }
@@ -117,33 +118,33 @@ impl Fetch {
         self.shared.prefetch_buffer.unstored()
     }
 
-    /// Returns a chunk that has just arrived, if it is still in memory. `bytes` of it are read now.
-    pub(crate) fn arrived(&self, id: &ChunkId, bytes: usize) -> Option<Bytes> {
+    /// Returns a recently fetched chunk if it is still in memory, and marks `bytes` of it as read.
+    pub(crate) fn take_fetched(&self, id: &ChunkId, bytes: usize) -> Option<Bytes> {
         self.shared.prefetch_buffer.take(id, bytes)
     }
 }
 
 impl FetchState {
-    /// Returns the process that reads, if it is known.
+    /// Checks that the reading process may trigger downloads, and returns the process if it is known.
     ///
     /// # Errors
-    /// `Denied` for an indexer, which reads only chunks on this device. Such programs take that as a file
-    /// that they may not read, and continue. "Try again" would make some of them retry at once, and an I/O
-    /// error would alarm users.
-    fn permitted_reader(&self, context: ReadContext) -> Result<Option<Arc<Program>>> {
-        let Some(program) = context.program() else { return Ok(None) };
-        if program.is_one_of(&self.indexers.read()) {
+    /// `Denied` if the process is a file indexer, such as a desktop search service, which may only read local
+    /// chunks. Indexers treat this error as an unreadable file and move on. A "try again" error would make
+    /// some of them retry immediately, and an I/O error would alarm users.
+    fn permitted_reader(&self, context: ReadContext) -> Result<Option<Arc<ReadingProcess>>> {
+        let Some(process) = context.process() else { return Ok(None) };
+        if process.is_one_of(&self.indexers.read()) {
             return Err(Error::denied(format!(
                 "{} is an indexer and may read only what is on this device",
-                program.name
+                process.name
             )));
         }
-        Ok(Some(program))
+        Ok(Some(process))
     }
 
-    /// Returns the chunks that are not on this device. If the look-up fails, returns an empty list: the
-    /// chunks are only hints for read-ahead.
-    fn missing(&self, mut chunks: Chunks) -> Chunks {
+    /// Returns the chunks that are not on this device. If the lookup fails, returns an empty list, because
+    /// the chunks are only prefetch hints.
+    fn filter_missing(&self, mut chunks: Chunks) -> Chunks {
         let ids: Vec<ChunkId> = chunks.iter().map(|(id, _)| *id).collect();
         let missing = if ids.is_empty() { ids } else { self.chunks.missing(&ids).unwrap_or_default() };
         let mut missing = missing.into_iter().peekable();
@@ -151,45 +152,45 @@ impl FetchState {
         chunks
     }
 
-    /// Returns when a read ends that waits for a chunk from now on.
-    pub(super) fn latest(&self) -> Tick {
+    /// Returns the deadline for a read that starts waiting now.
+    pub(super) fn read_deadline(&self) -> Tick {
         self.now().after(self.deadline)
     }
 
-    /// Returns the process of a read that begins now, and its deadline.
+    /// Checks that a new read may wait for chunks, and returns its process and deadline.
     fn admit(
         &self,
         scheduler: &mut Scheduler,
-        program: Result<Option<Arc<Program>>>,
-    ) -> Result<(Option<Arc<Program>>, Tick)> {
-        if scheduler.ended {
-            return Err(ending());
+        process: Result<Option<Arc<ReadingProcess>>>,
+    ) -> Result<(Option<Arc<ReadingProcess>>, Tick)> {
+        if scheduler.is_shut_down {
+            return Err(shutdown_error());
         }
-        if let Some(refusal) = scheduler.network_mode.refusal(false) {
-            return Err(refusal);
+        if let Some(rejection) = scheduler.network_mode.rejection(false) {
+            return Err(rejection);
         }
-        let program = program?;
+        let process = process?;
         let now = self.now();
-        let is_asked = scheduler.is_asking();
+        let is_requesting = scheduler.has_requests_in_flight();
         let outage = scheduler.outage.update(now, self.source.received());
-        let deadline = match outage.read_wait(now, is_asked) {
-            ReadWait::Full => self.latest(),
+        let deadline = match outage.read_wait(now, is_requesting) {
+            ReadWait::Full => self.read_deadline(),
             ReadWait::Until(at) => at,
-            ReadWait::UntilRepeated(at) => {
+            ReadWait::ResendAndWait(at) => {
                 scheduler.dispatch(now, PlannerEvent::Offline);
                 scheduler.dispatch(now, PlannerEvent::Online);
                 at
             }
-            ReadWait::None => return Err(Error::unavailable("the server does not respond")),
+            ReadWait::FailFast => return Err(Error::unavailable("the server is not responding")),
         };
-        Ok((program, deadline))
+        Ok((process, deadline))
     }
 
     fn begin_read(&self, scheduler: &mut Scheduler, read: AdmittedRead<'_>) {
-        let AdmittedRead { reader, deadline, mut chunks, answer } = read;
+        let AdmittedRead { reader, deadline, mut chunks, callback } = read;
         let now = self.now();
-        let mut bodies = Bodies::new();
-        // Some may have arrived since the caller looked.
+        let mut bodies = ChunkBodies::new();
+        // Some chunks may have arrived since the caller checked.
         chunks.retain(|(id, _)| {
             let body = self.prefetch_buffer.take(id, 0);
             let is_missing = body.is_none();
@@ -197,56 +198,56 @@ impl FetchState {
             is_missing
         });
         if chunks.is_empty() {
-            return scheduler.readers.answer(answer, Ok(bodies));
+            return scheduler.readers.complete(callback, Ok(bodies));
         }
-        let missing: Vec<ChunkId> = chunks.iter().map(|(id, _)| *id).collect();
-        let mut latest = self.latest();
-        if scheduler.readers.is_repeated(&missing, now) {
-            latest = latest.min(now.after(REPEATED_WAIT));
+        let missing_ids: Vec<ChunkId> = chunks.iter().map(|(id, _)| *id).collect();
+        let mut latest = self.read_deadline();
+        if scheduler.readers.is_retry(&missing_ids, now) {
+            latest = latest.min(now.after(RETRIED_READ_TIMEOUT));
         }
         let deadline = deadline.min(latest);
         let transfer = TransferRequest {
             job: scheduler.new_job(),
             urgency: Urgency::Reader,
-            of: reader.of,
+            file: reader.file,
             chunks,
-            here: Amount::default(),
+            already_local: Amount::default(),
             // The planner keeps the job beyond the deadline, so that late chunks are there for the next read.
-            deadline: Some(deadline.after(AHEAD_LIFETIME)),
+            deadline: Some(deadline.after(PREFETCH_TIMEOUT)),
             ttl: None,
         };
         match scheduler.transfer(now, transfer) {
             Ok(job) => {
-                let waiting = WaitingRead { deadline, latest, bodies, answer };
-                scheduler.readers.add(job, reader.clone(), missing, Some(waiting));
-                if scheduler.holds_readers_of(reader.of) {
+                let waiting = WaitingRead { deadline, max_deadline: latest, bodies, callback };
+                scheduler.readers.add(job, reader.clone(), missing_ids, Some(waiting));
+                if scheduler.blocks_readers(reader.file) {
                     scheduler.dispatch(now, PlannerEvent::Pause(TransferScope::Only(job)));
                 }
             }
-            Err(error) => scheduler.readers.answer(answer, Err(error)),
+            Err(error) => scheduler.readers.complete(callback, Err(error)),
         }
     }
 
-    fn begin_ahead(&self, scheduler: &mut Scheduler, reader: Reader, mut soon: Chunks) {
-        soon.retain(|(id, _)| self.prefetch_buffer.take(id, 0).is_none());
-        soon.truncate(AHEAD_MAX.saturating_sub(scheduler.readers.ahead()));
-        if soon.is_empty() || scheduler.holds_readers_of(reader.of) {
+    fn begin_prefetch(&self, scheduler: &mut Scheduler, reader: Reader, mut upcoming: Chunks) {
+        upcoming.retain(|(id, _)| self.prefetch_buffer.take(id, 0).is_none());
+        upcoming.truncate(MAX_PREFETCH_CHUNKS.saturating_sub(scheduler.readers.prefetching_chunks()));
+        if upcoming.is_empty() || scheduler.blocks_readers(reader.file) {
             return;
         }
         let now = self.now();
-        let missing = soon.iter().map(|(id, _)| *id).collect();
+        let upcoming_ids = upcoming.iter().map(|(id, _)| *id).collect();
         let transfer = TransferRequest {
             job: scheduler.new_job(),
             urgency: Urgency::Readahead,
-            of: reader.of,
-            chunks: soon,
-            here: Amount::default(),
-            deadline: Some(now.after(AHEAD_LIFETIME)),
+            file: reader.file,
+            chunks: upcoming,
+            already_local: Amount::default(),
+            deadline: Some(now.after(PREFETCH_TIMEOUT)),
             ttl: None,
         };
-        // If the planner is full, the hint is dropped: readers request the chunks that they need.
+        // If the planner is full, drop the hint. Readers will still request the chunks that they need.
         if let Ok(job) = scheduler.transfer(now, transfer) {
-            scheduler.readers.add(job, reader, missing, None);
+            scheduler.readers.add(job, reader, upcoming_ids, None);
         }
     }
 }

@@ -1,37 +1,39 @@
-//! Fetches chunks that are not on this device from the server.
+//! Downloads chunks that are not on this device from the server.
 //!
-//! All requests for chunks go through one planner ([`larder_policy::plan`]): those of reads, of readahead,
-//! and for files that a user requested. A few threads carry out the calls that the planner starts. Such a
-//! thread verifies a chunk, answers the reads that waited for it, and then stores it. No thread waits for a
-//! read.
+//! All chunk requests, whether from reads, readahead or explicit user requests, go through one planner
+//! ([`larder_policy::plan`]). A small thread pool executes the planner's calls. A worker verifies each chunk,
+//! completes the reads waiting for it, and then stores it. Reads complete through callbacks, so a waiting
+//! read does not occupy a thread.
 //!
-//! - `scheduler` owns the planner, `idle_threads` chooses the thread for its next call, and `calls` carries
-//!   that out. `reader` begins reads, `readers` holds those that wait, and `prefetch_buffer` keeps what was
-//!   fetched ahead of them until it is read.
-//! - `requested_files` holds the state of each requested file. `orders` changes it, `planner_feed` passes
-//!   missing chunks to the planner, `progress` reports on it, and `records` keeps it across restarts.
-//! - `residency` finds out what of a file is on this device. `network_mode` stops fetches where the network
-//!   may not be used.
-//! - `focused_sync` gets what a requested file lacks from a neighbour, and finds what neighbours lack.
-//! - `pinned_files` adds the files that rules keep on this device.
-//! - `source` is where chunks come from. On a server, these are the devices that hold contents of a project.
-//! - `reading_program` identifies the reading process, and `causes` remembers why something was fetched.
+//! - `scheduler` owns the planner, `idle_threads` picks the worker for the next call, and `calls` executes
+//!   it.
+//! - `missing_chunks` starts reads, `readers` tracks waiting reads, and `prefetch_buffer` holds prefetched
+//!   chunks until they are read.
+//! - `requested_files` tracks the state of each requested file. `commands` applies user commands to it,
+//!   `planner_feed` passes missing chunks to the planner, `progress` reports progress, and `records` persists
+//!   the requests.
+//! - `residency` determines how much of a file is local. `network_mode` stops fetches when network use is
+//!   restricted.
+//! - `focused_sync` exchanges a file's missing chunks with peers.
+//! - `pinned_files` requests the files that rules pin to this device.
+//! - `source` abstracts where chunks come from. On a server, the sources are the project's host devices.
+//! - `reading_process` identifies the reading process, and `causes` records why data was fetched.
 //!
 //! See `docs/design/devices.md`.
 
 mod calls;
 mod causes;
+mod commands;
 mod focused_sync;
 mod idle_threads;
+mod missing_chunks;
 mod network_mode;
-mod orders;
 mod pinned_files;
 mod planner_feed;
 mod prefetch_buffer;
 mod progress;
-mod reader;
 mod readers;
-mod reading_program;
+mod reading_process;
 mod records;
 mod requested_files;
 mod residency;
@@ -39,24 +41,24 @@ mod scheduler;
 mod source;
 
 pub use causes::{Cause, FetchReason};
-pub use orders::{FILES_MAX, FetchOrder, FetchSummary, SendingTimes};
-pub use pinned_files::Pinned;
-pub use progress::{FetchCounts, FileFetch, Report};
-pub(crate) use reader::{Chunks, MissingChunks};
-pub(crate) use readers::Bodies;
-pub use reading_program::{INDEXERS, Program, ReadContext, Threads};
-pub use records::Switches;
+pub use commands::{FetchCommand, FetchSummary, MAX_REQUESTED_FILES, SendingSchedule};
+pub(crate) use missing_chunks::{Chunks, MissingChunks};
+pub use pinned_files::PinOutcome;
+pub use progress::{FetchCounts, FetchReport, FileFetch};
+pub(crate) use readers::ChunkBodies;
+pub use reading_process::{INDEXERS, ProcessLookup, ReadContext, ReadingProcess};
+pub use records::PauseFlags;
 pub use residency::{FileResidency, LocalState};
-pub(crate) use residency::{PAGE_BYTES, page_here, residency_of};
+pub(crate) use residency::{PAGE_BYTES, file_residency, local_page};
 pub use source::ChunkSource;
 
-use crate::{Clock, DriveParts, Stoppable, Worker};
+use crate::{Clock, DriveDeps, Stoppable, Worker};
 use causes::Causes;
 use idle_threads::IdleThreads;
 use larder_core::{Error, Result, Stop};
+use larder_device_proto::Origin;
 use larder_policy::Tick;
-use larder_policy::plan::IN_FLIGHT_MAX;
-use larder_protocol::Origin;
+use larder_policy::plan::MAX_IN_FLIGHT;
 use larder_store::{Catalog, ChunkStore};
 use parking_lot::{Condvar, Mutex, RwLock};
 use prefetch_buffer::PrefetchBuffer;
@@ -67,11 +69,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::time::{Duration, Instant};
 
-/// Chunks requested in one call: about 8 MiB.
-const BATCH: usize = 32;
-/// Connections that are opened at the start. The first read of a long file needs two: it requests its data
-/// while the manifest is being stored.
-const PREPARED: usize = 2;
+/// Number of chunks requested in one call (about 8 MiB).
+const CHUNKS_PER_CALL: usize = 32;
+/// Number of connections opened at startup. The first read of a large file needs two, because it requests
+/// data while the manifest is still being stored.
+const WARM_CONNECTIONS: usize = 2;
 
 /// User settings for fetching.
 #[derive(Clone, Copy, Debug)]
@@ -79,11 +81,11 @@ pub struct FetchSettings {
     /// Time limit for a read that waits for the server.
     pub deadline: Duration,
     /// If true, a pause also blocks reads of the paused files; otherwise those reads continue.
-    pub pause_holds_readers: bool,
+    pub pause_blocks_readers: bool,
 }
 
 /// Fetches chunks from a server.
-pub struct Fetch {
+pub struct Fetcher {
     shared: Arc<FetchState>,
     _workers: Vec<Worker<FetchState>>,
 }
@@ -92,8 +94,8 @@ struct FetchState {
     source: Arc<dyn ChunkSource>,
     chunks: Arc<dyn ChunkStore>,
     prefetch_buffer: PrefetchBuffer,
-    /// The number of chunks in a row that followed one another quickly.
-    quick_chunks: AtomicU32,
+    /// Number of consecutive chunks that arrived in quick succession.
+    quick_arrivals: AtomicU32,
     catalog: Arc<dyn Catalog>,
     clock: Clock,
     random: fn(&mut [u8]),
@@ -101,77 +103,79 @@ struct FetchState {
     deadline: Duration,
     started: Instant,
     scheduler: Mutex<Scheduler>,
-    /// Programs that read only chunks on this device; nothing is fetched for them.
+    /// Names of file indexers, such as desktop search services. These processes may read only local chunks,
+    /// and nothing is fetched for them.
     indexers: RwLock<Vec<String>>,
-    sending_times: RwLock<SendingTimes>,
+    sending_schedule: RwLock<SendingSchedule>,
     causes: Mutex<Causes>,
     records: RecordWriter,
-    /// The threads that wait for a call.
-    idle: IdleThreads,
-    /// Signalled when the planner or a read has to end earlier than expected.
+    /// Workers waiting for a call.
+    idle_workers: IdleThreads,
+    /// Signaled when the next planner or read deadline moves earlier.
     timer_cv: Condvar,
-    /// Signalled when a requested file may be surveyed.
+    /// Signaled when a requested file is ready to be surveyed, which means scanning its manifest for missing
+    /// chunks.
     feed_cv: Condvar,
-    /// Cancels a survey when fetching ends.
-    ending: Stop,
+    /// Cancels a running survey on shutdown.
+    shutdown: Stop,
 }
 
-impl Fetch {
-    /// Starts fetching from `origin` into the chunk store of `parts`, and resumes the requests that its
+impl Fetcher {
+    /// Starts fetching from `origin` into the chunk store of `deps`, and resumes the requests that its
     /// catalog recorded.
-    pub fn start(origin: Arc<dyn Origin>, parts: &DriveParts, settings: FetchSettings) -> Result<Self> {
-        Self::start_from(Arc::new(ServerChunks(origin)), parts, settings)
+    pub fn start(origin: Arc<dyn Origin>, deps: &DriveDeps, settings: FetchSettings) -> Result<Self> {
+        Self::start_from(Arc::new(ServerChunks(origin)), deps, settings)
     }
 
-    /// Does the same for chunks from another source than a server.
+    /// Like [`Fetcher::start`], for any chunk source.
     pub fn start_from(
         source: Arc<dyn ChunkSource>,
-        parts: &DriveParts,
+        deps: &DriveDeps,
         settings: FetchSettings,
     ) -> Result<Self> {
-        let scheduler = Scheduler::new(settings, records::load(&*parts.catalog)?.into());
+        let scheduler = Scheduler::new(settings, records::load(&*deps.catalog)?.into());
         let shared = Arc::new(FetchState {
             source,
-            chunks: parts.chunks.clone(),
+            chunks: deps.chunks.clone(),
             prefetch_buffer: PrefetchBuffer::default(),
-            quick_chunks: AtomicU32::new(0),
-            catalog: parts.catalog.clone(),
-            clock: parts.clock.clone(),
-            random: parts.random,
+            quick_arrivals: AtomicU32::new(0),
+            catalog: deps.catalog.clone(),
+            clock: deps.clock.clone(),
+            random: deps.random,
             deadline: settings.deadline,
             started: Instant::now(),
             scheduler: Mutex::new(scheduler),
             indexers: RwLock::new(INDEXERS.map(str::to_owned).to_vec()),
-            sending_times: RwLock::new(Box::new(|| None)),
+            sending_schedule: RwLock::new(Box::new(|| None)),
             causes: Mutex::default(),
-            records: RecordWriter::new(parts),
-            idle: IdleThreads::default(),
+            records: RecordWriter::new(deps),
+            idle_workers: IdleThreads::default(),
             timer_cv: Condvar::new(),
             feed_cv: Condvar::new(),
-            ending: Stop::new(),
+            shutdown: Stop::new(),
         });
-        let mut workers = Vec::with_capacity(IN_FLIGHT_MAX + 2);
-        for number in 0..IN_FLIGHT_MAX {
+        let mut workers = Vec::with_capacity(MAX_IN_FLIGHT + 2);
+        for number in 0..MAX_IN_FLIGHT {
             let run = move |state: &FetchState| {
-                if number < PREPARED {
+                if number < WARM_CONNECTIONS {
                     state.source.prepare();
                 }
-                state.work();
+                state.run_worker();
             };
             workers.push(Worker::spawn("larder-fetch", &shared, run)?);
         }
         workers.push(Worker::spawn("larder-fetch-time", &shared, FetchState::run_timers)?);
-        workers.push(Worker::spawn("larder-fetch-feed", &shared, FetchState::feed)?);
+        workers.push(Worker::spawn("larder-fetch-feed", &shared, FetchState::run_feed)?);
         Ok(Self { shared, _workers: workers })
     }
 
-    /// Replaces [`INDEXERS`], the programs that read only chunks on this device.
+    /// Replaces the list of indexers (by default [`INDEXERS`]), whose reads never trigger a fetch.
     pub fn set_indexers(&self, names: Vec<String>) {
         *self.shared.indexers.write() = names;
     }
 
-    /// Ends fetching. Present and later readers get an error.
-    pub fn end(&self) {
+    /// Stops fetching. Pending and future reads of missing chunks fail.
+    pub fn shut_down(&self) {
         self.shared.stop();
     }
 }
@@ -179,13 +183,13 @@ impl Fetch {
 impl Stoppable for FetchState {
     fn stop(&self) {
         let mut scheduler = self.scheduler.lock();
-        scheduler.ended = true;
-        scheduler.give_up(self.now(), Some(&ending()), |_| true);
-        self.answer(&mut scheduler);
+        scheduler.is_shut_down = true;
+        scheduler.fail_reads(self.now(), Some(&shutdown_error()), |_| true);
+        self.callback(&mut scheduler);
         drop(scheduler);
-        self.source.end();
-        self.ending.set();
-        self.idle.wake_all();
+        self.source.shut_down();
+        self.shutdown.set();
+        self.idle_workers.wake_all();
         for condvar in [&self.timer_cv, &self.feed_cv] {
             condvar.notify_all();
         }
@@ -203,6 +207,6 @@ impl FetchState {
     }
 }
 
-fn ending() -> Error {
+fn shutdown_error() -> Error {
     Error::unavailable("the mount is shutting down")
 }

@@ -1,73 +1,76 @@
-//! Fetches the files that rules keep on this device, after everything that a user requested.
+//! Fetches pinned files, at a lower priority than any user request.
 //!
-//! The rules determine these files, so only their pauses are recorded.
+//! The set of pinned files follows from the rules, so only their pauses are persisted.
 
-use super::Fetch;
-use super::orders::{FILES_MAX, FetchOrder};
+use super::Fetcher;
+use super::commands::{FetchCommand, MAX_REQUESTED_FILES};
 use super::records::FetchRecord;
 use super::residency;
 use larder_core::{ChunkId, NodeId, Result, existing};
 
-/// The class below all priorities of users.
+/// The priority of pinned files, below all user priorities.
 pub(super) const PRIORITY: u8 = 0;
-/// Number of waiting pinned files at which no more are added; the caller continues once some have arrived.
-/// Other files do not count: a user may have paused thousands of them.
-const WAITING_MAX: usize = 1000;
+/// Maximum number of queued pinned files. The caller adds more once some have finished. Files that a user
+/// requested or paused do not count toward this limit, because a user may have paused thousands of them.
+const MAX_QUEUED: usize = 1000;
 
-/// Result of [`Fetch::pin`].
+/// Result of [`Fetcher::pin`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pinned {
-    /// All of the file is on this device, or it is no longer a file.
-    Here,
+pub enum PinOutcome {
+    /// The whole file is on this device, or the node is no longer a file.
+    Local,
     /// The file is being fetched.
-    Coming,
+    Fetching,
     /// Too many files are being fetched; try again later.
-    Full,
+    QueueFull,
 }
 
-impl Fetch {
+impl Fetcher {
     /// Fetches the missing chunks of a file.
-    pub fn pin(&self, id: NodeId) -> Result<Pinned> {
+    pub fn pin(&self, id: NodeId) -> Result<PinOutcome> {
         let shared = &*self.shared;
-        let found = existing(shared.survey_file(id, None))?;
-        let Some(found) = found.filter(|found| !found.missing.is_empty()) else { return Ok(Pinned::Here) };
+        let survey = existing(shared.survey_file(id, None))?;
+        let Some(survey) = survey.filter(|survey| !survey.missing.is_empty()) else {
+            return Ok(PinOutcome::Local);
+        };
         let mut scheduler = shared.scheduler.lock();
         let now = shared.now();
         let requested = &mut scheduler.requested;
         if requested.get(id).is_some() {
-            return Ok(Pinned::Coming);
+            return Ok(PinOutcome::Fetching);
         }
-        let are_many_waiting = requested.waiting_with(PRIORITY).nth(WAITING_MAX - 1).is_some();
-        if are_many_waiting || requested.unfinished() >= FILES_MAX {
-            return Ok(Pinned::Full);
+        let is_queue_full = requested.waiting_with_priority(PRIORITY).nth(MAX_QUEUED - 1).is_some();
+        if is_queue_full || requested.unfinished_count() >= MAX_REQUESTED_FILES {
+            return Ok(PinOutcome::QueueFull);
         }
-        let transfer = FetchRecord { order: requested.next_order, ..FetchRecord::new(PRIORITY, None, None) };
-        requested.add(id, transfer, Some((found.total, found.here)), now);
+        let request = FetchRecord { order: requested.next_order, ..FetchRecord::new(PRIORITY, None, None) };
+        requested.add(id, request, Some((survey.total, survey.local)), now);
         shared.pump(&mut scheduler, None);
         shared.feed_cv.notify_one();
-        Ok(Pinned::Coming)
+        Ok(PinOutcome::Fetching)
     }
 
-    /// Cancels the unfinished files for which `keeps` returns false. Its second argument is true for a file
-    /// that is only pinned, not requested.
-    pub fn let_go(&self, keeps: impl Fn(NodeId, bool) -> bool) -> Result<()> {
+    /// Cancels the unfinished fetches for which `should_keep` returns false. The callback's second argument
+    /// is true if the file is only pinned, and was not requested by a user.
+    pub fn retain(&self, should_keep: impl Fn(NodeId, bool) -> bool) -> Result<()> {
         let shared = &*self.shared;
-        let _one = shared.records.lock();
+        let _guard = shared.records.lock();
         let mut unfinished: Vec<(NodeId, bool)> = {
             let scheduler = shared.scheduler.lock();
-            let files = scheduler.requested.files.iter().filter(|(_, file)| !file.phase.has_ended());
-            files.map(|(id, file)| (*id, file.transfer.priority == PRIORITY)).collect()
+            let files = scheduler.requested.files.iter().filter(|(_, file)| !file.phase.is_finished());
+            files.map(|(id, file)| (*id, file.request.priority == PRIORITY)).collect()
         };
-        unfinished.retain(|(id, is_pinned)| !keeps(*id, *is_pinned));
-        self.order_files(FetchOrder::Cancel, unfinished.into_iter().map(|(id, _)| id)).map(drop)
+        unfinished.retain(|(id, is_pinned)| !should_keep(*id, *is_pinned));
+        self.apply_to_files(FetchCommand::Cancel, unfinished.into_iter().map(|(id, _)| id)).map(drop)
     }
 
-    /// Returns the chunks of a file that are on this device, with their lengths in bytes.
+    /// Returns the locally stored chunks of a file, with their lengths in bytes.
     ///
     /// # Errors
-    /// `NotFound`; errors from the store.
+    /// `NotFound`; store errors.
     pub fn resident_chunks(&self, id: NodeId) -> Result<Vec<(ChunkId, u64)>> {
         let node = self.shared.catalog.node(id)?;
-        node.head().map_or(Ok(Vec::new()), |head| residency::resident_chunks(&*self.shared.chunks, head))
+        node.manifest_root()
+            .map_or(Ok(Vec::new()), |root| residency::resident_chunks(&*self.shared.chunks, root))
     }
 }

@@ -1,10 +1,11 @@
-//! Passes the missing chunks of requested files to the planner, a limited number at a time.
+//! Feeds the missing chunks of requested files to the planner, a limited number at a time.
 //!
-//! One thread does this. It reads manifests without the lock of the scheduler, so a file may be paused or
-//! cancelled meanwhile: `offer` checks that.
+//! A single thread surveys each file, which means scanning its manifest for missing chunks. It does not hold
+//! the scheduler lock while doing so, so `offer_to_planner` checks whether the file was paused or canceled in
+//! the meantime.
 
 use super::requested_files::Phase;
-use super::residency::{Survey, SurveyedPart, survey};
+use super::residency::{Survey, SurveyedPrefix, survey};
 use super::scheduler::SchedulerGuard;
 use super::{FetchState, pinned_files, records};
 use larder_core::{Error, ErrorKind, NodeId, Result};
@@ -13,22 +14,22 @@ use parking_lot::MutexGuard;
 use std::time::Duration;
 
 impl FetchState {
-    /// Surveys requested files and passes their missing chunks to the planner, until fetching ends.
-    pub(super) fn feed(&self) {
+    /// Surveys requested files and passes their missing chunks to the planner, until shutdown.
+    pub(super) fn run_feed(&self) {
         let mut scheduler = self.scheduler.lock();
-        while !scheduler.ended {
+        while !scheduler.is_shut_down {
             let now = self.now();
-            let timer = scheduler.requested.wake(now);
+            let timer = scheduler.requested.fire_timers(now);
             if !scheduler.requested.stale_records.is_empty() {
-                MutexGuard::unlocked(&mut scheduler, || self.forget());
+                MutexGuard::unlocked(&mut scheduler, || self.delete_stale_records());
             } else if let Some((id, surveyed)) = scheduler.requested.next(now) {
-                let search = || self.ending.during(|| self.survey_file(id, surveyed));
-                let found = MutexGuard::unlocked(&mut scheduler, search);
-                if scheduler.ended {
-                    // The survey was cancelled, and the file is still wanted after the next start.
+                let run_survey = || self.shutdown.scope(|| self.survey_file(id, surveyed));
+                let survey = MutexGuard::unlocked(&mut scheduler, run_survey);
+                if scheduler.is_shut_down {
+                    // Shutdown canceled the survey. Keep the request so that it resumes after a restart.
                     return;
                 }
-                self.offer(&mut scheduler, id, found);
+                self.offer_to_planner(&mut scheduler, id, survey);
             } else if let Some(timer) = timer {
                 self.feed_cv.wait_until(&mut scheduler, self.instant(timer));
             } else {
@@ -37,68 +38,71 @@ impl FetchState {
         }
     }
 
-    /// Deletes the records of files that ended.
-    fn forget(&self) {
-        let _one = self.records.lock();
-        let ended = {
+    /// Deletes the records of finished fetches.
+    fn delete_stale_records(&self) {
+        let _guard = self.records.lock();
+        let finished = {
             let requested = &mut self.scheduler.lock().requested;
-            let mut ended = std::mem::take(&mut requested.stale_records);
-            ended.retain(|id| requested.get(*id).is_none());
-            ended
+            let mut finished = std::mem::take(&mut requested.stale_records);
+            finished.retain(|id| requested.get(*id).is_none());
+            finished
         };
-        if let Err(error) = self.records.store(ended.iter().map(|id| records::of_file(*id, None)).collect()) {
-            tracing::warn!(%error, "deleting the records of finished fetches failed");
+        if let Err(error) =
+            self.records.store(finished.iter().map(|id| records::file_op(*id, None)).collect())
+        {
+            tracing::warn!(%error, "failed to delete the records of finished fetches");
         }
     }
 
-    /// Surveys a file of which a part was surveyed before.
+    /// Surveys a file, resuming after the prefix `surveyed` if one is given.
     ///
     /// # Errors
-    /// `NotFound` if it is not a file any more; errors of [`survey`].
-    pub(super) fn survey_file(&self, id: NodeId, surveyed: Option<SurveyedPart>) -> Result<Survey> {
+    /// `NotFound` if the node is no longer a file; errors from [`survey`].
+    pub(super) fn survey_file(&self, id: NodeId, surveyed: Option<SurveyedPrefix>) -> Result<Survey> {
         let node = self.catalog.node(id)?;
-        let head = node.head().ok_or_else(|| Error::not_found(format!("node {id} is not a file")))?;
-        survey(&*self.chunks, head, surveyed)
+        let root =
+            node.manifest_root().ok_or_else(|| Error::not_found(format!("node {id} is not a file")))?;
+        survey(&*self.chunks, root, surveyed)
     }
 
-    fn offer(&self, scheduler: &mut SchedulerGuard<'_>, id: NodeId, found: Result<Survey>) {
+    fn offer_to_planner(&self, scheduler: &mut SchedulerGuard<'_>, id: NodeId, survey: Result<Survey>) {
         let now = self.now();
         let Some(file) = scheduler.requested.files.get_mut(&id).filter(|file| file.phase == Phase::Surveying)
         else {
             return;
         };
-        let found = match found {
-            Ok(found) => found,
+        let survey = match survey {
+            Ok(survey) => survey,
             Err(error) => {
-                let why = match error.kind() {
+                let reason = match error.kind() {
                     ErrorKind::NotFound => "the file no longer exists".to_owned(),
                     _ => error.to_string(),
                 };
-                return scheduler.requested.enter(id, Phase::failed(why), now);
+                return scheduler.requested.set_phase(id, Phase::failed(reason), now);
             }
         };
-        file.known = Some((found.total, found.here));
-        if found.missing.is_empty() {
-            return scheduler.requested.found_whole(id, now);
+        file.amounts = Some((survey.total, survey.local));
+        if survey.missing.is_empty() {
+            return scheduler.requested.finish_survey(id, now);
         }
-        file.surveyed = found.known;
-        let asked = file.transfer;
-        let urgency = match asked.priority {
+        file.surveyed = survey.surveyed;
+        let request = file.request;
+        let urgency = match request.priority {
             pinned_files::PRIORITY => Urgency::Pin,
             number => Urgency::Requested(Priority::new(number).expect("the request had a valid priority")),
         };
-        let chunks = found.missing.len();
-        let are_pages = found.are_pages;
-        let is_focused = urgency != Urgency::Pin && self.is_focused(&found);
+        let chunks = survey.missing.len();
+        let are_pages = survey.are_pages;
+        let is_focused = urgency != Urgency::Pin && self.should_use_focused_sync(&survey);
         let job = scheduler.new_job();
         let transfer = TransferRequest {
             job,
             urgency,
-            of: id,
-            chunks: found.missing,
-            here: found.here,
+            file: id,
+            chunks: survey.missing,
+            already_local: survey.local,
             deadline: None,
-            ttl: asked.ttl_ms.map(Duration::from_millis),
+            ttl: request.ttl_ms.map(Duration::from_millis),
         };
         let phase = match scheduler.transfer(now, transfer) {
             Ok(job) => Phase::Transferring { job, chunks, are_pages },
@@ -106,9 +110,9 @@ impl FetchState {
             Err(_) => Phase::Backoff,
         };
         if is_focused {
-            scheduler.dispatch(now, PlannerEvent::Together(job));
+            scheduler.dispatch(now, PlannerEvent::Group(job));
         }
-        scheduler.requested.enter(id, phase, now);
+        scheduler.requested.set_phase(id, phase, now);
         self.pump(scheduler, None);
     }
 }

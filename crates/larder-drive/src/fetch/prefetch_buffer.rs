@@ -1,79 +1,78 @@
-//! Keeps chunks that were fetched for readers until they are read.
+//! Buffers fetched chunks until they are read.
 //!
-//! The cache of the drive is not suitable: once it is full, it first drops chunks that were not used yet, and
-//! these are the ones that were fetched ahead.
+//! The drive's chunk cache is unsuitable for this. When full, it first evicts chunks that have never been
+//! used, which are exactly the prefetched chunks.
 
 use bytes::Bytes;
 use larder_core::ChunkId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-/// The most bytes that are kept: the read-ahead of four sequential readers. The oldest chunks go first, and
-/// are read from the disk.
-const KEPT_MAX_BYTES: usize = 32 << 20;
-/// The number of chunks that are kept although no reader needs them any more, for reads that found them
-/// missing before they arrived.
-const READ_MAX: usize = 8;
+/// Buffer capacity in bytes, enough for the readahead of four sequential readers. The oldest chunks are
+/// evicted first and must then be read from disk.
+const CAPACITY_BYTES: usize = 32 << 20;
+/// Number of fully read chunks to retain. They serve reads that found a chunk missing just before it arrived.
+const MAX_CONSUMED_CHUNKS: usize = 8;
 
 /// Chunks that have arrived and that readers still need.
 #[derive(Default)]
 pub(super) struct PrefetchBuffer {
     buffered: Mutex<BufferedChunks>,
-    /// The chunks that are not stored yet, about a MiB for each call. They already count as being on this
-    /// device, because a program may have read them.
+    /// Chunks that are not stored yet, about 1 MiB per call. They already count as local, because an
+    /// application may have read them.
     unstored: Mutex<Vec<(ChunkId, Bytes)>>,
 }
 
 #[derive(Default)]
 struct BufferedChunks {
     chunks: HashMap<ChunkId, Chunk>,
-    by_age: BTreeMap<u64, ChunkId>,
+    by_sequence: BTreeMap<u64, ChunkId>,
     /// Chunks that no reader needs any more, the oldest first.
-    read: VecDeque<ChunkId>,
+    consumed: VecDeque<ChunkId>,
     bytes: usize,
-    next: u64,
+    next_sequence: u64,
 }
 
 struct Chunk {
     body: Bytes,
-    age: u64,
+    sequence: u64,
     unread_bytes: usize,
 }
 
 impl PrefetchBuffer {
-    /// Adds a chunk of which readers still need `unread_bytes`. With `usize::MAX`, it stays while there is
-    /// room.
+    /// Adds a chunk of which readers still need `unread_bytes`. Pass `usize::MAX` to keep the chunk until it
+    /// is evicted for space.
     pub(super) fn add(&self, id: &ChunkId, body: &Bytes, unread_bytes: usize) {
         let state = &mut *self.buffered.lock();
         if state.chunks.contains_key(id) {
             return;
         }
-        let age = state.next;
-        state.next += 1;
+        let sequence = state.next_sequence;
+        state.next_sequence += 1;
         state.bytes += body.len();
-        state.by_age.insert(age, *id);
-        state.chunks.insert(*id, Chunk { body: body.clone(), age, unread_bytes });
-        while state.bytes > KEPT_MAX_BYTES
-            && let Some((_, oldest)) = state.by_age.pop_first()
+        state.by_sequence.insert(sequence, *id);
+        state.chunks.insert(*id, Chunk { body: body.clone(), sequence, unread_bytes });
+        while state.bytes > CAPACITY_BYTES
+            && let Some((_, oldest)) = state.by_sequence.pop_first()
         {
             state.remove(&oldest);
         }
         if unread_bytes == 0 {
-            state.note_read(id);
+            state.mark_consumed(id);
         }
     }
 
-    /// Returns a chunk of which `bytes` are read now, or all of it if it is shorter.
+    /// Returns a chunk and marks up to `bytes` of it as read.
     pub(super) fn take(&self, id: &ChunkId, bytes: usize) -> Option<Bytes> {
-        // The buffer may have dropped a chunk that is not stored yet, because it waits for the next one of
-        // its call. If the server is silent, that takes long.
+        // Also check the unstored chunks, because the buffer may have evicted a chunk that is still waiting
+        // for its batch to be stored. That wait can be long if the server stalls.
         self.take_buffered(id, bytes).or_else(|| {
             let unstored = self.unstored.lock();
             unstored.iter().find(|(other, _)| other == id).map(|(_, body)| body.clone())
         })
     }
 
-    /// Holds a chunk in any case, until [`PrefetchBuffer::remove_unstored`].
+    /// Retains a chunk, regardless of capacity, until [`PrefetchBuffer::remove_unstored`] is called.
     pub(super) fn insert_unstored(&self, id: ChunkId, body: Bytes) {
         self.unstored.lock().push((id, body));
     }
@@ -94,17 +93,17 @@ impl PrefetchBuffer {
         let was_unread = chunk.unread_bytes > 0;
         chunk.unread_bytes = chunk.unread_bytes.saturating_sub(bytes.min(body.len()));
         if was_unread && chunk.unread_bytes == 0 {
-            state.note_read(id);
+            state.mark_consumed(id);
         }
         Some(body)
     }
 }
 
 impl BufferedChunks {
-    fn note_read(&mut self, id: &ChunkId) {
-        self.read.push_back(*id);
-        if self.read.len() > READ_MAX
-            && let Some(oldest) = self.read.pop_front()
+    fn mark_consumed(&mut self, id: &ChunkId) {
+        self.consumed.push_back(*id);
+        if self.consumed.len() > MAX_CONSUMED_CHUNKS
+            && let Some(oldest) = self.consumed.pop_front()
         {
             self.remove(&oldest);
         }
@@ -112,7 +111,7 @@ impl BufferedChunks {
 
     fn remove(&mut self, id: &ChunkId) {
         if let Some(chunk) = self.chunks.remove(id) {
-            self.by_age.remove(&chunk.age);
+            self.by_sequence.remove(&chunk.sequence);
             self.bytes -= chunk.body.len();
         }
     }
@@ -128,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_are_kept_until_all_of_them_was_read() {
+    fn keeps_chunks_until_they_are_fully_read() {
         let buffer = PrefetchBuffer::default();
         let chunks: Vec<_> = (0..100).map(|number| chunk(number, 1000)).collect();
         chunks.iter().for_each(|(id, body)| buffer.add(id, body, body.len()));
@@ -136,15 +135,19 @@ mod tests {
             assert_eq!(buffer.take(id, 400).as_ref(), Some(body));
             assert_eq!(buffer.take(id, 600).as_ref(), Some(body), "the rest is read later");
         }
-        let kept = |(id, _): &&(ChunkId, Bytes)| buffer.take(id, 0).is_some();
-        assert_eq!(chunks.iter().filter(kept).count(), READ_MAX);
-        assert_eq!(buffer.buffered.lock().bytes, READ_MAX * 1000);
+        let is_buffered = |(id, _): &&(ChunkId, Bytes)| buffer.take(id, 0).is_some();
+        assert_eq!(chunks.iter().filter(is_buffered).count(), MAX_CONSUMED_CHUNKS);
+        assert_eq!(buffer.buffered.lock().bytes, MAX_CONSUMED_CHUNKS * 1000);
         (100..200).map(|number| chunk(number, 1000)).for_each(|(id, body)| buffer.add(&id, &body, 0));
-        assert_eq!(buffer.buffered.lock().bytes, READ_MAX * 1000, "those that no reader needs go first");
+        assert_eq!(
+            buffer.buffered.lock().bytes,
+            MAX_CONSUMED_CHUNKS * 1000,
+            "chunks that no reader needs are evicted first"
+        );
     }
 
     #[test]
-    fn a_chunk_that_is_nowhere_else_stays_for_other_readers() {
+    fn keeps_unstorable_chunks_for_other_readers() {
         let buffer = PrefetchBuffer::default();
         let chunks: Vec<_> = (0..100).map(|number| chunk(number, 1000)).collect();
         chunks.iter().for_each(|(id, body)| buffer.add(id, body, usize::MAX));
@@ -159,7 +162,7 @@ mod tests {
         let chunks: Vec<_> = (0..40).map(|number| chunk(number, 1 << 20)).collect();
         chunks.iter().for_each(|(id, body)| buffer.add(id, body, body.len()));
         let state = buffer.buffered.lock();
-        assert_eq!((state.bytes, state.chunks.len(), state.by_age.len()), (KEPT_MAX_BYTES, 32, 32));
+        assert_eq!((state.bytes, state.chunks.len(), state.by_sequence.len()), (CAPACITY_BYTES, 32, 32));
         assert!(!state.chunks.contains_key(&chunks[7].0) && state.chunks.contains_key(&chunks[8].0));
     }
 }

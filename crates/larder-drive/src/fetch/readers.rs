@@ -1,8 +1,8 @@
-//! The reads that wait for chunks, and the chunks that are fetched ahead of them.
+//! Tracks reads that are waiting for chunks, and their prefetches.
 //!
-//! This is state only: the caller answers the reads that ended, after it has released its lock.
+//! This module only holds state. The caller runs the callbacks of finished reads after releasing its lock.
 
-use super::reading_program::{Program, ReadContext};
+use super::reading_process::{ReadContext, ReadingProcess};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result};
 use larder_policy::plan::{JobId, JobOutcome, PlannerEvent, Urgency};
@@ -11,44 +11,44 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time in which a read counts as a repetition of one that gave up. The kernel repeats a failed
-/// read-ahead at once.
-const REPEATED_WITHIN: Duration = Duration::from_secs(1);
+/// A read counts as a retry if it follows a timed-out read within this time. The kernel retries a failed
+/// readahead immediately.
+const RETRY_WINDOW: Duration = Duration::from_secs(1);
 
 /// Chunks by id.
-pub(crate) type Bodies = HashMap<ChunkId, Bytes>;
-/// Takes the chunks that a read lacked, or the reason why they did not arrive. Runs without a lock on the
-/// thread that received the last chunk, so it must not wait for another chunk.
-pub(crate) type ReadCallback = Box<dyn FnOnce(Result<Bodies>) + Send>;
+pub(crate) type ChunkBodies = HashMap<ChunkId, Bytes>;
+/// Receives a read's missing chunks, or the error. Runs with no lock held on the thread that received the
+/// last chunk, so it must not wait for another chunk.
+pub(crate) type ReadCallback = Box<dyn FnOnce(Result<ChunkBodies>) + Send>;
 
 /// The file that is read, and the process that reads it.
 #[derive(Clone)]
 pub(super) struct Reader {
-    pub(super) of: NodeId,
+    pub(super) file: NodeId,
     pub(super) context: ReadContext,
     /// The process, if it is known.
-    pub(super) program: Option<Arc<Program>>,
+    pub(super) process: Option<Arc<ReadingProcess>>,
 }
 
-/// A read that waits.
+/// A read that is waiting for chunks.
 pub(super) struct WaitingRead {
-    /// The time at which it fails if the server stays silent.
+    /// The time at which the read fails if the server stays silent.
     pub(super) deadline: Tick,
-    /// The time at which it fails if none of its chunks arrives.
-    pub(super) latest: Tick,
-    /// Those of its chunks that have arrived.
-    pub(super) bodies: Bodies,
-    pub(super) answer: ReadCallback,
+    /// The time at which the read fails if none of its chunks arrives, even though the server is responding.
+    pub(super) max_deadline: Tick,
+    /// The chunks that have arrived so far.
+    pub(super) bodies: ChunkBodies,
+    pub(super) callback: ReadCallback,
 }
 
 struct Job {
     reader: Reader,
     /// The chunks that have not arrived yet, each once.
     missing: Vec<ChunkId>,
-    /// `None` if the chunks are fetched ahead, or if their read gave up.
+    /// `None` for a prefetch, or if the read has given up.
     waiting: Option<WaitingRead>,
-    /// True if the last request for one of the chunks failed because only a machine that is away has it.
-    is_away: bool,
+    /// True if the last request for one of the chunks failed because its only source is unreachable.
+    is_unreachable: bool,
     /// The deadline at which the read gave up.
     gave_up_at: Option<Tick>,
 }
@@ -57,14 +57,14 @@ struct Job {
 #[derive(Default)]
 pub(super) struct Readers {
     jobs: HashMap<JobId, Job>,
-    /// The jobs that lack a chunk. Each read is thus found by its own chunks only.
-    lacking: HashMap<ChunkId, Vec<JobId>>,
-    /// Reads that ended, with their outcome.
-    answers: Vec<(ReadCallback, Result<Bodies>)>,
+    /// Maps each missing chunk to the jobs that need it, so that an arrival only touches those jobs.
+    jobs_by_chunk: HashMap<ChunkId, Vec<JobId>>,
+    /// Finished reads and their outcomes.
+    completed: Vec<(ReadCallback, Result<ChunkBodies>)>,
 }
 
 impl Readers {
-    /// Adds a job for chunks that are missing, at least one.
+    /// Adds a job for one or more missing chunks.
     pub(super) fn add(
         &mut self,
         job: JobId,
@@ -73,77 +73,77 @@ impl Readers {
         waiting: Option<WaitingRead>,
     ) {
         for id in &missing {
-            self.lacking.entry(*id).or_default().push(job);
+            self.jobs_by_chunk.entry(*id).or_default().push(job);
         }
-        self.jobs.insert(job, Job { reader, missing, waiting, is_away: false, gave_up_at: None });
+        self.jobs.insert(job, Job { reader, missing, waiting, is_unreachable: false, gave_up_at: None });
     }
 
-    /// Ends a read, which gets its answer with the next [`Readers::take_answers`].
-    pub(super) fn answer(&mut self, answer: ReadCallback, outcome: Result<Bodies>) {
-        self.answers.push((answer, outcome));
+    /// Finishes a read. The next [`Readers::take_completed`] returns it.
+    pub(super) fn complete(&mut self, response: ReadCallback, outcome: Result<ChunkBodies>) {
+        self.completed.push((response, outcome));
     }
 
-    /// Returns the reads that ended since the last call, with their outcomes.
-    pub(super) fn take_answers(&mut self) -> Vec<(ReadCallback, Result<Bodies>)> {
-        std::mem::take(&mut self.answers)
+    /// Takes the reads that have finished since the last call, with their outcomes.
+    pub(super) fn take_completed(&mut self) -> Vec<(ReadCallback, Result<ChunkBodies>)> {
+        std::mem::take(&mut self.completed)
     }
 
-    /// Returns the number of chunks that are fetched ahead.
-    pub(super) fn ahead(&self) -> usize {
+    /// Returns the number of chunks that are being prefetched.
+    pub(super) fn prefetching_chunks(&self) -> usize {
         self.jobs.values().filter(|job| job.waiting.is_none()).map(|job| job.missing.len()).sum()
     }
 
-    /// Hands a chunk to the jobs that lack it. Reads that lack more may wait until `latest` for the next one.
-    /// Returns the reader of the chunk; a program that waits for it comes first.
-    pub(super) fn arrived(&mut self, id: &ChunkId, body: &Bytes, latest: Tick) -> Option<Reader> {
-        let mut found: Option<Reader> = None;
-        for job_id in self.lacking.remove(id)? {
+    /// Delivers a chunk to the jobs that need it, and extends the deadline of incomplete reads to
+    /// `max_deadline`. Returns the chunk's reader, preferring a blocked reader over a prefetch.
+    pub(super) fn deliver(&mut self, id: &ChunkId, body: &Bytes, max_deadline: Tick) -> Option<Reader> {
+        let mut reader: Option<Reader> = None;
+        for job_id in self.jobs_by_chunk.remove(id)? {
             let Some(job) = self.jobs.get_mut(&job_id) else { continue };
             job.missing.retain(|missing| missing != id);
-            if found.is_none() || job.waiting.is_some() {
-                found = Some(job.reader.clone());
+            if reader.is_none() || job.waiting.is_some() {
+                reader = Some(job.reader.clone());
             }
             if let Some(waiting) = &mut job.waiting {
                 waiting.bodies.insert(*id, body.clone());
-                (waiting.deadline, waiting.latest) = (latest, latest);
+                (waiting.deadline, waiting.max_deadline) = (max_deadline, max_deadline);
             }
             if job.missing.is_empty()
                 && let Some(Job { waiting: Some(waiting), .. }) = self.jobs.remove(&job_id)
             {
-                self.answers.push((waiting.answer, Ok(waiting.bodies)));
+                self.completed.push((waiting.callback, Ok(waiting.bodies)));
             }
         }
-        found
+        reader
     }
 
-    /// Records that a request for a chunk failed: because only a machine that `is_away` has it, or otherwise.
-    pub(super) fn failed(&mut self, id: &ChunkId, is_away: bool) {
-        for job in self.lacking.get(id).into_iter().flatten() {
+    /// Records that a chunk request failed. `is_unreachable` means that the chunk's only source is
+    /// unreachable.
+    pub(super) fn record_failure(&mut self, id: &ChunkId, is_unreachable: bool) {
+        for job in self.jobs_by_chunk.get(id).into_iter().flatten() {
             if let Some(job) = self.jobs.get_mut(job) {
-                job.is_away = is_away;
+                job.is_unreachable = is_unreachable;
             }
         }
     }
 
-    /// Returns true if a read has just waited until its deadline for one of these chunks, and the machine
-    /// that has it is still away.
-    pub(super) fn is_repeated(&self, ids: &[ChunkId], now: Tick) -> bool {
-        let jobs = ids.iter().filter_map(|id| self.lacking.get(id)).flatten();
+    /// Returns true if a read has just timed out on one of these chunks and its source is still unreachable.
+    pub(super) fn is_retry(&self, ids: &[ChunkId], now: Tick) -> bool {
+        let jobs = ids.iter().filter_map(|id| self.jobs_by_chunk.get(id)).flatten();
         jobs.filter_map(|job| self.jobs.get(job))
-            .any(|job| job.is_away && job.gave_up_at.is_some_and(|at| now.since(at) < REPEATED_WITHIN))
+            .any(|job| job.is_unreachable && job.gave_up_at.is_some_and(|at| now.since(at) < RETRY_WINDOW))
     }
 
-    /// Handles the end of a planner job. Returns true if it was a reader's. `cause` is the error of the chunk
-    /// whose failure ended it.
-    pub(super) fn ended(&mut self, id: JobId, outcome: JobOutcome, cause: Option<&Error>) -> bool {
+    /// Handles a finished planner job, and returns true if it belonged to a reader. `cause` is the chunk
+    /// error that failed the job.
+    pub(super) fn finish_job(&mut self, id: JobId, outcome: JobOutcome, cause: Option<&Error>) -> bool {
         let Some(job) = self.remove(id) else { return false };
         if let Some(waiting) = job.waiting {
-            let kind = outcome.kind().unwrap_or(ErrorKind::Unavailable);
+            let kind = outcome.error_kind().unwrap_or(ErrorKind::Unavailable);
             let error = match cause {
                 Some(cause) if kind != ErrorKind::Unavailable => Error::new(kind, cause.to_string()),
-                _ => late(kind, &job.missing),
+                _ => timeout_error(kind, &job.missing),
             };
-            self.answers.push((waiting.answer, Err(error)));
+            self.completed.push((waiting.callback, Err(error)));
         }
         true
     }
@@ -151,10 +151,10 @@ impl Readers {
     fn remove(&mut self, id: JobId) -> Option<Job> {
         let job = self.jobs.remove(&id)?;
         for chunk in &job.missing {
-            if let Some(jobs) = self.lacking.get_mut(chunk) {
+            if let Some(jobs) = self.jobs_by_chunk.get_mut(chunk) {
                 jobs.retain(|other| *other != id);
                 if jobs.is_empty() {
-                    self.lacking.remove(chunk);
+                    self.jobs_by_chunk.remove(chunk);
                 }
             }
         }
@@ -166,14 +166,14 @@ impl Readers {
         self.jobs.values().filter_map(|job| Some(job.waiting.as_ref()?.deadline)).min()
     }
 
-    /// Returns the reads whose deadline has passed. Those that began while the server was silent get the rest
-    /// of the usual time unless it `is_silent` still.
+    /// Returns the reads whose deadline has passed. A read that got a shortened deadline during an outage is
+    /// extended to the normal deadline, unless the server is still not responding (`is_silent`).
     pub(super) fn overdue(&mut self, now: Tick, is_silent: bool) -> Vec<JobId> {
         let mut overdue = Vec::new();
         for (id, job) in &mut self.jobs {
             let Some(read) = job.waiting.as_mut().filter(|read| read.deadline <= now) else { continue };
             if !is_silent {
-                read.deadline = read.latest;
+                read.deadline = read.max_deadline;
             }
             if read.deadline <= now {
                 overdue.push(*id);
@@ -182,70 +182,69 @@ impl Readers {
         overdue
     }
 
-    /// Answers the reads for which `is_meant` returns true with an error. Their chunks are still fetched, as
-    /// if ahead of a later read, also if their programs end now. Returns the events for that.
-    pub(super) fn give_up(
+    /// Fails the reads selected by `is_selected`, and returns the events that demote their jobs to
+    /// prefetches. Their chunks are still fetched for a later read, even if the reading process exits.
+    pub(super) fn fail_reads(
         &mut self,
         error: Option<&Error>,
-        is_meant: impl Fn(JobId) -> bool,
+        is_selected: impl Fn(JobId) -> bool,
     ) -> Vec<PlannerEvent> {
         let mut events = Vec::new();
-        for (id, job) in self.jobs.iter_mut().filter(|(id, _)| is_meant(**id)) {
+        for (id, job) in self.jobs.iter_mut().filter(|(id, _)| is_selected(**id)) {
             if let Some(waiting) = job.waiting.take() {
-                job.reader.program = None;
+                job.reader.process = None;
                 job.gave_up_at = error.is_none().then_some(waiting.deadline);
                 let error = error.map(|error| Error::new(error.kind(), error.to_string()));
-                let error = error.unwrap_or_else(|| late(ErrorKind::Unavailable, &job.missing));
-                self.answers.push((waiting.answer, Err(error)));
+                let error = error.unwrap_or_else(|| timeout_error(ErrorKind::Unavailable, &job.missing));
+                self.completed.push((waiting.callback, Err(error)));
                 events.push(PlannerEvent::Reprioritize(*id, Urgency::Readahead));
             }
         }
         events
     }
 
-    /// Returns true if the process of a reader is known.
-    pub(super) fn has_programs(&self) -> bool {
-        self.jobs.values().any(|job| job.reader.program.is_some())
+    /// Returns true if the process is known for at least one reader.
+    pub(super) fn has_known_processes(&self) -> bool {
+        self.jobs.values().any(|job| job.reader.process.is_some())
     }
 
-    /// Returns the readers whose process is known, each process once.
-    pub(super) fn programs(&self) -> Vec<(Arc<Program>, ReadContext)> {
-        let mut found: Vec<(Arc<Program>, ReadContext)> = Vec::new();
+    /// Returns each known reading process once, with the context of one of its reads.
+    pub(super) fn processes(&self) -> Vec<(Arc<ReadingProcess>, ReadContext)> {
+        let mut processes: Vec<(Arc<ReadingProcess>, ReadContext)> = Vec::new();
         for reader in self.jobs.values().map(|job| &job.reader) {
-            if let Some(program) = &reader.program
-                && found.iter().all(|(other, _)| other.pid != program.pid)
+            if let Some(process) = &reader.process
+                && processes.iter().all(|(other, _)| other.pid != process.pid)
             {
-                found.push((program.clone(), reader.context));
+                processes.push((process.clone(), reader.context));
             }
         }
-        found
+        processes
     }
 
-    /// Returns the events that cancel the jobs for which `is_meant` returns true.
-    pub(super) fn cancel(&self, is_meant: impl Fn(&Reader) -> bool) -> Vec<PlannerEvent> {
-        let meant = self.jobs.iter().filter(|(_, job)| is_meant(&job.reader));
-        meant.map(|(id, _)| PlannerEvent::Cancel(*id)).collect()
+    /// Returns the events that cancel the jobs for which `is_selected` returns true.
+    pub(super) fn cancel(&self, is_selected: impl Fn(&Reader) -> bool) -> Vec<PlannerEvent> {
+        let selected = self.jobs.iter().filter(|(_, job)| is_selected(&job.reader));
+        selected.map(|(id, _)| PlannerEvent::Cancel(*id)).collect()
     }
 
-    /// Returns the events that make readers of file `of` wait, and cancel the chunks that are fetched ahead
-    /// of them.
-    pub(super) fn hold(&self, of: NodeId) -> Vec<PlannerEvent> {
-        let own = self.jobs.iter().filter(|(_, job)| job.reader.of == of);
-        own.map(|(id, job)| match job.waiting {
+    /// Returns the events that pause the reads of file `file` and cancel its prefetches.
+    pub(super) fn pause(&self, file: NodeId) -> Vec<PlannerEvent> {
+        let jobs = self.jobs.iter().filter(|(_, job)| job.reader.file == file);
+        jobs.map(|(id, job)| match job.waiting {
             Some(_) => PlannerEvent::Pause(TransferScope::Only(*id)),
             None => PlannerEvent::Cancel(*id),
         })
         .collect()
     }
 
-    /// Returns the events that let readers of file `of` continue.
-    pub(super) fn let_go(&self, of: NodeId) -> Vec<PlannerEvent> {
-        let own = self.jobs.iter().filter(|(_, job)| job.reader.of == of);
-        own.map(|(id, _)| PlannerEvent::Resume(TransferScope::Only(*id))).collect()
+    /// Returns the events that let readers of file `file` continue.
+    pub(super) fn resume(&self, file: NodeId) -> Vec<PlannerEvent> {
+        let jobs = self.jobs.iter().filter(|(_, job)| job.reader.file == file);
+        jobs.map(|(id, _)| PlannerEvent::Resume(TransferScope::Only(*id))).collect()
     }
 }
 
-fn late(kind: ErrorKind, missing: &[ChunkId]) -> Error {
+fn timeout_error(kind: ErrorKind, missing: &[ChunkId]) -> Error {
     let first = missing.first().map_or_else(String::new, ToString::to_string);
     Error::new(kind, format!("chunk {first} did not arrive in time"))
 }
@@ -256,49 +255,52 @@ mod tests {
 
     const IDS: [ChunkId; 2] = [ChunkId([1; 32]), ChunkId([2; 32])];
 
-    /// Returns a read of both chunks that waits until tick 10.
+    /// Returns `Readers` with one read, which waits for both chunks until tick 10.
     fn waiting() -> Readers {
-        let program = Some(Arc::new(Program { pid: 7, name: "cat".into(), file: None }));
-        let reader = Reader { of: NodeId(2), context: ReadContext::default(), program };
+        let process = Some(Arc::new(ReadingProcess { pid: 7, name: "cat".into(), executable: None }));
+        let reader = Reader { file: NodeId(2), context: ReadContext::default(), process };
         let deadline = Tick(10);
-        let latest = Tick(10);
-        let bodies = Bodies::new();
-        let waiting = WaitingRead { deadline, latest, bodies, answer: Box::new(|_| {}) };
+        let max_deadline = Tick(10);
+        let bodies = ChunkBodies::new();
+        let waiting = WaitingRead { deadline, max_deadline, bodies, callback: Box::new(|_| {}) };
         let mut readers = Readers::default();
         readers.add(JobId(1), reader, IDS.to_vec(), Some(waiting));
         readers
     }
 
     #[test]
-    fn a_read_waits_on_while_its_chunks_arrive() {
+    fn each_arriving_chunk_extends_the_deadline() {
         let mut readers = waiting();
         assert_eq!(readers.overdue(Tick(10), true), [JobId(1)]);
-        assert!(readers.arrived(&IDS[0], &Bytes::new(), Tick(15)).is_some());
+        assert!(readers.deliver(&IDS[0], &Bytes::new(), Tick(15)).is_some());
         assert_eq!(readers.overdue(Tick(14), true), []);
         assert_eq!(readers.overdue(Tick(15), false), [JobId(1)]);
-        readers.arrived(&IDS[1], &Bytes::new(), Tick(20));
-        let answers = readers.take_answers();
-        assert!(matches!(&answers[..], [(_, Ok(bodies))] if bodies.len() == 2));
+        readers.deliver(&IDS[1], &Bytes::new(), Tick(20));
+        let completed = readers.take_completed();
+        assert!(matches!(&completed[..], [(_, Ok(bodies))] if bodies.len() == 2));
     }
 
     #[test]
-    fn a_repeated_read_of_an_absent_file_is_known() {
+    fn detects_a_retried_read_of_an_unreachable_file() {
         let mut readers = waiting();
-        readers.failed(&IDS[0], true);
-        assert!(!readers.is_repeated(&IDS, Tick(10)), "the first read still waits");
-        readers.give_up(None, |_| true);
-        assert!(readers.is_repeated(&IDS, Tick(11)));
-        assert!(!readers.is_repeated(&IDS, Tick(10).after(REPEATED_WITHIN)), "a later read is another one");
-        readers.failed(&IDS[0], false);
-        assert!(!readers.is_repeated(&IDS, Tick(11)), "the machine is back");
+        readers.record_failure(&IDS[0], true);
+        assert!(!readers.is_retry(&IDS, Tick(10)), "the first read still waits");
+        readers.fail_reads(None, |_| true);
+        assert!(readers.is_retry(&IDS, Tick(11)));
+        assert!(!readers.is_retry(&IDS, Tick(10).after(RETRY_WINDOW)), "a later read is not a retry");
+        readers.record_failure(&IDS[0], false);
+        assert!(!readers.is_retry(&IDS, Tick(11)), "the machine is back");
     }
 
     #[test]
-    fn chunks_of_a_late_read_need_no_program() {
+    fn timed_out_read_becomes_a_prefetch_without_a_process() {
         let mut readers = waiting();
-        assert_eq!(readers.programs().len(), 1);
-        let events = readers.give_up(None, |_| true);
+        assert_eq!(readers.processes().len(), 1);
+        let events = readers.fail_reads(None, |_| true);
         assert_eq!(events, [PlannerEvent::Reprioritize(JobId(1), Urgency::Readahead)]);
-        assert_eq!((readers.programs().len(), readers.ahead(), readers.take_answers().len()), (0, 2, 1));
+        assert_eq!(
+            (readers.processes().len(), readers.prefetching_chunks(), readers.take_completed().len()),
+            (0, 2, 1)
+        );
     }
 }

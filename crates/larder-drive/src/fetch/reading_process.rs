@@ -1,5 +1,5 @@
-//! Identifies the process that reads. It does so only when bytes have to be fetched, so reads of local chunks
-//! cost nothing extra.
+//! Identifies the process behind a read. The lookup happens only when data must be fetched, so local reads
+//! pay nothing for it.
 
 use std::sync::Arc;
 
@@ -33,57 +33,61 @@ pub const INDEXERS: [&str; 24] = [
 ];
 /// Length to which the kernel truncates a process name. Source: TASK_COMM_LEN of proc_pid_comm(5), without
 /// its NUL.
-const NAME_BYTES: usize = 15;
+const MAX_NAME_BYTES: usize = 15;
 
-/// A process that reads.
+/// A process that is reading a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Program {
+pub struct ReadingProcess {
     /// The process id.
     pub pid: u32,
     /// The process name that the kernel reports.
     pub name: String,
     /// The file name of its executable, if it can be determined.
-    pub file: Option<String>,
+    pub executable: Option<String>,
 }
 
-impl Program {
-    /// Returns true if its name, possibly truncated, or its executable is one of `names`.
+impl ReadingProcess {
+    /// Returns true if the process's name, which may be truncated, or the name of its executable is one of
+    /// `names`.
     pub(super) fn is_one_of(&self, names: &[String]) -> bool {
-        let cut = |name: &str| name.as_bytes().get(..NAME_BYTES) == Some(self.name.as_bytes());
-        names.iter().any(|name| *name == self.name || cut(name) || self.file.as_ref() == Some(name))
+        let matches_truncated =
+            |name: &str| name.as_bytes().get(..MAX_NAME_BYTES) == Some(self.name.as_bytes());
+        names.iter().any(|name| {
+            *name == self.name || matches_truncated(name) || self.executable.as_ref() == Some(name)
+        })
     }
 }
 
-/// Looks up the threads that read.
-pub trait Threads: Sync {
+/// Looks up process information for reading threads.
+pub trait ProcessLookup: Sync {
     /// Returns the process of a thread, if it is known.
-    fn program(&self, thread: u32) -> Option<Program>;
+    fn process(&self, thread: u32) -> Option<ReadingProcess>;
 
-    /// Returns true if a process has certainly ended or is being killed, so that it needs no data any more.
-    fn has_ended(&self, process: u32) -> bool;
+    /// Returns true if a process has definitely exited or is being killed, and so needs no more data.
+    fn has_exited(&self, pid: u32) -> bool;
 }
 
-/// The process for which something is read, by default an unknown one.
+/// Identifies who is reading. The default is an unknown process.
 #[derive(Clone, Copy, Default)]
 pub struct ReadContext {
-    thread: Option<(u32, &'static dyn Threads)>,
+    thread: Option<(u32, &'static dyn ProcessLookup)>,
 }
 
 impl ReadContext {
-    /// Returns the context of a read by `thread`; 0 if the kernel reads on its own.
-    pub fn new(thread: u32, threads: &'static dyn Threads) -> Self {
-        Self { thread: (thread > 0).then_some((thread, threads)) }
+    /// Creates the context for a read by `thread`, which is 0 for reads initiated by the kernel.
+    pub fn new(thread: u32, lookup: &'static dyn ProcessLookup) -> Self {
+        Self { thread: (thread > 0).then_some((thread, lookup)) }
     }
 
     /// Returns the process that reads, if it is known.
-    pub(super) fn program(self) -> Option<Arc<Program>> {
-        let (thread, threads) = self.thread?;
-        threads.program(thread).map(Arc::new)
+    pub(super) fn process(self) -> Option<Arc<ReadingProcess>> {
+        let (thread, lookup) = self.thread?;
+        lookup.process(thread).map(Arc::new)
     }
 
-    /// Returns true if `program`, which read in this context, needs no data any more.
-    pub(super) fn has_ended(self, program: &Program) -> bool {
-        self.thread.is_some_and(|(_, threads)| threads.has_ended(program.pid))
+    /// Returns true if `program`, the reader in this context, has exited or is being killed.
+    pub(super) fn has_exited(self, program: &ReadingProcess) -> bool {
+        self.thread.is_some_and(|(_, lookup)| lookup.has_exited(program.pid))
     }
 }
 
@@ -92,21 +96,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_match_by_truncated_or_full_name_or_by_file() {
+    fn matches_by_truncated_name_full_name_or_executable() {
         let names = ["updatedb", "tracker-miner-fs-3"].map(str::to_owned);
-        let program = |name: &str, file: Option<&str>| Program {
+        let process = |name: &str, file: Option<&str>| ReadingProcess {
             pid: 1,
             name: name.to_owned(),
-            file: file.map(str::to_owned),
+            executable: file.map(str::to_owned),
         };
-        for known in [
-            program("updatedb", None),
-            program("tracker-miner-f", None),
-            program("main", Some("tracker-miner-fs-3")),
+        for indexer in [
+            process("updatedb", None),
+            process("tracker-miner-f", None),
+            process("main", Some("tracker-miner-fs-3")),
         ] {
-            assert!(known.is_one_of(&names), "{known:?}");
+            assert!(indexer.is_one_of(&names), "{indexer:?}");
         }
-        for other in [program("update", None), program("tracker-miner", Some("cat")), program("", None)] {
+        for other in [process("update", None), process("tracker-miner", Some("cat")), process("", None)] {
             assert!(!other.is_one_of(&names), "{other:?}");
         }
     }

@@ -1,9 +1,9 @@
-//! Stores the requests for files in the catalog, so that they survive a restart: [`RawTable::Fetches`].
+//! Persists file requests in [`RawTable::Fetches`], so that they survive a restart.
 //!
-//! The key of a file is its id: 8 bytes, most significant first. The value is a [`FetchRecord`] in postcard.
-//! The key `paused` holds the switches for everything and for each direction.
+//! A file's key is its id as 8 big-endian bytes, and the value is a postcard-encoded [`FetchRecord`]. The key
+//! `paused` holds the global and per-direction pauses.
 
-use crate::{Clock, DriveParts};
+use crate::{Clock, DriveDeps};
 use larder_core::{Error, NodeId, Result};
 use larder_policy::TransferScope;
 use larder_store::catalog::{RawTable, records};
@@ -13,52 +13,52 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-const PAUSED: &[u8] = b"paused";
+const PAUSED_KEY: &[u8] = b"paused";
 
 /// A request for one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FetchRecord {
-    /// 1 to 10; 0 for files that rules keep on this device.
+    /// 1 to 10 for a user's request, or 0 for a file that a rule pins to this device.
     pub(super) priority: u8,
     /// Time without progress after which the fetch fails.
     pub(super) ttl_ms: Option<u64>,
     /// Requests with a smaller number are served first.
     pub(super) order: u64,
     pub(super) is_paused: bool,
-    /// Bytes per second. Stored behind the other fields: older records end before it.
+    /// Rate limit in bytes per second. Encoded after the other fields, because older records lack it.
     #[serde(skip)]
     pub(super) limit_bytes_per_s: Option<u64>,
 }
 
 impl FetchRecord {
-    /// Creates a request that is not paused, and has no place in the order yet.
+    /// Creates an unpaused request. The caller assigns `order` later.
     pub(super) fn new(priority: u8, ttl: Option<Duration>, limit_bytes_per_s: Option<u64>) -> Self {
         let ttl_ms = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
         Self { priority, ttl_ms, order: 0, is_paused: false, limit_bytes_per_s }
     }
 }
 
-/// The pauses that apply to everything or to a direction.
+/// The global and per-direction pause flags.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Switches {
-    /// Everything.
+pub struct PauseFlags {
+    /// True if all transfers are paused.
     pub all: bool,
-    /// All fetches.
+    /// True if fetches from the server are paused.
     pub down: bool,
-    /// All pushes.
+    /// True if pushes to the server are paused.
     pub up: bool,
 }
 
-impl Switches {
-    /// Returns the pauses after everything, or one direction, was paused or resumed. The last order counts: a
-    /// direction that is resumed goes on, whichever order has paused it.
-    pub(super) fn after(self, is_paused: bool, scope: TransferScope<NodeId>) -> Self {
-        let each = Self { all: false, down: self.all || self.down, up: self.all || self.up };
+impl PauseFlags {
+    /// Returns the flags after pausing or resuming `scope`. The latest command wins, so resuming one
+    /// direction also overrides an earlier global pause for that direction.
+    pub(super) fn apply(self, is_paused: bool, scope: TransferScope<NodeId>) -> Self {
+        let per_direction = Self { all: false, down: self.all || self.down, up: self.all || self.up };
         match scope {
             TransferScope::Only(_) => self,
             TransferScope::All => Self { all: is_paused, down: false, up: false },
-            TransferScope::Down => Self { down: is_paused, ..each },
-            TransferScope::Up => Self { up: is_paused, ..each },
+            TransferScope::Down => Self { down: is_paused, ..per_direction },
+            TransferScope::Up => Self { up: is_paused, ..per_direction },
         }
     }
 
@@ -68,23 +68,23 @@ impl Switches {
     }
 }
 
-/// All records.
+/// All stored file requests, and the pause flags.
 #[derive(Default)]
 pub(super) struct FetchRecords {
     pub(super) files: Vec<(NodeId, FetchRecord)>,
-    pub(super) switches: Switches,
+    pub(super) pause_flags: PauseFlags,
 }
 
-pub(super) fn of_file(id: NodeId, transfer: Option<&FetchRecord>) -> Op {
-    let value = transfer.map(|transfer| {
-        postcard::to_stdvec(&(transfer, transfer.limit_bytes_per_s)).expect("plain values always encode")
+pub(super) fn file_op(id: NodeId, request: Option<&FetchRecord>) -> Op {
+    let value = request.map(|request| {
+        postcard::to_stdvec(&(request, request.limit_bytes_per_s)).expect("plain values always encode")
     });
     Op::SetRecord { table: RawTable::Fetches, key: id.0.to_be_bytes().to_vec(), value }
 }
 
-pub(super) fn of_switches(switches: Switches) -> Op {
-    let value = postcard::to_stdvec(&switches).expect("plain values always encode");
-    Op::SetRecord { table: RawTable::Fetches, key: PAUSED.to_vec(), value: Some(value) }
+pub(super) fn pause_flags_op(pause_flags: PauseFlags) -> Op {
+    let value = postcard::to_stdvec(&pause_flags).expect("plain values always encode");
+    Op::SetRecord { table: RawTable::Fetches, key: PAUSED_KEY.to_vec(), value: Some(value) }
 }
 
 /// Loads the recorded requests.
@@ -93,39 +93,39 @@ pub(super) fn of_switches(switches: Switches) -> Op {
 /// Errors from the index; `Corrupt` if a record cannot be read.
 pub(super) fn load(catalog: &dyn Catalog) -> Result<FetchRecords> {
     let mut recorded = FetchRecords::default();
-    let strange = |e| Error::corrupt("unreadable record of a fetch").with_source(e);
+    let corrupt = |e| Error::corrupt("unreadable fetch record").with_source(e);
     for record in records(catalog, RawTable::Fetches) {
         let (key, value) = record?;
         match <[u8; 8]>::try_from(key.as_slice()) {
             Ok(id) => {
-                let (mut transfer, rest): (FetchRecord, _) =
-                    postcard::take_from_bytes(&value).map_err(strange)?;
+                let (mut request, rest): (FetchRecord, _) =
+                    postcard::take_from_bytes(&value).map_err(corrupt)?;
                 if !rest.is_empty() {
-                    transfer.limit_bytes_per_s = postcard::from_bytes(rest).map_err(strange)?;
+                    request.limit_bytes_per_s = postcard::from_bytes(rest).map_err(corrupt)?;
                 }
-                recorded.files.push((NodeId(u64::from_be_bytes(id)), transfer));
+                recorded.files.push((NodeId(u64::from_be_bytes(id)), request));
             }
-            Err(_) => recorded.switches = postcard::from_bytes(&value).map_err(strange)?,
+            Err(_) => recorded.pause_flags = postcard::from_bytes(&value).map_err(corrupt)?,
         }
     }
     Ok(recorded)
 }
 
-/// Changes the records, one caller at a time.
+/// Writes changes to the stored requests, one caller at a time.
 pub(super) struct RecordWriter {
     catalog: Arc<dyn Catalog>,
     clock: Clock,
-    turn: Mutex<()>,
+    mutex: Mutex<()>,
 }
 
 impl RecordWriter {
-    pub(super) fn new(parts: &DriveParts) -> Self {
-        Self { catalog: parts.catalog.clone(), clock: parts.clock.clone(), turn: Mutex::default() }
+    pub(super) fn new(deps: &DriveDeps) -> Self {
+        Self { catalog: deps.catalog.clone(), clock: deps.clock.clone(), mutex: Mutex::default() }
     }
 
-    /// Waits until no other caller changes requests. Lock order: taken before the scheduler.
+    /// Acquires the lock for changing requests. Must be taken before the scheduler lock.
     pub(super) fn lock(&self) -> MutexGuard<'_, ()> {
-        self.turn.lock()
+        self.mutex.lock()
     }
 
     pub(super) fn store(&self, ops: Vec<Op>) -> Result<()> {
@@ -141,12 +141,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_order_decides_what_is_paused() {
-        let paused = |orders: &[(bool, TransferScope<NodeId>)]| {
-            let after =
-                |switches: Switches, order: &(bool, TransferScope<NodeId>)| switches.after(order.0, order.1);
-            let switches = orders.iter().fold(Switches::default(), after);
-            [switches.all || switches.down, switches.all || switches.up]
+    fn latest_pause_command_wins() {
+        let paused = |commands: &[(bool, TransferScope<NodeId>)]| {
+            let apply_command = |pause_flags: PauseFlags, command: &(bool, TransferScope<NodeId>)| {
+                pause_flags.apply(command.0, command.1)
+            };
+            let pause_flags = commands.iter().fold(PauseFlags::default(), apply_command);
+            [pause_flags.all || pause_flags.down, pause_flags.all || pause_flags.up]
         };
         let [all, down, up] = [TransferScope::All, TransferScope::Down, TransferScope::Up];
         assert_eq!(paused(&[(true, down), (true, up), (false, all)]), [false, false]);

@@ -1,8 +1,8 @@
-//! The state of each requested file, and the order in which they are served. Each change of a phase goes
-//! through `enter`, which keeps the queues, timers and counters right.
+//! Tracks the state of each requested file and the order in which files are served. Every phase transition
+//! goes through `set_phase`, which keeps the queues, timers and counters consistent.
 
-use super::records::{FetchRecord, FetchRecords, Switches};
-use super::residency::SurveyedPart;
+use super::records::{FetchRecord, FetchRecords, PauseFlags};
+use super::residency::SurveyedPrefix;
 use larder_core::{Error, ErrorKind, NodeId};
 use larder_policy::plan::{JobId, JobOutcome};
 use larder_policy::{Amount, Tick, TransferState};
@@ -10,21 +10,22 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
-/// Number of chunks of one priority in the planner at which no more files of that priority are surveyed. Each
-/// priority may exceed it by one [`super::residency::PIECE`]; the sum stays well within the planner's limit.
-const OFFERED_MAX: usize = 8192;
-/// Number of ended files that progress reports still show.
-const ENDED_MAX: usize = 1000;
-/// Maximum number of times that a file is surveyed again if the server no longer has its chunks. The event of
-/// its change may be on its way.
-const CHANGED_MAX: u32 = 10;
-/// Pause before such a file is surveyed again.
-const CHANGED_WAIT: Duration = Duration::from_secs(1);
+/// Once the planner holds this many chunks of one priority, no more files of that priority are surveyed
+/// (scanned for missing chunks). Each priority may overshoot by up to
+/// [`super::residency::MAX_CHUNKS_PER_SURVEY`], and the total still stays well within the planner's limit.
+const MAX_CHUNKS_IN_PLANNER: usize = 8192;
+/// Number of finished files retained for progress reports.
+const MAX_FINISHED_FILES: usize = 1000;
+/// Maximum number of repeated surveys when the server no longer has a file's chunks. The file has probably
+/// changed, and the change event may still be in transit.
+const MAX_RESURVEYS: u32 = 10;
+/// Delay before each repeated survey.
+const RESURVEY_DELAY: Duration = Duration::from_secs(1);
 
-/// The step at which the fetch of a file is.
+/// The current phase of a file's fetch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Waits to be surveyed.
+    /// Queued for a survey, which finds the missing chunks.
     Waiting,
     /// Being surveyed.
     Surveying,
@@ -37,34 +38,34 @@ pub(super) enum Phase {
     /// Will be surveyed again when its timer fires.
     Backoff,
     Paused,
-    /// In a final state; with the reason if it has failed.
-    Ended(TransferState, Option<String>),
+    /// The fetch has reached a final state. Includes the reason if it failed.
+    Finished(TransferState, Option<String>),
 }
 
 impl Phase {
-    const COMPLETED: Self = Phase::Ended(TransferState::Completed, None);
-    pub(super) const CANCELLED: Self = Phase::Ended(TransferState::Cancelled, None);
+    const COMPLETED: Self = Phase::Finished(TransferState::Completed, None);
+    pub(super) const CANCELLED: Self = Phase::Finished(TransferState::Cancelled, None);
 
-    pub(super) fn failed(why: String) -> Self {
-        Phase::Ended(TransferState::Failed, Some(why))
+    pub(super) fn failed(reason: String) -> Self {
+        Phase::Finished(TransferState::Failed, Some(reason))
     }
 
-    pub(super) fn has_ended(&self) -> bool {
-        matches!(self, Phase::Ended(..))
+    pub(super) fn is_finished(&self) -> bool {
+        matches!(self, Phase::Finished(..))
     }
 }
 
 /// A requested file.
 pub(super) struct RequestedFile {
-    pub(super) transfer: FetchRecord,
+    pub(super) request: FetchRecord,
     pub(super) phase: Phase,
     /// The total amount and the amount on this device, as of the last survey.
-    pub(super) known: Option<(Amount, Amount)>,
-    /// The part that need not be surveyed again.
-    pub(super) surveyed: Option<SurveyedPart>,
-    /// It was requested again since the last survey began, perhaps because it has changed.
-    is_asked_again: bool,
-    changed: u32,
+    pub(super) amounts: Option<(Amount, Amount)>,
+    /// The start of the file that does not need to be surveyed again.
+    pub(super) surveyed: Option<SurveyedPrefix>,
+    /// True if the file was requested again since the last survey started, perhaps because it changed.
+    is_requested_again: bool,
+    resurveys: u32,
     timer: Option<Tick>,
 }
 
@@ -72,178 +73,180 @@ pub(super) struct RequestedFile {
 #[derive(Default)]
 pub(super) struct RequestedFiles {
     pub(super) files: BTreeMap<NodeId, RequestedFile>,
-    moving: HashMap<JobId, NodeId>,
+    transferring: HashMap<JobId, NodeId>,
     waiting: BTreeSet<(Reverse<u8>, u64, NodeId)>,
     timers: BTreeSet<(Tick, NodeId)>,
-    /// Files that ended, the oldest first.
-    ended: VecDeque<NodeId>,
-    /// Files that ended and whose records are still in the catalog.
+    /// Finished files, oldest first.
+    finished: VecDeque<NodeId>,
+    /// Finished files whose records still have to be deleted from the catalog.
     pub(super) stale_records: Vec<NodeId>,
-    offered: [usize; 11],
+    chunks_in_planner: [usize; 11],
     pub(super) next_order: u64,
-    pub(super) switches: Switches,
+    pub(super) pause_flags: PauseFlags,
 }
 
 impl From<FetchRecords> for RequestedFiles {
-    fn from(FetchRecords { files, switches }: FetchRecords) -> Self {
-        let mut requested = Self { switches, ..Self::default() };
-        files.into_iter().for_each(|(id, transfer)| requested.add(id, transfer, None, Tick(0)));
+    fn from(FetchRecords { files, pause_flags }: FetchRecords) -> Self {
+        let mut requested = Self { pause_flags, ..Self::default() };
+        files.into_iter().for_each(|(id, request)| requested.add(id, request, None, Tick(0)));
         requested
     }
 }
 
 impl RequestedFiles {
-    /// Returns the number of files that have not ended.
-    pub(super) fn unfinished(&self) -> usize {
-        self.files.len() - self.ended.len()
+    /// Returns the number of unfinished files.
+    pub(super) fn unfinished_count(&self) -> usize {
+        self.files.len() - self.finished.len()
     }
 
-    /// Returns a file that has not ended.
+    /// Returns the file if its fetch is unfinished.
     pub(super) fn get(&self, id: NodeId) -> Option<&RequestedFile> {
-        self.files.get(&id).filter(|file| !file.phase.has_ended())
+        self.files.get(&id).filter(|file| !file.phase.is_finished())
     }
 
-    pub(super) fn is_held(&self, id: NodeId) -> bool {
+    pub(super) fn is_paused(&self, id: NodeId) -> bool {
         self.files.get(&id).is_some_and(|file| file.phase == Phase::Paused)
     }
 
     /// Iterates over the files of a priority that wait to be surveyed, in the order of their requests.
-    pub(super) fn waiting_with(&self, priority: u8) -> impl Iterator<Item = NodeId> {
+    pub(super) fn waiting_with_priority(&self, priority: u8) -> impl Iterator<Item = NodeId> {
         let first = (Reverse(priority), 0, NodeId(0));
         let last = (Reverse(priority), u64::MAX, NodeId(u64::MAX));
         self.waiting.range(first..=last).map(|(_, _, id)| *id)
     }
 
-    /// Adds a file that is unknown or has ended.
+    /// Adds a new file, or restarts a finished one.
     pub(super) fn add(
         &mut self,
         id: NodeId,
-        transfer: FetchRecord,
-        known: Option<(Amount, Amount)>,
+        request: FetchRecord,
+        amounts: Option<(Amount, Amount)>,
         now: Tick,
     ) {
         if self.files.contains_key(&id) {
-            self.ended.retain(|ended| *ended != id);
+            self.finished.retain(|finished| *finished != id);
         }
-        self.next_order = self.next_order.max(transfer.order + 1);
+        self.next_order = self.next_order.max(request.order + 1);
         let phase = Phase::Paused;
         let file = RequestedFile {
-            transfer,
+            request,
             phase,
-            known,
+            amounts,
             surveyed: None,
-            is_asked_again: false,
-            changed: 0,
+            is_requested_again: false,
+            resurveys: 0,
             timer: None,
         };
         self.files.insert(id, file);
-        let phase = if transfer.is_paused { Phase::Paused } else { Phase::Waiting };
-        self.enter(id, phase, now);
+        let phase = if request.is_paused { Phase::Paused } else { Phase::Waiting };
+        self.set_phase(id, phase, now);
     }
 
     pub(super) fn is_waiting(&self, id: NodeId) -> bool {
         self.files.get(&id).is_some_and(|file| file.phase == Phase::Waiting)
     }
 
-    /// Replaces the request of a file that has not ended, and returns the planner's job for it, if there is
-    /// one. Returns `None` for any other file.
+    /// Replaces the request of an unfinished file and returns its planner job, if any. Returns `None` if the
+    /// file is unknown or finished.
     pub(super) fn replace_request(
         &mut self,
         id: NodeId,
-        transfer: FetchRecord,
+        request: FetchRecord,
         now: Tick,
     ) -> Option<Option<JobId>> {
         let file = self.get(id)?;
         let job = if let Phase::Transferring { job, .. } = file.phase { Some(job) } else { None };
-        // A job in the planner cannot change its ttl: it has to be replaced.
-        let needs_new_job = job.is_some() && file.transfer.ttl_ms != transfer.ttl_ms;
+        // The TTL of a job in the planner cannot be changed, so a new TTL requires a new job.
+        let needs_new_job = job.is_some() && file.request.ttl_ms != request.ttl_ms;
         let phase = if needs_new_job { Phase::Waiting } else { file.phase.clone() };
-        // Leaves the queues under the old priority, and enters them under the new one.
-        self.enter(id, Phase::Surveying, now);
+        // Dequeue under the old priority, then requeue under the new priority.
+        self.set_phase(id, Phase::Surveying, now);
         let file = self.files.get_mut(&id)?;
-        file.transfer = transfer;
-        file.is_asked_again = true;
+        file.request = request;
+        file.is_requested_again = true;
         if needs_new_job {
-            // The chunks of the former job may not arrive.
+            // The old job's chunks may never arrive, so survey the file from the start.
             file.surveyed = None;
         }
-        self.enter(id, phase, now);
+        self.set_phase(id, phase, now);
         Some(job)
     }
 
     /// Moves a file to another phase, and updates the queues, timers and counters accordingly.
-    pub(super) fn enter(&mut self, id: NodeId, phase: Phase, now: Tick) {
+    pub(super) fn set_phase(&mut self, id: NodeId, phase: Phase, now: Tick) {
         let Some(file) = self.files.get_mut(&id) else { return };
-        let place = (Reverse(file.transfer.priority), file.transfer.order, id);
-        self.waiting.remove(&place);
+        let queue_key = (Reverse(file.request.priority), file.request.order, id);
+        self.waiting.remove(&queue_key);
         if let Some(timer) = file.timer.take() {
             self.timers.remove(&(timer, id));
         }
         if let Phase::Transferring { job, chunks, .. } = file.phase {
-            self.moving.remove(&job);
-            self.offered[usize::from(file.transfer.priority)] -= chunks;
+            self.transferring.remove(&job);
+            self.chunks_in_planner[usize::from(file.request.priority)] -= chunks;
         }
         file.timer = match &phase {
-            Phase::Backoff => Some(now.after(CHANGED_WAIT)),
+            Phase::Backoff => Some(now.after(RESURVEY_DELAY)),
             Phase::Waiting | Phase::Paused => {
-                file.transfer.ttl_ms.map(|ttl| now.after(Duration::from_millis(ttl)))
+                file.request.ttl_ms.map(|ttl| now.after(Duration::from_millis(ttl)))
             }
             _ => None,
         };
         self.timers.extend(file.timer.map(|timer| (timer, id)));
         match &phase {
-            Phase::Waiting => _ = self.waiting.insert(place),
+            Phase::Waiting => _ = self.waiting.insert(queue_key),
             Phase::Transferring { job, chunks, .. } => {
-                self.moving.insert(*job, id);
-                self.offered[usize::from(file.transfer.priority)] += chunks;
+                self.transferring.insert(*job, id);
+                self.chunks_in_planner[usize::from(file.request.priority)] += chunks;
             }
-            // What was found missing is not on its way.
+            // The chunks that the last survey found missing are no longer being fetched.
             Phase::Paused | Phase::Backoff => file.surveyed = None,
-            Phase::Ended(..) => {
-                self.ended.push_back(id);
+            Phase::Finished(..) => {
+                self.finished.push_back(id);
                 self.stale_records.push(id);
             }
             _ => {}
         }
         file.phase = phase;
-        if self.ended.len() > ENDED_MAX
-            && let Some(oldest) = self.ended.pop_front()
+        if self.finished.len() > MAX_FINISHED_FILES
+            && let Some(oldest) = self.finished.pop_front()
         {
             self.files.remove(&oldest);
         }
     }
 
-    /// Handles the end of a planner job. Returns true if it belonged to one of these files.
-    pub(super) fn ended(
+    /// Handles a finished planner job. Returns true if it belonged to a requested file.
+    pub(super) fn finish_job(
         &mut self,
         job: JobId,
         outcome: JobOutcome,
         cause: Option<&Error>,
         now: Tick,
     ) -> bool {
-        let Some(id) = self.moving.get(&job).copied() else { return false };
+        let Some(id) = self.transferring.get(&job).copied() else { return false };
         let Some(file) = self.files.get_mut(&id) else { return false };
         let phase = match outcome {
             JobOutcome::Done => {
-                file.changed = 0;
+                file.resurveys = 0;
                 Phase::Waiting
             }
-            JobOutcome::Refused(ErrorKind::Conflict | ErrorKind::NotFound) if file.changed < CHANGED_MAX => {
-                file.changed += 1;
+            JobOutcome::Rejected(ErrorKind::Conflict | ErrorKind::NotFound)
+                if file.resurveys < MAX_RESURVEYS =>
+            {
+                file.resurveys += 1;
                 Phase::Backoff
             }
-            JobOutcome::Expired | JobOutcome::TimedOut => Phase::failed(expired(&file.transfer)),
+            JobOutcome::Expired | JobOutcome::TimedOut => Phase::failed(timeout_message(&file.request)),
             JobOutcome::Cancelled => Phase::CANCELLED,
-            JobOutcome::Corrupt | JobOutcome::Refused(_) => Phase::failed(
+            JobOutcome::Corrupt | JobOutcome::Rejected(_) => Phase::failed(
                 cause.map_or_else(|| "the server sent wrong content".to_owned(), ToString::to_string),
             ),
         };
-        self.enter(id, phase, now);
+        self.set_phase(id, phase, now);
         true
     }
 
     /// Handles the timers that are due, and returns the time of the next one.
-    pub(super) fn wake(&mut self, now: Tick) -> Option<Tick> {
+    pub(super) fn fire_timers(&mut self, now: Tick) -> Option<Tick> {
         while let Some((at, id)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
             let Some(file) = self.files.get(&id) else {
                 self.timers.remove(&(at, id));
@@ -251,36 +254,36 @@ impl RequestedFiles {
             };
             let phase = match file.phase {
                 Phase::Backoff => Phase::Waiting,
-                _ => Phase::failed(expired(&file.transfer)),
+                _ => Phase::failed(timeout_message(&file.request)),
             };
-            self.enter(id, phase, now);
+            self.set_phase(id, phase, now);
         }
         self.timers.first().map(|(at, _)| *at)
     }
 
     /// Returns the next file to survey whose priority has room in the planner, and the part of it that was
     /// surveyed before.
-    pub(super) fn next(&mut self, now: Tick) -> Option<(NodeId, Option<SurveyedPart>)> {
+    pub(super) fn next(&mut self, now: Tick) -> Option<(NodeId, Option<SurveyedPrefix>)> {
         let (id, surveyed) = (0..=10).rev().find_map(|priority: u8| {
-            let id = self.waiting_with(priority).next()?;
-            let has_room = self.offered[usize::from(priority)] < OFFERED_MAX;
+            let id = self.waiting_with_priority(priority).next()?;
+            let has_room = self.chunks_in_planner[usize::from(priority)] < MAX_CHUNKS_IN_PLANNER;
             has_room.then(|| (id, self.files[&id].surveyed))
         })?;
-        self.enter(id, Phase::Surveying, now);
-        self.files.get_mut(&id)?.is_asked_again = false;
+        self.set_phase(id, Phase::Surveying, now);
+        self.files.get_mut(&id)?.is_requested_again = false;
         Some((id, surveyed))
     }
 
-    /// Handles a survey that found nothing missing. The survey may have missed a change that was the reason
-    /// of a later request.
-    pub(super) fn found_whole(&mut self, id: NodeId, now: Tick) {
-        let is_asked_again = self.files.get(&id).is_some_and(|file| file.is_asked_again);
-        self.enter(id, if is_asked_again { Phase::Waiting } else { Phase::COMPLETED }, now);
+    /// Handles a survey that found nothing missing. If the file was requested again meanwhile, it is surveyed
+    /// again, because the survey may have missed the change that prompted the new request.
+    pub(super) fn finish_survey(&mut self, id: NodeId, now: Tick) {
+        let is_requested_again = self.files.get(&id).is_some_and(|file| file.is_requested_again);
+        self.set_phase(id, if is_requested_again { Phase::Waiting } else { Phase::COMPLETED }, now);
     }
 }
 
-fn expired(transfer: &FetchRecord) -> String {
-    let ttl_s = transfer.ttl_ms.unwrap_or_default() as f64 / 1000.0;
+fn timeout_message(request: &FetchRecord) -> String {
+    let ttl_s = request.ttl_ms.unwrap_or_default() as f64 / 1000.0;
     format!("no progress for {ttl_s} s")
 }
 
@@ -288,23 +291,23 @@ fn expired(transfer: &FetchRecord) -> String {
 mod tests {
     use super::*;
     use crate::fetch::residency::survey;
-    use larder_core::{ChunkId, Extent, Head};
+    use larder_core::{ChunkId, Extent, ManifestRoot};
     use larder_store::memory::MemoryChunks;
 
-    fn transfer(priority: u8, order: u64) -> FetchRecord {
+    fn request(priority: u8, order: u64) -> FetchRecord {
         FetchRecord { priority, ttl_ms: None, order, is_paused: false, limit_bytes_per_s: None }
     }
 
-    /// Files 1 to `count`, requested in this order.
+    /// Returns files 1 to `count`, requested in that order.
     fn files(count: u64, priority: impl Fn(u64) -> u8) -> RequestedFiles {
         let mut requested = RequestedFiles::default();
-        (1..=count).for_each(|id| requested.add(NodeId(id), transfer(priority(id), id), None, Tick(0)));
+        (1..=count).for_each(|id| requested.add(NodeId(id), request(priority(id), id), None, Tick(0)));
         requested
     }
 
-    fn moving(requested: &mut RequestedFiles, id: NodeId, chunks: usize) {
+    fn start_transfer(requested: &mut RequestedFiles, id: NodeId, chunks: usize) {
         let phase = Phase::Transferring { job: JobId(id.0), chunks, are_pages: false };
-        requested.enter(id, phase, Tick(0));
+        requested.set_phase(id, phase, Tick(0));
     }
 
     #[test]
@@ -312,53 +315,53 @@ mod tests {
         let mut requested = files(6, |id| if id % 2 == 0 { 9 } else { 3 });
         let next = |requested: &mut RequestedFiles| requested.next(Tick(0)).map(|(id, _)| id.0);
         assert_eq!(next(&mut requested), Some(2));
-        moving(&mut requested, NodeId(2), OFFERED_MAX);
+        start_transfer(&mut requested, NodeId(2), MAX_CHUNKS_IN_PLANNER);
         assert_eq!([next(&mut requested), next(&mut requested)], [Some(1), Some(3)], "4 and 6 have no room");
-        moving(&mut requested, NodeId(1), OFFERED_MAX);
+        start_transfer(&mut requested, NodeId(1), MAX_CHUNKS_IN_PLANNER);
         assert_eq!(next(&mut requested), None);
-        requested.replace_request(NodeId(2), transfer(5, 2), Tick(0));
-        assert_eq!(next(&mut requested), Some(4), "its chunks count for its new priority");
-        requested.ended(JobId(1), JobOutcome::Done, None, Tick(0));
+        requested.replace_request(NodeId(2), request(5, 2), Tick(0));
+        assert_eq!(next(&mut requested), Some(4), "its chunks count toward its new priority");
+        requested.finish_job(JobId(1), JobOutcome::Done, None, Tick(0));
         assert_eq!([next(&mut requested), next(&mut requested)], [Some(6), Some(1)]);
-        assert_eq!(requested.offered.iter().sum::<usize>(), OFFERED_MAX);
+        assert_eq!(requested.chunks_in_planner.iter().sum::<usize>(), MAX_CHUNKS_IN_PLANNER);
     }
 
     #[test]
-    fn the_number_of_remembered_ended_fetches_is_bounded() {
-        let count = ENDED_MAX as u64 + 50;
+    fn history_of_finished_fetches_is_bounded() {
+        let count = MAX_FINISHED_FILES as u64 + 50;
         let mut requested = files(count, |_| 5);
-        (1..count).for_each(|id| requested.enter(NodeId(id), Phase::COMPLETED, Tick(0)));
-        assert_eq!((requested.files.len(), requested.unfinished()), (ENDED_MAX + 1, 1));
-        assert!(!requested.files.contains_key(&NodeId(1)), "the oldest goes first");
-        requested.add(NodeId(count - 1), transfer(5, count + 1), None, Tick(0));
-        assert_eq!((requested.files.len(), requested.unfinished()), (ENDED_MAX + 1, 2));
+        (1..count).for_each(|id| requested.set_phase(NodeId(id), Phase::COMPLETED, Tick(0)));
+        assert_eq!((requested.files.len(), requested.unfinished_count()), (MAX_FINISHED_FILES + 1, 1));
+        assert!(!requested.files.contains_key(&NodeId(1)), "the oldest is dropped first");
+        requested.add(NodeId(count - 1), request(5, count + 1), None, Tick(0));
+        assert_eq!((requested.files.len(), requested.unfinished_count()), (MAX_FINISHED_FILES + 1, 2));
     }
 
     #[test]
     fn a_file_requested_during_a_survey_is_surveyed_again() {
         let mut requested = files(1, |_| 5);
-        for is_asked_again in [true, false] {
+        for is_requested_again in [true, false] {
             assert!(requested.next(Tick(0)).is_some());
-            if is_asked_again {
-                assert_eq!(requested.replace_request(NodeId(1), transfer(5, 1), Tick(0)), Some(None));
+            if is_requested_again {
+                assert_eq!(requested.replace_request(NodeId(1), request(5, 1), Tick(0)), Some(None));
             }
-            requested.found_whole(NodeId(1), Tick(0));
-            assert_eq!(requested.is_waiting(NodeId(1)), is_asked_again);
+            requested.finish_survey(NodeId(1), Tick(0));
+            assert_eq!(requested.is_waiting(NodeId(1)), is_requested_again);
         }
-        assert_eq!(requested.unfinished(), 0);
+        assert_eq!(requested.unfinished_count(), 0);
     }
 
     #[test]
-    fn what_the_planner_refused_is_surveyed_again() {
-        let lacking = Extent { id: ChunkId::from_body(b"a"), len_bytes: 1 };
-        let head = Head { size_bytes: 1, allocated_bytes: 1, depth: 0, extents: vec![lacking] };
-        let found = survey(&MemoryChunks::default(), &head, None).expect("the data is readable");
+    fn file_rejected_by_the_planner_is_surveyed_again() {
+        let missing = Extent { id: ChunkId::from_body(b"a"), len_bytes: 1 };
+        let root = ManifestRoot { size_bytes: 1, allocated_bytes: 1, depth: 0, extents: vec![missing] };
+        let found = survey(&MemoryChunks::default(), &root, None).expect("the data is readable");
         let mut requested = files(1, |_| 5);
         assert_eq!(requested.next(Tick(0)), Some((NodeId(1), None)));
-        requested.files.get_mut(&NodeId(1)).expect("the file is requested").surveyed = found.known;
-        requested.enter(NodeId(1), Phase::Backoff, Tick(0));
-        let now = Tick(0).after(CHANGED_WAIT);
-        requested.wake(now);
+        requested.files.get_mut(&NodeId(1)).expect("the file is requested").surveyed = found.surveyed;
+        requested.set_phase(NodeId(1), Phase::Backoff, Tick(0));
+        let now = Tick(0).after(RESURVEY_DELAY);
+        requested.fire_timers(now);
         assert_eq!(requested.next(now), Some((NodeId(1), None)));
     }
 
@@ -368,14 +371,14 @@ mod tests {
         let mut now = Tick(0);
         let mut tries = 0;
         while let Some((id, _)) = requested.next(now) {
-            moving(&mut requested, id, 1);
-            requested.ended(JobId(1), JobOutcome::Refused(ErrorKind::Conflict), None, now);
+            start_transfer(&mut requested, id, 1);
+            requested.finish_job(JobId(1), JobOutcome::Rejected(ErrorKind::Conflict), None, now);
             assert_eq!(requested.next(now), None, "the retry is delayed");
-            now = now.after(CHANGED_WAIT);
-            requested.wake(now);
+            now = now.after(RESURVEY_DELAY);
+            requested.fire_timers(now);
             tries += 1;
         }
-        assert_eq!(tries, CHANGED_MAX + 1);
-        assert!(matches!(requested.files[&NodeId(1)].phase, Phase::Ended(TransferState::Failed, _)));
+        assert_eq!(tries, MAX_RESURVEYS + 1);
+        assert!(matches!(requested.files[&NodeId(1)].phase, Phase::Finished(TransferState::Failed, _)));
     }
 }

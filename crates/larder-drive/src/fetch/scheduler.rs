@@ -1,40 +1,41 @@
-//! Drives the planner: feeds it events, and hands the calls that it starts to threads.
+//! Drives the planner: feeds it events, and hands the calls that it starts to worker threads.
 
 use super::readers::Readers;
 use super::requested_files::RequestedFiles;
-use super::{BATCH, FetchSettings, FetchState};
+use super::{CHUNKS_PER_CALL, FetchSettings, FetchState};
 use larder_core::{ChunkId, Error, NodeId, Result};
+use larder_device_proto::Cancel;
 use larder_policy::plan::{
     ChunkRequest, JobId, Planner, PlannerAction, PlannerEvent, PlannerSettings, RequestId, TransferRequest,
     Urgency,
 };
 use larder_policy::{NetworkMode, ServerOutage, Tick, TransferScope, TransferState};
-use larder_protocol::Cancel;
 use parking_lot::MutexGuard;
 use std::collections::{HashMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-/// Interval at which the processes of waiting reads are checked. Reads of killed processes are dropped.
-const LOOK: Duration = Duration::from_millis(500);
+/// How often to check that the processes of waiting reads are still alive. Reads of killed processes are
+/// dropped.
+const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The planner with the jobs and calls that it knows.
+/// The planner, together with its jobs and calls.
 pub(super) struct Scheduler {
     pub(super) planner: Planner,
     pub(super) readers: Readers,
     pub(super) requested: RequestedFiles,
-    /// The present settings.
+    /// The current settings.
     pub(super) settings: FetchSettings,
     next_job: u64,
-    /// Calls that wait for a thread: at most as many as the planner has places.
-    ready: VecDeque<Call>,
+    /// Calls waiting for a worker, bounded by the planner's number of slots.
+    ready_calls: VecDeque<Call>,
     /// Maps requests in flight (neither completed nor abandoned) to the call that each is part of.
-    live: HashMap<RequestId, RequestId>,
+    in_flight: HashMap<RequestId, RequestId>,
     /// The cancel handle of each call, and its number of requests in flight.
     calls: HashMap<RequestId, (Cancel, usize)>,
     /// When the timer thread wakes next.
     next_timer: Option<Tick>,
-    pub(super) ended: bool,
+    pub(super) is_shut_down: bool,
     pub(super) network_mode: NetworkMode,
     pub(super) outage: ServerOutage,
 }
@@ -44,11 +45,11 @@ pub(super) type SchedulerGuard<'a> = MutexGuard<'a, Scheduler>;
 
 /// Chunks to request in one call.
 pub(super) struct Call {
-    with: RequestId,
-    pub(super) of: NodeId,
-    pub(super) parts: Vec<(RequestId, ChunkId)>,
+    call_id: RequestId,
+    pub(super) file: NodeId,
+    pub(super) requests: Vec<(RequestId, ChunkId)>,
     pub(super) cancel: Cancel,
-    /// It has what a requested file lacks, for a focused sync.
+    /// True if this call is a focused sync for a requested file's missing chunks.
     pub(super) is_focused: bool,
 }
 
@@ -60,52 +61,55 @@ impl Scheduler {
             requested,
             settings,
             next_job: 0,
-            ready: VecDeque::new(),
-            live: HashMap::new(),
+            ready_calls: VecDeque::new(),
+            in_flight: HashMap::new(),
             calls: HashMap::new(),
             next_timer: None,
-            ended: false,
+            is_shut_down: false,
             network_mode: NetworkMode::default(),
             outage: ServerOutage::default(),
         };
         scheduler.apply_settings(Tick(0));
-        scheduler.hold_fetches(Tick(0));
+        scheduler.update_pause(Tick(0));
         scheduler
     }
 
     /// Passes the settings to the planner. A pause by the user may block readers; a metered network never
     /// does.
     pub(super) fn apply_settings(&mut self, now: Tick) {
-        let pause_holds_readers =
-            self.settings.pause_holds_readers && self.network_mode != NetworkMode::Metered;
-        let settings =
-            PlannerSettings { pause_holds_readers, reader_wait: self.settings.deadline, batch: BATCH };
-        self.dispatch(now, PlannerEvent::Set(settings));
+        let pause_blocks_readers =
+            self.settings.pause_blocks_readers && self.network_mode != NetworkMode::Metered;
+        let settings = PlannerSettings {
+            pause_blocks_readers,
+            reader_timeout: self.settings.deadline,
+            batch_size: CHUNKS_PER_CALL,
+        };
+        self.dispatch(now, PlannerEvent::SetSettings(settings));
     }
 
-    /// Returns true if reads of file `of` have to wait because its fetch is paused.
-    pub(super) fn holds_readers_of(&self, of: NodeId) -> bool {
-        self.settings.pause_holds_readers && self.requested.is_held(of)
+    /// Returns true if reads of file `file` have to wait because its fetch is paused.
+    pub(super) fn blocks_readers(&self, file: NodeId) -> bool {
+        self.settings.pause_blocks_readers && self.requested.is_paused(file)
     }
 
-    /// Returns true if there is a reason for all to wait that no reader needs. [`Self::hold_fetches`] must
-    /// follow a change of it.
-    pub(super) fn holds_fetches(&self) -> bool {
-        self.requested.switches.is_fetching_paused() || self.network_mode == NetworkMode::Metered
+    /// Returns true if background fetches, which no reader needs, must be paused. Call [`Self::update_pause`]
+    /// whenever this changes.
+    pub(super) fn should_pause_fetches(&self) -> bool {
+        self.requested.pause_flags.is_fetching_paused() || self.network_mode == NetworkMode::Metered
     }
 
     /// Pauses all fetches if the user or a metered network requires it, and resumes them otherwise.
-    pub(super) fn hold_fetches(&mut self, now: Tick) {
+    pub(super) fn update_pause(&mut self, now: Tick) {
         let all = TransferScope::All;
         self.dispatch(
             now,
-            if self.holds_fetches() { PlannerEvent::Pause(all) } else { PlannerEvent::Resume(all) },
+            if self.should_pause_fetches() { PlannerEvent::Pause(all) } else { PlannerEvent::Resume(all) },
         );
     }
 
-    /// Passes the planner any event but a request for chunks.
+    /// Passes an event to the planner. Chunk requests must use `transfer` instead.
     pub(super) fn dispatch(&mut self, now: Tick, event: PlannerEvent) {
-        self.planner.handle(now, event).expect("the planner refuses only requests for chunks");
+        self.planner.handle(now, event).expect("the planner rejects only chunk requests");
     }
 
     /// Returns the id for a new job.
@@ -125,57 +129,63 @@ impl Scheduler {
     }
 
     /// Returns true if a request is in flight.
-    pub(super) fn is_asking(&self) -> bool {
+    pub(super) fn has_requests_in_flight(&self) -> bool {
         !self.calls.is_empty()
     }
 
-    /// Answers the reads for which `is_meant` returns true with an error; by default, that their chunks are
-    /// late. Their chunks are still fetched, at lower priority.
-    pub(super) fn give_up(&mut self, now: Tick, error: Option<&Error>, is_meant: impl Fn(JobId) -> bool) {
-        let events = self.readers.give_up(error, is_meant);
+    /// Fails the reads selected by `is_selected` with `error`, or with a timeout error if `error` is `None`.
+    /// Their chunks are still fetched, at a lower priority.
+    pub(super) fn fail_reads(
+        &mut self,
+        now: Tick,
+        error: Option<&Error>,
+        is_selected: impl Fn(JobId) -> bool,
+    ) {
+        let events = self.readers.fail_reads(error, is_selected);
         events.into_iter().for_each(|event| self.dispatch(now, event));
     }
 
     fn start(&mut self, request: ChunkRequest) {
-        let ChunkRequest { id, chunk, of, with, urgency, is_together } = request;
-        self.live.insert(id, with);
-        let (cancel, live) = self.calls.entry(with).or_default();
-        *live += 1;
+        let ChunkRequest { id, chunk, file, call_id, urgency, is_grouped } = request;
+        self.in_flight.insert(id, call_id);
+        let (cancel, in_flight) = self.calls.entry(call_id).or_default();
+        *in_flight += 1;
         if has_reader(urgency) {
-            cancel.hurry();
+            cancel.mark_urgent();
         }
-        match self.ready.back_mut().filter(|call| call.with == with) {
-            Some(call) => call.parts.push((id, chunk)),
+        match self.ready_calls.back_mut().filter(|call| call.call_id == call_id) {
+            Some(call) => call.requests.push((id, chunk)),
             None => {
-                let parts = vec![(id, chunk)];
+                let requests = vec![(id, chunk)];
                 let cancel = cancel.clone();
-                self.ready.push_back(Call { with, of, parts, cancel, is_focused: is_together });
+                self.ready_calls.push_back(Call { call_id, file, requests, cancel, is_focused: is_grouped });
             }
         }
     }
 
-    /// Returns when the planner, the deadline of a read, or the process of a reader needs attention.
+    /// Returns the time of the next planner timer, read deadline or process liveness check.
     fn wake_at(&self, now: Tick) -> Option<Tick> {
-        let looks_at = self.readers.has_programs().then(|| now.after(LOOK));
-        [self.planner.wake_at(), self.readers.next_deadline(), looks_at].into_iter().flatten().min()
+        let liveness_check = self.readers.has_known_processes().then(|| now.after(LIVENESS_CHECK_INTERVAL));
+        [self.planner.wake_at(), self.readers.next_deadline(), liveness_check].into_iter().flatten().min()
     }
 
-    /// Gives the call of a request precedence, because a program waits for its result.
-    fn hurry(&self, request: RequestId) {
-        if let Some((cancel, _)) = self.live.get(&request).and_then(|with| self.calls.get(with)) {
-            cancel.hurry();
+    /// Prioritizes the call containing `request`, because an application is waiting for it.
+    fn prioritize(&self, request: RequestId) {
+        if let Some((cancel, _)) = self.in_flight.get(&request).and_then(|call_id| self.calls.get(call_id)) {
+            cancel.mark_urgent();
         }
     }
 
-    /// Ends a request. Returns true if it was in flight. A call without requests in flight is cancelled.
-    pub(super) fn close(&mut self, request: RequestId) -> bool {
-        let Some(with) = self.live.remove(&request) else { return false };
-        if let Some((cancel, live)) = self.calls.get_mut(&with) {
-            *live -= 1;
-            if *live == 0 {
+    /// Marks a request as no longer in flight, and returns true if it was in flight before. Cancels the call
+    /// if this was its last request in flight.
+    pub(super) fn close_request(&mut self, request: RequestId) -> bool {
+        let Some(call_id) = self.in_flight.remove(&request) else { return false };
+        if let Some((cancel, in_flight)) = self.calls.get_mut(&call_id) {
+            *in_flight -= 1;
+            if *in_flight == 0 {
                 cancel.cancel();
-                self.calls.remove(&with);
-                self.ready.retain(|call| call.with != with);
+                self.calls.remove(&call_id);
+                self.ready_calls.retain(|call| call.call_id != call_id);
             }
         }
         true
@@ -183,25 +193,25 @@ impl Scheduler {
 }
 
 impl FetchState {
-    /// Carries out the planner's actions, and answers the reads that ended; the lock is released for that.
-    /// `cause` is the error of the chunk whose failure was reported last.
+    /// Executes the planner's pending actions, then runs the callbacks of finished reads with the lock
+    /// released. `cause` is the error of the most recently reported chunk failure.
     pub(super) fn pump(&self, scheduler: &mut SchedulerGuard<'_>, cause: Option<&Error>) {
         let now = self.now();
-        let mut starts = 0;
+        let mut started_calls = 0;
         while let Some(action) = scheduler.planner.poll(now) {
             match action {
                 PlannerAction::Start(request) => {
-                    starts += usize::from(request.with == request.id);
+                    started_calls += usize::from(request.call_id == request.id);
                     scheduler.start(request);
                 }
                 PlannerAction::Reprioritize(request, urgency) if has_reader(urgency) => {
-                    scheduler.hurry(request)
+                    scheduler.prioritize(request)
                 }
                 PlannerAction::Reprioritize(..) => {}
-                PlannerAction::Abandon(request) => _ = scheduler.close(request),
-                PlannerAction::Ended(job, outcome) => {
-                    if !scheduler.readers.ended(job, outcome, cause)
-                        && scheduler.requested.ended(job, outcome, cause, now)
+                PlannerAction::Abandon(request) => _ = scheduler.close_request(request),
+                PlannerAction::Finished(job, outcome) => {
+                    if !scheduler.readers.finish_job(job, outcome, cause)
+                        && scheduler.requested.finish_job(job, outcome, cause, now)
                     {
                         self.feed_cv.notify_one();
                     }
@@ -212,45 +222,45 @@ impl FetchState {
         if wake_at.is_some_and(|at| scheduler.next_timer.is_none_or(|next_timer| at < next_timer)) {
             self.timer_cv.notify_one();
         }
-        (0..starts.min(scheduler.ready.len())).for_each(|_| self.idle.wake_one());
-        self.answer(scheduler);
+        (0..started_calls.min(scheduler.ready_calls.len())).for_each(|_| self.idle_workers.wake_one());
+        self.callback(scheduler);
     }
 
-    /// Answers the reads that ended. Releases the lock meanwhile.
-    pub(super) fn answer(&self, scheduler: &mut SchedulerGuard<'_>) {
-        let answers = scheduler.readers.take_answers();
-        if answers.is_empty() {
+    /// Runs the callbacks of finished reads, releasing the lock while they run.
+    pub(super) fn callback(&self, scheduler: &mut SchedulerGuard<'_>) {
+        let completed = scheduler.readers.take_completed();
+        if completed.is_empty() {
             return;
         }
         MutexGuard::unlocked(scheduler, || {
-            for (answer, outcome) in answers {
-                // Other reads need this thread.
-                if catch_unwind(AssertUnwindSafe(|| answer(outcome))).is_err() {
-                    tracing::error!("a read panicked");
+            for (callback, outcome) in completed {
+                // Catch panics, because other reads depend on this thread.
+                if catch_unwind(AssertUnwindSafe(|| callback(outcome))).is_err() {
+                    tracing::error!("a read callback panicked");
                 }
             }
         });
     }
 
-    /// Carries out calls until fetching ends.
-    pub(super) fn work(&self) {
+    /// Worker loop: executes calls until shutdown.
+    pub(super) fn run_worker(&self) {
         let mut scheduler = self.scheduler.lock();
-        while !scheduler.ended {
-            match scheduler.ready.pop_front() {
+        while !scheduler.is_shut_down {
+            match scheduler.ready_calls.pop_front() {
                 Some(call) => MutexGuard::unlocked(&mut scheduler, || self.run_call(&call)),
-                None => self.idle.wait(&mut scheduler),
+                None => self.idle_workers.wait(&mut scheduler),
             }
         }
     }
 
-    /// Wakes the planner when its timers are due, and ends reads in time, until fetching ends.
+    /// Timer loop: fires planner timers and enforces read deadlines until shutdown.
     pub(super) fn run_timers(&self) {
         let mut scheduler = self.scheduler.lock();
-        while !scheduler.ended {
-            self.end_overdue_reads(&mut scheduler);
-            self.drop_ended_programs(&mut scheduler);
+        while !scheduler.is_shut_down {
+            self.fail_overdue_reads(&mut scheduler);
+            self.cancel_exited_readers(&mut scheduler);
             self.pump(&mut scheduler, None);
-            if scheduler.ended {
+            if scheduler.is_shut_down {
                 break;
             }
             scheduler.next_timer = scheduler.wake_at(self.now());
@@ -261,40 +271,40 @@ impl FetchState {
         }
     }
 
-    /// Ends the reads whose deadline has passed. If nothing was received for half of their time, further
-    /// reads do not wait as long.
-    fn end_overdue_reads(&self, scheduler: &mut Scheduler) {
+    /// Fails the reads whose deadline has passed. If nothing was received for half of the read timeout, an
+    /// outage begins and later reads fail faster.
+    fn fail_overdue_reads(&self, scheduler: &mut Scheduler) {
         let now = self.now();
-        let is_silent = scheduler.outage.update(now, self.source.received()).lasts();
+        let is_silent = scheduler.outage.update(now, self.source.received()).is_active();
         let overdue = scheduler.readers.overdue(now, is_silent);
-        let is_asked = |job: &JobId| {
+        let is_active = |job: &JobId| {
             scheduler
                 .planner
                 .progress(*job, now)
                 .is_some_and(|progress| progress.state != TransferState::Paused)
         };
-        if !self.source.is_many() && overdue.iter().any(is_asked) {
-            scheduler.outage.begin(now, self.deadline / 2);
+        if !self.source.is_multi_host() && overdue.iter().any(is_active) {
+            scheduler.outage.record_timeout(now, self.deadline / 2);
         }
-        scheduler.give_up(now, None, |job| overdue.contains(&job));
+        scheduler.fail_reads(now, None, |job| overdue.contains(&job));
     }
 
-    /// Cancels fetches for processes that have ended.
-    fn drop_ended_programs(&self, scheduler: &mut SchedulerGuard<'_>) {
-        let programs = scheduler.readers.programs();
-        let ended: Vec<u32> = MutexGuard::unlocked(scheduler, || {
-            let ended = programs.iter().filter(|(program, context)| context.has_ended(program));
-            ended.map(|(program, _)| program.pid).collect()
+    /// Cancels the fetches of processes that have exited.
+    fn cancel_exited_readers(&self, scheduler: &mut SchedulerGuard<'_>) {
+        let processes = scheduler.readers.processes();
+        let exited: Vec<u32> = MutexGuard::unlocked(scheduler, || {
+            let exited = processes.iter().filter(|(process, context)| context.has_exited(process));
+            exited.map(|(process, _)| process.pid).collect()
         });
         let events = scheduler
             .readers
-            .cancel(|reader| reader.program.as_ref().is_some_and(|program| ended.contains(&program.pid)));
+            .cancel(|reader| reader.process.as_ref().is_some_and(|process| exited.contains(&process.pid)));
         let now = self.now();
         events.into_iter().for_each(|event| scheduler.dispatch(now, event));
     }
 }
 
-/// Returns true if a program reads the chunk, or is about to.
+/// Returns true if an application is reading the chunk or is about to.
 fn has_reader(urgency: Urgency) -> bool {
     matches!(urgency, Urgency::Reader | Urgency::Readahead)
 }

@@ -1,98 +1,113 @@
-//! Sources of missing chunks. They need not check what they receive, because `calls` verifies each chunk.
-//! The source of a device is in this file, and that of a server in `larder-team/src/holders/`.
+//! Sources of missing chunks. A source need not verify what it receives, because the `calls` module verifies
+//! every chunk. This file has the source that devices use. The server's source is in
+//! `larder-services/src/hosts/`.
 
 use larder_core::{ChunkId, DrivePath, Error, NodeId, Result};
-use larder_protocol::{Cancel, ChunkCallback, Origin};
+use larder_device_proto::{Cancel, ChunkCallback, Origin};
 use std::sync::Arc;
 
-/// A source of the chunks that a drive lacks: the server of a device, or for a server, the devices that hold
-/// contents of a project.
+/// A source of a drive's missing chunks. For a device this is its server, and for a server it is the
+/// project's host devices.
 pub trait ChunkSource: Send + Sync {
-    /// Fetches chunks of the content of file `of`, as [`Origin::chunks`] does.
+    /// Fetches chunks of the content of `file`, as [`Origin::chunks`] does.
     ///
     /// # Errors
-    /// As [`Origin::chunks`].
-    fn chunks(&self, of: NodeId, ids: &[ChunkId], cancel: &Cancel, arrived: ChunkCallback<'_>) -> Result<()>;
+    /// Same as [`Origin::chunks`].
+    fn chunks(
+        &self,
+        file: NodeId,
+        ids: &[ChunkId],
+        cancel: &Cancel,
+        on_chunk: ChunkCallback<'_>,
+    ) -> Result<()>;
 
-    /// Returns what fetches slices from other devices in this network, if any are known. Never waits.
-    fn neighbours(&self) -> Option<&dyn Origin> {
+    /// Returns the client that fetches chunks from peers on the local network, if any peers are known. Never
+    /// blocks.
+    fn peer_origin(&self) -> Option<&dyn Origin> {
         None
     }
 
-    /// Prepares for the next call, so that it is faster.
+    /// Warms up the source so that the next call is faster.
     fn prepare(&self) {}
 
-    /// Returns a number that grows whenever anything is received. Needed only from a single machine.
+    /// Returns a counter that increases whenever data is received. Only needed for single-machine sources.
     fn received(&self) -> u64 {
         0
     }
 
     /// Returns true if chunks come from several machines, so that others may work if one is unavailable.
-    fn is_many(&self) -> bool {
+    fn is_multi_host(&self) -> bool {
         false
     }
 
-    /// Returns true if there may be chunks of file `of`.
-    fn may_have(&self, _of: NodeId) -> bool {
+    /// Returns true if this source may have chunks of the given file.
+    fn may_have(&self, _file: NodeId) -> bool {
         true
     }
 
-    /// Returns true if fetched chunks of a file are to be stored. Readers get them in any case.
-    fn is_stored(&self, _of: NodeId) -> bool {
+    /// Returns true if a file's fetched chunks should be stored locally. Readers receive them either way.
+    fn should_store(&self, _file: NodeId) -> bool {
         true
     }
 
-    /// Returns why no chunk of a file can be fetched now, if that is known without a request.
-    fn refusal(&self, _of: NodeId) -> Option<Error> {
+    /// Returns the error that fetching any chunk of the file would fail with now, if that is known without
+    /// making a request.
+    fn rejection(&self, _file: NodeId) -> Option<Error> {
         None
     }
 
     /// Returns true if each of these chunks seems to be in the cache of a device, so that a
-    /// [`ChunkSource::refusal`] does not apply to them.
-    fn has_copies(&self, ids: &[ChunkId]) -> bool {
+    /// [`ChunkSource::rejection`] does not apply to them.
+    fn are_cached_on_devices(&self, ids: &[ChunkId]) -> bool {
         ids.is_empty()
     }
 
-    /// Returns the name of the device with this id; an empty one if it was removed.
+    /// Returns the name of the device with this id, or an empty string if the device was removed.
     fn device_name(&self, _id: &str) -> Result<String> {
         Ok(String::new())
     }
 
-    /// Returns the names of the devices that have published the file at `path`. Only a source that can ask a
-    /// server returns any. May wait for some seconds.
-    fn held_by(&self, _path: &DrivePath) -> Vec<String> {
+    /// Returns the names of the devices that published the file at `path`. Empty unless the source can query
+    /// a server. May block for a few seconds.
+    fn host_names(&self, _path: &DrivePath) -> Vec<String> {
         Vec::new()
     }
 
-    /// Ends every call in progress and fails all later ones.
-    fn end(&self);
+    /// Aborts all calls in progress and fails all later calls.
+    fn shut_down(&self);
 }
 
-/// The server of a device.
+/// Fetches chunks from a device's server.
 pub(super) struct ServerChunks(pub(super) Arc<dyn Origin>);
 
 impl ChunkSource for ServerChunks {
-    fn chunks(&self, of: NodeId, ids: &[ChunkId], cancel: &Cancel, arrived: ChunkCallback<'_>) -> Result<()> {
-        self.0.chunks(of, ids, cancel, arrived)
+    fn chunks(
+        &self,
+        file: NodeId,
+        ids: &[ChunkId],
+        cancel: &Cancel,
+        on_chunk: ChunkCallback<'_>,
+    ) -> Result<()> {
+        self.0.chunks(file, ids, cancel, on_chunk)
     }
 
-    fn neighbours(&self) -> Option<&dyn Origin> {
-        self.0.has_neighbours().then_some(&*self.0)
+    fn peer_origin(&self) -> Option<&dyn Origin> {
+        self.0.has_peers().then_some(&*self.0)
     }
 
     fn prepare(&self) {
-        self.0.prepare();
+        self.0.warm_up();
     }
 
     fn received(&self) -> u64 {
-        self.0.received()
+        self.0.received_counter()
     }
 
-    fn held_by(&self, path: &DrivePath) -> Vec<String> {
-        self.0.held_by(path)
+    fn host_names(&self, path: &DrivePath) -> Vec<String> {
+        self.0.host_names(path)
     }
 
-    fn end(&self) {
-        self.0.end();
+    fn shut_down(&self) {
+        self.0.shut_down();
     }
 }

@@ -1,23 +1,32 @@
-//! The operations of a restore, committed in batches. `restore` and `tree` choose the operations. Before one
-//! that depends on the effect of others, `store` has to commit these.
+//! Commits the operations of a restore in batches. The `restore` and `tree` modules generate the operations.
+//! They must call `commit_pending` before adding an operation that depends on the effect of earlier ones.
 
-use crate::drive::steps::DraftFolder;
+use crate::drive::draft_folder::DraftFolder;
 use crate::{Actor, Commits};
 use larder_core::{Error, Location, Node, NodeId, OpId, Result, Timestamp, stop};
 use larder_store::catalog::RawTable;
 use larder_store::{Catalog, Durability, Op};
 
-/// Maximum number of operations in a commit that shows its effect: they take about 30 MB.
+/// Maximum number of operations (about 30 MB of memory) per commit when restoring into a visible folder.
 const OPS_PER_COMMIT: usize = 100_000;
 
-/// Returns the operation that gives a file the content of `state`; `None` if it has that content.
-pub(super) fn content_of(now: &Node, state: &Node) -> Option<Op> {
-    let head = state.head().filter(|head| now.head().is_some_and(|now| now != *head))?;
-    Some(Op::SetContent { node: now.id, head: head.clone(), mtime: state.mtime, interim: None, base: None })
+/// Returns the operation that gives the file `current` the content of `state`, or `None` if it already has
+/// that content.
+pub(super) fn set_content_op(current: &Node, state: &Node) -> Option<Op> {
+    let root = state
+        .manifest_root()
+        .filter(|root| current.manifest_root().is_some_and(|current| current != *root))?;
+    Some(Op::SetContent {
+        node: current.id,
+        root: root.clone(),
+        mtime: state.mtime,
+        interim: None,
+        base: None,
+    })
 }
 
-/// Commits the operations of a restore. A deleted folder appears with the last commit. Restores in an
-/// existing folder take as few commits as possible.
+/// Commits the operations of a restore. A deleted folder stays hidden until the final commit. Restores into
+/// an existing folder use as few commits as possible.
 pub(super) struct RestoreBatches<'a> {
     commits: &'a Commits,
     actor: &'a Actor,
@@ -25,25 +34,25 @@ pub(super) struct RestoreBatches<'a> {
     folder: Option<RestoredFolder<'a>>,
 }
 
-/// A deleted folder that comes back.
+/// A deleted folder that is being restored.
 struct RestoredFolder<'a> {
-    steps: DraftFolder<'a>,
+    draft: DraftFolder<'a>,
     to: Location,
-    /// Nodes that were deleted from it since this time come back with it.
+    /// Children deleted since this time are restored with the folder.
     since: Timestamp,
 }
 
-/// Returns since when the contents of a deleted folder were to be restored, if that did not finish.
+/// Returns the cutoff time of an interrupted restore of `folder`, if there is one.
 pub(super) fn unfinished_restore(catalog: &dyn Catalog, folder: NodeId) -> Result<Option<Timestamp>> {
     let Some(bytes) = catalog.record(RawTable::Restores, &folder.0.to_be_bytes())? else { return Ok(None) };
-    let bytes = bytes.try_into().map_err(|_| Error::corrupt("invalid record of a restore"))?;
+    let bytes = bytes.try_into().map_err(|_| Error::corrupt("invalid restore record"))?;
     Ok(Some(Timestamp(i64::from_be_bytes(bytes))))
 }
 
 impl RestoredFolder<'_> {
     /// Returns the operation that records the restore as unfinished, or as finished.
-    fn record(&self, is_finished: bool) -> Op {
-        let key = self.steps.top().0.to_be_bytes().to_vec();
+    fn progress_op(&self, is_finished: bool) -> Op {
+        let key = self.draft.root().0.to_be_bytes().to_vec();
         Op::SetRecord {
             table: RawTable::Restores,
             key,
@@ -51,13 +60,13 @@ impl RestoredFolder<'_> {
         }
     }
 
-    /// Commits the operations so far, where no door shows their effect. If the rest fails, the next restore
-    /// needs the record to find it.
-    fn store(&mut self) -> Result<()> {
-        if !self.steps.is_hidden() {
-            self.steps.push(self.record(false));
+    /// Commits the pending operations while keeping the folder hidden. The first commit also records the
+    /// restore as unfinished, so that a later restore can complete it after a failure.
+    fn commit_pending(&mut self) -> Result<()> {
+        if !self.draft.is_hidden() {
+            self.draft.push(self.progress_op(false));
         }
-        self.steps.store()
+        self.draft.commit_batch()
     }
 }
 
@@ -70,14 +79,15 @@ impl<'a> RestoreBatches<'a> {
         self.actor
     }
 
-    /// Restores a deleted folder. The following operations restore the nodes that were deleted from it since
-    /// `since`.
+    /// Restores a deleted folder. The operations that the caller adds next must restore the nodes that were
+    /// deleted from the folder since the time `since`.
     pub(super) fn restore_folder(&mut self, folder: NodeId, to: Location, since: Timestamp) -> Result<()> {
         let undelete = Op::Undelete { node: folder, to: to.clone() };
-        // A device queues its changes for the server, which does not have drafts.
-        if !self.commits.are_queued() {
-            let steps = DraftFolder::new(self.commits, self.actor, folder);
-            self.folder = Some(RestoredFolder { steps, to, since });
+        // A device uses no draft, because it queues its changes for the server, which does not see its
+        // drafts.
+        if !self.commits.has_outbox() {
+            let draft = DraftFolder::new(self.commits, self.actor, folder);
+            self.folder = Some(RestoredFolder { draft, to, since });
         }
         self.push(undelete)
     }
@@ -85,31 +95,32 @@ impl<'a> RestoreBatches<'a> {
     pub(super) fn push(&mut self, op: Op) -> Result<()> {
         stop::step()?;
         if let Some(folder) = &mut self.folder {
-            folder.steps.push(op);
-            return if folder.steps.is_full() { folder.store() } else { Ok(()) };
+            folder.draft.push(op);
+            return if folder.draft.is_full() { folder.commit_pending() } else { Ok(()) };
         }
         self.ops.push(op);
         if self.ops.len() >= OPS_PER_COMMIT { self.flush(Durability::Process) } else { Ok(()) }
     }
 
     /// Commits the operations so far, because the next ones depend on their effect.
-    pub(super) fn store(&mut self) -> Result<()> {
+    pub(super) fn commit_pending(&mut self) -> Result<()> {
         match &mut self.folder {
-            Some(folder) => folder.store(),
+            Some(folder) => folder.commit_pending(),
             None => self.flush(Durability::Process),
         }
     }
 
-    /// Commits the rest, with the idempotency key of the restore. Everything is visible and durable then.
+    /// Commits the remaining operations with the restore's idempotency key, making everything visible and
+    /// durable.
     pub(super) fn finish(mut self, op_id: Option<OpId>) -> Result<()> {
-        let done = op_id.map(Op::MarkDone);
+        let mark_applied = op_id.map(Op::MarkApplied);
         let Some(mut folder) = self.folder.take() else {
-            self.ops.extend(done);
+            self.ops.extend(mark_applied);
             return self.flush(Durability::Power);
         };
-        let record = folder.steps.is_hidden().then(|| folder.record(true));
-        let before = record.into_iter().chain(done).collect();
-        folder.steps.publish(folder.to, before, Vec::new())
+        let record = folder.draft.is_hidden().then(|| folder.progress_op(true));
+        let leading_ops = record.into_iter().chain(mark_applied).collect();
+        folder.draft.publish(folder.to, leading_ops, Vec::new())
     }
 
     fn flush(&mut self, durability: Durability) -> Result<()> {

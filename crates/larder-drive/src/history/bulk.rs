@@ -1,10 +1,11 @@
-//! Restores many deletions at once, and takes that back.
+//! Bulk restore of deleted files, with undo.
 //!
-//! All of them come back in one commit, or in as few as possible. The last restore is recorded, so that it
-//! can be undone: its nodes are then deleted again, which can be undone like any deletion.
+//! A bulk restore uses as few commits as possible, usually one. The most recent bulk restore is recorded so
+//! that it can be undone. Undoing deletes the restored nodes again, and they remain restorable like any other
+//! deletion.
 
-use super::restore::restorer;
-use super::selection::{DeletionFilter, DeletionSearch};
+use super::filter::{DeletionFilter, DeletionSearch};
+use super::restore::restore_actor;
 use super::tree::TreeRestore;
 use crate::{Actor, History, is_in_tree};
 use larder_core::{DrivePath, Error, ErrorKind, Location, NodeId, Result, existing};
@@ -13,20 +14,20 @@ use larder_store::catalog::{Deleted, RawTable, Unlink};
 use larder_store::{Durability, Expect, Op};
 use std::collections::{HashMap, HashSet};
 
-/// The most deletions that are restored in one go. Bounds memory, and how long other commits wait.
-const STEP: usize = 10_000;
-/// The most nodes in a record of a restore. Each takes 8 bytes.
-const RECORDED_MAX: usize = 8_000;
-/// The most problems that are reported.
-const PROBLEMS_MAX: usize = 1_000;
+/// Maximum number of deletions restored per batch. Bounds memory use and how long other commits are blocked.
+const BATCH_SIZE: usize = 10_000;
+/// Maximum number of node ids per undo record, at 8 bytes each.
+const MAX_IDS_PER_RECORD: usize = 8_000;
+/// Maximum number of reported problems.
+const MAX_PROBLEMS: usize = 1_000;
 
 /// The result of restoring many deletions.
 #[derive(Debug, Default)]
-pub struct RestoredMany {
+pub struct BulkRestore {
     /// The paths of the files and folders that were restored.
     pub paths: Vec<DrivePath>,
-    /// How many others came back in these folders.
-    pub members: u64,
+    /// Number of additional nodes restored inside those folders.
+    pub descendants: u64,
     /// The first thousand paths that could not be restored, each with the reason.
     pub problems: Vec<(DrivePath, Error)>,
     nodes: Vec<NodeId>,
@@ -36,33 +37,35 @@ pub struct RestoredMany {
 type Selected = (Deleted, DrivePath);
 
 impl History<'_> {
-    /// Restores all deletions that `filter` selects: of each path the last one. Files that were deleted from
-    /// a folder before the folder itself come back, too, if they are selected.
+    /// Restores all deletions that match `filter`, using the most recent deletion of each path. Matching
+    /// files that were deleted before their parent folder are restored as well.
     ///
     /// # Errors
-    /// `Unsupported` on a device; errors from the catalog, and of a commit for which there is no space.
-    pub fn undelete_selected(&self, actor: &Actor, filter: &DeletionFilter) -> Result<RestoredMany> {
-        let mut all = RestoredMany::default();
+    /// `Unsupported` on a device; catalog errors, including a commit that runs out of space.
+    pub fn undelete_selected(&self, actor: &Actor, filter: &DeletionFilter) -> Result<BulkRestore> {
+        let mut result = BulkRestore::default();
         loop {
-            // What was deleted from a folder can be selected only once that folder is back.
-            let before = all.paths.len();
-            let mut step: Vec<Selected> = Vec::new();
+            // Entries deleted from a folder can only match once that folder is restored, so repeat until
+            // nothing changes.
+            let restored_before = result.paths.len();
+            let mut batch: Vec<Selected> = Vec::new();
             let mut problems = Vec::new();
             let mut search = DeletionSearch::new(*self, filter);
-            search.each(|found| {
-                step.pop_if(|(_, path)| *path == found.path);
-                if step.len() >= STEP {
-                    self.undelete_step(actor, std::mem::take(&mut step), &mut all, &mut problems)?;
+            search.for_each(|found| {
+                batch.pop_if(|(_, path)| *path == found.path);
+                if batch.len() >= BATCH_SIZE {
+                    self.undelete_batch(actor, std::mem::take(&mut batch), &mut result, &mut problems)?;
                 }
-                step.push((found.entry.gone, found.path));
+                batch.push((found.entry.deletion, found.path));
                 Ok(())
             })?;
-            self.undelete_step(actor, step, &mut all, &mut problems)?;
-            if all.paths.len() == before {
-                // Another file has the path by now, or a later deletion of the same path came back.
+            self.undelete_batch(actor, batch, &mut result, &mut problems)?;
+            if result.paths.len() == restored_before {
+                // `Exists` means that another file now has the path, or that a later deletion of the path was
+                // restored.
                 problems.retain(|(_, error): &(_, Error)| error.kind() != ErrorKind::Exists);
-                all.problems = problems;
-                return self.note_restored(actor, all);
+                result.problems = problems;
+                return self.save_for_undo(actor, result);
             }
         }
     }
@@ -71,96 +74,96 @@ impl History<'_> {
     ///
     /// # Errors
     /// Same as [`History::undelete_selected`].
-    pub fn undelete_many(&self, actor: &Actor, deletions: Vec<Deleted>) -> Result<RestoredMany> {
-        let mut all = RestoredMany::default();
+    pub fn undelete_many(&self, actor: &Actor, deletions: Vec<Deleted>) -> Result<BulkRestore> {
+        let mut result = BulkRestore::default();
         let mut problems = Vec::new();
-        let mut places: HashMap<DrivePath, Deleted> = HashMap::new();
-        for gone in deletions {
-            let Some(folder) = existing(self.tree.path_of(gone.parent))? else {
-                let what = format!("the folder of {} is deleted, too: restore it first", gone.name);
-                problems.push((DrivePath::from(vec![gone.name]), Error::not_found(what)));
+        let mut by_path: HashMap<DrivePath, Deleted> = HashMap::new();
+        for deletion in deletions {
+            let Some(folder) = existing(self.tree.path_of(deletion.parent))? else {
+                let message = format!("the folder of {} was also deleted: restore it first", deletion.name);
+                problems.push((DrivePath::from(vec![deletion.name]), Error::not_found(message)));
                 continue;
             };
-            let path = folder.join(gone.name.clone());
-            if places.insert(path.clone(), gone).is_some() {
-                let what = format!("{path} was deleted more than once: choose one of them");
-                problems.push((path, Error::exists(what)));
+            let path = folder.join(deletion.name.clone());
+            if by_path.insert(path.clone(), deletion).is_some() {
+                let message = format!("{path} was deleted more than once: choose which deletion to restore");
+                problems.push((path, Error::exists(message)));
             }
         }
-        let mut step: Vec<Selected> = places.into_iter().map(|(path, gone)| (gone, path)).collect();
-        step.sort_unstable_by(|(_, one), (_, two)| one.cmp(two));
-        self.undelete_step(actor, step, &mut all, &mut problems)?;
-        all.problems = problems;
-        self.note_restored(actor, all)
+        let mut batch: Vec<Selected> = by_path.into_iter().map(|(path, deletion)| (deletion, path)).collect();
+        batch.sort_unstable_by(|(_, left), (_, right)| left.cmp(right));
+        self.undelete_batch(actor, batch, &mut result, &mut problems)?;
+        result.problems = problems;
+        self.save_for_undo(actor, result)
     }
 
-    /// Restores some deletions together. If that is refused, halves them to find those that are to blame.
-    fn undelete_step(
+    /// Restores a batch of deletions. If the batch is rejected, bisects it to isolate the failing entries.
+    fn undelete_batch(
         &self,
         actor: &Actor,
-        step: Vec<Selected>,
-        all: &mut RestoredMany,
+        batch: Vec<Selected>,
+        result: &mut BulkRestore,
         problems: &mut Vec<(DrivePath, Error)>,
     ) -> Result<()> {
-        self.commits.discard_failed();
-        let _hold = self.commits.hold();
-        let actor = &restorer(actor);
-        let mut parts = vec![step];
+        self.commits.retry_rollbacks();
+        let _pin = self.commits.pin_snapshot();
+        let actor = &restore_actor(actor);
+        let mut parts = vec![batch];
         while let Some(mut part) = parts.pop() {
             if part.is_empty() {
                 continue;
             }
-            match self.undelete_together(actor, &part) {
+            match self.undelete_atomically(actor, &part) {
                 Ok(restored) => {
-                    all.members += restored.members;
-                    all.paths.extend(restored.paths);
-                    all.nodes.extend(restored.nodes);
+                    result.descendants += restored.descendants;
+                    result.paths.extend(restored.paths);
+                    result.nodes.extend(restored.nodes);
                     problems.extend(restored.problems);
                 }
-                Err(error) if !is_refusal(error.kind()) => return Err(error),
+                Err(error) if !is_rejection(error.kind()) => return Err(error),
                 Err(error) if part.len() == 1 => problems.extend(part.pop().map(|(_, path)| (path, error))),
                 Err(_) => {
                     let rest = part.split_off(part.len() / 2);
                     parts.extend([rest, part]);
                 }
             }
-            problems.truncate(PROBLEMS_MAX);
+            problems.truncate(MAX_PROBLEMS);
         }
         Ok(())
     }
 
-    fn undelete_together(&self, actor: &Actor, part: &[Selected]) -> Result<RestoredMany> {
-        let mut restored = RestoredMany::default();
+    fn undelete_atomically(&self, actor: &Actor, part: &[Selected]) -> Result<BulkRestore> {
+        let mut restored = BulkRestore::default();
         let mut tree = TreeRestore::new(*self, actor);
-        for (gone, path) in part {
-            match tree.top(gone) {
+        for (deletion, path) in part {
+            match tree.restore_deletion(deletion) {
                 Ok(()) => {
                     restored.paths.push(path.clone());
-                    restored.nodes.push(gone.node);
+                    restored.nodes.push(deletion.node);
                 }
-                Err(error) if is_refusal(error.kind()) => restored.problems.push((path.clone(), error)),
+                Err(error) if is_rejection(error.kind()) => restored.problems.push((path.clone(), error)),
                 Err(error) => return Err(error),
             }
         }
-        let (members, _) = tree.finish(None)?;
-        restored.members = members.saturating_sub(restored.paths.len() as u64);
+        let (descendants, _) = tree.finish(None)?;
+        restored.descendants = descendants.saturating_sub(restored.paths.len() as u64);
         Ok(restored)
     }
 
-    /// Records what was restored, for [`History::delete_restored`].
-    fn note_restored(&self, actor: &Actor, all: RestoredMany) -> Result<RestoredMany> {
-        if !all.nodes.is_empty() {
-            let records = all.nodes.chunks(RECORDED_MAX);
-            self.record_restored(actor, &records.map(encoded).collect::<Vec<_>>())?;
+    /// Records what was restored, for [`History::undo_bulk_restore`].
+    fn save_for_undo(&self, actor: &Actor, result: BulkRestore) -> Result<BulkRestore> {
+        if !result.nodes.is_empty() {
+            let records = result.nodes.chunks(MAX_IDS_PER_RECORD);
+            self.write_undo_records(actor, &records.map(encode_ids).collect::<Vec<_>>())?;
         }
-        Ok(all)
+        Ok(result)
     }
 
-    /// Replaces the records of the last restore.
-    fn record_restored(&self, actor: &Actor, records: &[Vec<u8>]) -> Result<()> {
+    /// Replaces the undo records of the previous bulk restore with `records`.
+    fn write_undo_records(&self, actor: &Actor, records: &[Vec<u8>]) -> Result<()> {
         let mut ops = Vec::new();
         for number in 0.. {
-            let key = settings::restored(number);
+            let key = settings::restored_nodes(number);
             let value = records.get(number as usize).cloned();
             if value.is_none() && self.catalog().record(RawTable::Settings, &key)?.is_none() {
                 break;
@@ -170,15 +173,15 @@ impl History<'_> {
         self.commits.commit(actor, Vec::new(), ops, Durability::Power).map(drop)
     }
 
-    /// Deletes again what the last restore of many deletions brought back. Returns how many files and folders
-    /// that were.
+    /// Undoes the most recent bulk restore by deleting the restored nodes again. Returns the number of
+    /// top-level files and folders deleted.
     ///
     /// # Errors
-    /// `NotFound` if nothing was restored since; `Conflict` if it is changed meanwhile; `Locked`.
-    pub fn delete_restored(&self, actor: &Actor) -> Result<u64> {
+    /// `NotFound` if there is nothing to undo; `Conflict` after a concurrent change; `Locked`.
+    pub fn undo_bulk_restore(&self, actor: &Actor) -> Result<u64> {
         let mut restored = HashSet::new();
         for number in 0.. {
-            let record = self.catalog().record(RawTable::Settings, &settings::restored(number))?;
+            let record = self.catalog().record(RawTable::Settings, &settings::restored_nodes(number))?;
             let Some(record) = record else { break };
             let ids = record.as_chunks::<8>().0.iter();
             restored.extend(ids.map(|id| NodeId(u64::from_be_bytes(*id))));
@@ -186,39 +189,40 @@ impl History<'_> {
         let mut expect = Vec::new();
         let mut ops = Vec::new();
         for id in &restored {
-            if let Some((parent, name)) = self.place_outside(*id, &restored)? {
+            if let Some((parent, name)) = self.top_level_location(*id, &restored)? {
                 expect.push(Expect::Name(parent, name.clone(), Some(*id)));
-                ops.push(Op::Unlink { parent, name, what: Unlink::Tree });
+                ops.push(Op::Unlink { parent, name, mode: Unlink::Tree });
             }
         }
         if ops.is_empty() {
-            return Err(Error::not_found("nothing was restored that could be deleted again"));
+            return Err(Error::not_found("there is no restore to undo"));
         }
         let count = ops.len() as u64;
         self.commits.commit(actor, expect, ops, Durability::Power)?;
-        self.record_restored(actor, &[])?;
+        self.write_undo_records(actor, &[])?;
         Ok(count)
     }
 
-    /// Returns the folder and the name of a node, or `None` if it is deleted or in one of `folders`.
-    fn place_outside(&self, id: NodeId, folders: &HashSet<NodeId>) -> Result<Option<Location>> {
-        let Some(node) = self.known_node(id)?.filter(|node| node.nlink > 0) else { return Ok(None) };
+    /// Returns the parent folder and the name of a node, or `None` if the node is deleted or lies below one
+    /// of `folders`.
+    fn top_level_location(&self, id: NodeId, folders: &HashSet<NodeId>) -> Result<Option<Location>> {
+        let Some(node) = self.find_node(id)?.filter(|node| node.nlink > 0) else { return Ok(None) };
         if !is_in_tree(self.catalog(), id)? {
             return Ok(None);
         }
-        let mut above = node.parent;
-        while above != NodeId::ROOT {
-            if folders.contains(&above) {
+        let mut ancestor = node.parent;
+        while ancestor != NodeId::ROOT {
+            if folders.contains(&ancestor) {
                 return Ok(None);
             }
-            above = self.tree.node(above)?.parent;
+            ancestor = self.tree.node(ancestor)?.parent;
         }
         Ok(node.name.map(|name| (node.parent, name)))
     }
 }
 
-/// Returns true if an error is about one path, so that others can be restored.
-fn is_refusal(kind: ErrorKind) -> bool {
+/// Returns true if the error affects only one path, so that the others can still be restored.
+fn is_rejection(kind: ErrorKind) -> bool {
     matches!(
         kind,
         ErrorKind::NotFound
@@ -231,6 +235,6 @@ fn is_refusal(kind: ErrorKind) -> bool {
     )
 }
 
-fn encoded(nodes: &[NodeId]) -> Vec<u8> {
+fn encode_ids(nodes: &[NodeId]) -> Vec<u8> {
     nodes.iter().flat_map(|node| node.0.to_be_bytes()).collect()
 }

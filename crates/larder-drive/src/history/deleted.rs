@@ -1,17 +1,17 @@
-//! Lists the deleted names of one folder or of all, page by page, and deletes them for good. History that is
-//! past its end is removed by `drive/purge.rs`, not here.
+//! Lists deleted entries, per folder or project-wide, and deletes them permanently on request. Expired
+//! history is purged separately, by `drive/purge.rs`.
 
 use crate::drive::tree::is_concurrent_change;
 use crate::{Actor, History, is_in_tree, retry_on_conflict};
 use larder_core::{DrivePath, Error, ErrorKind, Node, NodeId, Result, existing};
-use larder_store::catalog::{Deleted, PAGE, paged};
+use larder_store::catalog::{Deleted, PAGE_SIZE, paginate};
 use larder_store::{Durability, Expect, Op};
 
 /// A name that was deleted from a folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeletedEntry {
     /// The name, and when it was deleted.
-    pub gone: Deleted,
+    pub deletion: Deleted,
     /// The node, as it is in the history.
     pub node: Node,
 }
@@ -19,34 +19,40 @@ pub struct DeletedEntry {
 /// A page of deleted names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeletedPage {
-    /// Sorted by folder, then by name, then by time, the oldest first.
+    /// The entries, sorted by folder, then by name, then by time (oldest first).
     pub entries: Vec<DeletedEntry>,
     /// The start of the next page; `None` at the end.
     pub next: Option<Deleted>,
 }
 
 impl History<'_> {
-    /// Returns up to `limit` deleted names of the folder at `path` that can be restored, after `after`. If no
-    /// folder has that path now, uses the last one that had it. Names that were deleted together with a
-    /// folder are listed in that folder.
+    /// Returns up to `limit` restorable deleted entries of the folder at `path`, starting after `after`. If
+    /// no folder has that path now, uses the last folder that had it. Entries deleted together with a folder
+    /// are listed under that folder.
     ///
     /// # Errors
     /// `NotFound`, `NotADirectory`.
     pub fn deleted_in(&self, path: &DrivePath, after: Option<&Deleted>, limit: usize) -> Result<DeletedPage> {
-        self.deleted_from(self.newest_folder(path)?, after, limit)
+        self.deleted_in_folder(self.newest_folder(path)?, after, limit)
     }
 
-    /// Does the same for a folder that may be deleted itself.
-    pub fn deleted_from(&self, folder: NodeId, after: Option<&Deleted>, limit: usize) -> Result<DeletedPage> {
+    /// Like [`History::deleted_in`], by folder id. The folder itself may be deleted.
+    pub fn deleted_in_folder(
+        &self,
+        folder: NodeId,
+        after: Option<&Deleted>,
+        limit: usize,
+    ) -> Result<DeletedPage> {
         let mut page = DeletedPage { entries: Vec::new(), next: None };
         let mut after = after.cloned();
         while page.entries.len() < limit {
-            let found = self.catalog().deleted_page(folder, after.as_ref(), limit - page.entries.len())?;
-            let Some(last) = found.last() else { return Ok(page) };
+            let deletions =
+                self.catalog().deleted_page(folder, after.as_ref(), limit - page.entries.len())?;
+            let Some(last) = deletions.last() else { return Ok(page) };
             after = Some(last.clone());
-            for gone in found {
-                if let Some(node) = self.deleted_node(&gone)? {
-                    page.entries.push(DeletedEntry { gone, node });
+            for deletion in deletions {
+                if let Some(node) = self.deleted_node(&deletion)? {
+                    page.entries.push(DeletedEntry { deletion, node });
                 }
             }
         }
@@ -54,25 +60,25 @@ impl History<'_> {
         Ok(page)
     }
 
-    /// Returns up to `limit` deleted names of all folders, after `after`. Leaves out those in folders that
-    /// are deleted, too, and those of files that still have another name. So a page may be short, or even
-    /// empty, before the end.
+    /// Returns up to `limit` deleted entries from all folders, starting after `after`. Omits entries inside
+    /// deleted folders, and files that still have another hard link. A page may therefore be short or empty
+    /// even if more entries follow.
     ///
     /// # Errors
-    /// `Unsupported` on a device; errors from the catalog.
+    /// `Unsupported` on a device; catalog errors.
     pub fn all_deleted(&self, after: Option<&Deleted>, limit: usize) -> Result<DeletedPage> {
-        let found = self.catalog().all_deleted(after, limit)?;
-        let mut page = DeletedPage { entries: Vec::new(), next: found.last().cloned() };
-        // The names of one folder follow one another.
+        let deletions = self.catalog().all_deleted(after, limit)?;
+        let mut page = DeletedPage { entries: Vec::new(), next: deletions.last().cloned() };
+        // Entries are grouped by folder, so each folder is checked only once.
         let mut folder = NodeId::ROOT;
-        let mut exists = true;
-        for gone in found {
-            if gone.parent != folder {
-                folder = gone.parent;
-                exists = is_in_tree(self.catalog(), folder)?;
+        let mut is_folder_in_tree = true;
+        for deletion in deletions {
+            if deletion.parent != folder {
+                folder = deletion.parent;
+                is_folder_in_tree = is_in_tree(self.catalog(), folder)?;
             }
-            if exists && let Some(node) = self.shown_deleted(&gone)? {
-                page.entries.push(DeletedEntry { gone, node });
+            if is_folder_in_tree && let Some(node) = self.visible_deleted(&deletion)? {
+                page.entries.push(DeletedEntry { deletion, node });
             }
         }
         Ok(page)
@@ -82,70 +88,75 @@ impl History<'_> {
     ///
     /// # Errors
     /// `NotFound` if it is not deleted, or was deleted only together with a folder above it.
-    pub fn deletion_of(&self, id: NodeId) -> Result<Deleted> {
-        let missing = || Error::not_found(format!("node {id} is not deleted"));
-        let node = self.kept_node(id)?.filter(|node| node.nlink == 0).ok_or_else(missing)?;
-        // A node that was deleted for good has no folder any more.
-        self.kept_node(node.parent)?.ok_or_else(missing)?;
-        self.last_deletion(&node)?.ok_or_else(missing)
+    pub fn find_deletion(&self, id: NodeId) -> Result<Deleted> {
+        let not_found = || Error::not_found(format!("node {id} is not deleted"));
+        let node = self.retained_node(id)?.filter(|node| node.nlink == 0).ok_or_else(not_found)?;
+        // A permanently deleted node no longer has a parent.
+        self.retained_node(node.parent)?.ok_or_else(not_found)?;
+        self.last_deletion(&node)?.ok_or_else(not_found)
     }
 
     /// Returns the last deletion of a deleted node.
     pub(super) fn last_deletion(&self, node: &Node) -> Result<Option<Deleted>> {
         let Some(name) = &node.name else { return Ok(None) };
-        let is_own = |gone: &Deleted| gone.node == node.id && gone.name == *name && !gone.had_others;
-        // A name may have been deleted very often. The time shows where this deletion is among them, unless
-        // the node has changed since.
+        let is_of_node = |deletion: &Deleted| {
+            deletion.node == node.id && deletion.name == *name && !deletion.had_other_links
+        };
+        // The name may have been deleted many times. Seek by the node's ctime, which equals the deletion time
+        // unless the node has changed since.
         let Node { parent, ctime: at, .. } = *node;
-        let before =
-            Deleted { parent, name: name.clone(), node: NodeId(node.id.0 - 1), at, had_others: false };
-        let next = self.catalog().deleted_page(parent, Some(&before), 1)?;
-        if let Some(own) = next.into_iter().find(|gone| is_own(gone) && gone.at == at) {
-            return Ok(Some(own));
+        let seek_key =
+            Deleted { parent, name: name.clone(), node: NodeId(node.id.0 - 1), at, had_other_links: false };
+        let next = self.catalog().deleted_page(parent, Some(&seek_key), 1)?;
+        if let Some(deletion_of_node) =
+            next.into_iter().find(|deletion| is_of_node(deletion) && deletion.at == at)
+        {
+            return Ok(Some(deletion_of_node));
         }
-        let place = (parent, name.clone());
-        let all = paged(|last| self.catalog().deleted_as(&place, last, PAGE));
-        all.filter(|gone| gone.as_ref().map_or(true, is_own)).last().transpose()
+        let location = (parent, name.clone());
+        let deletions = paginate(|last| self.catalog().deletions_at(&location, last, PAGE_SIZE));
+        deletions.filter(|deletion| deletion.as_ref().map_or(true, is_of_node)).last().transpose()
     }
 
-    /// Deletes a name that [`History::deleted_in`] returned for good. With a folder, this includes its
-    /// contents and everything that was deleted from it. From then on, no door shows these nodes, not even
-    /// under a former path. The next garbage collection frees their space on the disk. Files that still have
-    /// a name elsewhere stay.
+    /// Permanently deletes an entry returned by [`History::deleted_in`]. For a folder, this includes its
+    /// contents and everything previously deleted from it. The nodes disappear from all frontends, even under
+    /// former paths, and the next garbage collection frees their disk space. Files with a hard link elsewhere
+    /// are kept.
     ///
     /// # Errors
-    /// `NotFound` if it was restored meanwhile or has left the history; `Unsupported` for a file that still
-    /// has another name; `Locked` while a program that began before the deletion may still read it.
-    pub fn purge_deleted(&self, actor: &Actor, gone: &Deleted) -> Result<()> {
+    /// `NotFound` if the entry has been restored or purged; `Unsupported` for a file that still has another
+    /// name; `Locked` while a reader that started before the deletion may still be using it.
+    pub fn purge_deleted(&self, actor: &Actor, deletion: &Deleted) -> Result<()> {
         let node = self
-            .still_deleted(gone)?
-            .ok_or_else(|| Error::not_found(format!("{} is no longer deleted", gone.name)))?;
-        if gone.had_others {
-            let what = format!("{} was one of several names of a file that still exists", gone.name);
-            return Err(Error::unsupported(what));
+            .still_deleted(deletion)?
+            .ok_or_else(|| Error::not_found(format!("{} is no longer deleted", deletion.name)))?;
+        if deletion.had_other_links {
+            let message = format!("{} was a hard link to a file that still exists", deletion.name);
+            return Err(Error::unsupported(message));
         }
-        if self.commits.unread_until(gone.at) < gone.at {
-            let what = format!("a program may still read {}", gone.name);
-            return Err(Error::new(ErrorKind::Locked, what).advise("try again later"));
+        if self.commits.cap_at_oldest_reader(deletion.at) < deletion.at {
+            let message = format!("{} may still be in use by a reader", deletion.name);
+            return Err(Error::new(ErrorKind::Locked, message).with_hint("try again later"));
         }
         let expect = vec![Expect::Version(node.id, node.version)];
         self.commits.commit(actor, expect, vec![Op::Expire { node: node.id }], Durability::Power).map(drop)
     }
 
-    /// Deletes the next thousand deleted nodes of all folders for good, in one commit, after `after`. Returns
-    /// the start of the next ones, or `None` at the end. Those that a program may still read stay.
+    /// Permanently deletes the next 1,000 deleted nodes after `after`, across all folders, in one commit.
+    /// Returns the cursor for the next batch, or `None` at the end. Skips nodes that a reader may still be
+    /// using.
     ///
     /// # Errors
-    /// `Unsupported` on a device; errors from the catalog.
+    /// `Unsupported` on a device; catalog errors.
     pub fn purge_all_deleted(&self, actor: &Actor, after: Option<&Deleted>) -> Result<Option<Deleted>> {
         self.purge_next(actor, &DrivePath::default(), after).map(|(_, next)| next)
     }
 
-    /// Does the same for all that was deleted at or below `path`. Returns how many names that were, without
-    /// those in deleted folders.
+    /// Permanently deletes everything that was deleted at or below `path`, except nodes that a reader may
+    /// still be using. Returns the number of entries, not counting the contents of deleted folders.
     ///
     /// # Errors
-    /// `Unsupported` on a device; errors from the catalog.
+    /// `Unsupported` on a device; catalog errors.
     pub fn purge_deleted_in(&self, actor: &Actor, path: &DrivePath) -> Result<usize> {
         let mut count = 0;
         let mut after = None;
@@ -159,8 +170,8 @@ impl History<'_> {
         }
     }
 
-    /// Reads the next thousand deleted names, and deletes for good what was at or below `path`. Returns how
-    /// many that were, and where to go on.
+    /// Reads the next 1,000 deleted entries and permanently deletes those at or below `path`. Returns their
+    /// number and the next cursor.
     fn purge_next(
         &self,
         actor: &Actor,
@@ -168,12 +179,15 @@ impl History<'_> {
         after: Option<&Deleted>,
     ) -> Result<(usize, Option<Deleted>)> {
         retry_on_conflict(is_concurrent_change, || {
-            let found = self.catalog().all_deleted(after, PAGE)?;
+            let deletions = self.catalog().all_deleted(after, PAGE_SIZE)?;
             let mut expect = Vec::new();
             let mut ops = Vec::new();
-            for gone in found.iter().filter(|gone| self.commits.unread_until(gone.at) >= gone.at) {
-                if let Some(Node { id: node, version, .. }) = self.shown_deleted(gone)?
-                    && self.was_in(path, gone)?
+            for deletion in deletions
+                .iter()
+                .filter(|deletion| self.commits.cap_at_oldest_reader(deletion.at) >= deletion.at)
+            {
+                if let Some(Node { id: node, version, .. }) = self.visible_deleted(deletion)?
+                    && self.was_in(path, deletion)?
                 {
                     expect.push(Expect::Version(node, version));
                     ops.push(Op::Expire { node });
@@ -183,51 +197,51 @@ impl History<'_> {
             if count > 0 {
                 self.commits.commit(actor, expect, ops, Durability::Power)?;
             }
-            Ok((count, found.last().cloned()))
+            Ok((count, deletions.last().cloned()))
         })
     }
 
     /// Returns true if a deleted name was at or below `path`.
-    fn was_in(&self, path: &DrivePath, gone: &Deleted) -> Result<bool> {
+    fn was_in(&self, path: &DrivePath, deletion: &Deleted) -> Result<bool> {
         if path.is_root() {
             return Ok(true);
         }
-        match existing(self.tree.path_of(gone.parent))? {
-            Some(folder) => Ok(path.contains(&folder.join(gone.name.clone()))),
-            // The folder is deleted, too. It goes with its contents.
+        match existing(self.tree.path_of(deletion.parent))? {
+            Some(folder) => Ok(path.contains(&folder.join(deletion.name.clone()))),
+            // The parent is deleted too, and this entry is purged along with it.
             None => Ok(false),
         }
     }
 
-    /// Returns the deleted node if it is still deleted, and no rule of the device hides it.
-    pub(super) fn shown_deleted(&self, gone: &Deleted) -> Result<Option<Node>> {
-        Ok(self.still_deleted(gone)?.filter(|node| !self.tree.is_hidden(node)))
+    /// Returns the deleted node if it is still deleted and no rule of the device hides it.
+    pub(super) fn visible_deleted(&self, deletion: &Deleted) -> Result<Option<Node>> {
+        Ok(self.still_deleted(deletion)?.filter(|node| !self.tree.is_hidden(node)))
     }
 
     /// Returns the deleted node if it was not restored and is still in the history.
-    pub(super) fn still_deleted(&self, gone: &Deleted) -> Result<Option<Node>> {
-        if self.kept_node(gone.parent)?.is_some() { self.deleted_node(gone) } else { Ok(None) }
+    pub(super) fn still_deleted(&self, deletion: &Deleted) -> Result<Option<Node>> {
+        if self.retained_node(deletion.parent)?.is_some() { self.deleted_node(deletion) } else { Ok(None) }
     }
 
-    /// Does the same for a folder that is known to be in the tree or in the history.
-    pub(super) fn deleted_node(&self, gone: &Deleted) -> Result<Option<Node>> {
-        if gone.had_others {
-            // The file is, or was deleted, somewhere else.
-            let node = self.kept_node(gone.node)?;
-            let now = self.tree.lookup(gone.parent, &gone.name);
-            return Ok(node.filter(|node| now.map_or(true, |now| now.id != node.id)));
+    /// Like `still_deleted`, when the parent is known to be in the tree or the history.
+    pub(super) fn deleted_node(&self, deletion: &Deleted) -> Result<Option<Node>> {
+        if deletion.had_other_links {
+            // The file had other hard links, so its node is live or was deleted under another name.
+            let node = self.retained_node(deletion.node)?;
+            let current = self.tree.lookup(deletion.parent, &deletion.name);
+            return Ok(node.filter(|node| current.map_or(true, |current| current.id != node.id)));
         }
-        let is_gone = |node: &Node| {
-            node.nlink == 0 && node.parent == gone.parent && node.name.as_ref() == Some(&gone.name)
+        let is_deleted = |node: &Node| {
+            node.nlink == 0 && node.parent == deletion.parent && node.name.as_ref() == Some(&deletion.name)
         };
-        Ok(self.known_node(gone.node)?.filter(is_gone))
+        Ok(self.find_node(deletion.node)?.filter(is_deleted))
     }
 
     fn newest_folder(&self, path: &DrivePath) -> Result<NodeId> {
         let nodes = self.nodes_at(path)?;
-        for at_path in nodes.iter().rev() {
-            if self.kept_node(at_path.node)?.is_some_and(|node| node.is_folder()) {
-                return Ok(at_path.node);
+        for candidate in nodes.iter().rev() {
+            if self.retained_node(candidate.node)?.is_some_and(|node| node.is_folder()) {
+                return Ok(candidate.node);
             }
         }
         Err(if nodes.is_empty() {

@@ -1,56 +1,56 @@
-//! Finds deletions in a whole project, by place, time and author.
+//! Searches a project's deletions by path, time and author.
 
 use super::deleted::DeletedEntry;
 use crate::{History, is_in_tree};
 use larder_core::{DrivePath, Node, NodeId, Result, Timestamp, existing, stop};
-use larder_store::catalog::{Author, Deleted, PAGE};
+use larder_store::catalog::{Author, Deleted, PAGE_SIZE};
 use std::collections::HashMap;
 
-/// The most entries that are counted in a deleted folder.
-const MEMBERS_MAX: usize = 10_000;
+/// Maximum number of entries to count in a deleted folder.
+const MAX_COUNTED_CHILDREN: usize = 10_000;
 
-/// Selects deletions. All that is `None` selects everything.
+/// A filter for deletions. Fields that are `None` match everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeletionFilter {
-    /// The folder or file at or below which something was deleted.
+    /// Matches deletions at or below this path.
     pub path: DrivePath,
-    /// The name of the user who deleted it.
-    pub by: Option<String>,
-    /// The name of the device on which it was deleted.
+    /// The name of the user who made the deletion.
+    pub user: Option<String>,
+    /// The name of the device on which the deletion was made.
     pub device: Option<String>,
-    /// The first time.
+    /// The earliest deletion time, inclusive.
     pub since: Option<Timestamp>,
-    /// The last time.
+    /// The latest deletion time, inclusive.
     pub until: Option<Timestamp>,
 }
 
 /// A deletion that was found, with its path and author.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FoundDeletion {
+pub struct DeletionMatch {
     /// The deletion, and the node as it is in the history.
     pub entry: DeletedEntry,
     /// The path that the node had.
     pub path: DrivePath,
     /// Who deleted it.
-    pub by: Author,
+    pub author: Author,
 }
 
-/// The order of a list: the newest comes last.
+/// The chronological sort key of a deletion.
 pub(super) type DeletionOrder = (Timestamp, NodeId);
 
-impl FoundDeletion {
-    fn order(&self) -> DeletionOrder {
-        (self.entry.gone.at, self.entry.gone.node)
+impl DeletionMatch {
+    fn sort_key(&self) -> DeletionOrder {
+        (self.entry.deletion.at, self.entry.deletion.node)
     }
 }
 
-/// A search for deletions. It remembers what many of them have in common.
+/// A search over deletions. Caches the authors and folder paths that many deletions share.
 pub(super) struct DeletionSearch<'a> {
     history: History<'a>,
     filter: &'a DeletionFilter,
-    /// Who made the commits of some times.
+    /// Cached authors, by commit time.
     authors: HashMap<Timestamp, Author>,
-    /// The path of the last folder; `None` if it is deleted.
+    /// The most recently looked up folder and its path. The path is `None` if the folder is deleted.
     folder: Option<(NodeId, Option<DrivePath>)>,
 }
 
@@ -59,40 +59,44 @@ impl<'a> DeletionSearch<'a> {
         Self { history, filter, authors: HashMap::new(), folder: None }
     }
 
-    /// Calls `visit` for the selected deletions that can be restored, by folder, then by name, oldest first.
-    /// Those in a folder that is deleted, too, come back with it, and are left out.
-    pub(super) fn each(&mut self, mut visit: impl FnMut(FoundDeletion) -> Result<()>) -> Result<()> {
+    /// Calls `visit` for each matching, restorable deletion, ordered by folder, name and time. Entries inside
+    /// a deleted folder are skipped, because they are restored with that folder.
+    pub(super) fn for_each(&mut self, mut visit: impl FnMut(DeletionMatch) -> Result<()>) -> Result<()> {
         let mut after = None;
         loop {
-            let page = self.history.catalog().all_deleted(after.as_ref(), PAGE)?;
+            let page = self.history.catalog().all_deleted(after.as_ref(), PAGE_SIZE)?;
             let Some(last) = page.last() else { return Ok(()) };
             after = Some(last.clone());
-            for gone in page {
+            for deletion in page {
                 stop::check()?;
-                if let Some(found) = self.selected(gone)? {
+                if let Some(found) = self.check_match(deletion)? {
                     visit(found)?;
                 }
             }
         }
     }
 
-    fn selected(&mut self, gone: Deleted) -> Result<Option<FoundDeletion>> {
-        let DeletionFilter { path, by, device, since, until } = self.filter;
-        if since.is_some_and(|since| gone.at < since) || until.is_some_and(|until| gone.at > until) {
+    fn check_match(&mut self, deletion: Deleted) -> Result<Option<DeletionMatch>> {
+        let DeletionFilter { path, user, device, since, until } = self.filter;
+        if since.is_some_and(|since| deletion.at < since) || until.is_some_and(|until| deletion.at > until) {
             return Ok(None);
         }
-        let author = self.author(gone.at)?;
+        let author = self.author(deletion.at)?;
         let is_wanted = |wanted: &Option<String>, name: &Option<String>| wanted.is_none() || wanted == name;
-        if !is_wanted(by, &author.user) || !is_wanted(device, &author.device) {
+        if !is_wanted(user, &author.user) || !is_wanted(device, &author.device) {
             return Ok(None);
         }
-        let Some(folder) = self.path_of(gone.parent)? else { return Ok(None) };
-        let at = folder.join(gone.name.clone());
-        if !path.is_root() && !path.contains(&at) {
+        let Some(folder) = self.path_of(deletion.parent)? else { return Ok(None) };
+        let deleted_path = folder.join(deletion.name.clone());
+        if !path.is_root() && !path.contains(&deleted_path) {
             return Ok(None);
         }
-        let node = self.history.shown_deleted(&gone)?;
-        Ok(node.map(|node| FoundDeletion { entry: DeletedEntry { gone, node }, path: at, by: author }))
+        let node = self.history.visible_deleted(&deletion)?;
+        Ok(node.map(|node| DeletionMatch {
+            entry: DeletedEntry { deletion, node },
+            path: deleted_path,
+            author,
+        }))
     }
 
     fn author(&mut self, at: Timestamp) -> Result<Author> {
@@ -100,14 +104,15 @@ impl<'a> DeletionSearch<'a> {
             return Ok(author.clone());
         }
         let author = self.history.author_at(at)?;
-        if self.authors.len() >= PAGE {
+        if self.authors.len() >= PAGE_SIZE {
             self.authors.clear();
         }
         self.authors.insert(at, author.clone());
         Ok(author)
     }
 
-    /// Returns the path of a folder, or `None` if it is deleted. The names of one folder follow one another.
+    /// Returns the path of a folder, or `None` if it is deleted. Caches only the last folder, since entries
+    /// are grouped by folder.
     fn path_of(&mut self, folder: NodeId) -> Result<Option<DrivePath>> {
         if let Some((last, path)) = &self.folder
             && *last == folder
@@ -122,26 +127,26 @@ impl<'a> DeletionSearch<'a> {
 }
 
 impl History<'_> {
-    /// Returns the newest `limit` deletions that `filter` selects, newest first. With `before`, those before
-    /// that deletion. Each call reads all deletions of the project.
+    /// Returns the newest `limit` deletions that match `filter`, newest first. Pass `before` to continue from
+    /// an earlier page. Each call scans all deletions of the project.
     ///
     /// # Errors
-    /// `Unsupported` on a device; errors from the catalog.
+    /// `Unsupported` on a device; catalog errors.
     pub fn newest_deleted(
         &self,
         filter: &DeletionFilter,
         before: Option<DeletionOrder>,
         limit: usize,
-    ) -> Result<Vec<FoundDeletion>> {
-        let mut newest: Vec<FoundDeletion> = Vec::new();
-        let sort = |found: &mut Vec<FoundDeletion>| {
-            found.sort_unstable_by_key(|found| std::cmp::Reverse(found.order()));
+    ) -> Result<Vec<DeletionMatch>> {
+        let mut newest: Vec<DeletionMatch> = Vec::new();
+        let sort = |found: &mut Vec<DeletionMatch>| {
+            found.sort_unstable_by_key(|found| std::cmp::Reverse(found.sort_key()));
             found.truncate(limit);
         };
-        DeletionSearch::new(*self, filter).each(|found| {
-            if before.is_none_or(|before| found.order() < before) {
+        DeletionSearch::new(*self, filter).for_each(|found| {
+            if before.is_none_or(|before| found.sort_key() < before) {
                 newest.push(found);
-                if newest.len() > 2 * limit.max(PAGE) {
+                if newest.len() > 2 * limit.max(PAGE_SIZE) {
                     sort(&mut newest);
                 }
             }
@@ -151,16 +156,17 @@ impl History<'_> {
         Ok(newest)
     }
 
-    /// Returns how many files and folders a deleted folder had, or had lost before, without those in folders
-    /// in it; `None` for a file, and for more than 10,000.
-    pub fn deleted_members(&self, node: &Node) -> Result<Option<u64>> {
+    /// Returns the number of direct children that a deleted folder contained. If the folder was empty,
+    /// returns the number of entries that had been deleted from it instead. Returns `None` for a file, or if
+    /// there are more than 10,000.
+    pub fn deleted_child_count(&self, node: &Node) -> Result<Option<u64>> {
         if !node.is_folder() {
             return Ok(None);
         }
-        let mut count = self.catalog().list(node.id, None, MEMBERS_MAX + 1)?.len();
+        let mut count = self.catalog().list(node.id, None, MAX_COUNTED_CHILDREN + 1)?.len();
         if count == 0 {
-            count = self.catalog().deleted_page(node.id, None, MEMBERS_MAX + 1)?.len();
+            count = self.catalog().deleted_page(node.id, None, MAX_COUNTED_CHILDREN + 1)?.len();
         }
-        Ok((count <= MEMBERS_MAX).then_some(count as u64))
+        Ok((count <= MAX_COUNTED_CHILDREN).then_some(count as u64))
     }
 }

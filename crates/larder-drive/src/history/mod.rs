@@ -1,30 +1,33 @@
-//! Restores earlier versions of a path, and deleted nodes.
+//! Browses and restores earlier versions and deleted nodes.
 //!
-//! `path_nodes` finds the nodes that have or had a path, and `states` bounds how many of their states are in
-//! memory. `deleted` lists deleted names, `restore` brings back a state, and `tree` the contents of a folder,
-//! both with the commits of `batches`. `selection` finds deletions in the whole project, and `many` restores
-//! them together. `past` shows folders as they were.
+//! A *state* is one version of a node, together with the period during which a path referred to it.
 //!
-//! The catalog records history with each commit, and the purge of the drive removes what is past its end.
-//! This module removes nothing: what a restored state replaces stays in the history.
+//! - `path_nodes` finds the nodes that have or had a path, and `states` bounds how many of their states are
+//!   held in memory.
+//! - `deleted` lists deleted entries, and `past` lists folders as of an earlier time.
+//! - `restore` restores a single state and `tree` restores folder contents. Both commit through `batches`.
+//! - `filter` searches deletions across the project, and `bulk` restores them in bulk.
+//!
+//! The catalog records history with every commit, and the drive's purge removes it when it expires. Restoring
+//! never loses data, because whatever a restore replaces stays in the history.
 //!
 //! See `docs/design/catalog.md`.
 
 mod batches;
+mod bulk;
 mod deleted;
-mod many;
+mod filter;
 mod past;
 mod path_nodes;
 mod restore;
-mod selection;
 mod states;
 mod tree;
 
+pub use bulk::BulkRestore;
 pub use deleted::{DeletedEntry, DeletedPage};
-pub use many::RestoredMany;
+pub use filter::{DeletionFilter, DeletionMatch};
 pub use past::{Moment, PastPage};
 pub use restore::Restored;
-pub use selection::{DeletionFilter, FoundDeletion};
 pub use states::RestorePoint;
 
 use crate::{Actor, Commits, Drive, Retention, Tree};
@@ -32,14 +35,14 @@ use larder_core::{DrivePath, Error, Name, Node, NodeId, Result, Timestamp, stop}
 use larder_store::catalog::{OldVersion, versions};
 use larder_store::{Catalog, Durability, Op};
 use path_nodes::NodeAtPath;
-use states::{States, is_unchanged};
+use states::{StateWindow, is_same_version};
 use std::collections::HashSet;
 
-/// A state that a path had.
+/// One version of a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VersionEntry {
-    /// Counts from 1, the oldest first. A number may change when old history is purged. It is 0 for a
-    /// state that was looked up by time.
+    /// The version number, starting at 1 for the oldest. Numbers may change when old history is purged. The
+    /// number is 0 for a state that was looked up by time.
     pub number: u64,
     /// The node in that state.
     pub node: Node,
@@ -47,7 +50,7 @@ pub struct VersionEntry {
     pub since: Timestamp,
     /// The end of the state; `None` for the current one.
     pub until: Option<Timestamp>,
-    /// It ended by deletion.
+    /// True if the state ended with a deletion.
     pub deleted: bool,
 }
 
@@ -60,7 +63,7 @@ pub struct History<'a> {
 }
 
 impl Drive {
-    /// Returns the earlier versions and the deleted nodes.
+    /// Returns the drive's history of earlier versions and deleted nodes.
     pub fn history(&self) -> History<'_> {
         History { tree: self.tree(), commits: self.commits(), retention: self.retention() }
     }
@@ -81,7 +84,7 @@ impl<'a> History<'a> {
     /// ```rust
     /// # use larder_core::{DrivePath, Name, NodeId};
     /// # use larder_drive::{
-    /// #     Actor, Clock, Door, Drive, DriveParts, DriveSettings, RestorePoint, WriteTarget,
+    /// #     Actor, Clock, Frontend, Drive, DriveDeps, DriveSettings, RestorePoint, WriteTarget,
     /// # };
     /// # use larder_store::KvCatalog;
     /// # use larder_store::memory::{MemoryChunks, MemoryKv};
@@ -89,9 +92,9 @@ impl<'a> History<'a> {
     /// # let clock = Clock::system();
     /// # let catalog = Arc::new(KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0))?);
     /// # let random = |bytes: &mut [u8]| bytes.fill(7);
-    /// # let parts = DriveParts { chunks: Arc::new(MemoryChunks::default()), catalog, clock, random };
+    /// # let parts = DriveDeps { chunks: Arc::new(MemoryChunks::default()), catalog, clock, random };
     /// # let drive = Drive::open(parts, DriveSettings::default())?;
-    /// # let actor = Actor::new(Door::Dav, 1000, 1000, "anna");
+    /// # let actor = Actor::new(Frontend::Dav, 1000, 1000, "anna");
     /// for text in ["first", "second"] {
     ///     let mut upload = drive.upload();
     ///     upload.write(text.as_bytes())?;
@@ -111,67 +114,68 @@ impl<'a> History<'a> {
         self.versions_near(path, RestorePoint::Latest)
     }
 
-    /// Does the same for up to 2,000 states on each side of a wanted one.
+    /// Like [`History::versions`], but returns up to 2,000 states on each side of `wanted`.
     pub fn versions_near(&self, path: &DrivePath, wanted: RestorePoint) -> Result<Vec<VersionEntry>> {
-        self.states_near(path, wanted).map(States::shown)
+        self.states_near(path, wanted).map(StateWindow::into_versions)
     }
 
-    /// Returns where the node of a state of `path` is now, if that is another path. It may be long, so lists
-    /// need a limit for these paths.
+    /// Returns the current path of the node in `state`, if it differs from `path`. Paths can be long, so
+    /// callers that build lists should cap their total size.
     pub fn moved_to(&self, state: &VersionEntry, path: &DrivePath) -> Option<DrivePath> {
-        self.tree.path_of(state.node.id).ok().filter(|now| now != path)
+        self.tree.path_of(state.node.id).ok().filter(|current| current != path)
     }
 
-    /// Deletes the content that `path` had until `until` for good: all versions that [`History::versions`]
-    /// shows as this one, because they follow one another with the same content. It is gone from the history
-    /// at once, and from the disk after a later garbage collection.
+    /// Permanently deletes the content that `path` had until `until`. This covers all consecutive versions
+    /// with that content, which [`History::versions`] shows as one entry. The content leaves the history
+    /// immediately, and the disk after a later garbage collection.
     ///
     /// # Errors
     /// `NotFound` if no content of this path was replaced at that time; `Invalid` for the root.
     pub fn purge_version(&self, actor: &Actor, path: &DrivePath, until: Timestamp) -> Result<()> {
-        let states = self.states_near(path, RestorePoint::At(until))?.sorted();
-        let mut all = states.chunk_by(is_unchanged).filter_map(<[_]>::split_last);
-        let replaced = all.find(|(last, _)| last.until == Some(until) && !last.deleted);
-        let missing = || Error::not_found(format!("{path}: no version was replaced at that time"));
-        let (last, earlier) = replaced.ok_or_else(missing)?;
+        let states = self.states_near(path, RestorePoint::At(until))?.into_sorted();
+        let mut groups = states.chunk_by(is_same_version).filter_map(<[_]>::split_last);
+        let replaced = groups.find(|(last, _)| last.until == Some(until) && !last.deleted);
+        let not_found = || Error::not_found(format!("{path}: no version was replaced at that time"));
+        let (last, earlier) = replaced.ok_or_else(not_found)?;
         let file = last.node.id;
-        let shown: HashSet<u64> = earlier.iter().chain([last]).map(|state| state.node.version).collect();
-        let purged = self.with_equal(file, &shown)?;
+        let entry_versions: HashSet<u64> =
+            earlier.iter().chain([last]).map(|state| state.node.version).collect();
+        let purged = self.with_identical_neighbors(file, &entry_versions)?;
         if !purged.contains(&last.node.version) {
-            // The file left this path with the content that it still has.
-            return Err(missing());
+            // The file was moved away from this path and still has this content.
+            return Err(not_found());
         }
         let ops = purged.into_iter().map(|version| Op::ExpireVersion { node: file, version }).collect();
         self.commits.commit(actor, Vec::new(), ops, Durability::Power).map(drop)
     }
 
-    /// Returns the `wanted` versions of a file, and those next to them with the same content: former paths of
-    /// the file may show more of them as one version.
-    fn with_equal(&self, file: NodeId, wanted: &HashSet<u64>) -> Result<Vec<u64>> {
+    /// Returns the `wanted` versions of a file plus adjacent versions with the same content, which the file's
+    /// former paths may show as part of the same entry.
+    fn with_identical_neighbors(&self, file: NodeId, wanted: &HashSet<u64>) -> Result<Vec<u64>> {
         let mut found = Vec::new();
-        let mut equal: Vec<u64> = Vec::new();
+        let mut identical_run: Vec<u64> = Vec::new();
         let contents = versions(self.catalog(), file);
         let mut contents = contents.filter(|old| !old.as_ref().is_ok_and(OldVersion::is_expired)).peekable();
         while let Some(old) = contents.next() {
             let old = old?;
-            equal.push(old.node.version);
+            identical_run.push(old.node.version);
             let next = contents.peek().and_then(|next| next.as_ref().ok());
             if next.is_none_or(|next| next.node.content != old.node.content) {
-                let is_wanted = equal.iter().any(|version| wanted.contains(version));
-                found.extend(equal.drain(..).filter(|_| is_wanted));
+                let is_wanted = identical_run.iter().any(|version| wanted.contains(version));
+                found.extend(identical_run.drain(..).filter(|_| is_wanted));
             }
         }
         Ok(found)
     }
 
-    /// Returns the states that `path` has and had around a wanted one.
-    fn states_near(&self, path: &DrivePath, wanted: RestorePoint) -> Result<States> {
+    /// Returns the current and former states of `path` that are closest to `wanted`.
+    fn states_near(&self, path: &DrivePath, wanted: RestorePoint) -> Result<StateWindow> {
         if path.is_root() {
             return Err(Error::invalid("the root has no versions"));
         }
-        let mut states = States::around(wanted);
+        let mut states = StateWindow::around(wanted);
         for at_path in self.nodes_at(path)? {
-            self.each_state(at_path, |state| {
+            self.for_each_state(at_path, |state| {
                 stop::check()?;
                 states.push(state);
                 Ok(())
@@ -185,9 +189,9 @@ impl<'a> History<'a> {
 
     /// Returns the state of `name` in `folder` at `time`.
     fn state_at(&self, folder: NodeId, name: &Name, time: Timestamp) -> Result<Option<VersionEntry>> {
-        let mut states = States::around(RestorePoint::At(time));
+        let mut states = StateWindow::around(RestorePoint::At(time));
         for at_path in self.nodes_named(folder, name, time)? {
-            self.each_state(at_path, |state| {
+            self.for_each_state(at_path, |state| {
                 states.push(state);
                 Ok(())
             })?;
@@ -196,33 +200,35 @@ impl<'a> History<'a> {
     }
 
     /// Passes the states that a node had while it had the path to `visit`, the oldest first.
-    fn each_state(
+    fn for_each_state(
         &self,
         at_path: NodeAtPath,
         mut visit: impl FnMut(VersionEntry) -> Result<()>,
     ) -> Result<()> {
-        let Some(node) = self.kept_node(at_path.node)?.filter(|node| !node.draft) else { return Ok(()) };
-        let is_behind = |old: &OldVersion| at_path.since.is_some_and(|since| since.is_behind(old));
+        let Some(node) = self.retained_node(at_path.node)?.filter(|node| !node.draft) else { return Ok(()) };
+        let predates = |old: &OldVersion| at_path.since.is_some_and(|since| since.is_after(old));
         let contents = versions(self.catalog(), node.id);
-        let mut contents = contents.filter(|old| !old.as_ref().is_ok_and(is_behind)).peekable();
+        let mut contents = contents.filter(|old| !old.as_ref().is_ok_and(predates)).peekable();
         let first = if let Some(Ok(old)) = contents.peek() { &old.node } else { &node };
-        let mut since = at_path.since.map_or_else(|| self.known_since(first), |since| since.at);
+        let mut since = at_path.since.map_or_else(|| self.earliest_known_time(first), |since| since.at);
         let mut last = Some(node);
         let entry = |node, since, until, deleted| VersionEntry { number: 0, node, since, until, deleted };
         for old in contents {
             let old = old?;
-            // Empty content is recorded only when the file leaves a name with it.
+            // The catalog records an empty version only when a file loses a name while it is empty.
             let is_empty = old.node.size_bytes() == 0;
-            if at_path.until.is_some_and(|until| old.until > until || (is_empty && old.until == until)) {
-                // The state in which it left the path.
+            if at_path.until.is_some_and(|until| old.ended_at > until || (is_empty && old.ended_at == until))
+            {
+                // This is the state that the node had when it lost the path.
                 last = (!old.is_expired()).then_some(old.node);
                 break;
             }
             if is_empty && !old.is_expired() {
-                // It left another name. Here, empty content is not a version.
+                // This version was recorded when the file lost a different name, so it is not a version of
+                // this path.
                 continue;
             }
-            let until = old.until;
+            let until = old.ended_at;
             if !old.is_expired() {
                 visit(entry(old.node, since, Some(until), false))?;
             }
@@ -231,10 +237,11 @@ impl<'a> History<'a> {
         last.map_or(Ok(()), |last| visit(entry(last, since, at_path.until, at_path.deleted)))
     }
 
-    /// Returns since when a node is known to have had its oldest recorded state. Before the history begins, a
-    /// file may have had another content.
-    fn known_since(&self, first: &Node) -> Timestamp {
-        let begins = Timestamp(self.retention.accepted_now().0.saturating_sub(self.retention.history_ns()));
-        if first.is_file() { first.btime.max(first.ctime.min(begins)) } else { first.btime }
+    /// Returns the earliest time at which the node is known to have had its oldest recorded state. A file may
+    /// have had other content before the retained history begins.
+    fn earliest_known_time(&self, first: &Node) -> Timestamp {
+        let history_start =
+            Timestamp(self.retention.accepted_now().0.saturating_sub(self.retention.history_ns()));
+        if first.is_file() { first.btime.max(first.ctime.min(history_start)) } else { first.btime }
     }
 }

@@ -1,40 +1,40 @@
-//! Folders as they were, and the moments at which something changed. Nothing here changes the drive.
+//! Read-only views of the past: folder listings as of an earlier time, and a timeline of changes.
 
 use super::states::RestorePoint;
 use crate::History;
 use larder_core::{DrivePath, Error, ErrorKind, MINUTE_NS, Name, Node, NodeId, Result, Timestamp, stop};
 use larder_store::DirEntry;
-use larder_store::catalog::{Author, PAGE, paged};
+use larder_store::catalog::{Author, PAGE_SIZE, paginate};
 use std::collections::{BTreeMap, HashMap};
 
-/// Changes by one author that follow one another faster than this, in nanoseconds, are one moment for people.
-const MOMENT_NS: i64 = MINUTE_NS;
-/// The most times of changes that are kept in memory. Beyond it, the oldest ones are left out.
-const TIMES_MAX: usize = 1 << 20;
+/// Changes by the same author that are less than this many nanoseconds apart are grouped into one moment.
+const MOMENT_GAP_NS: i64 = MINUTE_NS;
+/// Maximum number of change timestamps held in memory. The oldest are dropped first.
+const MAX_TIMESTAMPS: usize = 1 << 20;
 
-/// A part of a folder as it was.
+/// A page of a folder's listing as of an earlier time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PastPage {
-    /// The entries, by name.
+    /// The entries, sorted by name.
     pub entries: Vec<DirEntry>,
     /// The name after which the next page begins; `None` at the end.
     pub next: Option<Name>,
 }
 
-/// Changes that one author made without a pause.
+/// A burst of consecutive changes by one author.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Moment {
-    /// When the last of them was made.
+    /// Time of the last change.
     pub at: Timestamp,
     /// How many files and folders were added, replaced, renamed or deleted.
     pub changes: u64,
-    /// Who made them.
-    pub by: Author,
+    /// The author of the changes.
+    pub author: Author,
 }
 
 impl History<'_> {
-    /// Returns who made the change of the history that has this time: that of a deletion, or the start of a
-    /// version. On a device, only its server knows that.
+    /// Returns the author of the change at `time`, which is the time of a deletion or the start of a version.
+    /// Devices do not record authors, so only a server knows them.
     pub fn author_at(&self, time: Timestamp) -> Result<Author> {
         self.catalog().author_at(time)
     }
@@ -44,7 +44,7 @@ impl History<'_> {
         self.author_at(node.ctime)
     }
 
-    /// Returns the folder that had `path` at `time`. The root is always the same.
+    /// Returns the folder that had `path` at `time`. The root path always refers to the root folder.
     ///
     /// # Errors
     /// `NotFound` if nothing had the path then; `NotADirectory`.
@@ -56,14 +56,14 @@ impl History<'_> {
         if state.node.is_folder() {
             return Ok(state.node.id);
         }
-        Err(Error::new(ErrorKind::NotADirectory, format!("{path} was not a folder then")))
+        Err(Error::new(ErrorKind::NotADirectory, format!("{path} was not a folder at that time")))
     }
 
-    /// Returns the entries that a folder had at `time`, with the content of then: those of the next `limit`
-    /// names after `after` that the folder has or had.
+    /// Returns a page of a folder's entries as of `time`, with their content at that time. The page covers
+    /// the next `limit` current or former names after `after`, so it may contain fewer entries.
     ///
     /// # Errors
-    /// `Unsupported` on a device; errors from the catalog.
+    /// `Unsupported` on a device; catalog errors.
     pub fn list_at(
         &self,
         folder: NodeId,
@@ -72,39 +72,39 @@ impl History<'_> {
         limit: usize,
     ) -> Result<PastPage> {
         let mut entries = Vec::new();
-        let present = paged(|last: Option<&DirEntry>| {
-            self.catalog().list(folder, last.map(|last| &last.name).or(after), PAGE.min(limit + 1))
+        let present = paginate(|last: Option<&DirEntry>| {
+            self.catalog().list(folder, last.map(|last| &last.name).or(after), PAGE_SIZE.min(limit + 1))
         });
         let mut present = present.map(|entry| entry.map(|entry| entry.name)).peekable();
-        let mut lost = self.catalog().next_lost_name(folder, after)?;
+        let mut former = self.catalog().next_removed_name(folder, after)?;
         let mut last = after.cloned();
         for _ in 0..limit {
             stop::check()?;
-            let is_present = match (present.peek(), &lost) {
+            let is_present = match (present.peek(), &former) {
                 (None, None) => return Ok(PastPage { entries, next: None }),
-                (Some(Ok(name)), Some(lost)) => name <= lost,
+                (Some(Ok(name)), Some(former)) => name <= former,
                 (present, _) => present.is_some(),
             };
-            let name = if is_present { present.next().transpose()? } else { lost.clone() };
+            let name = if is_present { present.next().transpose()? } else { former.clone() };
             let Some(name) = name else { break };
-            if lost.as_ref() == Some(&name) {
-                lost = self.catalog().next_lost_name(folder, Some(&name))?;
+            if former.as_ref() == Some(&name) {
+                former = self.catalog().next_removed_name(folder, Some(&name))?;
             }
             if let Some(state) = self.state_at(folder, &name, time)? {
                 entries.push(DirEntry { name: name.clone(), node: state.node });
             }
             last = Some(name);
         }
-        let is_over = present.peek().is_none() && lost.is_none();
-        Ok(PastPage { entries, next: last.filter(|_| !is_over) })
+        let is_last_page = present.peek().is_none() && former.is_none();
+        Ok(PastPage { entries, next: last.filter(|_| !is_last_page) })
     }
 
-    /// Returns all entries that a folder had at `time`, by name.
+    /// Returns all entries that a folder had at `time`, sorted by name.
     pub fn entries_at(self, folder: NodeId, time: Timestamp) -> impl Iterator<Item = Result<DirEntry>> {
         let mut next = Some(None);
         let pages = std::iter::from_fn(move || {
             let after: Option<Name> = next.take()?;
-            let page = self.list_at(folder, time, after.as_ref(), PAGE);
+            let page = self.list_at(folder, time, after.as_ref(), PAGE_SIZE);
             next = page.as_ref().ok().and_then(|page| page.next.clone()).map(Some);
             Some(page)
         });
@@ -123,47 +123,52 @@ impl History<'_> {
     /// # Errors
     /// `Unsupported` on a device; errors from the catalog.
     pub fn moments(&self, folder: NodeId, since: Timestamp, until: Timestamp) -> Result<Vec<Moment>> {
-        let mut below = HashMap::from([(NodeId::ROOT, folder == NodeId::ROOT), (folder, true)]);
-        let mut times: BTreeMap<Timestamp, u64> = BTreeMap::new();
-        self.catalog().each_past_change(since, &mut |parent, at| {
-            if at <= until && self.is_below(parent, &mut below)? {
-                *times.entry(at).or_default() += 1;
-                if times.len() > TIMES_MAX {
-                    times.pop_first();
+        let mut memo = HashMap::from([(NodeId::ROOT, folder == NodeId::ROOT), (folder, true)]);
+        let mut changes_by_time: BTreeMap<Timestamp, u64> = BTreeMap::new();
+        self.catalog().for_each_past_change(since, &mut |parent, at| {
+            if at <= until && self.is_below(parent, &mut memo)? {
+                *changes_by_time.entry(at).or_default() += 1;
+                if changes_by_time.len() > MAX_TIMESTAMPS {
+                    changes_by_time.pop_first();
                 }
             }
             Ok(())
         })?;
         let mut moments: Vec<Moment> = Vec::new();
-        let mut later = until;
-        for (at, changes) in times.into_iter().rev() {
-            let by = self.author_at(at)?;
+        let mut next_change_at = until;
+        for (at, changes) in changes_by_time.into_iter().rev() {
+            let author = self.author_at(at)?;
             match moments.last_mut() {
-                Some(last) if last.by == by && later.0.saturating_sub(at.0) < MOMENT_NS => {
+                Some(last)
+                    if last.author == author && next_change_at.0.saturating_sub(at.0) < MOMENT_GAP_NS =>
+                {
                     last.changes += changes;
                 }
-                _ => moments.push(Moment { at, changes, by }),
+                _ => moments.push(Moment { at, changes, author }),
             }
-            later = at;
+            next_change_at = at;
         }
         Ok(moments)
     }
 
-    /// Returns true if `folder` is one for which `known` has true, or below one. Adds what it learns.
-    fn is_below(&self, folder: NodeId, known: &mut HashMap<NodeId, bool>) -> Result<bool> {
-        let mut passed = Vec::new();
-        let mut at = folder;
+    /// Returns true if `folder` is at or below a folder that `memo` maps to true. Memoizes the result for
+    /// all folders visited.
+    fn is_below(&self, folder: NodeId, memo: &mut HashMap<NodeId, bool>) -> Result<bool> {
+        let mut visited = Vec::new();
+        let mut current = folder;
         let is_below = loop {
-            if let Some(is_below) = known.get(&at) {
+            if let Some(is_below) = memo.get(&current) {
                 break *is_below;
             }
-            passed.push(at);
-            match self.known_node(at)? {
-                Some(node) if node.parent != at && !passed.contains(&node.parent) => at = node.parent,
+            visited.push(current);
+            match self.find_node(current)? {
+                Some(node) if node.parent != current && !visited.contains(&node.parent) => {
+                    current = node.parent
+                }
                 _ => break false,
             }
         };
-        known.extend(passed.into_iter().map(|folder| (folder, is_below)));
+        memo.extend(visited.into_iter().map(|folder| (folder, is_below)));
         Ok(is_below)
     }
 }

@@ -1,35 +1,36 @@
-//! Collects the states of a path. A file that a program saves every few seconds has hundreds of thousands, so
-//! memory only holds those around the wanted one.
+//! Collects the states of a path. A file that an application saves every few seconds has hundreds of
+//! thousands of states, so only a window around the requested state is kept in memory.
 
 use super::VersionEntry;
 use larder_core::Timestamp;
 
-/// How many states are kept before the wanted one, and how many after it. No page of a list is longer.
-const KEPT_MAX: usize = 2000;
+/// Number of states kept on each side of the requested state. No result page is longer than this.
+const WINDOW_SIZE: usize = 2000;
 
-/// Selects the state that [`History::restore`](crate::History::restore) brings back.
+/// Selects the state that [`History::restore`](crate::History::restore) restores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestorePoint {
     /// The newest state that is not the current one.
     Latest,
     /// The state with this number.
     Version(u64),
-    /// The state at this time. A folder gets back the contents that it had then.
+    /// The state at this time. A folder's contents are rolled back to that time.
     At(Timestamp),
 }
 
-/// The states of a path around a wanted one.
-pub(super) struct States {
+/// A window of a path's states around the requested state.
+pub(super) struct StateWindow {
     wanted: RestorePoint,
     states: Vec<VersionEntry>,
-    /// How many versions the older states that were dropped would be for a user.
-    older: u64,
+    /// Number of user-visible versions among the older states that were dropped.
+    dropped_versions: u64,
 }
 
-impl States {
-    /// Creates an empty collection. The newest state is wanted for [`RestorePoint::Latest`].
+impl StateWindow {
+    /// Creates an empty window around `wanted`. For [`RestorePoint::Latest`], the window is around the newest
+    /// state.
     pub(super) fn around(wanted: RestorePoint) -> Self {
-        Self { wanted, states: Vec::new(), older: 0 }
+        Self { wanted, states: Vec::new(), dropped_versions: 0 }
     }
 
     /// Returns true if no state was added.
@@ -37,16 +38,16 @@ impl States {
         self.states.is_empty()
     }
 
-    /// Adds a state. Those of one file come in order.
+    /// Adds a state. The states of each file must be added in order.
     pub(super) fn push(&mut self, state: VersionEntry) {
         self.states.push(state);
-        if self.states.len() >= 3 * KEPT_MAX {
+        if self.states.len() >= 3 * WINDOW_SIZE {
             self.drop_distant();
         }
     }
 
-    /// Returns the states, sorted by their ends.
-    pub(super) fn sorted(mut self) -> Vec<VersionEntry> {
+    /// Returns the states, sorted by end time.
+    pub(super) fn into_sorted(mut self) -> Vec<VersionEntry> {
         self.drop_distant();
         self.states
     }
@@ -54,17 +55,18 @@ impl States {
     /// Returns the state that was current at `time`. If two states seem to overlap, returns the one that
     /// ended first, because the other one replaced it.
     pub(super) fn current_at(self, time: Timestamp) -> Option<VersionEntry> {
-        self.sorted()
+        self.into_sorted()
             .into_iter()
             .find(|state| state.since <= time && state.until.is_none_or(|until| until > time))
     }
 
-    /// Returns the states as a user sees them, sorted by their ends: numbered, and without repetitions. A
-    /// merged entry also spans the time that its node was away, so this list is wrong for lookups by time.
-    pub(super) fn shown(mut self) -> Vec<VersionEntry> {
+    /// Returns the states for display: sorted by end time, numbered, and with duplicates merged. A merged
+    /// entry also spans the time during which its node was elsewhere, so do not use this list for lookups by
+    /// time.
+    pub(super) fn into_versions(mut self) -> Vec<VersionEntry> {
         self.drop_distant();
-        let mut shown = merged(self.states);
-        for (number, state) in (self.older + 1..).zip(&mut shown) {
+        let mut shown = merge_duplicates(self.states);
+        for (number, state) in (self.dropped_versions + 1..).zip(&mut shown) {
             state.number = number;
         }
         shown
@@ -72,44 +74,45 @@ impl States {
 
     /// Sorts the states, and drops those that are far from the wanted one.
     fn drop_distant(&mut self) {
-        self.states.sort_by_key(end_of);
-        let before = match self.wanted {
+        self.states.sort_by_key(end_time);
+        let wanted_position = match self.wanted {
             RestorePoint::Latest => self.states.len(),
             RestorePoint::Version(number) => {
-                let shown = usize::try_from(number.saturating_sub(self.older)).unwrap_or(usize::MAX);
-                self.states.chunk_by(is_unchanged).take(shown).map(<[_]>::len).sum::<usize>()
+                let version_count =
+                    usize::try_from(number.saturating_sub(self.dropped_versions)).unwrap_or(usize::MAX);
+                self.states.chunk_by(is_same_version).take(version_count).map(<[_]>::len).sum::<usize>()
             }
-            RestorePoint::At(time) => self.states.partition_point(|state| end_of(state) <= time),
+            RestorePoint::At(time) => self.states.partition_point(|state| end_time(state) <= time),
         };
-        self.states.truncate(before.saturating_add(KEPT_MAX));
-        let dropped = before.saturating_sub(KEPT_MAX);
+        self.states.truncate(wanted_position.saturating_add(WINDOW_SIZE));
+        let dropped = wanted_position.saturating_sub(WINDOW_SIZE);
         if dropped > 0 {
-            // The last one that goes and the first one that stays may be one for a user.
-            self.older += self.states[..=dropped].chunk_by(is_unchanged).count() as u64 - 1;
+            // The last dropped state and the first kept state may be the same user-visible version.
+            self.dropped_versions += self.states[..=dropped].chunk_by(is_same_version).count() as u64 - 1;
             self.states.drain(..dropped);
         }
     }
 }
 
-/// Returns true if two states are one for a user: a node may have left the path for a while and come back
-/// unchanged, or what was between them was purged.
-pub(super) fn is_unchanged(one: &VersionEntry, next: &VersionEntry) -> bool {
-    one.node.id == next.node.id && one.node.content == next.node.content
+/// Returns true if two adjacent states are the same user-visible version. This happens when a node leaves the
+/// path and returns unchanged, or when the states between them were purged.
+pub(super) fn is_same_version(state: &VersionEntry, next: &VersionEntry) -> bool {
+    state.node.id == next.node.id && state.node.content == next.node.content
 }
 
-/// Merges neighbours that are one for a user.
-fn merged(states: Vec<VersionEntry>) -> Vec<VersionEntry> {
-    let mut ordered: Vec<VersionEntry> = Vec::with_capacity(states.len());
+/// Merges adjacent states that are the same user-visible version.
+fn merge_duplicates(states: Vec<VersionEntry>) -> Vec<VersionEntry> {
+    let mut merged: Vec<VersionEntry> = Vec::with_capacity(states.len());
     for mut state in states {
-        if let Some(last) = ordered.pop_if(|last| is_unchanged(last, &state)) {
+        if let Some(last) = merged.pop_if(|last| is_same_version(last, &state)) {
             state.since = state.since.min(last.since);
         }
-        ordered.push(state);
+        merged.push(state);
     }
-    ordered
+    merged
 }
 
-/// Returns the end of a state. The present one ends last.
-fn end_of(state: &VersionEntry) -> Timestamp {
+/// Returns the end time of a state. The current state sorts last.
+fn end_time(state: &VersionEntry) -> Timestamp {
     state.until.unwrap_or(Timestamp(i64::MAX))
 }

@@ -1,53 +1,55 @@
-//! Restores the contents of a folder. A folder that was deleted in one step still has its contents. If
-//! `rm -r` emptied it first, `deletion_run` finds out which deletions belong together.
+//! Restores the contents of a folder. A folder that was deleted atomically still has its entries. If `rm -r`
+//! emptied it first, `deletion_run` works out which deletions belong together.
 
-use super::batches::{RestoreBatches, content_of, unfinished_restore};
+use super::batches::{RestoreBatches, set_content_op, unfinished_restore};
 use crate::{Actor, History};
 use larder_core::{Error, Location, MINUTE_NS, Name, Node, NodeId, OpId, Result, Timestamp, existing};
 use larder_store::Op;
-use larder_store::catalog::{Deleted, PAGE, paged};
+use larder_store::catalog::{Deleted, PAGE_SIZE, paginate};
 
-/// Deletions at most this far apart, in nanoseconds, count as one. `rm -r` deletes the members first, and a
-/// busy disk may delay it. Restoring too much does less harm than restoring too little.
+/// Deletions at most this many nanoseconds apart count as one operation. `rm -r` deletes children first, and
+/// a busy disk may slow it down. Restoring too much does less harm than restoring too little.
 const SAME_DELETION_NS: i64 = MINUTE_NS;
 
-/// The members of a folder to restore.
+/// Selects which children of a folder to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RestoreScope {
-    /// Nodes that were deleted from the first time to the second, inclusive.
+    /// Nodes that were deleted between these two times, inclusive.
     Between(Timestamp, Timestamp),
     /// Nodes that existed at this time, with the content that they had then.
     At(Timestamp),
-    /// Nodes that were deleted from this time on, because an earlier restore did not finish.
-    Rest(Timestamp),
+    /// Nodes that were deleted at or after this time. Used to complete an earlier restore that did not
+    /// finish.
+    Resume(Timestamp),
 }
 
 impl RestoreScope {
-    /// Returns since when something that it selects may have been deleted.
+    /// Returns the earliest deletion time that this scope can match.
     fn start(self) -> Timestamp {
-        let (RestoreScope::Between(start, _) | RestoreScope::At(start) | RestoreScope::Rest(start)) = self;
+        let (RestoreScope::Between(start, _) | RestoreScope::At(start) | RestoreScope::Resume(start)) = self;
         start
     }
 }
 
 impl History<'_> {
-    /// Returns the time of the deletion that ended with the folder `top`. It begins after the last pause in
-    /// which nothing below the folder was deleted.
-    pub(super) fn deletion_run(&self, top: &Node) -> Result<RestoreScope> {
-        if let Some(start) = unfinished_restore(self.catalog(), top.id)? {
-            return Ok(RestoreScope::Rest(start));
+    /// Returns the time range of the run of deletions that ended with the deletion of the folder `root`. The
+    /// run starts after the last pause longer than `SAME_DELETION_NS` in which nothing below the folder was
+    /// deleted.
+    pub(super) fn deletion_run(&self, root: &Node) -> Result<RestoreScope> {
+        if let Some(start) = unfinished_restore(self.catalog(), root.id)? {
+            return Ok(RestoreScope::Resume(start));
         }
-        let end = self.last_deletion(top)?.map_or(top.ctime, |gone| gone.at);
+        let end = self.last_deletion(root)?.map_or(root.ctime, |deletion| deletion.at);
         let mut times = Vec::new();
-        let mut folders = vec![top.id];
+        let mut folders = vec![root.id];
         while let Some(folder) = folders.pop() {
-            // This folder was deleted in one step, together with its contents.
+            // A folder that still has entries was deleted in one step, together with its contents.
             if !self.catalog().list(folder, None, 1)?.is_empty() {
                 continue;
             }
-            self.each_deleted(folder, |gone, node| {
-                if gone.at <= end {
-                    times.push(gone.at);
+            self.for_each_deleted(folder, |deletion, node| {
+                if deletion.at <= end {
+                    times.push(deletion.at);
                     folders.extend(node.is_folder().then_some(node.id));
                 }
                 Ok(())
@@ -65,11 +67,15 @@ impl History<'_> {
     }
 
     /// Calls `visit` for everything that was deleted from a folder and not restored.
-    fn each_deleted(&self, folder: NodeId, mut visit: impl FnMut(Deleted, Node) -> Result<()>) -> Result<()> {
-        for gone in paged(|last| self.catalog().deleted_page(folder, last, PAGE)) {
-            let gone = gone?;
-            if let Some(node) = self.deleted_node(&gone)? {
-                visit(gone, node)?;
+    fn for_each_deleted(
+        &self,
+        folder: NodeId,
+        mut visit: impl FnMut(Deleted, Node) -> Result<()>,
+    ) -> Result<()> {
+        for deletion in paginate(|last| self.catalog().deleted_page(folder, last, PAGE_SIZE)) {
+            let deletion = deletion?;
+            if let Some(node) = self.deleted_node(&deletion)? {
+                visit(deletion, node)?;
             }
         }
         Ok(())
@@ -80,10 +86,10 @@ impl History<'_> {
 pub(super) struct TreeRestore<'a> {
     history: History<'a>,
     batches: RestoreBatches<'a>,
-    /// Deleted names of files that had others, with the state that each gets.
+    /// Deleted hard links, each with the state to restore.
     links: Vec<(Deleted, Node)>,
-    members: u64,
-    left: u64,
+    restored: u64,
+    skipped: u64,
 }
 
 impl<'a> TreeRestore<'a> {
@@ -92,8 +98,8 @@ impl<'a> TreeRestore<'a> {
             history,
             batches: RestoreBatches::new(history.commits, actor),
             links: Vec::new(),
-            members: 0,
-            left: 0,
+            restored: 0,
+            skipped: 0,
         }
     }
 
@@ -105,59 +111,63 @@ impl<'a> TreeRestore<'a> {
         self.batches.push(op)
     }
 
-    /// Commits the remaining operations, with the idempotency key of the restore. Returns how many members
-    /// were restored, and how many stay deleted.
+    /// Commits the remaining operations, with the idempotency key of the restore. Returns how many
+    /// descendants were restored, and how many stay deleted.
     pub(super) fn finish(self, op_id: Option<OpId>) -> Result<(u64, u64)> {
         self.batches.finish(op_id)?;
-        Ok((self.members, self.left))
+        Ok((self.restored, self.skipped))
     }
 
-    /// Restores a deleted folder as `to`, with the members that `scope` selects.
-    pub(super) fn folder(&mut self, folder: NodeId, to: Location, scope: RestoreScope) -> Result<()> {
+    /// Restores a deleted folder to the location `to`, with the descendants that `scope` selects.
+    pub(super) fn restore_folder(&mut self, folder: NodeId, to: Location, scope: RestoreScope) -> Result<()> {
         self.batches.restore_folder(folder, to, scope.start())?;
-        self.members(folder, scope)
+        self.restore_descendants(folder, scope)
     }
 
     /// Restores a deleted name to its folder, with the nodes that were deleted with it.
     ///
     /// # Errors
     /// `NotFound` if it was restored meanwhile or has left the history; `Exists` if the name is taken.
-    pub(super) fn top(&mut self, gone: &Deleted) -> Result<()> {
-        let missing = || Error::not_found(format!("{} is no longer deleted", gone.name));
-        let node = self.history.still_deleted(gone)?.ok_or_else(missing)?;
+    pub(super) fn restore_deletion(&mut self, deletion: &Deleted) -> Result<()> {
+        let not_found = || Error::not_found(format!("{} is no longer deleted", deletion.name));
+        let node = self.history.still_deleted(deletion)?.ok_or_else(not_found)?;
         let scope = if node.is_folder() { Some(self.history.deletion_run(&node)?) } else { None };
-        if !self.restore_name(gone.clone(), node, &mut Vec::new())? {
-            return Err(Error::exists(format!("{} exists again", gone.name)));
+        if !self.restore_name(deletion.clone(), node, &mut Vec::new())? {
+            return Err(Error::exists(format!("{} already exists", deletion.name)));
         }
-        scope.map_or(Ok(()), |scope| self.members(gone.node, scope))
+        scope.map_or(Ok(()), |scope| self.restore_descendants(deletion.node, scope))
     }
 
     /// Gives a file the content of `state`.
-    pub(super) fn content(&mut self, file: NodeId, state: &Node) -> Result<()> {
-        let now = self.history.catalog().node(file)?;
-        content_of(&now, state).map_or(Ok(()), |op| self.batches.push(op))
+    pub(super) fn restore_content(&mut self, file: NodeId, state: &Node) -> Result<()> {
+        let current = self.history.catalog().node(file)?;
+        set_content_op(&current, state).map_or(Ok(()), |op| self.batches.push(op))
     }
 
-    /// Restores the members of `top`, and of the folders in it, that `scope` selects.
-    pub(super) fn members(&mut self, top: NodeId, scope: RestoreScope) -> Result<()> {
-        let mut folders = vec![top];
+    /// Restores the descendants of the given folder that `scope` selects.
+    pub(super) fn restore_descendants(&mut self, root: NodeId, scope: RestoreScope) -> Result<()> {
+        let mut folders = vec![root];
         while let Some(folder) = folders.pop() {
             match scope {
                 RestoreScope::At(time) => {
-                    self.restore_present(folder, time, &mut folders)?;
+                    self.revert_current_files(folder, time, &mut folders)?;
                     self.restore_deleted_since(folder, time, &mut folders)?;
                 }
                 RestoreScope::Between(start, end) => {
-                    // These came back with the folder, because it was deleted in one step. Earlier deletions
-                    // were made on their own.
-                    let whole = self.count(folder)?;
-                    self.members += whole;
-                    self.restore_deleted_between(folder, (whole == 0).then_some((start, end)), &mut folders)?;
+                    // Entries that are still present came back with the folder, which was deleted atomically.
+                    // In that case, earlier deletions were separate operations.
+                    let present = self.count_entries(folder)?;
+                    self.restored += present;
+                    self.restore_deleted_between(
+                        folder,
+                        (present == 0).then_some((start, end)),
+                        &mut folders,
+                    )?;
                 }
-                RestoreScope::Rest(start) => {
+                RestoreScope::Resume(start) => {
                     for entry in self.history.tree.entries(folder) {
                         let node = entry?.node;
-                        self.members += 1;
+                        self.restored += 1;
                         folders.extend(node.is_folder().then_some(node.id));
                     }
                     let time = (start, Timestamp(i64::MAX));
@@ -165,23 +175,28 @@ impl<'a> TreeRestore<'a> {
                 }
             }
         }
-        self.link()
+        self.restore_links()
     }
 
-    fn count(&self, folder: NodeId) -> Result<u64> {
+    fn count_entries(&self, folder: NodeId) -> Result<u64> {
         self.history.tree.entries(folder).try_fold(0, |count, entry| entry.map(|_| count + 1))
     }
 
-    /// Handles the present contents of the folder: files get the content that their name had then, even if it
-    /// belonged to another file.
-    fn restore_present(&mut self, folder: NodeId, time: Timestamp, folders: &mut Vec<NodeId>) -> Result<()> {
+    /// Reverts the folder's current files to the content that their names had at `time`, even if that content
+    /// belonged to a different file.
+    fn revert_current_files(
+        &mut self,
+        folder: NodeId,
+        time: Timestamp,
+        folders: &mut Vec<NodeId>,
+    ) -> Result<()> {
         for entry in self.history.tree.entries(folder) {
             let entry = entry?;
-            let Some(then) = self.history.state_at(folder, &entry.name, time)? else { continue };
+            let Some(earlier) = self.history.state_at(folder, &entry.name, time)? else { continue };
             if entry.node.is_folder() {
-                folders.extend((then.node.id == entry.node.id).then_some(entry.node.id));
-            } else if let Some(op) = content_of(&entry.node, &then.node) {
-                self.members += 1;
+                folders.extend((earlier.node.id == entry.node.id).then_some(entry.node.id));
+            } else if let Some(op) = set_content_op(&entry.node, &earlier.node) {
+                self.restored += 1;
                 self.batches.push(op)?;
             }
         }
@@ -196,94 +211,108 @@ impl<'a> TreeRestore<'a> {
         folders: &mut Vec<NodeId>,
     ) -> Result<()> {
         let history = self.history;
-        let mut back = Vec::new();
-        let mut left = 0;
-        let mut then: Option<(Name, Option<Node>)> = None;
-        history.each_deleted(folder, |gone, _| {
-            left += 1;
-            if then.as_ref().is_none_or(|(name, _)| *name != gone.name) {
-                let state = history.state_at(folder, &gone.name, time)?;
-                then = Some((gone.name.clone(), state.map(|state| state.node)));
+        let mut to_restore = Vec::new();
+        let mut skipped = 0;
+        let mut earlier: Option<(Name, Option<Node>)> = None;
+        history.for_each_deleted(folder, |deletion, _| {
+            skipped += 1;
+            if earlier.as_ref().is_none_or(|(name, _)| *name != deletion.name) {
+                let state = history.state_at(folder, &deletion.name, time)?;
+                earlier = Some((deletion.name.clone(), state.map(|state| state.node)));
             }
-            if let Some((_, state)) = &mut then
-                && let Some(state) = state.take_if(|state| state.id == gone.node && gone.at > time)
+            if let Some((_, state)) = &mut earlier
+                && let Some(state) = state.take_if(|state| state.id == deletion.node && deletion.at > time)
             {
-                back.push((gone, state));
+                to_restore.push((deletion, state));
             }
             Ok(())
         })?;
-        for (gone, state) in back {
-            left -= u64::from(self.restore_name(gone, state, folders)?);
+        for (deletion, state) in to_restore {
+            skipped -= u64::from(self.restore_name(deletion, state, folders)?);
         }
-        self.left += left;
+        self.skipped += skipped;
         Ok(())
     }
 
-    /// Restores the nodes that were deleted from the folder during `time`: the last one of each name.
+    /// Restores the nodes that were deleted from the folder during the time range `time_range`, using the
+    /// last deletion of each name. If the range is `None`, restores nothing and only counts the deletions as
+    /// skipped.
     fn restore_deleted_between(
         &mut self,
         folder: NodeId,
-        time: Option<(Timestamp, Timestamp)>,
+        time_range: Option<(Timestamp, Timestamp)>,
         folders: &mut Vec<NodeId>,
     ) -> Result<()> {
-        let mut back: Vec<(Deleted, Node)> = Vec::new();
-        let mut left = 0;
-        self.history.each_deleted(folder, |gone, node| {
-            left += 1;
-            if time.is_some_and(|(start, end)| (start..=end).contains(&gone.at)) {
-                // Sorted by name, the oldest first.
-                back.pop_if(|(before, _)| before.name == gone.name);
-                back.push((gone, node));
+        let mut to_restore: Vec<(Deleted, Node)> = Vec::new();
+        let mut skipped = 0;
+        self.history.for_each_deleted(folder, |deletion, node| {
+            skipped += 1;
+            if time_range.is_some_and(|(start, end)| (start..=end).contains(&deletion.at)) {
+                // Deletions are sorted by name and then by time, so a later deletion of the same name
+                // replaces the previous one.
+                to_restore.pop_if(|(previous, _)| previous.name == deletion.name);
+                to_restore.push((deletion, node));
             }
             Ok(())
         })?;
-        for (gone, node) in back {
-            left -= u64::from(self.restore_name(gone, node, folders)?);
+        for (deletion, node) in to_restore {
+            skipped -= u64::from(self.restore_name(deletion, node, folders)?);
         }
-        self.left += left;
+        self.skipped += skipped;
         Ok(())
     }
 
     /// Restores a deleted name with the content of `state`. Returns false if the name is taken.
-    fn restore_name(&mut self, gone: Deleted, state: Node, folders: &mut Vec<NodeId>) -> Result<bool> {
-        if existing(self.history.catalog().lookup(gone.parent, &gone.name))?.is_some() {
+    fn restore_name(&mut self, deletion: Deleted, state: Node, folders: &mut Vec<NodeId>) -> Result<bool> {
+        if existing(self.history.catalog().lookup(deletion.parent, &deletion.name))?.is_some() {
             return Ok(false);
         }
-        self.members += 1;
-        if gone.had_others {
-            self.links.push((gone, state));
+        self.restored += 1;
+        if deletion.had_other_links {
+            self.links.push((deletion, state));
             return Ok(true);
         }
-        folders.extend(state.is_folder().then_some(gone.node));
-        self.undelete(gone, &state)?;
+        folders.extend(state.is_folder().then_some(deletion.node));
+        self.undelete(deletion, &state)?;
         Ok(true)
     }
 
-    fn undelete(&mut self, gone: Deleted, state: &Node) -> Result<()> {
-        self.batches.push(Op::Undelete { node: gone.node, to: (gone.parent, gone.name) })?;
-        self.content(gone.node, state)
+    fn undelete(&mut self, deletion: Deleted, state: &Node) -> Result<()> {
+        self.batches.push(Op::Undelete { node: deletion.node, to: (deletion.parent, deletion.name) })?;
+        self.restore_content(deletion.node, state)
     }
 
-    /// Restores deleted names of files that had others, once it is known which of the files exist.
-    fn link(&mut self) -> Result<()> {
+    /// Restores deleted hard links. Runs last, once it is known which of their files exist.
+    fn restore_links(&mut self) -> Result<()> {
         let mut links = std::mem::take(&mut self.links);
         if links.is_empty() {
             return Ok(());
         }
-        self.batches.store()?;
-        links.sort_by_key(|(gone, _)| gone.node);
+        self.batches.commit_pending()?;
+        links.sort_by_key(|(deletion, _)| deletion.node);
         let mut undeleted = None;
-        for (gone, state) in links {
-            let now = self.history.catalog().node(gone.node)?;
-            if undeleted == Some(now.id) || (now.nlink > 0 && content_of(&now, &state).is_none()) {
-                self.batches.push(Op::Link { node: now.id, parent: gone.parent, name: gone.name })?;
-            } else if now.nlink == 0 {
-                undeleted = Some(now.id);
-                self.undelete(gone, &state)?;
+        for (deletion, state) in links {
+            let current = self.history.catalog().node(deletion.node)?;
+            if undeleted == Some(current.id)
+                || (current.nlink > 0 && set_content_op(&current, &state).is_none())
+            {
+                self.batches.push(Op::Link {
+                    node: current.id,
+                    parent: deletion.parent,
+                    name: deletion.name,
+                })?;
+            } else if current.nlink == 0 {
+                undeleted = Some(current.id);
+                self.undelete(deletion, &state)?;
             } else {
-                // Its other names lead to a newer content, which stays.
-                let copy = self.history.restore_copy(self.actor(), now.id, (gone.parent, gone.name), None)?;
-                self.content(copy.id, &state)?;
+                // The file's other links have newer content, which must be kept, so restore a copy.
+                let copy = self.history.restore_copy(
+                    self.actor(),
+                    current.id,
+                    (deletion.parent, deletion.name),
+                    None,
+                )?;
+                self.restore_content(copy.id, &state)?;
             }
         }
         Ok(())

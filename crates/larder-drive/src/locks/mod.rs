@@ -1,16 +1,16 @@
-//! WebDAV locks. They time out by the monotonic clock, survive a restart, and apply to every door.
+//! WebDAV locks. They expire by the monotonic clock, survive restarts, and apply to every frontend.
 //!
-//! The catalog stores the locks, and refuses the changes that they prevent. This module takes and ends locks.
-//! `check` prevents conflicts between locks and the files that mounts have open.
+//! The catalog stores the locks and rejects changes that violate them. This module acquires and releases
+//! locks. `check` prevents conflicts between locks and files that are open in a mount.
 
 mod check;
 
 pub use larder_store::locks::Lock;
 
-use crate::{Actor, Clock, DriveParts, FilesInUse};
+use crate::{Actor, Clock, DriveDeps, FilesInUse};
 use larder_core::{Error, NodeId, Result, Timestamp};
-use larder_store::catalog::{RawTable, folders_above, records};
-use larder_store::locks::{HeldLock, LOCK_MAX_S, LockIndex, LockOp, PlacedLock};
+use larder_store::catalog::{RawTable, ancestors, records};
+use larder_store::locks::{HeldLock, LockIndex, LockOp, LockWithAncestors, MAX_LOCK_TIMEOUT_S};
 use larder_store::{Catalog, ChunkStore, Commit, Durability, Op};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::collections::HashSet;
@@ -18,16 +18,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum length of an owner's description.
-pub const OWNER_MAX_BYTES: usize = 8192;
+pub const MAX_LOCK_OWNER_BYTES: usize = 8192;
 
 /// Arguments of [`Locks::acquire`].
 #[derive(Clone, Debug)]
 pub struct LockRequest {
     /// The node to lock.
     pub root: NodeId,
-    /// Covers everything below the node, too.
+    /// If true, the lock also covers everything below the node.
     pub deep: bool,
-    /// Other users may hold shared locks at the same time.
+    /// If true, other users may hold shared locks at the same time.
     pub shared: bool,
     /// XML that describes the owner, at most 8 KiB.
     pub owner_xml: String,
@@ -43,66 +43,67 @@ pub struct Locks {
     clock: Clock,
     random: fn(&mut [u8]),
     /// The files that mounts have open for writing or locked.
-    busy: Arc<FilesInUse>,
-    /// Commits hold it together. A request for a lock and the opening of a file hold it alone: each then sees
-    /// the other, and every commit that was permitted before is made.
-    commits: Arc<RwLock<()>>,
+    files_in_use: Arc<FilesInUse>,
+    /// Commits hold this in shared mode. It is held exclusively to acquire a WebDAV lock or to open a file.
+    /// This ensures that lock requests and opens see each other, and that all previously permitted commits
+    /// have been applied.
+    commit_lock: Arc<RwLock<()>>,
 }
 
 impl Locks {
-    pub(crate) fn new(parts: DriveParts, busy: Arc<FilesInUse>) -> Self {
-        let DriveParts { chunks, catalog, clock, random } = parts;
-        Self { catalog, chunks, clock, random, busy, commits: Arc::default() }
+    pub(crate) fn new(deps: DriveDeps, files_in_use: Arc<FilesInUse>) -> Self {
+        let DriveDeps { chunks, catalog, clock, random } = deps;
+        Self { catalog, chunks, clock, random, files_in_use, commit_lock: Arc::default() }
     }
 
-    /// Returns the same locks for a view of the drive, which has another catalog.
+    /// Returns a handle to the same locks that uses the catalog of a view of the drive.
     pub(crate) fn for_view(&self, catalog: Arc<dyn Catalog>) -> Self {
         Self { catalog, ..self.clone() }
     }
 
-    /// Loads the locks that an earlier process has left. In the same boot, their time runs on. After another
-    /// one, `now` decides, the time as far as the clock is accepted.
-    pub(crate) fn load(parts: &DriveParts, now: Timestamp) -> Result<()> {
-        let catalog = &*parts.catalog;
-        let uptime = parts.clock.monotonic();
-        let boot = parts.clock.boot();
+    /// Loads the locks left by a previous process. Within the same boot, their monotonic deadlines still
+    /// apply. After a reboot, expiry is based on `now`, the accepted wall-clock time.
+    pub(crate) fn load(deps: &DriveDeps, now: Timestamp) -> Result<()> {
+        let catalog = &*deps.catalog;
+        let uptime = deps.clock.monotonic();
+        let boot_id = deps.clock.boot_id();
         let mut locks = Vec::new();
-        let mut ended = Vec::new();
+        let mut expired = Vec::new();
         for record in records(catalog, RawTable::Locks) {
             let (_, bytes) = record?;
             let mut held = HeldLock::decode(&bytes)?;
-            let left = if boot.is_some() && held.boot == boot {
+            let remaining = if boot_id.is_some() && held.boot_id == boot_id {
                 held.deadline.saturating_sub(uptime)
             } else {
-                let left_ns = held.lock.expires.0.saturating_sub(now.0).max(0);
-                Duration::from_nanos(left_ns.unsigned_abs())
+                let remaining_ns = held.lock.expires.0.saturating_sub(now.0).max(0);
+                Duration::from_nanos(remaining_ns.unsigned_abs())
             };
-            let left = left.min(Duration::from_secs(held.lock.timeout_s));
-            let is_refused = boot.is_some() && held.unconfirmed_in == boot;
-            if is_refused || left.is_zero() {
-                ended.push(held.lock.token);
+            let remaining = remaining.min(Duration::from_secs(held.lock.timeout_s));
+            let is_unconfirmed = boot_id.is_some() && held.unconfirmed_boot_id == boot_id;
+            if is_unconfirmed || remaining.is_zero() {
+                expired.push(held.lock.token);
                 continue;
             }
-            held.deadline = uptime + left;
-            held.boot.clone_from(&boot);
-            let above = folders_above(catalog, held.lock.root)?;
-            locks.push(PlacedLock { held, above });
+            held.deadline = uptime + remaining;
+            held.boot_id.clone_from(&boot_id);
+            let ancestors = ancestors(catalog, held.lock.root)?;
+            locks.push(LockWithAncestors { held, ancestors });
         }
         catalog.locks().load(locks);
-        // If the disk has no room for this, the next start does it.
-        match commit(catalog, parts.clock.now(), ended.into_iter().map(LockOp::End)) {
+        // If the disk is full, the next startup removes the expired locks.
+        match commit(catalog, deps.clock.now(), expired.into_iter().map(LockOp::Release)) {
             Err(error) if error.kind().is_full() => Ok(()),
-            done => done,
+            result => result,
         }
     }
 
-    /// Takes a lock. It is durable when this returns.
+    /// Acquires a lock. The lock is durable when this returns.
     ///
     /// # Errors
-    /// `Locked`, with the holder in the message; `NotFound`; `Invalid` if the owner's description is too
-    /// long; `NoSpace` over 10,000 locks, or 1,000 of the actor's user.
+    /// `Locked`, naming the holder; `NotFound`; `Invalid` if the owner description is too long; `NoSpace`
+    /// above 10,000 locks in total or 1,000 for the actor's user.
     pub fn acquire(&self, actor: &Actor, request: LockRequest) -> Result<Lock> {
-        self.take(actor, request, false)
+        self.acquire_inner(actor, request, false)
     }
 
     /// Locks a file against other users only: the actor's user needs no token to change the file.
@@ -112,23 +113,23 @@ impl Locks {
     pub fn acquire_for_user(&self, actor: &Actor, file: NodeId, timeout_s: u64) -> Result<Lock> {
         let owner_xml = String::new();
         let request = LockRequest { root: file, deep: false, shared: false, owner_xml, timeout_s };
-        self.take(actor, request, true)
+        self.acquire_inner(actor, request, true)
     }
 
-    fn take(&self, actor: &Actor, request: LockRequest, spares_user: bool) -> Result<Lock> {
+    fn acquire_inner(&self, actor: &Actor, request: LockRequest, exempts_user: bool) -> Result<Lock> {
         if self.catalog.node(request.root)?.draft {
             return Err(Error::not_found(format!("node {} does not exist", request.root)));
         }
-        if request.owner_xml.len() > OWNER_MAX_BYTES {
-            return Err(Error::invalid(format!("lock owner is longer than {OWNER_MAX_BYTES} bytes")));
+        if request.owner_xml.len() > MAX_LOCK_OWNER_BYTES {
+            return Err(Error::invalid(format!("lock owner is longer than {MAX_LOCK_OWNER_BYTES} bytes")));
         }
-        let alone = self.commits.write();
+        let exclusive = self.commit_lock.write();
         // A file that is opened for writing from here on finds the new lock.
         if self.is_busy(request.root, request.deep)? {
-            return Err(self.in_use(request.root));
+            return Err(self.in_use_error(request.root));
         }
         let uptime = self.clock.monotonic();
-        let timeout_s = request.timeout_s.min(LOCK_MAX_S);
+        let timeout_s = request.timeout_s.min(MAX_LOCK_TIMEOUT_S);
         let lock = Lock {
             token: self.new_token(),
             root: request.root,
@@ -138,34 +139,35 @@ impl Locks {
             user: actor.user.clone(),
             expires: Timestamp(self.clock.now().0.saturating_add(nanoseconds(timeout_s))),
             timeout_s,
-            spares_user,
+            exempts_holder: exempts_user,
         };
-        let boot = self.clock.boot();
+        let boot_id = self.clock.boot_id();
         let held = HeldLock {
             lock: lock.clone(),
             deadline: uptime + Duration::from_secs(timeout_s),
-            boot: boot.clone(),
-            unconfirmed_in: boot,
+            boot_id: boot_id.clone(),
+            unconfirmed_boot_id: boot_id,
         };
-        // After an error nothing may be locked, because the client does not get the token.
-        self.change(LockOp::Take { lock: Box::new(held), uptime })
+        // On error, no lock may remain, because the client never receives the token.
+        self.apply(LockOp::Acquire { lock: Box::new(held), uptime })
             .inspect_err(|_| self.catalog.locks().forget(&lock.token))?;
-        // Other requests do not have to wait for the disk.
-        drop(alone);
+        // Release before syncing, so that other requests do not wait for the disk.
+        drop(exclusive);
         self.chunks.sync().and_then(|()| self.confirm(&lock.token)).inspect_err(|_| {
-            let _alone = self.commits.write();
+            let _exclusive = self.commit_lock.write();
             self.catalog.locks().forget(&lock.token);
-            // A disk that failed refuses this as well. The next start then finds an unconfirmed record.
-            let _ = self.change(LockOp::End(lock.token.clone()));
+            // If the disk has failed, this release fails too. The next startup then finds the lock
+            // unconfirmed and drops it.
+            let _ = self.apply(LockOp::Release(lock.token.clone()));
         })?;
         Ok(lock)
     }
 
-    /// Records that a lock is durable, unless it has ended since.
+    /// Marks a lock as durable, unless it has been released or has expired.
     fn confirm(&self, token: &str) -> Result<()> {
-        let _alone = self.commits.write();
+        let _exclusive = self.commit_lock.write();
         let Some(held) = self.current().find(token).cloned() else { return Ok(()) };
-        self.change(LockOp::Renew(Box::new(HeldLock { unconfirmed_in: None, ..held })))
+        self.apply(LockOp::Renew(Box::new(HeldLock { unconfirmed_boot_id: None, ..held })))
     }
 
     /// Extends a lock to `timeout_s` seconds from now.
@@ -173,97 +175,97 @@ impl Locks {
     /// # Errors
     /// `NotFound` if it has expired; `Denied` if another user holds it.
     pub fn refresh(&self, actor: &Actor, token: &str, timeout_s: u64) -> Result<Lock> {
-        let alone = self.commits.write();
-        let held = self.named(token)?;
+        let exclusive = self.commit_lock.write();
+        let held = self.get_by_token(token)?;
         if held.lock.user != actor.user {
             return Err(Error::denied(format!("the lock is held by {}", held.lock.user)));
         }
         let uptime = self.clock.monotonic();
-        let timeout_s = timeout_s.min(LOCK_MAX_S);
+        let timeout_s = timeout_s.min(MAX_LOCK_TIMEOUT_S);
         let deadline = uptime + Duration::from_secs(timeout_s);
-        let mut held = HeldLock { deadline, unconfirmed_in: None, ..held };
+        let mut held = HeldLock { deadline, unconfirmed_boot_id: None, ..held };
         held.lock.timeout_s = timeout_s;
-        held.lock = held.shown(self.clock.now(), uptime);
+        held.lock = held.with_wall_expiry(self.clock.now(), uptime);
         let lock = held.lock.clone();
-        self.change(LockOp::Renew(Box::new(held)))?;
-        drop(alone);
+        self.apply(LockOp::Renew(Box::new(held)))?;
+        drop(exclusive);
         self.chunks.sync()?;
         Ok(lock)
     }
 
-    /// Ends a lock of the actor's user. An owner of the project may end any lock.
+    /// Releases a lock held by the actor's user. A project owner may release any lock.
     ///
     /// # Errors
-    /// `NotFound` if it has expired; `Denied` if another user holds it.
+    /// `NotFound` if the lock has expired; `Denied` if another user holds it.
     pub fn release(&self, actor: &Actor, token: &str) -> Result<()> {
-        let alone = self.commits.write();
-        let held = self.named(token)?;
+        let exclusive = self.commit_lock.write();
+        let held = self.get_by_token(token)?;
         if held.lock.user != actor.user && !actor.is_owner {
             return Err(Error::denied(format!("the lock is held by {}", held.lock.user)));
         }
-        self.end(alone, vec![held.lock.token])
+        self.release_durably(exclusive, vec![held.lock.token])
     }
 
-    /// Ends every lock that prevents changes of `node`: those on it and below it, and deep ones above.
-    /// Returns them.
+    /// Breaks and returns every lock that blocks changes to `node`: locks on or below it, and deep locks on
+    /// its ancestors.
     ///
     /// # Errors
-    /// Errors from the catalog; then no lock has ended.
+    /// Catalog errors, in which case no lock is broken.
     pub fn break_locks(&self, node: NodeId) -> Result<Vec<Lock>> {
-        let alone = self.commits.write();
-        let above = folders_above(&*self.catalog, node)?;
+        let exclusive = self.commit_lock.write();
+        let ancestors = ancestors(&*self.catalog, node)?;
         let locks = self.current();
         let mut tokens = locks.tokens_within(node);
-        tokens.extend(locks.covering(node, &above).into_iter().map(|held| held.lock.token.clone()));
+        tokens.extend(locks.covering(node, &ancestors).into_iter().map(|held| held.lock.token.clone()));
         tokens.sort();
         tokens.dedup();
         let broken = tokens.iter().filter_map(|token| locks.find(token)).map(|held| held.lock.clone());
         let broken = broken.collect();
         drop(locks);
-        self.end(alone, tokens)?;
+        self.release_durably(exclusive, tokens)?;
         Ok(broken)
     }
 
-    /// Ends all locks of a user who is being removed. Returns their number.
+    /// Releases all locks of a user who is being removed, and returns how many there were.
     ///
     /// # Errors
-    /// Errors from the catalog; then no lock has ended.
-    pub fn end_locks_of(&self, user: &str) -> Result<usize> {
-        let alone = self.commits.write();
-        let tokens = self.current().tokens_of(user);
+    /// Catalog errors, in which case no lock is released.
+    pub fn release_all_for_user(&self, user: &str) -> Result<usize> {
+        let exclusive = self.commit_lock.write();
+        let tokens = self.current().user_tokens(user);
         let count = tokens.len();
-        self.end(alone, tokens)?;
+        self.release_durably(exclusive, tokens)?;
         Ok(count)
     }
 
-    /// Returns the locks on a node and the deep ones above it, sorted by token.
+    /// Returns the locks on a node and the deep locks on its ancestors, sorted by token.
     pub fn covering(&self, node: NodeId) -> Result<Vec<Lock>> {
         if self.catalog.locks().is_empty() {
             return Ok(Vec::new());
         }
-        let above = folders_above(&*self.catalog, node)?;
-        Ok(self.shown(self.current().covering(node, &above)))
+        let ancestors = ancestors(&*self.catalog, node)?;
+        Ok(self.to_public(self.current().covering(node, &ancestors)))
     }
 
-    /// Returns at most `max` of the locks on the node itself, those of `user` first.
-    pub fn on(&self, node: NodeId, user: &str, max: usize) -> Vec<Lock> {
+    /// Returns up to `max` locks on the node itself, preferring those of `user`.
+    pub fn on_node(&self, node: NodeId, user: &str, max: usize) -> Vec<Lock> {
         if self.catalog.locks().is_empty() {
             return Vec::new();
         }
-        self.shown(limited(self.current().on(node).collect(), user, max))
+        self.to_public(limit_preferring_user(self.current().locks_on(node).collect(), user, max))
     }
 
-    /// Returns at most `max` of the locks that cover everything in `folder`, those of `user` first. Together
-    /// with [`Locks::on`], these are the locks of an entry; for many entries of a folder, call this once.
-    pub fn over(&self, folder: NodeId, user: &str, max: usize) -> Result<Vec<Lock>> {
+    /// Returns up to `max` locks that cover everything in `folder`, preferring those of `user`. An entry's
+    /// locks are these plus [`Locks::on_node`], so a listing only needs to call this once per folder.
+    pub fn inherited_from(&self, folder: NodeId, user: &str, max: usize) -> Result<Vec<Lock>> {
         if self.catalog.locks().is_empty() {
             return Ok(Vec::new());
         }
-        let above = folders_above(&*self.catalog, folder)?;
+        let ancestors = ancestors(&*self.catalog, folder)?;
         let locks = self.current();
-        let mut covering = locks.covering(folder, &above);
+        let mut covering = locks.covering(folder, &ancestors);
         covering.retain(|held| held.lock.deep);
-        Ok(self.shown(limited(covering, user, max)))
+        Ok(self.to_public(limit_preferring_user(covering, user, max)))
     }
 
     /// Returns the lock with this token if it covers `node`.
@@ -271,63 +273,64 @@ impl Locks {
         if self.catalog.locks().is_empty() {
             return Ok(None);
         }
-        let above = folders_above(&*self.catalog, node)?;
-        Ok(self.shown(self.current().covering_among(std::iter::once(token), node, &above)).pop())
+        let ancestors = ancestors(&*self.catalog, node)?;
+        Ok(self.to_public(self.current().covering_among(std::iter::once(token), node, &ancestors)).pop())
     }
 
-    /// Returns those of `tokens` whose locks cover `node`, in their order; if `deep`, only those that also
-    /// cover everything below it. Walks up the tree once, regardless of the number of tokens.
-    pub fn which_cover(&self, tokens: &[&str], node: NodeId, deep: bool) -> Result<Vec<String>> {
+    /// Returns those of `tokens` whose locks cover `node`, preserving their order. If `deep` is set, the
+    /// locks must also cover everything below the node. Walks up the tree only once.
+    pub fn covering_tokens(&self, tokens: &[&str], node: NodeId, deep: bool) -> Result<Vec<String>> {
         if tokens.is_empty() || self.catalog.locks().is_empty() {
             return Ok(Vec::new());
         }
-        let above = folders_above(&*self.catalog, node)?;
+        let ancestors = ancestors(&*self.catalog, node)?;
         let locks = self.current();
-        let found = locks.covering_among(tokens.iter().copied(), node, &above);
+        let found = locks.covering_among(tokens.iter().copied(), node, &ancestors);
         let found = found.into_iter().filter(|held| held.lock.deep || !deep);
         Ok(found.map(|held| held.lock.token.clone()).collect())
     }
 
-    /// Returns the locked node of a lock that can refuse a change: `actor` does not present its token, and it
-    /// does not spare the user. It is on `node`, a deep one above it or, if `deep`, one below it.
+    /// Returns the root of a lock that would block `actor` from changing `node`. Considers locks on `node`,
+    /// deep locks on its ancestors and, if `deep`, locks below it. The user's own locks do not block if the
+    /// actor presents their token or they exempt the user.
     pub fn blocking_root(&self, actor: &Actor, node: NodeId, deep: bool) -> Result<Option<NodeId>> {
-        let above = folders_above(&*self.catalog, node)?;
+        let ancestors = ancestors(&*self.catalog, node)?;
         let locks = self.current();
-        let carried: HashSet<&str> = actor.lock_tokens.iter().map(String::as_str).collect();
-        let passes = |lock: &Lock| lock.spares_user || carried.contains(lock.token.as_str());
-        let blocks = |held: &&HeldLock| held.lock.user != actor.user || !passes(&held.lock);
+        let presented: HashSet<&str> = actor.lock_tokens.iter().map(String::as_str).collect();
+        let is_allowed = |lock: &Lock| lock.exempts_holder || presented.contains(lock.token.as_str());
+        let blocks = |held: &&HeldLock| held.lock.user != actor.user || !is_allowed(&held.lock);
         let below = if deep { locks.tokens_within(node) } else { Vec::new() };
         let below = below.iter().filter_map(|token| locks.find(token));
-        Ok(locks.covering(node, &above).into_iter().chain(below).find(blocks).map(|held| held.lock.root))
+        Ok(locks.covering(node, &ancestors).into_iter().chain(below).find(blocks).map(|held| held.lock.root))
     }
 
-    /// Returns the locks without expired ones. Do not commit while you hold them.
+    /// Returns the unexpired locks. Do not commit while holding the guard.
     fn current(&self) -> RwLockReadGuard<'_, LockIndex> {
         self.catalog.locks().read(self.clock.monotonic())
     }
 
-    fn named(&self, token: &str) -> Result<HeldLock> {
+    fn get_by_token(&self, token: &str) -> Result<HeldLock> {
         let held = self.current().find(token).cloned();
         held.ok_or_else(|| Error::not_found(format!("lock {token} does not exist or has expired")))
     }
 
-    fn shown(&self, locks: Vec<&HeldLock>) -> Vec<Lock> {
+    fn to_public(&self, locks: Vec<&HeldLock>) -> Vec<Lock> {
         let wall = self.clock.now();
         let uptime = self.clock.monotonic();
-        locks.into_iter().map(|held| held.shown(wall, uptime)).collect()
+        locks.into_iter().map(|held| held.with_wall_expiry(wall, uptime)).collect()
     }
 
-    fn change(&self, change: LockOp) -> Result<()> {
+    fn apply(&self, change: LockOp) -> Result<()> {
         commit(&*self.catalog, self.clock.now(), std::iter::once(change))
     }
 
-    /// Ends locks. This is durable when it returns.
-    fn end(&self, alone: RwLockWriteGuard<'_, ()>, tokens: Vec<String>) -> Result<()> {
+    /// Releases locks durably.
+    fn release_durably(&self, exclusive: RwLockWriteGuard<'_, ()>, tokens: Vec<String>) -> Result<()> {
         if tokens.is_empty() {
             return Ok(());
         }
-        commit(&*self.catalog, self.clock.now(), tokens.into_iter().map(LockOp::End))?;
-        drop(alone);
+        commit(&*self.catalog, self.clock.now(), tokens.into_iter().map(LockOp::Release))?;
+        drop(exclusive);
         self.chunks.sync()
     }
 
@@ -342,7 +345,7 @@ impl Locks {
     }
 }
 
-fn limited<'a>(mut locks: Vec<&'a HeldLock>, user: &str, max: usize) -> Vec<&'a HeldLock> {
+fn limit_preferring_user<'a>(mut locks: Vec<&'a HeldLock>, user: &str, max: usize) -> Vec<&'a HeldLock> {
     if locks.len() > max {
         locks.sort_by_key(|held| held.lock.user != user);
         locks.truncate(max);

@@ -1,10 +1,10 @@
-//! Unpublished → open: attributes and extended attributes in a mount. Owner, mode and times of a new file
-//! wait in `live` for its first commit, because programs that copy files set them one by one.
+//! Attributes and extended attributes in a mount. The owner, mode and times of a new file are buffered in
+//! `live_attrs` until its first commit, because tools that copy files set them one at a time.
 //!
-//! See `docs/decisions/0143-attributes-of-new-files-wait-for-the-close.md`.
+//! See `docs/decisions/0143-commit-attributes-with-content.md`.
 
-use super::file::WorkingFile;
-use super::live::Xattr;
+use super::live_attrs::Xattr;
+use super::working_file::WorkingFile;
 use super::{Handle, Mount, OpenFlags};
 use crate::Actor;
 use larder_core::{ErrorKind, Node, NodeId, Result, Timestamp, existing};
@@ -14,49 +14,56 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl WorkingFile {
-    /// Leaves attributes of a new file to its first commit. Returns false for any other file. It may wait for
-    /// the disk, but never for a server, because threads that take requests of the kernel call it.
-    fn hold_attrs(&self, attrs: &Attrs) -> bool {
+    /// Defers a new file's attributes to its first commit. Returns false if the file is not new. Runs on the
+    /// threads that read kernel requests, so it may wait for the disk but never for a server.
+    fn defer_attrs(&self, attrs: &Attrs) -> bool {
         let is_new = self.live.lock().is_new();
-        // A commit that has already read the attributes must not drop these.
-        let _turn = is_new.then(|| self.publish_lock.lock());
-        self.live.lock().hold(attrs, self.shared.drive.now())
+        // Take the lock, because a commit that has already read the deferred attributes would otherwise drop
+        // the new ones.
+        let _guard = is_new.then(|| self.publish_lock.lock());
+        self.live.lock().defer(attrs, self.shared.drive.now())
     }
 
-    /// Returns the modification time for a commit of bytes that were written at `written`: another door may
-    /// have set one since then.
-    pub(super) fn mtime_after(&self, written: Timestamp) -> Timestamp {
-        let is_set = |mtime: &Timestamp| {
+    /// Returns the mtime to commit for data written at `written_at`, taking into account that another
+    /// frontend may have set the mtime since.
+    pub(super) fn mtime_to_commit(&self, written_at: Timestamp) -> Timestamp {
+        let is_current_mtime = |mtime: &Timestamp| {
             self.shared.drive.catalog().node(self.id).is_ok_and(|node| node.mtime == *mtime)
         };
-        let elsewhere = self.live.lock().mtime_elsewhere();
-        elsewhere.filter(is_set).unwrap_or(written)
+        let external = self.live.lock().external_mtime();
+        external.filter(is_current_mtime).unwrap_or(written_at)
     }
 
-    /// Returns the operation that keeps the ctime that stat(2) shows for the changes of this file. Their
-    /// commit may come long after them, and the kernel has cached the time by then. Returns `None` if the
-    /// node no longer exists.
-    pub(super) fn shown_ctime(&self) -> Result<Option<Op>> {
+    /// Returns the operation that preserves the ctime that stat(2) has reported for this file's changes. The
+    /// commit may happen much later, when the kernel has already cached that time. Returns `None` if the node
+    /// no longer exists.
+    pub(super) fn preserve_ctime_op(&self) -> Result<Option<Op>> {
         let Some(node) = existing(self.shared.drive.catalog().node(self.id))? else { return Ok(None) };
         let ctime = self.live.lock().ctime_after(node.ctime);
-        Ok(Some(Op::SetTimes(vec![NodeTimes { node: self.id, seen: Some(node.ctime), mtime: None, ctime }])))
+        Ok(Some(Op::SetTimes(vec![NodeTimes {
+            node: self.id,
+            base_ctime: Some(node.ctime),
+            mtime: None,
+            ctime,
+        }])))
     }
 }
 
 impl Mount {
-    /// Returns the node. An open file has its live size and times, and a head without extents while it has
-    /// unpublished bytes. It is found even if it has lost its last name.
+    /// Returns the node. For an open file, the size and times are live, and the manifest root has no extents
+    /// while there are unpublished writes. An open file is found even after its last name is removed.
     ///
     /// # Errors
     /// `NotFound`.
     pub fn node(&self, id: NodeId) -> Result<Node> {
-        let closed = self.table.find(id).is_none().then(|| self.drive.catalog().node(id));
+        let committed_node = self.table.find(id).is_none().then(|| self.drive.catalog().node(id));
         match self.table.live_node(id) {
             Ok(Some(node)) => Ok(node),
-            // This was read before the table was consulted, so no handle can have older content open.
-            Ok(None) => closed.unwrap_or_else(|| self.drive.catalog().node(id)),
+            // The node was read from the catalog before the table of open files was consulted, so no handle
+            // can have older content open.
+            Ok(None) => committed_node.unwrap_or_else(|| self.drive.catalog().node(id)),
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                self.table.find(id).map(|file| file.live.lock().forgotten()).ok_or(error)
+                self.table.find(id).map(|file| file.live.lock().unlinked_node()).ok_or(error)
             }
             Err(error) => Err(error),
         }
@@ -73,42 +80,41 @@ impl Mount {
         }
         let op = Op::SetAttrs { node: id, attrs };
         let file = self.table.find(id);
-        // A commit in progress, of the content or of the time of a read, has the old times and must not
-        // overwrite the new ones.
+        // Wait for any content or atime commit in progress, which would otherwise overwrite the new times.
         let sets_times = attrs.mtime.is_some() || attrs.atime.is_some();
-        let _turn = file.as_ref().filter(|_| sets_times).map(|file| file.commit_lock.lock());
-        // A copied file gets its times, owner and mode before it is closed. A commit for each of them would
-        // take longer than that of a small content.
-        if file.as_ref().is_some_and(|file| file.hold_attrs(&attrs)) {
+        let _guard = file.as_ref().filter(|_| sets_times).map(|file| file.commit_lock.lock());
+        // Copy tools set the times, owner and mode before closing a file. Committing each separately would
+        // take longer than committing a small file's content.
+        if file.as_ref().is_some_and(|file| file.defer_attrs(&attrs)) {
             return self.node(id);
         }
-        let set = self.drive.commit(actor, Vec::new(), vec![op], Durability::Process);
-        match (set, self.table.find(id)) {
-            (Ok(_), Some(file)) => file.live.lock().set(&attrs, self.drive.now()),
+        let result = self.drive.commit(actor, Vec::new(), vec![op], Durability::Process);
+        match (result, self.table.find(id)) {
+            (Ok(_), Some(file)) => file.live.lock().record_attrs(&attrs, self.drive.now()),
             (Ok(_), None) => {}
             // A file that lost its name before it was ever published has its attributes only in memory.
             (Err(error), Some(file)) if error.kind() == ErrorKind::NotFound => {
-                return Ok(file.live.lock().set_forgotten(&attrs, self.drive.now()));
+                return Ok(file.live.lock().set_unlinked_attrs(&attrs, self.drive.now()));
             }
             (Err(error), _) => return Err(error),
         }
         self.node(id)
     }
 
-    /// Sets the size of a file, through `handle` if there is one. Without a handle, the size is published at
-    /// once, unless the file is open for writing here: then its writers publish it with their own changes.
+    /// Truncates or extends a file, through `handle` if given. Without a handle, the new size is published
+    /// immediately, unless the file is open for writing in this mount. In that case it is published with the
+    /// writers' changes.
     ///
     /// # Errors
-    /// `NotFound`; `IsADirectory` or `Invalid` for a node that is not a file; `TooLarge`; `NoSpace`;
-    /// `Locked`.
+    /// `NotFound`; `IsADirectory` or `Invalid` if the node is not a file; `TooLarge`; `NoSpace`; `Locked`.
     pub fn set_size(&self, actor: &Actor, id: NodeId, size: u64, handle: Option<Handle>) -> Result<()> {
         if let Some(handle) = handle {
             return self.table.writer(handle)?.file.resize(size);
         }
         let flags = OpenFlags { write: true, ..OpenFlags::default() };
         let handle = self.open(actor, id, flags)?;
-        let done = self.table.handle(handle).and_then(|open| open.file.resize(size));
-        done.and(self.release(handle))
+        let result = self.table.handle(handle).and_then(|open| open.file.resize(size));
+        result.and(self.release(handle))
     }
 
     /// Returns the value of an extended attribute.
@@ -116,7 +122,7 @@ impl Mount {
     /// # Errors
     /// `NotFound`.
     pub fn xattr(&self, id: NodeId, name: &[u8]) -> Result<Vec<u8>> {
-        match self.unlinked(id)? {
+        match self.unlinked_file(id)? {
             Some(file) => file.live.lock().xattrs.get(name),
             None => self.drive.catalog().xattr(id, name),
         }
@@ -124,7 +130,7 @@ impl Mount {
 
     /// Returns the names of the extended attributes.
     pub fn xattrs(&self, id: NodeId) -> Result<Vec<Vec<u8>>> {
-        match self.unlinked(id)? {
+        match self.unlinked_file(id)? {
             Some(file) => Ok(file.live.lock().xattrs.names()),
             None => self.drive.catalog().xattrs(id),
         }
@@ -133,10 +139,10 @@ impl Mount {
     /// Sets an extended attribute.
     ///
     /// # Errors
-    /// `Exists` or `NotFound` as [`Xattr::mode`] demands; `Invalid` for a value that is too long; `NoSpace`
-    /// if the node has too many attributes; `Locked`.
+    /// `Exists` or `NotFound` if the attribute's presence does not match [`Xattr::mode`]; `Invalid` for a
+    /// value that is too long; `NoSpace` if the node has too many attributes; `Locked`.
     pub fn set_xattr(&self, actor: &Actor, id: NodeId, xattr: Xattr<'_>) -> Result<()> {
-        if let Some(file) = self.unlinked(id)? {
+        if let Some(file) = self.unlinked_file(id)? {
             return file.live.lock().set_xattr(xattr, self.drive.now());
         }
         let Xattr { name, value, mode } = xattr;
@@ -152,10 +158,10 @@ impl Mount {
         self.set_xattr(actor, id, Xattr { name, value: None, mode: XattrMode::Any })
     }
 
-    /// Returns the open file of a node whose last name was removed here; `None` if it is not open, or if
-    /// another door has restored it.
-    fn unlinked(&self, id: NodeId) -> Result<Option<Arc<WorkingFile>>> {
-        match self.table.find(id).filter(|file| file.unlinked_here.load(Ordering::Acquire)) {
+    /// Returns the open file of a node whose last name was removed through this mount. `None` if the file is
+    /// not open, or if another frontend has restored it.
+    fn unlinked_file(&self, id: NodeId) -> Result<Option<Arc<WorkingFile>>> {
+        match self.table.find(id).filter(|file| file.unlinked_locally.load(Ordering::Acquire)) {
             Some(file) if file.is_removed()? => Ok(Some(file)),
             _ => Ok(None),
         }

@@ -1,6 +1,5 @@
-//! Unpublished changes: a limit on the memory that all open files use together for one purpose. No caller
-//! waits for memory: without it, written bytes go to a staging file, and manifests are read again when they
-//! are needed.
+//! Memory budgets shared by all open files of a mount. Callers never wait for memory. When a budget is
+//! exhausted, written data spills to a staging file, and manifests are reloaded on demand.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,12 +23,12 @@ impl Budget {
 
     /// Reserves `bytes`; returns `None` if they are not available.
     pub fn reserve(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
-        self.take(bytes).then(|| Reservation { budget: self.clone(), bytes })
+        self.try_take(bytes).then(|| Reservation { budget: self.clone(), bytes })
     }
 
-    fn take(&self, bytes: usize) -> bool {
-        let after = self.used.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        if after > self.max_bytes && bytes > 0 {
+    fn try_take(&self, bytes: usize) -> bool {
+        let used_after = self.used.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if used_after > self.max_bytes && bytes > 0 {
             self.used.fetch_sub(bytes, Ordering::Relaxed);
             return false;
         }
@@ -40,10 +39,10 @@ impl Budget {
 impl Reservation {
     /// Grows the reservation to `bytes`. Returns false if they are not available.
     pub fn grow_to(&mut self, bytes: usize) -> bool {
-        let more = bytes.saturating_sub(self.bytes);
-        let granted = more == 0 || self.budget.take(more);
+        let extra_bytes = bytes.saturating_sub(self.bytes);
+        let granted = extra_bytes == 0 || self.budget.try_take(extra_bytes);
         if granted {
-            self.bytes += more;
+            self.bytes += extra_bytes;
         }
         granted
     }
@@ -63,7 +62,7 @@ impl Reservation {
     }
 
     /// Returns an empty reservation of the same budget.
-    pub fn another(&self) -> Reservation {
+    pub fn new_empty(&self) -> Reservation {
         Reservation { budget: self.budget.clone(), bytes: 0 }
     }
 }

@@ -1,36 +1,35 @@
-//! Unpublished → open, or unsaved. Publishes the changes of an open file: stores them as chunks, then makes
-//! one commit of the catalog.
+//! Publishes the changes of an open file by storing them as chunks and then making one catalog commit.
 //!
-//! Writers continue in the meantime. The changes that are being stored are frozen in a layer of their own,
-//! and new writes go into a layer above it. A failed commit loses none of them: the next one stores them.
+//! Writes continue during a commit. The changes being stored are frozen in their own layer, and new writes go
+//! to a layer above it. If the commit fails, no changes are lost, and the next commit stores them.
 
 use super::data::layer::{BackingStore, Fragment, Layer};
-use super::data::{Base, lacks_content, walk};
-use super::file::WorkingFile;
-use super::separate_file::{NAMES_MAX, ReplacedEdit, numbered};
-use super::staging::Staged;
-use crate::rechunk::{Material, Rechunker};
-use larder_core::{ChunkId, Error, ErrorKind, Head, Manifest, NodeId, Result, Timestamp, existing};
+use super::data::{Base, is_unreadable_content, walk};
+use super::separate_file::{MAX_NUMBERED_NAMES, ReplacedEdit, numbered_name};
+use super::staging::StagingSnapshot;
+use super::working_file::WorkingFile;
+use crate::rechunk::{ChunkIo, Rechunker};
+use larder_core::{ChunkId, Error, ErrorKind, Manifest, ManifestRoot, NodeId, Result, Timestamp, existing};
 use larder_store::{Durability, Lease, Op};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The most committed bytes that a stream keeps in memory. If it would be more, the next append reads them
-/// from the chunk store.
-const KEPT_MAX_BYTES: u64 = 64 * 1024;
+/// Maximum number of committed bytes that an append stream keeps in memory. Beyond this, the next append
+/// rereads them from the chunk store.
+const MAX_RETAINED_TAIL_BYTES: u64 = 64 * 1024;
 
-/// Maximum number of attempts at a commit if the file keeps losing its name.
-const REVIVALS_MAX: u32 = 100;
+/// Maximum number of commit attempts if the file's name keeps being removed or taken.
+const MAX_PUBLISH_ATTEMPTS: u32 = 100;
 
-/// The treatment of content that is only on the server.
+/// How a commit handles existing content that is only on the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RemoteContent {
-    /// Fetches all that it needs.
-    Fetched,
-    /// Fetches only content that shares a chunk with new bytes.
+    /// Fetch whatever normal rechunking needs.
+    Fetch,
+    /// Fetch only content that shares a chunk with new bytes.
     Minimal,
-    /// Stores zeros in place of content that cannot be read.
+    /// Substitute zeros for content that cannot be read.
     Zeros,
 }
 
@@ -39,118 +38,120 @@ struct Snapshot {
     size: u64,
     generation: u64,
     /// The committed version that the changes are based on.
-    head: Head,
+    root: ManifestRoot,
     layer: Arc<Layer>,
     base: Base,
-    staged: Staged,
-    /// The offset at which the stream begins, and its bytes.
-    tail: (u64, Vec<u8>),
+    staged: StagingSnapshot,
+    /// The start offset and bytes of the append stream, which buffers the data at the end of the file.
+    stream_tail: (u64, Vec<u8>),
     mtime: Timestamp,
     lease: Arc<Lease>,
 }
 
-/// Cuts a snapshot into chunks.
-struct SnapshotMaterial<'a> {
+/// Reads the fragments of a snapshot for the rechunker, and stores the chunks that it produces.
+struct SnapshotIo<'a> {
     file: &'a WorkingFile,
     snapshot: &'a Snapshot,
     manifest: Manifest,
-    elsewhere: RemoteContent,
+    remote: RemoteContent,
 }
 
-impl Material for SnapshotMaterial<'_> {
-    fn read(&mut self, fragment: Fragment, into: &mut Vec<u8>) -> Result<()> {
+impl ChunkIo for SnapshotIo<'_> {
+    fn read(&mut self, fragment: Fragment, buffer: &mut Vec<u8>) -> Result<()> {
         if fragment.backing != BackingStore::Staged {
             let mut bytes = Vec::new();
-            match self.file.fetch(fragment, &mut bytes) {
-                Err(_) if self.elsewhere == RemoteContent::Zeros => {
-                    into.resize(into.len() + fragment.len as usize, 0);
+            match self.file.read_fragment(fragment, &mut bytes) {
+                Err(_) if self.remote == RemoteContent::Zeros => {
+                    buffer.resize(buffer.len() + fragment.len as usize, 0);
                     return Ok(());
                 }
                 fetched => fetched?,
             }
-            bytes.iter().for_each(|bytes| into.extend_from_slice(bytes));
+            bytes.iter().for_each(|bytes| buffer.extend_from_slice(bytes));
             return Ok(());
         }
-        let from = into.len();
-        into.resize(from + fragment.len as usize, 0);
-        self.snapshot.staged.read(fragment.at, &mut into[from..])
+        let from = buffer.len();
+        buffer.resize(from + fragment.len as usize, 0);
+        self.snapshot.staged.read(fragment.offset, &mut buffer[from..])
     }
 
     fn put(&mut self, id: &ChunkId, body: &[u8]) -> Result<()> {
         self.file.shared.drive.chunks().put(&self.snapshot.lease, id, body).map(drop)
     }
 
-    fn list(&mut self, id: ChunkId, len_bytes: u64) -> Result<()> {
+    fn push_extent(&mut self, id: ChunkId, len_bytes: u64) -> Result<()> {
         self.manifest.push(id, len_bytes);
         Ok(())
     }
 }
 
 impl WorkingFile {
-    /// Commits the changes of the file. Returns false if there are none. Changes that are made in the
-    /// meantime are left for the next commit.
+    /// Commits the file's changes, and returns false if there are none. Concurrent writes are left for the
+    /// next commit. An unlinked file is not committed, because no frontend could see the result.
     ///
-    /// A file without a name is not committed, because no door could see the version.
-    ///
-    /// If former content cannot be read, this is enough for new data that shares no chunk with it, such as
-    /// what was appended.
+    /// If existing content is unreadable, the commit still succeeds as long as the new data shares no chunk
+    /// with it, as with an append.
     ///
     /// # Errors
-    /// `NoSpace` and other errors of the store. The changes stay readable and uncommitted.
+    /// `NoSpace` and other store errors. The changes remain readable and uncommitted.
     pub fn commit(&self, durability: Durability) -> Result<bool> {
-        let _turn = self.commit_lock.lock();
-        let done = match self.commit_in_turn(durability, RemoteContent::Fetched) {
-            Err(error) if lacks_content(&error) => self.commit_in_turn(durability, RemoteContent::Minimal),
-            done => done,
+        let _guard = self.commit_lock.lock();
+        let result = match self.commit_locked(durability, RemoteContent::Fetch) {
+            Err(error) if is_unreadable_content(&error) => {
+                self.commit_locked(durability, RemoteContent::Minimal)
+            }
+            result => result,
         };
-        self.note_outcome(done.as_ref().err());
-        done
+        self.record_outcome(result.as_ref().err());
+        result
     }
 
-    /// Stores the changes for a separate file, with zeros for content that cannot be read. Returns `None` if
-    /// there are no changes. They stay uncommitted.
+    /// Stores the changes for use in a separate file, substituting zeros for unreadable content. Returns
+    /// `None` if there are no changes. The changes remain uncommitted in this file.
     pub(super) fn salvage(&self) -> Result<Option<StoredChanges>> {
-        let _turn = self.commit_lock.lock();
+        let _guard = self.commit_lock.lock();
         if self.is_saved() {
             return Ok(None);
         }
         let snapshot = self.snapshot()?;
-        let stored =
-            self.store(&snapshot, RemoteContent::Zeros).and_then(|made| self.store_head(&snapshot, &made));
-        self.undo();
-        Ok(Some(StoredChanges { head: stored?, mtime: snapshot.mtime, _lease: snapshot.lease }))
+        let stored = self
+            .store_chunks(&snapshot, RemoteContent::Zeros)
+            .and_then(|manifest| self.store_manifest(&snapshot, &manifest));
+        self.unfreeze();
+        Ok(Some(StoredChanges { root: stored?, mtime: snapshot.mtime, _lease: snapshot.lease }))
     }
 
-    fn commit_in_turn(&self, durability: Durability, elsewhere: RemoteContent) -> Result<bool> {
+    fn commit_locked(&self, durability: Durability, remote: RemoteContent) -> Result<bool> {
         if self.is_published(durability) {
             return Ok(false);
         }
-        // Pin before the check, so that versions that are current then are not purged.
-        let hold = self.shared.drive.commits().hold();
+        // Pin before checking for removal, so that the versions that are current at the time of the check are
+        // not purged.
+        let pin = self.shared.drive.commits().pin_snapshot();
         if self.is_removed()? {
             return Ok(false);
         }
         let snapshot = self.snapshot()?;
-        let published = self.store(&snapshot, elsewhere).and_then(|manifest| {
-            let head = self.store_head(&snapshot, &manifest)?;
-            let is_there = self.publish(&snapshot, &head, durability)?;
-            Ok((manifest, is_there.then_some(head)))
+        let published = self.store_chunks(&snapshot, remote).and_then(|manifest| {
+            let root = self.store_manifest(&snapshot, &manifest)?;
+            let exists = self.publish(&snapshot, &root, durability)?;
+            Ok((manifest, exists.then_some(root)))
         });
-        let (manifest, head) = published.inspect_err(|_| self.undo())?;
-        let Some(head) = head else {
-            // The catalog does not refer to the new chunks: the changes stay uncommitted, and the lease
-            // protects them.
+        let (manifest, root) = published.inspect_err(|_| self.unfreeze())?;
+        let Some(root) = root else {
+            // The file was removed, so the catalog does not refer to the new chunks. The changes stay
+            // uncommitted, and the lease protects their chunks.
             self.set_base(&snapshot, manifest);
             return Ok(false);
         };
-        *self.hold.lock() = hold;
-        self.note_commit(snapshot, manifest, head);
+        *self.pin.lock() = pin;
+        self.finish_commit(snapshot, manifest, root);
         self.data.lock().interim_since = (durability == Durability::Power).then(|| self.shared.drive.now());
         Ok(true)
     }
 
-    /// Returns true if there is nothing to publish. A version that an fsync published is final once a writer
-    /// closes the file.
+    /// Returns true if there is nothing to publish. On close, also marks a version published by an earlier
+    /// fsync as final rather than interim.
     fn is_published(&self, durability: Durability) -> bool {
         let mut data = self.data.lock();
         let is_clean = data.is_clean();
@@ -165,9 +166,9 @@ impl WorkingFile {
     /// # Errors
     /// Same as [`WorkingFile::commit`].
     pub fn consolidate(&self) -> Result<()> {
-        let _turn = self.commit_lock.lock();
+        let _guard = self.commit_lock.lock();
         let snapshot = self.snapshot()?;
-        let manifest = self.store(&snapshot, RemoteContent::Fetched).inspect_err(|_| self.undo())?;
+        let manifest = self.store_chunks(&snapshot, RemoteContent::Fetch).inspect_err(|_| self.unfreeze())?;
         self.set_base(&snapshot, manifest);
         Ok(())
     }
@@ -177,122 +178,135 @@ impl WorkingFile {
         self.data.lock().is_clean() || self.is_removed().unwrap_or(false)
     }
 
-    /// Returns true if no door can see the content any more, because the last name was removed here. False
-    /// for a file that the server removed: it gets a name again if it has changes from here.
+    /// Returns true if the file's last name was removed locally, so that no frontend can see its content.
+    /// Returns false for a file that the server removed, because local changes revive it.
     pub(super) fn is_removed(&self) -> Result<bool> {
         let catalog = self.shared.drive.catalog();
-        let Some(id) = self.published_in() else { return Ok(false) };
+        let Some(id) = self.commit_target() else { return Ok(false) };
         let Some(node) = existing(catalog.node(id))? else { return Ok(!self.was_purged()) };
-        Ok(node.nlink == 0 && !self.shared.drive.is_removed_at_server(id)?)
+        Ok(node.nlink == 0 && !self.shared.drive.is_removed_on_server(id)?)
     }
 
-    /// Returns the operation that restores a file that the server removed, under its old name or a free one
-    /// next to it; `None` if the server did not remove it. `refused` is how often such a name was taken.
-    fn revival(&self, refused: u32) -> Result<Option<Op>> {
+    /// Returns the operation that revives a file that the server removed, under its old name or a free
+    /// numbered name. Returns `None` if the server did not remove it. `name_conflicts` counts the previous
+    /// attempts that found the name taken.
+    fn revive_op(&self, name_conflicts: u32) -> Result<Option<Op>> {
         let catalog = self.shared.drive.catalog();
-        if !self.shared.drive.is_removed_at_server(self.id)? {
+        if !self.shared.drive.is_removed_on_server(self.id)? {
             return Ok(None);
         }
         let mut node = catalog.node(self.id)?;
-        let mut first = refused;
+        let mut first_number = name_conflicts;
         let Some(name) = node.name.clone() else { return Ok(None) };
         if !catalog.node(node.parent).is_ok_and(|folder| folder.nlink > 0) {
             node.parent = NodeId::ROOT;
-            // The rules of this device may hide the old name there.
-            first = first.max(u32::from(self.shared.drive.tree().is_hidden(&node)));
+            // The file is revived in the root, where this device's rules may hide its old name. In that case,
+            // start with a numbered name.
+            first_number = first_number.max(u32::from(self.shared.drive.tree().is_hidden(&node)));
         }
-        for number in first..=NAMES_MAX {
-            let free = if number == 0 { name.clone() } else { numbered(&name, number)? };
-            if existing(catalog.lookup(node.parent, &free))?.is_none() {
-                return Ok(Some(Op::Revive { node: self.id, to: (node.parent, free) }));
+        for number in first_number..=MAX_NUMBERED_NAMES {
+            let candidate = if number == 0 { name.clone() } else { numbered_name(&name, number)? };
+            if existing(catalog.lookup(node.parent, &candidate))?.is_none() {
+                return Ok(Some(Op::Revive { node: self.id, to: (node.parent, candidate) }));
             }
         }
-        Err(Error::exists(format!("cannot restore {name}: {NAMES_MAX} copies already exist")))
+        Err(Error::exists(format!("cannot restore {name}: {MAX_NUMBERED_NAMES} copies already exist")))
     }
 
     fn snapshot(&self) -> Result<Snapshot> {
-        let mut data = self.ready()?;
+        let mut data = self.lock_all()?;
         self.flush_stream(&mut data)?;
         let layer = Arc::new(std::mem::take(&mut data.live));
         data.frozen = Some(layer.clone());
         data.min_size = data.size;
-        let start = data.settled_end();
+        let start = data.stream_start();
         let bytes =
             data.stream.as_ref().map_or(Vec::new(), |stream| stream.slices(start, data.size).concat());
         Ok(Snapshot {
             size: data.size,
             generation: data.generation,
-            head: data.head.clone(),
+            root: data.root.clone(),
             layer,
             base: data.base(),
-            staged: data.staging.staged(),
-            tail: (start, bytes),
+            staged: data.staging.snapshot(),
+            stream_tail: (start, bytes),
             mtime: self.live.lock().mtime(),
             lease: self.lease(&mut data),
         })
     }
 
-    fn store(&self, snapshot: &Snapshot, elsewhere: RemoteContent) -> Result<Manifest> {
-        let material = SnapshotMaterial { file: self, snapshot, manifest: Manifest::default(), elsewhere };
-        let mut rechunker = Rechunker::new(material);
-        let (tail_at, tail) = &snapshot.tail;
+    fn store_chunks(&self, snapshot: &Snapshot, remote: RemoteContent) -> Result<Manifest> {
+        let io = SnapshotIo { file: self, snapshot, manifest: Manifest::default(), remote };
+        let mut rechunker = Rechunker::new(io);
+        let (tail_at, tail) = &snapshot.stream_tail;
         let walked = walk(&[&snapshot.layer], &snapshot.base, 0..*tail_at, &mut |fragment| {
-            let is_apart = elsewhere != RemoteContent::Fetched && fragment.is_whole_chunk();
-            let taken = if is_apart {
-                rechunker.part().and_then(|()| rechunker.add(fragment)).and_then(|()| rechunker.part())
+            let keep_as_is = remote != RemoteContent::Fetch && fragment.is_whole_chunk();
+            let result = if keep_as_is {
+                rechunker
+                    .force_boundary()
+                    .and_then(|()| rechunker.add(fragment))
+                    .and_then(|()| rechunker.force_boundary())
             } else {
                 rechunker.add(fragment)
             };
-            taken.map_or_else(ControlFlow::Break, ControlFlow::Continue)
+            result.map_or_else(ControlFlow::Break, ControlFlow::Continue)
         });
         walked.break_value().map_or(Ok(()), Err)?;
-        rechunker.bytes(tail)?;
+        rechunker.add_bytes(tail)?;
         let manifest = rechunker.finish()?.manifest;
         if manifest.size_bytes() != snapshot.size {
-            return Err(Error::corrupt(format!("node {} lost bytes while it was cut into chunks", self.id)));
+            return Err(Error::corrupt(format!("node {} lost bytes during chunking", self.id)));
         }
         Ok(manifest)
     }
 
-    /// Stores the pages of a manifest, and returns its head.
-    fn store_head(&self, snapshot: &Snapshot, manifest: &Manifest) -> Result<Head> {
-        manifest.to_head(|id, page| self.shared.drive.chunks().put(&snapshot.lease, &id, page).map(drop))
+    /// Stores the pages of a manifest and returns its root.
+    fn store_manifest(&self, snapshot: &Snapshot, manifest: &Manifest) -> Result<ManifestRoot> {
+        manifest.to_root(|id, page| self.shared.drive.chunks().put(&snapshot.lease, &id, page).map(drop))
     }
 
     /// Publishes a new version. Returns false if the file was removed.
-    fn publish(&self, snapshot: &Snapshot, head: &Head, durability: Durability) -> Result<bool> {
-        let actor = self.writer();
-        let mut refused = 0;
-        for _ in 0..REVIVALS_MAX {
+    fn publish(&self, snapshot: &Snapshot, root: &ManifestRoot, durability: Durability) -> Result<bool> {
+        let actor = self.commit_actor();
+        let mut name_conflicts = 0;
+        for _ in 0..MAX_PUBLISH_ATTEMPTS {
             if self.is_separate()? {
-                let edit = ReplacedEdit { was: &snapshot.head, head, mtime: snapshot.mtime };
+                let edit = ReplacedEdit { base: &snapshot.root, root, mtime: snapshot.mtime };
                 return self.publish_separately(&edit, durability).map(|()| true);
             }
-            let revival = self.revival(refused)?;
+            let revival = self.revive_op(name_conflicts)?;
             let is_revived = revival.is_some();
             let _publishing = self.publish_lock.lock();
-            let held = self.live.lock().held().map(|attrs| Op::SetAttrs { node: self.id, attrs });
+            let deferred = self.live.lock().deferred().map(|attrs| Op::SetAttrs { node: self.id, attrs });
             let content = Op::SetContent {
                 node: self.id,
-                head: head.clone(),
-                mtime: self.mtime_after(snapshot.mtime),
+                root: root.clone(),
+                mtime: self.mtime_to_commit(snapshot.mtime),
                 interim: self.data.lock().interim(self.shared.drive.now()),
-                base: Some(snapshot.head.clone()),
+                base: Some(snapshot.root.clone()),
             };
-            let ops = self.shown_ctime()?.into_iter().chain(revival).chain(held).chain([content]).collect();
-            // Locks were checked when the file was opened for writing, and none can be taken since.
+            let ops = self
+                .preserve_ctime_op()?
+                .into_iter()
+                .chain(revival)
+                .chain(deferred)
+                .chain([content])
+                .collect();
+            // Locks were checked when the file was opened for writing, and no lock can have been acquired
+            // since then.
             match self.shared.drive.commits().commit_unchecked(&actor, Vec::new(), ops, durability) {
                 Ok(committed) => {
-                    self.live.lock().published();
+                    self.live.lock().mark_published();
                     if is_revived {
-                        // The kernel does not expect this name, because no process created it.
+                        // Notify the kernel, which does not expect this name because no process created it.
                         self.shared.drive.subscribers().notify(&committed.changes);
                     }
                     return Ok(true);
                 }
                 // Another commit took the name first, or the rules hide the node that has it.
-                Err(error) if error.kind() == ErrorKind::Exists && is_revived => refused += 1,
-                // The file was removed after the check at the start. Only a removal by the server is undone.
+                Err(error) if error.kind() == ErrorKind::Exists && is_revived => name_conflicts += 1,
+                // The file was removed after the initial check. If the server removed it, the next attempt
+                // revives it. A local removal is final.
                 Err(error) if error.kind() == ErrorKind::NotFound => {
                     if self.is_removed()? {
                         return Ok(false);
@@ -305,7 +319,7 @@ impl WorkingFile {
     }
 
     /// Merges the frozen changes back into the uncommitted ones.
-    fn undo(&self) {
+    fn unfreeze(&self) {
         let mut data = self.data.lock();
         if let Some(frozen) = data.frozen.take() {
             data.live.underlay(&frozen);
@@ -316,12 +330,12 @@ impl WorkingFile {
     fn set_base(&self, snapshot: &Snapshot, manifest: Manifest) -> bool {
         let manifest = Arc::new(manifest);
         let mut data = self.data.lock();
-        let more = data.generation != snapshot.generation;
+        let has_newer_changes = data.generation != snapshot.generation;
         data.limit = snapshot.size.min(data.min_size);
         data.set_manifest(manifest.clone().into());
         data.frozen = None;
-        data.staged_since = 0;
-        if more {
+        data.staged_since_recount = 0;
+        if has_newer_changes {
             let size = data.size;
             data.hole_bytes = data.holes_in(0, size);
             return true;
@@ -334,7 +348,7 @@ impl WorkingFile {
         if let Some(stream) = &mut data.stream {
             stream.dirty = false;
             let start = snapshot.size - last.map_or(0, |extent| extent.len_bytes);
-            if start >= stream.start() && snapshot.size - start <= KEPT_MAX_BYTES {
+            if start >= stream.start() && snapshot.size - start <= MAX_RETAINED_TAIL_BYTES {
                 stream.trim(start);
             } else {
                 data.stream = None;
@@ -343,25 +357,26 @@ impl WorkingFile {
         false
     }
 
-    /// Continues from the version that was committed.
-    fn note_commit(&self, snapshot: Snapshot, manifest: Manifest, head: Head) {
-        let more = self.set_base(&snapshot, manifest);
+    /// Rebases the file on the newly committed version.
+    fn finish_commit(&self, snapshot: Snapshot, manifest: Manifest, root: ManifestRoot) {
+        let has_newer_changes = self.set_base(&snapshot, manifest);
         let mut data = self.data.lock();
-        data.committed = snapshot.generation;
-        data.head = head;
+        data.committed_generation = snapshot.generation;
+        data.root = root;
         if data.is_clean() {
             data.lease = None;
         }
-        let more = more || !data.is_clean();
-        self.live.lock().committed(data.size - data.hole_bytes, more);
-        // If another door has already published a newer version, the next look at the catalog finds it.
+        let has_newer_changes = has_newer_changes || !data.is_clean();
+        self.live.lock().record_commit(data.size - data.hole_bytes, has_newer_changes);
+        // Another frontend may already have published a newer version, so recheck the catalog on the next
+        // access.
         self.stale.store(true, Ordering::Release);
     }
 }
 
 /// The stored changes of a file that could not be published.
 pub(super) struct StoredChanges {
-    pub(super) head: Head,
+    pub(super) root: ManifestRoot,
     pub(super) mtime: Timestamp,
     /// Protects the chunks until a node refers to them.
     _lease: Arc<Lease>,

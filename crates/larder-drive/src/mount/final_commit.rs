@@ -1,13 +1,12 @@
-//! Unsaved → a separate file: the last commit of a mount, which must not lose changes because other content
-//! cannot be read.
+//! The final commit before unmounting, which must not lose changes just because other content is unreadable.
 //!
-//! To store a new byte in the middle of a chunk, the rest of the chunk is needed. If it is damaged, or is
-//! only on the server and cannot be fetched, the changes go into a separate file, with zeros for the missing
-//! content.
+//! Storing a write in the middle of a chunk requires the rest of that chunk. If the chunk is damaged or
+//! cannot be fetched from the server, the changes are saved in a separate file, with zeros in place of the
+//! missing content.
 
 use super::Mount;
-use super::data::lacks_content;
-use super::file::WorkingFile;
+use super::data::is_unreadable_content;
+use super::working_file::WorkingFile;
 use larder_core::{Error, ErrorKind, Result};
 use larder_store::Durability;
 
@@ -17,18 +16,20 @@ impl Mount {
     /// # Errors
     /// Returns the first error. The other files are published nevertheless. If changes had to go into a
     /// separate file, the error names that file.
-    pub fn save_last(&self) -> Result<()> {
-        self.publish_all(|file, why| if lacks_content(&why) { save_separately(file, why) } else { Err(why) })
+    pub fn final_sync(&self) -> Result<()> {
+        self.publish_all(|file, cause| {
+            if is_unreadable_content(&cause) { save_separately(file, cause) } else { Err(cause) }
+        })
     }
 }
 
 /// Stores the changes in a new file next to `file`. The returned error names that file.
-fn save_separately(file: &WorkingFile, why: Error) -> Result<()> {
-    let Some(kept) = file.salvage()? else { return Ok(()) };
-    let beside = match file.create_separate_file(&kept.head, kept.mtime, Durability::Process) {
-        Err(error) if error.kind() == ErrorKind::Exists => return Err(why),
-        beside => beside?.name,
+fn save_separately(file: &WorkingFile, cause: Error) -> Result<()> {
+    let Some(salvaged) = file.salvage()? else { return Ok(()) };
+    let name = match file.create_separate_file(&salvaged.root, salvaged.mtime, Durability::Process) {
+        Err(error) if error.kind() == ErrorKind::Exists => return Err(cause),
+        name => name?.name,
     };
-    let what = format!("changes were saved in \"{beside}\", with zeros for content that could not be read");
-    Err(Error::new(why.kind(), what).with_source(why))
+    let message = format!("changes were saved in \"{name}\", with zeros for content that could not be read");
+    Err(Error::new(cause.kind(), message).with_source(cause))
 }

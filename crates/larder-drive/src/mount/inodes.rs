@@ -1,14 +1,15 @@
-//! Replaced files: the inode numbers of a kernel mount. `id_blocks` gives each node a number, which it has
-//! until its content is replaced while it is open.
+//! The inode numbers of a kernel mount. A node keeps the number from `id_blocks` until its content is
+//! replaced while it is open.
 //!
-//! The kernel ties cached pages, size and memory mappings to an inode, and a process must keep the content
-//! that it opened. So content that another door puts in its place gets a new number, as if a new file had
-//! been renamed over the old one. The old number stays with the old content until the kernel forgets it.
+//! The kernel associates cached pages, size and memory mappings with an inode, and a process must keep seeing
+//! the content that it opened. Content written by another frontend therefore gets a new inode number, as if a
+//! new file had been renamed over the old file. The old number refers to the old content until the kernel
+//! forgets it.
 //!
-//! See `docs/decisions/0040-replaced-content-gets-another-inode.md`.
+//! See `docs/decisions/0040-new-inode-for-replaced-content.md`.
 
-use super::file::WorkingFile;
 use super::id_blocks::IdBlocks;
+use super::working_file::WorkingFile;
 use crate::Drive;
 use larder_core::{Node, NodeId, RANGE_BITS};
 use parking_lot::RwLock;
@@ -17,18 +18,19 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
-/// The numbers of new content. `id_blocks` uses none of them before a server itself has created 4 billion
-/// nodes. The first 16 million fit into 32 bits.
-const MADE: Range<u64> = 0xFF00_0000..1 << RANGE_BITS;
-/// The most nodes that have another number than at first, some 200 bytes each. Beyond that, the oldest get
-/// their first one back, and the kernel has to look them up again.
-const RENUMBERED_MAX: usize = 65_536;
+/// The inode numbers assigned to replacement content. The numbers from `id_blocks` do not reach this range
+/// until the server itself has created 4 billion nodes. The first 16 million numbers in the range fit in 32
+/// bits.
+const REPLACEMENT_RANGE: Range<u64> = 0xFF00_0000..1 << RANGE_BITS;
+/// Maximum number of renumbered nodes, at about 200 bytes each. Beyond this, the oldest revert to their
+/// original numbers, and the kernel has to look them up again.
+const MAX_RENUMBERED: usize = 65_536;
 
 /// The number of a file in a kernel mount: st_ino, and the node id of FUSE.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Inode(pub u64);
 
-/// The meaning of an [`Inode`].
+/// What an [`Inode`] refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InodeTarget {
     /// The current content of a node.
@@ -36,29 +38,29 @@ pub enum InodeTarget {
     /// Former content of a node.
     Replaced(NodeId),
     /// An unknown number.
-    Gone,
+    Unknown,
 }
 
 /// The inode numbers of a mount.
 #[derive(Default)]
 pub struct Inodes {
-    own: IdBlocks,
-    /// The number of nodes that have another number than at first. While it is 0, lookups need no lock.
+    id_blocks: IdBlocks,
+    /// Number of renumbered nodes. While it is 0, lookups skip the lock.
     renumbered: AtomicUsize,
     state: RwLock<InodeMaps>,
 }
 
 #[derive(Default)]
 struct InodeMaps {
-    made: u64,
+    allocated_count: u64,
     current: HashMap<NodeId, Inode>,
     /// The reverse of `current`, with the oldest number first.
     nodes: BTreeMap<Inode, NodeId>,
     replaced: HashMap<Inode, ReplacedContent>,
     /// The keys of `replaced`, by node.
-    olds: HashMap<NodeId, Vec<Inode>>,
+    replaced_by_node: HashMap<NodeId, Vec<Inode>>,
     /// Nodes whose names the kernel has to look up again.
-    moved: HashSet<NodeId>,
+    needs_lookup: HashSet<NodeId>,
 }
 
 /// Content that was replaced while it was open.
@@ -71,34 +73,34 @@ struct ReplacedContent {
     /// True once the kernel has forgotten the inode.
     forgotten: bool,
     /// True if the content was open for writing, so that `node` may be outdated.
-    written: bool,
+    was_writable: bool,
 }
 
 impl Inodes {
-    /// Creates the numbers for a mount of `drive`.
+    /// Creates the inode number table for a mount of `drive`.
     pub(super) fn new(drive: &Arc<Drive>) -> Self {
-        Self { own: IdBlocks::read(drive), ..Self::default() }
+        Self { id_blocks: IdBlocks::load(drive), ..Self::default() }
     }
 
     /// Returns the number of a node's current content.
     pub fn current(&self, id: NodeId) -> Inode {
-        let own = Inode(self.own.number(id));
+        let original = Inode(self.id_blocks.number(id));
         if self.renumbered.load(Ordering::Acquire) == 0 {
-            return own;
+            return original;
         }
-        self.state.read().current.get(&id).copied().unwrap_or(own)
+        self.state.read().current.get(&id).copied().unwrap_or(original)
     }
 
-    /// Returns the folder with this number. Folders always keep theirs.
+    /// Returns the folder with this inode number. Folders are never renumbered.
     pub fn folder(&self, inode: Inode) -> NodeId {
-        self.own.id(inode.0)
+        self.id_blocks.id(inode.0)
     }
 
-    /// Returns the meaning of `inode`.
+    /// Returns what `inode` refers to.
     pub fn find(&self, inode: Inode) -> InodeTarget {
-        let id = self.own.id(inode.0);
-        let is_own = !MADE.contains(&inode.0);
-        if is_own && self.renumbered.load(Ordering::Acquire) == 0 {
+        let id = self.id_blocks.id(inode.0);
+        let is_original = !REPLACEMENT_RANGE.contains(&inode.0);
+        if is_original && self.renumbered.load(Ordering::Acquire) == 0 {
             return InodeTarget::Current(id);
         }
         let state = self.state.read();
@@ -107,8 +109,8 @@ impl Inodes {
         }
         match state.replaced.get(&inode) {
             Some(replaced) => InodeTarget::Replaced(replaced.id),
-            None if is_own && !state.current.contains_key(&id) => InodeTarget::Current(id),
-            None => InodeTarget::Gone,
+            None if is_original && !state.current.contains_key(&id) => InodeTarget::Current(id),
+            None => InodeTarget::Unknown,
         }
     }
 
@@ -129,29 +131,29 @@ impl Inodes {
         if self.renumbered.load(Ordering::Acquire) == 0 {
             return HashSet::new();
         }
-        std::mem::take(&mut self.state.write().moved)
+        std::mem::take(&mut self.state.write().needs_lookup)
     }
 
-    /// Leaves the current number of the node to the content that `file` has open, and gives the node a new
-    /// one.
+    /// Gives the node a new inode number, leaving the old number to the content that `file` has open.
     pub(super) fn replace(&self, file: &Arc<WorkingFile>) {
         let id = file.id;
         let node = file.replaced_node();
-        let written = !file.is_only_read();
-        let own = Inode(self.own.number(id));
+        let was_writable = !file.is_read_only();
+        let original = Inode(self.id_blocks.number(id));
         let mut state = self.state.write();
-        let old = state.current.get(&id).copied().unwrap_or(own);
-        let replaced = ReplacedContent { id, file: Arc::downgrade(file), node, forgotten: false, written };
+        let old = state.current.get(&id).copied().unwrap_or(original);
+        let replaced =
+            ReplacedContent { id, file: Arc::downgrade(file), node, forgotten: false, was_writable };
         state.replaced.insert(old, replaced);
-        state.olds.entry(id).or_default().push(old);
-        let new = Inode(MADE.start + state.made);
-        state.made += 1;
-        if let Some(before) = state.current.insert(id, new) {
-            state.nodes.remove(&before);
+        state.replaced_by_node.entry(id).or_default().push(old);
+        let new = Inode(REPLACEMENT_RANGE.start + state.allocated_count);
+        state.allocated_count += 1;
+        if let Some(previous) = state.current.insert(id, new) {
+            state.nodes.remove(&previous);
         }
         state.nodes.insert(new, id);
-        state.moved.insert(id);
-        state.bound(|id| Inode(self.own.number(id)));
+        state.needs_lookup.insert(id);
+        state.enforce_limit(|id| Inode(self.id_blocks.number(id)));
         self.renumbered.store(state.current.len(), Ordering::Release);
     }
 
@@ -164,54 +166,55 @@ impl Inodes {
 
     /// Returns true if the content was open for writing when it was replaced.
     pub(super) fn was_writable(&self, inode: Inode) -> bool {
-        self.state.read().replaced.get(&inode).is_some_and(|replaced| replaced.written)
+        self.state.read().replaced.get(&inode).is_some_and(|replaced| replaced.was_writable)
     }
 
     /// Registers `file`, which has opened the replaced content again, for later opens of `inode`.
-    pub(super) fn reopened(&self, inode: Inode, file: &Arc<WorkingFile>) {
+    pub(super) fn set_reopened(&self, inode: Inode, file: &Arc<WorkingFile>) {
         if let Some(replaced) = self.state.write().replaced.get_mut(&inode) {
             replaced.file = Arc::downgrade(file);
         }
     }
 
     /// Drops replaced content of `id` that is not needed any more. Call it after a handle was closed.
-    pub(super) fn closed(&self, id: NodeId) {
+    pub(super) fn on_close(&self, id: NodeId) {
         if self.renumbered.load(Ordering::Acquire) == 0 {
             return;
         }
         let mut state = self.state.write();
-        let own = state.olds.get(&id).cloned().unwrap_or_default();
-        own.into_iter().for_each(|inode| state.sweep(inode));
+        let inodes = state.replaced_by_node.get(&id).cloned().unwrap_or_default();
+        inodes.into_iter().for_each(|inode| state.sweep(inode));
     }
 }
 
 impl InodeMaps {
     /// Drops replaced content that is neither open nor known to the kernel.
     fn sweep(&mut self, inode: Inode) {
-        let is_over = |replaced: &ReplacedContent| replaced.forgotten && replaced.file.strong_count() == 0;
-        if !self.replaced.get(&inode).is_some_and(is_over) {
+        let is_unused = |replaced: &ReplacedContent| replaced.forgotten && replaced.file.strong_count() == 0;
+        if !self.replaced.get(&inode).is_some_and(is_unused) {
             return;
         }
         let id = self.replaced.remove(&inode).map(|replaced| replaced.id);
-        if let Some((id, olds)) = id.and_then(|id| Some((id, self.olds.get_mut(&id)?))) {
-            olds.retain(|old| *old != inode);
-            if olds.is_empty() {
-                self.olds.remove(&id);
+        if let Some((id, inodes)) = id.and_then(|id| Some((id, self.replaced_by_node.get_mut(&id)?))) {
+            inodes.retain(|old| *old != inode);
+            if inodes.is_empty() {
+                self.replaced_by_node.remove(&id);
             }
         }
     }
 
-    /// Gives the oldest nodes their `own` number back while too many have another one. Skips nodes whose own
-    /// number still stands for replaced content; the kernel bounds how many those are.
-    fn bound(&mut self, own: impl Fn(NodeId) -> Inode) {
-        while self.current.len() > RENUMBERED_MAX {
-            let free = |(_, id): &(&Inode, &NodeId)| !self.replaced.contains_key(&own(**id));
-            let Some((inode, id)) = self.nodes.iter().find(free).map(|(inode, id)| (*inode, *id)) else {
+    /// Reverts the oldest renumbered nodes to their `original` numbers until the limit is met. Skips nodes
+    /// whose original number still refers to replaced content. The kernel bounds how many of those exist.
+    fn enforce_limit(&mut self, original: impl Fn(NodeId) -> Inode) {
+        while self.current.len() > MAX_RENUMBERED {
+            let can_revert = |(_, id): &(&Inode, &NodeId)| !self.replaced.contains_key(&original(**id));
+            let Some((inode, id)) = self.nodes.iter().find(can_revert).map(|(inode, id)| (*inode, *id))
+            else {
                 return;
             };
             self.nodes.remove(&inode);
             self.current.remove(&id);
-            self.moved.insert(id);
+            self.needs_lookup.insert(id);
         }
     }
 }

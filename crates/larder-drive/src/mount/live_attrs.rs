@@ -1,13 +1,13 @@
-//! Unpublished changes: the attributes of an open file that are not committed yet, or never will be because
-//! it has lost its last name. `show` replaces the attributes in the catalog with them, for stat(2).
+//! The in-memory attributes of an open file that are not committed yet, or never will be because the file is
+//! unlinked. The `overlay` method applies them on top of the catalog's attributes for stat(2).
 
-use larder_core::{Error, ErrorKind, Head, Node, NodeContent, NodeId, Result, Timestamp};
+use larder_core::{Error, ErrorKind, ManifestRoot, Node, NodeContent, NodeId, Result, Timestamp};
 use larder_store::Catalog;
-use larder_store::catalog::{Attrs, XATTR_MAX_BYTES, XATTR_NAME_MAX_BYTES, XattrMode};
+use larder_store::catalog::{Attrs, MAX_XATTR_BYTES, MAX_XATTR_NAME_BYTES, XattrMode};
 use std::collections::BTreeMap;
 
 /// The live attributes of an open file.
-pub(super) struct Live {
+pub(super) struct LiveAttrs {
     /// The node as last read from the catalog. Shown once the catalog has deleted it.
     node: Node,
     /// True if the content or its times are uncommitted.
@@ -15,40 +15,40 @@ pub(super) struct Live {
     size_bytes: u64,
     allocated_bytes: u64,
     mtime: Timestamp,
-    /// The mtime that another door has set since the last change here, or is about to set.
-    mtime_elsewhere: Option<Timestamp>,
+    /// The mtime that another frontend has set, or is about to set, since the last local change.
+    external_mtime: Option<Timestamp>,
     ctime: Timestamp,
-    /// The attributes that the first commit of a new file will store; `None` if attributes are committed at
-    /// once.
-    held: Option<Attrs>,
+    /// Attributes deferred to a new file's first commit. `None` if attribute changes are committed
+    /// immediately.
+    deferred: Option<Attrs>,
     /// The extended attributes once the file has lost its last name.
     pub xattrs: UnlinkedXattrs,
 }
 
-impl Live {
+impl LiveAttrs {
     pub fn new(node: Node) -> Self {
         Self {
             dirty: false,
             size_bytes: node.size_bytes(),
-            allocated_bytes: node.head().map_or(0, |head| head.allocated_bytes),
+            allocated_bytes: node.manifest_root().map_or(0, |root| root.allocated_bytes),
             mtime: node.mtime,
-            mtime_elsewhere: None,
+            external_mtime: None,
             ctime: node.ctime,
-            held: None,
+            deferred: None,
             xattrs: UnlinkedXattrs::default(),
             node,
         }
     }
 
-    /// Adopts a version that another door published.
-    pub fn follow(&mut self, node: Node) {
+    /// Switches to a version that another frontend published.
+    pub fn reset_to(&mut self, node: Node) {
         let xattrs = std::mem::take(&mut self.xattrs);
-        *self = Live { xattrs, ..Live::new(node) };
+        *self = LiveAttrs { xattrs, ..LiveAttrs::new(node) };
     }
 
-    /// Registers that this mount has just created the file. No other door sees it before its first commit.
-    pub fn created(&mut self) {
-        self.held = Some(Attrs::default());
+    /// Marks the file as newly created by this mount. Other frontends cannot see it before its first commit.
+    pub fn mark_created(&mut self) {
+        self.deferred = Some(Attrs::default());
     }
 
     /// Returns true if the file was a draft when this mount last read or published it.
@@ -56,63 +56,63 @@ impl Live {
         self.node.draft
     }
 
-    /// Returns true if the attributes of this file wait for its first commit.
+    /// Returns true if the file is new, so that its attributes are deferred to its first commit.
     pub fn is_new(&self) -> bool {
-        self.held.is_some()
+        self.deferred.is_some()
     }
 
-    /// Leaves attributes of a new file to its first commit. Returns false if they do not wait for it.
-    pub fn hold(&mut self, attrs: &Attrs, now: Timestamp) -> bool {
-        let Some(held) = &mut self.held else { return false };
-        held.add(attrs);
-        self.set(attrs, now);
+    /// Defers a new file's attributes to its first commit. Returns false if the file is not new.
+    pub fn defer(&mut self, attrs: &Attrs, now: Timestamp) -> bool {
+        let Some(deferred) = &mut self.deferred else { return false };
+        deferred.merge(attrs);
+        self.record_attrs(attrs, now);
         true
     }
 
     /// Returns the attributes that the next commit has to store; `None` if there are none.
-    pub fn held(&self) -> Option<Attrs> {
-        self.held.filter(|held| *held != Attrs::default())
+    pub fn deferred(&self) -> Option<Attrs> {
+        self.deferred.filter(|deferred| *deferred != Attrs::default())
     }
 
-    /// Registers a commit of the attributes that [`Live::held`] returned.
-    pub fn published(&mut self) {
-        if let Some(held) = self.held.take() {
-            held.set_on(&mut self.node);
+    /// Registers a commit of the attributes that [`LiveAttrs::deferred`] returned.
+    pub fn mark_published(&mut self) {
+        if let Some(deferred) = self.deferred.take() {
+            deferred.apply_to(&mut self.node);
         }
     }
 
     /// Registers a change of the content.
-    pub fn wrote(&mut self, size_bytes: u64, allocated_bytes: u64, now: Timestamp) {
+    pub fn record_write(&mut self, size_bytes: u64, allocated_bytes: u64, now: Timestamp) {
         (self.size_bytes, self.allocated_bytes) = (size_bytes, allocated_bytes);
         (self.mtime, self.ctime) = (now, now);
-        self.mtime_elsewhere = None;
+        self.external_mtime = None;
         self.dirty = true;
     }
 
     /// Registers attributes that were just committed, so that the commit of the content does not undo them.
-    pub fn set(&mut self, attrs: &Attrs, now: Timestamp) {
+    pub fn record_attrs(&mut self, attrs: &Attrs, now: Timestamp) {
         if let Some(mtime) = attrs.mtime {
             self.mtime = mtime;
-            self.mtime_elsewhere = None;
+            self.external_mtime = None;
         }
         self.ctime = now;
     }
 
     /// Changes the attributes of a node that the catalog has deleted.
-    pub fn set_forgotten(&mut self, attrs: &Attrs, now: Timestamp) -> Node {
-        self.set(attrs, now);
-        attrs.set_on(&mut self.node);
+    pub fn set_unlinked_attrs(&mut self, attrs: &Attrs, now: Timestamp) -> Node {
+        self.record_attrs(attrs, now);
+        attrs.apply_to(&mut self.node);
         self.node.ctime = now;
-        self.forgotten()
+        self.unlinked_node()
     }
 
     /// Returns the node after the catalog has deleted it.
-    pub fn forgotten(&self) -> Node {
+    pub fn unlinked_node(&self) -> Node {
         let mut node = self.node.clone();
-        self.show_held(&mut node);
+        self.overlay_deferred(&mut node);
         node.ctime = node.ctime.max(self.ctime);
         node.nlink = 0;
-        self.show_content(&mut node);
+        self.overlay_content(&mut node);
         node
     }
 
@@ -122,11 +122,12 @@ impl Live {
     /// Same as [`UnlinkedXattrs::set`].
     pub fn set_xattr(&mut self, xattr: Xattr<'_>, now: Timestamp) -> Result<()> {
         self.xattrs.set(xattr)?;
-        self.set_forgotten(&Attrs::default(), now);
+        self.set_unlinked_attrs(&Attrs::default(), now);
         Ok(())
     }
 
-    /// Stores `node`, which is about to lose a name, with its extended attributes if it is the last one.
+    /// Keeps a copy of `node`, which is about to lose a name. If that is its last name, `xattrs` holds its
+    /// extended attributes.
     pub fn store_unlinked(&mut self, node: Node, xattrs: UnlinkedXattrs) {
         (self.node, self.xattrs) = (node, xattrs);
     }
@@ -136,60 +137,63 @@ impl Live {
         self.mtime
     }
 
-    /// Returns the ctime of a node with uncommitted changes. `stored` is its ctime in the catalog. If another
-    /// door has changed the node since the last change here, the result is a nanosecond later than `stored`,
-    /// so that the other door notices the commit.
+    /// Returns the ctime of a node with uncommitted changes, given its ctime in the catalog. If another
+    /// frontend changed the node after the last local change, the result is one nanosecond later than
+    /// `stored`, so that the other frontend notices the commit.
     pub fn ctime_after(&self, stored: Timestamp) -> Timestamp {
         if stored > self.ctime { Timestamp(stored.0.saturating_add(1)) } else { self.ctime }
     }
 
-    /// Returns the modification time that a commit must leave, if the catalog has it by then.
-    pub fn mtime_elsewhere(&self) -> Option<Timestamp> {
-        self.mtime_elsewhere
+    /// Returns the mtime that another frontend has set or is about to set. A commit must preserve it if the
+    /// catalog contains it by the time of the commit.
+    pub fn external_mtime(&self) -> Option<Timestamp> {
+        self.external_mtime
     }
 
-    /// Registers a commit of content and times. `more` is true if there are newer changes.
-    pub fn committed(&mut self, allocated_bytes: u64, more: bool) {
+    /// Registers a commit of content and times. If `has_newer_changes` is true, the file was written to
+    /// during the commit and stays dirty.
+    pub fn record_commit(&mut self, allocated_bytes: u64, has_newer_changes: bool) {
         self.allocated_bytes = allocated_bytes;
-        self.dirty = more;
+        self.dirty = has_newer_changes;
         self.node.draft = false;
     }
 
     /// Sets the attributes of `node` to those that stat(2) shows.
-    pub fn show(&self, node: &mut Node) {
+    pub fn overlay(&self, node: &mut Node) {
         if self.dirty || self.is_new() {
             node.ctime = self.ctime_after(node.ctime);
         }
-        self.show_held(node);
+        self.overlay_deferred(node);
         if self.dirty {
-            self.show_content(node);
+            self.overlay_content(node);
         }
     }
 
-    fn show_held(&self, node: &mut Node) {
-        if let Some(held) = &self.held {
-            held.set_on(node);
+    fn overlay_deferred(&self, node: &mut Node) {
+        if let Some(deferred) = &self.deferred {
+            deferred.apply_to(node);
         }
     }
 
-    fn show_content(&self, node: &mut Node) {
+    fn overlay_content(&self, node: &mut Node) {
         let size_bytes = self.size_bytes;
         let allocated_bytes = self.allocated_bytes;
-        node.content = NodeContent::File(Head { size_bytes, allocated_bytes, depth: 0, extents: Vec::new() });
-        if self.mtime_elsewhere != Some(node.mtime) {
+        node.content =
+            NodeContent::File(ManifestRoot { size_bytes, allocated_bytes, depth: 0, extents: Vec::new() });
+        if self.external_mtime != Some(node.mtime) {
             node.mtime = self.mtime;
         }
     }
 
-    /// Registers that another door is about to set attributes. Its time replaces that of earlier writes
-    /// here.
-    pub fn set_elsewhere(&mut self, attrs: &Attrs) {
-        self.mtime_elsewhere = attrs.mtime.or(self.mtime_elsewhere);
+    /// Records that another frontend is about to set attributes. Its mtime overrides the mtime of earlier
+    /// local writes.
+    pub fn expect_external_attrs(&mut self, attrs: &Attrs) {
+        self.external_mtime = attrs.mtime.or(self.external_mtime);
     }
 }
 
-/// The most bytes of names and values that a file without a name may have.
-const UNLINKED_MAX_BYTES: usize = 1 << 20;
+/// Maximum total size of the extended attribute names and values of an unlinked file.
+const MAX_UNLINKED_XATTR_BYTES: usize = 1 << 20;
 
 /// An extended attribute to set or to remove.
 pub struct Xattr<'a> {
@@ -202,7 +206,7 @@ pub struct Xattr<'a> {
 }
 
 impl<'a> Xattr<'a> {
-    /// Returns an attribute that is created or replaced.
+    /// Describes an attribute to set, whether or not it already exists.
     pub fn new(name: &'a [u8], value: &[u8]) -> Self {
         Self { name, value: Some(value.to_vec()), mode: XattrMode::Any }
     }
@@ -235,28 +239,29 @@ impl UnlinkedXattrs {
     /// Sets or removes an attribute.
     ///
     /// # Errors
-    /// `Exists` or `NotFound` as the mode demands; `Invalid` for a name or value that is too long; `NoSpace`
-    /// beyond [`UNLINKED_MAX_BYTES`].
+    /// `Exists` or `NotFound` if the attribute's presence does not match the mode; `Invalid` for a name or
+    /// value that is too long; `NoSpace` if the total size would exceed [`MAX_UNLINKED_XATTR_BYTES`].
     pub fn set(&mut self, Xattr { name, value, mode }: Xattr<'_>) -> Result<()> {
-        let is_there = self.0.contains_key(name);
+        let exists = self.0.contains_key(name);
         let Some(value) = value else {
             return self.0.remove(name).map(drop).ok_or_else(|| not_found(name));
         };
-        if is_there && mode == XattrMode::Create {
-            let what = format!("attribute {} already exists", String::from_utf8_lossy(name));
-            return Err(Error::exists(what));
+        if exists && mode == XattrMode::Create {
+            let message = format!("attribute {} already exists", String::from_utf8_lossy(name));
+            return Err(Error::exists(message));
         }
-        if !is_there && mode == XattrMode::Replace {
+        if !exists && mode == XattrMode::Replace {
             return Err(not_found(name));
         }
-        if name.len() > XATTR_NAME_MAX_BYTES || value.len() > XATTR_MAX_BYTES {
-            return Err(Error::invalid("name or value of an attribute is too long"));
+        if name.len() > MAX_XATTR_NAME_BYTES || value.len() > MAX_XATTR_BYTES {
+            return Err(Error::invalid("the attribute name or value is too long"));
         }
-        let others = self.0.iter().filter(|(kept, _)| *kept != name);
+        let others = self.0.iter().filter(|(other, _)| *other != name);
         let bytes: usize = others.map(|(name, value)| name.len() + value.len()).sum();
-        if bytes + name.len() + value.len() > UNLINKED_MAX_BYTES {
-            let what = format!("attributes of a removed file take more than {UNLINKED_MAX_BYTES} bytes");
-            return Err(Error::new(ErrorKind::NoSpace, what));
+        if bytes + name.len() + value.len() > MAX_UNLINKED_XATTR_BYTES {
+            let message =
+                format!("the attributes of a removed file are limited to {MAX_UNLINKED_XATTR_BYTES} bytes");
+            return Err(Error::new(ErrorKind::NoSpace, message));
         }
         self.0.insert(name.to_vec(), value);
         Ok(())

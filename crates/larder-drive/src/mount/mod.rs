@@ -1,24 +1,23 @@
-//! The mount, which takes changes from *unpublished* to *open*. It is the live view of a drive for the
-//! kernel, with the unpublished changes of its open files.
+//! The live view of a drive for a kernel mount, which includes the unpublished changes of open files.
 //!
-//! Within a mount, POSIX semantics hold. Every handle of a file sees every write at once, and a file that is
-//! removed while it is open lives until its last handle is closed. All other doors see whole committed
-//! versions. This view publishes a version at fsync(2) and close(2) ([`Mount::fsync`], [`Mount::flush`],
-//! [`Mount::release`]).
+//! Within a mount, POSIX semantics apply. Every handle sees every write immediately, and an unlinked file
+//! stays usable until its last handle is closed. Other frontends see only complete, committed versions. A new
+//! version is published on fsync(2) and close(2) ([`Mount::fsync`], [`Mount::flush`], [`Mount::release`]).
 //!
-//! Another door may replace a file that is open here. Existing handles keep the content that they opened; the
-//! next open gets the new content, under another [`Inode`]. If the file is open for writing here, the other
-//! door is refused, because [`crate::FilesInUse`] lists such files. A device learns of a replacement at the
-//! server only afterwards. Its writers then keep the old content, and their later changes are published in a
-//! separate file next to the original. Changes that were made before, but not published, are committed
-//! together with the version that they are based on, and the server answers with a conflict.
+//! Another frontend may replace a file that is open for reading. Existing handles keep the content that they
+//! opened, and the next open gets the new content under a new [`Inode`]. Replacing a file that is open for
+//! writing is rejected (see [`crate::FilesInUse`]).
 //!
-//! The kernel does permission checks (`default_permissions`), path lookups, locks and the page cache. The
-//! adapter removes set-id bits on a write by any user but root, as inode(7) demands (FUSE_HANDLE_KILLPRIV_V2
-//! and FUSE_WRITE_KILL_SUIDGID; [`Mount::set_attrs`] with the new mode).
+//! A device only learns of a replacement on the server after the fact. Its writers then keep the old content,
+//! and their later changes are published as a separate file next to the original. Unpublished changes made
+//! before that point are committed with their base version, and the server responds with a conflict.
 //!
-//! Bounds: 80 MiB of memory for the written bytes of all files ([`MEMORY_MAX_BYTES`]). Beyond that, and for
-//! random writes, each open file has a sparse staging file on the disk of the store.
+//! The kernel handles permission checks (`default_permissions`), path resolution, locks and the page cache.
+//! The FUSE adapter clears set-id bits when a non-root user writes, as inode(7) requires, by calling
+//! [`Mount::set_attrs`] with the new mode (see `FUSE_HANDLE_KILLPRIV_V2` and `FUSE_WRITE_KILL_SUIDGID`).
+//!
+//! Written data may use up to 80 MiB of memory across all files ([`MAX_MEMORY_BYTES`]). Beyond that, and for
+//! random writes, each open file uses a sparse staging file on the store's disk.
 //!
 //! See `docs/design/mounts.md` and `docs/design/sync.md`.
 
@@ -26,12 +25,11 @@ mod attributes;
 mod budget;
 mod commit;
 mod data;
-mod file;
 mod files;
 mod final_commit;
 mod id_blocks;
 mod inodes;
-mod live;
+mod live_attrs;
 mod names;
 mod open_manifests;
 mod read;
@@ -42,37 +40,38 @@ mod staging;
 mod stream;
 mod table;
 mod worker;
+mod working_file;
 
-use crate::drive::unnamed_file;
+use crate::drive::temp_file;
 use crate::{CommitEvent, Drive, Subscription, Usage, Worker};
 use budget::Budget;
-use file::{CutJob, SharedMountState, WorkingFile};
 pub use inodes::{Inode, InodeTarget, Inodes};
 use larder_core::Result;
 use larder_store::CatalogChange;
 use larder_store::catalog::Attrs;
-pub use live::Xattr;
+pub use live_attrs::Xattr;
 pub use read::{PartialRead, StartedRead};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use table::OpenFileTable;
 use worker::Queue;
+use working_file::{ChunkJob, SharedMountState, WorkingFile};
 
-/// The memory limit for written bytes, for all files together.
-pub const MEMORY_MAX_BYTES: usize = 80 << 20;
+/// The memory limit for buffered writes, across all files.
+pub const MAX_MEMORY_BYTES: usize = 80 << 20;
 
-/// An open file, as the kernel refers to it.
+/// A handle to an open file, as passed to the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Handle(pub u64);
 
 impl Handle {
-    /// Returns the place `offset` bytes after the start of the file.
+    /// Returns the position `offset` bytes into this file.
     pub fn at(self, offset: u64) -> FileOffset {
         FileOffset { handle: self, offset }
     }
 }
 
-/// A place in an open file.
+/// A position in an open file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileOffset {
     /// The open file.
@@ -94,7 +93,7 @@ pub struct OpenFlags {
 
 impl OpenFlags {
     /// Returns true if a handle with these flags changes the file.
-    fn change(self) -> bool {
+    fn is_modifying(self) -> bool {
         self.write || self.truncate
     }
 }
@@ -102,7 +101,7 @@ impl OpenFlags {
 /// The kind of node that [`Mount::make`] creates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MakeKind {
-    /// An empty file, visible to all doors at once. Source: mknod(2).
+    /// An empty file that is immediately visible to all frontends, as with mknod(2).
     File,
     /// A folder.
     Folder,
@@ -112,9 +111,9 @@ pub enum MakeKind {
     Fifo,
     /// A socket.
     Socket,
-    /// A character device of this number.
+    /// A character device with this device number.
     CharDevice(u32),
-    /// A block device of this number.
+    /// A block device with this device number.
     BlockDevice(u32),
 }
 
@@ -142,10 +141,10 @@ pub enum RenameFlags {
     NoReplace,
     /// RENAME_EXCHANGE.
     Exchange,
-    /// RENAME_WHITEOUT: a character device with the number 0 takes the old name. With it, overlayfs marks a
-    /// file of a lower layer as deleted.
+    /// `RENAME_WHITEOUT`: leaves a character device with device number 0 at the old name. overlayfs uses this
+    /// to mark a lower-layer file as deleted.
     Whiteout {
-        /// False with RENAME_NOREPLACE.
+        /// Whether an existing target is replaced. False if `RENAME_NOREPLACE` is also set.
         replace: bool,
     },
 }
@@ -160,12 +159,12 @@ impl RenameFlags {
 /// Modes of fallocate(2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Allocate {
-    /// The file reaches at least to the end of the range, and holes in the range count as allocated. If they
-    /// fit on the disk, they are not reserved there: others may use the space first.
+    /// Extends the file to at least the end of the range, and counts holes in the range as allocated. The
+    /// space must be available, but is not reserved on disk, so other writers may use it first.
     Extend,
-    /// FALLOC_FL_KEEP_SIZE: the same, but the file does not grow.
+    /// `FALLOC_FL_KEEP_SIZE`: like `Extend`, but does not change the file size.
     KeepSize,
-    /// FALLOC_FL_PUNCH_HOLE: the range becomes a hole; the size stays.
+    /// `FALLOC_FL_PUNCH_HOLE`: the range becomes a hole, and the file size does not change.
     PunchHole,
     /// FALLOC_FL_ZERO_RANGE: the range reads as zeros, and counts as allocated.
     ZeroRange {
@@ -183,29 +182,29 @@ pub enum Seek {
     Hole,
 }
 
-/// The live view of a drive, for its kernel mount. A drive has one at a time.
+/// The live view of a drive that backs a kernel mount. A drive has one such view at a time.
 ///
 /// # Examples
 /// ```rust
 /// # use larder_core::{DrivePath, Name, NodeId};
-/// # use larder_drive::{Actor, Clock, Door, Drive, DriveParts, DriveSettings, OpenFlags};
+/// # use larder_drive::{Actor, Clock, Frontend, Drive, DriveDeps, DriveSettings, OpenFlags};
 /// # use larder_store::KvCatalog;
 /// # use larder_store::memory::{MemoryChunks, MemoryKv};
 /// # use std::sync::Arc;
 /// # let clock = Clock::system();
 /// # let catalog = Arc::new(KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0))?);
 /// # let random = |bytes: &mut [u8]| bytes.fill(7);
-/// # let parts = DriveParts { chunks: Arc::new(MemoryChunks::default()), catalog, clock, random };
+/// # let parts = DriveDeps { chunks: Arc::new(MemoryChunks::default()), catalog, clock, random };
 /// let drive = Drive::open(parts, DriveSettings::default())?;
 /// let mount = drive.mount();
-/// let actor = Actor::new(Door::Mount, 1000, 1000, "anna");
+/// let actor = Actor::new(Frontend::Mount, 1000, 1000, "anna");
 /// let flags = OpenFlags { read: true, write: true, truncate: false };
 /// let (_, handle) = mount.create(&actor, (NodeId::ROOT, Name::new("note")?), 0o644, flags)?;
 /// mount.write(handle, 0, b"milk")?;
 /// assert_eq!(mount.read(handle, 0, 100)?.concat(), b"milk");
 ///
 /// let path = DrivePath::parse("/note")?;
-/// assert!(drive.resolve(&path).is_err()); // other doors see the file once it is published
+/// assert!(drive.resolve(&path).is_err()); // hidden from other frontends until published
 /// mount.flush(handle)?;
 /// assert_eq!(drive.reader(&drive.resolve(&path)?)?.read(0, usize::MAX)?, "milk");
 /// mount.release(handle)?;
@@ -215,55 +214,57 @@ pub struct Mount {
     drive: Arc<Drive>,
     shared: Arc<SharedMountState>,
     table: Arc<OpenFileTable>,
-    _changes: Subscription,
-    _worker: Option<Worker<Queue<CutJob>>>,
+    _subscription: Subscription,
+    _worker: Option<Worker<Queue<ChunkJob>>>,
 }
 
 impl Drive {
     /// Creates a live view. Dropping it loses uncommitted changes: call [`Mount::sync_all`] first.
     pub fn mount(self: &Arc<Self>) -> Mount {
-        let (worker, queue) = Queue::start(WorkingFile::cut_on_worker);
+        let (worker, queue) = Queue::start(WorkingFile::chunk_on_worker);
         let table = Arc::new(OpenFileTable::new(self));
-        let marked = table.clone();
-        let mark = move |event: &CommitEvent<'_>| {
+        let commit_table = table.clone();
+        let mark_stale = move |event: &CommitEvent<'_>| {
             for change in event.changes {
                 if let CatalogChange::Content(id) | CatalogChange::Attrs(id) = change
-                    && let Some(file) = marked.find(*id)
+                    && let Some(file) = commit_table.find(*id)
                 {
                     file.stale.store(true, Ordering::Release);
                 }
             }
         };
-        let opened = table.clone();
+        let attrs_table = table.clone();
         let expect_attrs = move |id, attrs: &Attrs| {
-            if let Some(file) = opened.find(id) {
-                file.live.lock().set_elsewhere(attrs);
+            if let Some(file) = attrs_table.find(id) {
+                file.live.lock().expect_external_attrs(attrs);
             }
         };
-        let changes = self.subscribers().add(Box::new(mark), None, Some(Box::new(expect_attrs)));
-        let saving = Arc::downgrade(&table);
-        self.unsaved()
-            .add_retry(Box::new(move || saving.upgrade().inspect(|table| table.retry_unsaved()).is_some()));
-        let holding = Arc::downgrade(&table);
-        let forget_manifests = move || holding.upgrade().iter().for_each(|table| table.forget_manifests());
-        let place = unnamed_file::place(self.settings());
+        let subscription = self.subscribers().add(Box::new(mark_stale), None, Some(Box::new(expect_attrs)));
+        let retry_table = Arc::downgrade(&table);
+        self.unsaved().add_retry(Box::new(move || {
+            retry_table.upgrade().inspect(|table| table.retry_unsaved()).is_some()
+        }));
+        let manifest_table = Arc::downgrade(&table);
+        let evict_manifests =
+            move || manifest_table.upgrade().iter().for_each(|table| table.evict_manifests());
+        let staging_dir = temp_file::staging_dir(self.settings());
         let shared = Arc::new(SharedMountState {
             drive: self.clone(),
-            mount: changes.number,
+            mount: subscription.number,
             is_mirror: self.catalog().outbox().is_some(),
-            budget: Arc::new(Budget::new(MEMORY_MAX_BYTES)),
-            manifest_budget: Arc::new(Budget::new(self.settings().manifests_bytes)),
-            forget_manifests: Box::new(forget_manifests),
-            place,
+            budget: Arc::new(Budget::new(MAX_MEMORY_BYTES)),
+            manifest_budget: Arc::new(Budget::new(self.settings().manifest_memory_bytes)),
+            evict_manifests: Box::new(evict_manifests),
+            staging_dir,
             queue,
         });
-        Mount { drive: self.clone(), shared, table, _changes: changes, _worker: worker }
+        Mount { drive: self.clone(), shared, table, _subscription: subscription, _worker: worker }
     }
 }
 
 impl Mount {
-    /// Returns the number of this mount among all mounts of its drive, which an [`crate::Actor`] and an
-    /// [`CommitEvent`] carry. Never 0.
+    /// Returns the nonzero number that identifies this mount in an [`crate::Actor`] or a [`CommitEvent`]. It
+    /// is unique within the drive.
     pub fn number(&self) -> u64 {
         self.shared.mount
     }

@@ -1,6 +1,6 @@
-//! Start → open. Names in a mount: looking up, listing, creating, linking, renaming and removing.
+//! Namespace operations of a mount: lookup, list, create, link, rename and remove.
 
-use super::live::UnlinkedXattrs;
+use super::live_attrs::UnlinkedXattrs;
 use super::{MakeKind, Mount, NewMode, RenameFlags};
 use crate::drive::tree::is_concurrent_change;
 use crate::{Actor, acl, retry_on_conflict};
@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 /// The set-gid bit of a mode. Source: inode(7).
 const SET_GID: u16 = 0o2000;
 /// The longest target of a symlink, in bytes. Source: PATH_MAX of limits.h, without its NUL.
-const TARGET_MAX_BYTES: usize = 4095;
+const MAX_SYMLINK_TARGET_BYTES: usize = 4095;
 
 impl Mount {
     /// Returns the node that `name` in `parent` leads to, with the live size and times of an open file.
@@ -23,29 +23,29 @@ impl Mount {
         retry_on_conflict(is_concurrent_change, || self.try_lookup(parent, name))
     }
 
-    /// Looks up the name once. Fails with `Conflict` if its node is removed meanwhile: the name may lead to
-    /// another node by then.
+    /// Makes one lookup attempt. Fails with `Conflict` if the node is removed concurrently, because the name
+    /// may then refer to another node.
     fn try_lookup(&self, parent: NodeId, name: &Name) -> Result<Node> {
-        let closes = self.table.closes();
+        let close_count = self.table.close_count();
         let node = self.drive.catalog().lookup(parent, name)?;
         let live = match self.table.live_node(node.id) {
-            Ok(None) if self.table.was_closed(node.id, closes) => self.node(node.id).map(Some),
+            Ok(None) if self.table.was_closed(node.id, close_count) => self.node(node.id).map(Some),
             live => live,
         };
         match live {
             Ok(None) => Ok(node),
             Ok(Some(node)) if node.nlink > 0 => Ok(node),
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-            _ => Err(Error::new(ErrorKind::Conflict, format!("{name} was removed or replaced meanwhile"))),
+            _ => Err(Error::new(ErrorKind::Conflict, format!("{name} was removed or replaced concurrently"))),
         }
     }
 
-    /// Does the same as [`Mount::lookup`] without waiting for a server. Returns `None` if the name is unknown
-    /// here, or if a process has the file open.
-    pub fn lookup_here(&self, parent: NodeId, name: &Name) -> Option<Node> {
-        let closes = self.table.closes();
-        let node = self.drive.catalog().lookup_here(parent, name).ok()?;
-        let was_open = self.table.find(node.id).is_some() || self.table.was_closed(node.id, closes);
+    /// Like [`Mount::lookup`], but never waits for a server. Returns `None` if the name is not known locally
+    /// or the file is open.
+    pub fn lookup_local(&self, parent: NodeId, name: &Name) -> Option<Node> {
+        let close_count = self.table.close_count();
+        let node = self.drive.catalog().lookup_local(parent, name).ok()?;
+        let was_open = self.table.find(node.id).is_some() || self.table.was_closed(node.id, close_count);
         (!was_open).then_some(node)
     }
 
@@ -54,16 +54,16 @@ impl Mount {
     /// # Errors
     /// `NotFound`, `NotADirectory`.
     pub fn list(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
-        let closes = self.table.closes();
-        let mut listed = self.drive.catalog().list(folder, after, limit)?;
-        for entry in &mut listed {
+        let close_count = self.table.close_count();
+        let mut entries = self.drive.catalog().list(folder, after, limit)?;
+        for entry in &mut entries {
             let id = entry.node.id;
-            let was_open = self.table.find(id).is_some() || self.table.was_closed(id, closes);
+            let was_open = self.table.find(id).is_some() || self.table.was_closed(id, close_count);
             if was_open && let Ok(node) = self.lookup(folder, &entry.name) {
                 entry.node = node;
             }
         }
-        Ok(listed)
+        Ok(entries)
     }
 
     /// Returns the initial attributes of a new node. In a set-gid folder, it inherits the group; a new folder
@@ -76,14 +76,14 @@ impl Mount {
         mode: u16,
     ) -> Result<NewNode> {
         let parent = self.drive.catalog().node(parent)?;
-        let inherits = parent.is_folder() && parent.mode & SET_GID != 0;
-        let bit = if inherits && kind == NodeKind::Folder { SET_GID } else { 0 };
+        let inherits_group = parent.is_folder() && parent.mode & SET_GID != 0;
+        let set_gid_bit = if inherits_group && kind == NodeKind::Folder { SET_GID } else { 0 };
         Ok(NewNode {
             id: self.drive.catalog().new_id()?,
             kind,
-            mode: (mode & 0o7777) | bit,
+            mode: (mode & 0o7777) | set_gid_bit,
             uid: actor.uid,
-            gid: if inherits { parent.gid } else { actor.gid },
+            gid: if inherits_group { parent.gid } else { actor.gid },
             content: NodeContent::None,
             mtime: None,
             draft: false,
@@ -93,12 +93,12 @@ impl Mount {
     /// Creates a node without opening it.
     ///
     /// # Errors
-    /// `Exists`; `NotFound` or `NotADirectory` for the parent; `NameTooLong` for a symlink target that is
-    /// empty, is longer than 4095 bytes or contains NUL; `Locked`.
+    /// `Exists`; `NotFound` if the parent does not exist; `NotADirectory` if the parent is not a folder;
+    /// `NameTooLong` for a symlink target that is empty, is longer than 4095 bytes or contains NUL; `Locked`.
     pub fn make(
         &self,
         actor: &Actor,
-        at: Location,
+        location: Location,
         kind: MakeKind,
         mode: impl Into<NewMode>,
     ) -> Result<Node> {
@@ -106,9 +106,10 @@ impl Mount {
             MakeKind::File => (NodeKind::File, NodeContent::File(Default::default())),
             MakeKind::Folder => (NodeKind::Folder, NodeContent::None),
             MakeKind::Symlink(target) => {
-                if target.is_empty() || target.len() > TARGET_MAX_BYTES || target.contains(&0) {
-                    let what = format!("symlink target: expected 1 to {TARGET_MAX_BYTES} bytes without NUL");
-                    return Err(Error::new(ErrorKind::NameTooLong, what));
+                if target.is_empty() || target.len() > MAX_SYMLINK_TARGET_BYTES || target.contains(&0) {
+                    let message =
+                        format!("symlink target: expected 1 to {MAX_SYMLINK_TARGET_BYTES} bytes without NUL");
+                    return Err(Error::new(ErrorKind::NameTooLong, message));
                 }
                 (NodeKind::Symlink, NodeContent::Target(target))
             }
@@ -118,10 +119,10 @@ impl Mount {
             MakeKind::BlockDevice(number) => (NodeKind::BlockDevice, NodeContent::Device(number)),
         };
         let NewMode { mode, umask } = mode.into();
-        let mut new = NewNode { content, ..self.new_node(actor, at.0, kind, mode)? };
-        let ops = acl::creation(self.drive.catalog(), at, &mut new, umask)?;
+        let mut new_node = NewNode { content, ..self.new_node(actor, location.0, kind, mode)? };
+        let ops = acl::create_ops(self.drive.catalog(), location, &mut new_node, umask)?;
         self.drive.commit(actor, Vec::new(), ops, Durability::Process)?;
-        self.drive.catalog().node(new.id)
+        self.drive.catalog().node(new_node.id)
     }
 
     /// Adds a name to a node. A draft is published first.
@@ -135,8 +136,8 @@ impl Mount {
         self.node(node)
     }
 
-    /// Removes a name of anything but a folder, and returns the node as it was before. An open file lives on
-    /// until its last handle is closed.
+    /// Removes a name that does not refer to a folder, and returns the node as it was before. An open file
+    /// stays usable until its last handle is closed.
     ///
     /// # Errors
     /// `NotFound`; `IsADirectory`; `Locked`.
@@ -152,30 +153,32 @@ impl Mount {
         self.remove(actor, parent, name, Unlink::EmptyFolder)
     }
 
-    fn remove(&self, actor: &Actor, parent: NodeId, name: &Name, what: Unlink) -> Result<Node> {
-        // The kernel serialises the calls of its own processes, but not other doors or the closing of files.
-        let gone = retry_on_conflict(is_concurrent_change, || {
+    fn remove(&self, actor: &Actor, parent: NodeId, name: &Name, mode: Unlink) -> Result<Node> {
+        // Retry on conflicts. The kernel serializes the calls of local processes, but other frontends and
+        // files that are being closed can still interfere.
+        let removed = retry_on_conflict(is_concurrent_change, || {
             let node = self.lookup(parent, name)?;
             let expect = vec![Expect::Name(parent, name.clone(), Some(node.id))];
-            let op = Op::Unlink { parent, name: name.clone(), what };
+            let op = Op::Unlink { parent, name: name.clone(), mode };
             self.commit_removal(actor, Some(&node), expect, vec![op])?;
             Ok(node)
         })?;
-        self.lost_name(gone.id);
-        Ok(gone)
+        self.after_unlink(removed.id);
+        Ok(removed)
     }
 
-    /// Ends the records of a node that has lost a name here.
-    fn lost_name(&self, id: NodeId) {
+    /// Cleans up the unsaved-file bookkeeping of a node that just lost a name.
+    fn after_unlink(&self, id: NodeId) {
         self.table.drop_saved(id);
         let is_gone = || match self.drive.catalog().node(id) {
             Ok(node) => node.nlink == 0,
             Err(error) => error.kind() == ErrorKind::NotFound,
         };
         let unsaved = self.drive.unsaved();
-        // Under another name, it still lacks what could not be stored.
-        if unsaved.has(id) && is_gone() {
-            unsaved.forget(id);
+        // If another hard link remains, the file still exists and its data is still unsaved, so keep it on
+        // the list.
+        if unsaved.contains(id) && is_gone() {
+            unsaved.remove(id);
         }
     }
 
@@ -192,35 +195,36 @@ impl Mount {
         if let (Some(file), Some(node)) = (&file, removed) {
             let is_last = node.nlink <= 1;
             let xattrs = is_last.then(|| UnlinkedXattrs::read(self.drive.catalog(), node.id)).transpose()?;
-            // The catalog deletes a draft together with its name.
+            // Keep a copy of the node and its attributes, because the catalog deletes a draft together with
+            // its name.
             file.live.lock().store_unlinked(node.clone(), xattrs.unwrap_or_default());
-            file.unlinked_here.store(is_last, Ordering::Release);
+            file.unlinked_locally.store(is_last, Ordering::Release);
         }
-        let done = self.drive.commit(actor, expect, ops, Durability::Process);
-        if let (Some(file), Err(_)) = (&file, &done) {
-            file.unlinked_here.store(false, Ordering::Release);
+        let result = self.drive.commit(actor, expect, ops, Durability::Process);
+        if let (Some(file), Err(_)) = (&file, &result) {
+            file.unlinked_locally.store(false, Ordering::Release);
         }
-        done.map(drop)
+        result.map(drop)
     }
 
-    /// Renames a node. Drafts that take part are published first: a name that leads to a published file must
-    /// never lead to a draft, which other doors do not see.
+    /// Renames a node. Any drafts involved are published first. Otherwise a name that referred to a published
+    /// file could come to refer to a draft, and would vanish for other frontends.
     ///
     /// # Errors
     /// `NotFound`; `Exists` unless [`RenameFlags::replace`]; `IsADirectory`, `NotADirectory` and `NotEmpty`
-    /// as in rename(2); `Invalid` for a folder below itself; `Locked`.
+    /// as in rename(2); `Invalid` for moving a folder into itself; `Locked`.
     pub fn rename(&self, actor: &Actor, from: Location, to: Location, flags: RenameFlags) -> Result<()> {
         let (node, target) = retry_on_conflict(is_concurrent_change, || {
             self.try_rename(actor, from.clone(), to.clone(), flags)
         })?;
         if let Some(target) = target.filter(|target| *target != node) {
-            self.lost_name(target);
+            self.after_unlink(target);
         }
         Ok(())
     }
 
-    /// Attempts the rename once and returns the nodes that the names led to. Fails with `Conflict` if one of
-    /// the names changes before the commit.
+    /// Attempts the rename once and returns the nodes that the two names referred to. Fails with `Conflict`
+    /// if one of the names changes before the commit.
     fn try_rename(
         &self,
         actor: &Actor,
@@ -230,10 +234,10 @@ impl Mount {
     ) -> Result<(NodeId, Option<NodeId>)> {
         let node = self.lookup(from.0, &from.1)?;
         let target = existing(self.lookup(to.0, &to.1))?;
-        let seen = (node.id, target.as_ref().map(|target| target.id));
+        let node_ids = (node.id, target.as_ref().map(|target| target.id));
         let expect = vec![
-            Expect::Name(from.0, from.1.clone(), Some(seen.0)),
-            Expect::Name(to.0, to.1.clone(), seen.1),
+            Expect::Name(from.0, from.1.clone(), Some(node_ids.0)),
+            Expect::Name(to.0, to.1.clone(), node_ids.1),
         ];
         self.publish_draft(&node)?;
         let replace = if flags.replace() { Replace::Posix } else { Replace::Nothing };
@@ -244,18 +248,18 @@ impl Mount {
                 vec![Op::Exchange { a: from, b: to }]
             }
             RenameFlags::Whiteout { .. } => {
-                let whiteout = self.whiteout(actor, from.clone())?;
+                let whiteout = self.whiteout_op(actor, from.clone())?;
                 vec![Op::Rename { from, to, replace }, whiteout]
             }
         };
         let replaced = target.filter(|target| flags.replace() && target.id != node.id);
         self.commit_removal(actor, replaced.as_ref(), expect, ops)?;
-        Ok(seen)
+        Ok(node_ids)
     }
 
     /// Returns the operation that creates a whiteout. Source: WHITEOUT_MODE and WHITEOUT_DEV of the kernel.
-    fn whiteout(&self, actor: &Actor, at: Location) -> Result<Op> {
-        let (parent, name) = at;
+    fn whiteout_op(&self, actor: &Actor, location: Location) -> Result<Op> {
+        let (parent, name) = location;
         let content = NodeContent::Device(0);
         let node = NewNode { content, ..self.new_node(actor, parent, NodeKind::CharDevice, 0)? };
         Ok(Op::Create { parent, name, node: Box::new(node) })

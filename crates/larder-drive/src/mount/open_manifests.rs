@@ -1,160 +1,177 @@
-//! Below unpublished changes: the manifests of open files in memory, and the limit on the memory that they
-//! take together.
+//! Loads the manifests of open files, and enforces their shared memory budget.
 //!
-//! A read needs the pages that list its range; a change needs all pages. Only the manifest of a saved file is
-//! dropped, because it can be read again. A file with changes keeps its manifest, so that it can be saved.
+//! A read needs only the pages that cover its range, while a write needs all pages. Only clean files have
+//! their manifests evicted, since those can be reloaded. A dirty file keeps its manifest so that it can be
+//! saved.
 
 use super::data::OpenFileData;
-use super::file::{OpenFileGuard, WHOLE, WorkingFile, unlocked};
+use super::working_file::{OpenFileGuard, WHOLE_FILE, WorkingFile, unlocked};
 use crate::fetch::ReadContext;
-use larder_core::manifest::{HEAD_MAX, PAGE_EXTENTS};
+use larder_core::manifest::{MAX_ROOT_EXTENTS, PAGE_EXTENTS};
 use larder_core::{Error, ErrorKind, LazyManifest, Result};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The most extents that a file keeps in memory while it is only read: 48 MiB.
-const LISTED_MAX: usize = 1 << 20;
+/// Maximum number of extents kept in memory for a file that is only being read (48 MiB).
+const MAX_LOADED_EXTENTS: usize = 1 << 20;
 /// The memory that one extent takes: its id, its length and its position.
 const EXTENT_BYTES: usize = 48;
-/// Manifests with up to this many extents in memory do not count, so that files of one page, 256 MiB, can
-/// always be written. They take 51 KiB.
-const SMALL_MAX: usize = HEAD_MAX + PAGE_EXTENTS;
+/// Manifests with up to this many loaded extents (51 KiB) are exempt from the budget, so that single-page
+/// files of about 256 MiB can always be written.
+const MAX_EXEMPT_EXTENTS: usize = MAX_ROOT_EXTENTS + PAGE_EXTENTS;
 
-/// Returns the memory that counts for this many extents.
-fn bytes_of(listed: usize) -> usize {
-    if listed > SMALL_MAX { listed * EXTENT_BYTES } else { 0 }
+/// Returns the bytes charged to the budget for this many extents.
+fn charged_bytes(extents: usize) -> usize {
+    if extents > MAX_EXEMPT_EXTENTS { extents * EXTENT_BYTES } else { 0 }
 }
 
 impl OpenFileData {
-    /// Replaces the manifest. This may exceed the limit, because a change is not undone for lack of memory.
+    /// Replaces the manifest. This may exceed the memory budget, because a change is never undone for lack of
+    /// memory.
     pub fn set_manifest(&mut self, manifest: LazyManifest) {
         self.manifest = Some(Arc::new(manifest));
-        self.count();
+        self.update_reservation();
     }
 
     /// Drops the pages of the committed manifest.
-    fn forget(&mut self) -> Result<()> {
-        self.set_manifest(LazyManifest::new(&self.head)?);
+    fn unload_pages(&mut self) -> Result<()> {
+        self.set_manifest(LazyManifest::new(&self.root)?);
         Ok(())
     }
 
-    /// Reserves exactly the memory that the manifest takes now, without pages that were still to be read.
-    fn count(&mut self) {
-        self.listed.set(self.manifest.as_ref().map_or(0, |manifest| bytes_of(manifest.listed())));
+    /// Sets the reservation to the manifest's current size, releasing any memory reserved for pages not yet
+    /// loaded.
+    fn update_reservation(&mut self) {
+        self.manifest_memory
+            .set(self.manifest.as_ref().map_or(0, |manifest| charged_bytes(manifest.entry_count())));
     }
 }
 
 impl WorkingFile {
-    /// Does the same as [`WorkingFile::ready`] for a caller that changes nothing and reads only `range`.
-    pub fn ready_for(&self, range: &Range<u64>) -> Result<OpenFileGuard<'_>> {
-        self.ready_in(range, ReadContext::default())
+    /// Like [`WorkingFile::lock_all`], for a caller that only reads `range`.
+    pub fn lock_range(&self, range: &Range<u64>) -> Result<OpenFileGuard<'_>> {
+        self.lock_range_with_context(range, ReadContext::default())
     }
 
-    /// Does the same as [`WorkingFile::ready_for`], but returns `None` if pages of the manifest have to be
-    /// read first.
-    pub fn try_ready_for(&self, range: &Range<u64>) -> Result<Option<OpenFileGuard<'_>>> {
-        let mut data = self.up_to_date()?;
+    /// Like [`WorkingFile::lock_range`], but returns `None` if manifest pages would have to be loaded.
+    pub fn try_lock_range(&self, range: &Range<u64>) -> Result<Option<OpenFileGuard<'_>>> {
+        let mut data = self.lock_current()?;
         if data.manifest.is_none() {
-            data.forget()?;
+            data.unload_pages()?;
         }
-        let is_listed = data.manifest.as_ref().is_some_and(|manifest| manifest.pages(range, 1).is_empty());
-        Ok(is_listed.then_some(data))
+        let is_loaded =
+            data.manifest.as_ref().is_some_and(|manifest| manifest.unread_pages(range, 1).is_empty());
+        Ok(is_loaded.then_some(data))
     }
 
-    fn up_to_date(&self) -> Result<OpenFileGuard<'_>> {
+    fn lock_current(&self) -> Result<OpenFileGuard<'_>> {
         let mut data = self.data.lock();
         if self.stale.load(Ordering::Acquire) && data.is_clean() {
             self.stale.store(false, Ordering::Release);
-            self.follow(&mut data).inspect_err(|_| self.stale.store(true, Ordering::Release))?;
+            self.sync_with_catalog(&mut data).inspect_err(|_| self.stale.store(true, Ordering::Release))?;
         }
         Ok(data)
     }
 
-    /// Does the same as [`WorkingFile::ready_for`] in the context of a read.
+    /// Like [`WorkingFile::lock_range`], on behalf of the reader in `context`.
     ///
     /// # Errors
-    /// Same as [`WorkingFile::ready_for`]; `Denied` for an indexer, if pages are at the server.
-    pub fn ready_in(&self, range: &Range<u64>, context: ReadContext) -> Result<OpenFileGuard<'_>> {
-        let mut data = self.up_to_date()?;
-        let mut is_forgotten = false;
+    /// Same as [`WorkingFile::lock_range`]; `Denied` if pages must be fetched and the reader is a file
+    /// indexer, which may not trigger downloads.
+    pub fn lock_range_with_context(
+        &self,
+        range: &Range<u64>,
+        context: ReadContext,
+    ) -> Result<OpenFileGuard<'_>> {
+        let mut data = self.lock_current()?;
+        let mut has_unloaded = false;
         loop {
             let Some(manifest) = data.manifest.clone() else {
-                data.forget()?;
+                data.unload_pages()?;
                 continue;
             };
-            if manifest.pages(range, 1).is_empty() {
-                data.count();
+            if manifest.unread_pages(range, 1).is_empty() {
+                data.update_reservation();
                 return Ok(data);
             }
-            // A sequential reader must not collect the whole manifest of a long file.
-            let is_long = manifest.listed() > LISTED_MAX && *range != WHOLE;
-            if is_long && data.is_clean() && !std::mem::replace(&mut is_forgotten, true) {
-                data.forget()?;
+            // A sequential reader must not accumulate the whole manifest of a large file.
+            let is_long = manifest.entry_count() > MAX_LOADED_EXTENTS && *range != WHOLE_FILE;
+            if is_long && data.is_clean() && !std::mem::replace(&mut has_unloaded, true) {
+                data.unload_pages()?;
                 continue;
             }
-            if !self.make_room(&mut data, bytes_of(manifest.listed_with(range)), range, &mut is_forgotten)? {
+            if !self.reserve_memory(
+                &mut data,
+                charged_bytes(manifest.entry_count_after_expanding(range)),
+                range,
+                &mut has_unloaded,
+            )? {
                 continue;
             }
             let pages = unlocked(&mut data, || {
-                self.held(|of| self.shared.drive.contents().pages(of, &manifest, range, context))
+                self.with_source_node(|node| {
+                    self.shared.drive.contents().pages(node, &manifest, range, context)
+                })
             });
-            // The lock was released: there may be another version now, or more of its pages.
+            // The lock was released in the meantime, so the file may have switched to another version, or
+            // more of its pages may have been loaded.
             drop(manifest);
-            let unfolded = pages.and_then(|pages| match &mut data.manifest {
+            let expanded = pages.and_then(|pages| match &mut data.manifest {
                 Some(manifest) => {
                     Arc::make_mut(manifest).expand_pages(range, |id| Ok(pages.get(id).cloned()))
                 }
                 None => Ok(()),
             });
-            unfolded.inspect_err(|_| data.count())?;
+            expanded.inspect_err(|_| data.update_reservation())?;
         }
     }
 
-    /// Reserves `bytes` for the manifest, including the pages to be read next. If they are not available, a
-    /// reader drops its manifest and returns false, to start again with only the pages that it needs. A
-    /// caller that wants to change the file makes other files drop their manifests; if that is not enough, it
-    /// gets an error before anything is changed.
-    fn make_room(
+    /// Reserves `bytes` for the manifest, including the pages about to be loaded.
+    ///
+    /// If the budget is exhausted, a reader drops its own manifest and returns false, so that the caller
+    /// starts over with only the pages that it needs. A writer evicts other files' manifests, and fails
+    /// before changing anything if that is not enough.
+    fn reserve_memory(
         &self,
         data: &mut OpenFileGuard<'_>,
         bytes: usize,
         range: &Range<u64>,
-        is_forgotten: &mut bool,
+        has_unloaded: &mut bool,
     ) -> Result<bool> {
-        if data.listed.grow_to(bytes) {
+        if data.manifest_memory.grow_to(bytes) {
             return Ok(true);
         }
-        let is_whole = *range == WHOLE;
-        if is_whole {
-            unlocked(data, || (self.shared.forget_manifests)());
-            if data.listed.grow_to(bytes) {
+        let is_whole_file = *range == WHOLE_FILE;
+        if is_whole_file {
+            unlocked(data, || (self.shared.evict_manifests)());
+            if data.manifest_memory.grow_to(bytes) {
                 return Ok(true);
             }
         }
-        if data.is_clean() && (is_whole || !std::mem::replace(is_forgotten, true)) {
-            data.forget()?;
-            return if is_whole { Err(no_memory()) } else { Ok(false) };
+        if data.is_clean() && (is_whole_file || !std::mem::replace(has_unloaded, true)) {
+            data.unload_pages()?;
+            return if is_whole_file { Err(out_of_memory_error()) } else { Ok(false) };
         }
-        // Exceed the limit: written bytes must be saved, and a read needs little.
-        data.listed.set(bytes);
+        // Exceed the budget, because written bytes must be saved, and because a read needs only a few pages.
+        data.manifest_memory.set(bytes);
         Ok(true)
     }
 
     /// Drops the manifest, unless it is in use or not committed.
-    pub fn forget_manifest(&self) {
+    pub fn evict_manifest(&self) {
         if let Some(mut data) = self.data.try_lock()
-            && data.in_use == 0
+            && data.manifest_users == 0
             && data.is_clean()
-            && data.listed.bytes() > 0
+            && data.manifest_memory.bytes() > 0
         {
-            // The next reader gets the error of an inconsistent head.
-            let _ = data.forget();
+            // If the manifest root is inconsistent, the next reader reports the error.
+            let _ = data.unload_pages();
         }
     }
 }
 
-fn no_memory() -> Error {
-    let why = "files open for writing have too many chunks in total: close some of them first";
-    Error::new(ErrorKind::OutOfMemory, why)
+fn out_of_memory_error() -> Error {
+    let message = "files open for writing have too many chunks in total: close some of them first";
+    Error::new(ErrorKind::OutOfMemory, message)
 }

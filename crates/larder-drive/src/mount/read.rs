@@ -1,13 +1,12 @@
-//! Unpublished changes, as programs see them. Reads an open file: from its changes, from chunks on this
-//! device, and from the server.
+//! Reads an open file, combining its unpublished changes, local chunks and chunks fetched from the server.
 
 use super::data::OpenFileData;
 use super::data::layer::{BackingStore, Fragment};
-use super::file::{OpenFileGuard, WorkingFile};
+use super::working_file::{OpenFileGuard, WorkingFile};
 use super::{Handle, Mount};
 use crate::drive::content::ChunkUse;
 use crate::drive::content::ZEROS;
-use crate::fetch::{Bodies, Chunks, MissingChunks, PAGE_BYTES, ReadContext};
+use crate::fetch::{ChunkBodies, Chunks, MissingChunks, PAGE_BYTES, ReadContext};
 use bytes::Bytes;
 use larder_core::{Error, NodeId, Result};
 use larder_store::Lease;
@@ -16,22 +15,23 @@ use std::sync::Arc;
 
 /// The result of [`Mount::start_read`].
 pub enum StartedRead {
-    /// The bytes, in parts. Fewer than requested only at the end of the file.
+    /// The bytes that were read, as a list of slices. They are fewer than requested only at the end of the
+    /// file.
     Done(Vec<Bytes>),
     /// Chunks are missing on this device.
     Partial(PartialRead),
-    /// Only [`Mount::read_in`] can carry out the read, on a thread that may wait for a server.
+    /// The read must be done with [`Mount::read_with_context`], on a thread that may block on the server.
     Blocked,
 }
 
-/// A read that lacks chunks which are at the server.
+/// A read that still needs chunks from the server.
 pub struct PartialRead {
     file: Arc<WorkingFile>,
-    /// The node under which the server has the chunks.
-    of: NodeId,
+    /// The node whose id must be used to request the chunks from the server.
+    node: NodeId,
     parts: Vec<ReadPart>,
     missing: Chunks,
-    soon: Chunks,
+    upcoming: Chunks,
     /// Protects chunks that no commit refers to yet.
     _lease: Option<Arc<Lease>>,
 }
@@ -43,29 +43,31 @@ enum ReadPart {
 }
 
 impl Mount {
-    /// Reads up to `len` bytes from `offset` on, in parts. Returns fewer only at the end of the file.
+    /// Reads up to `len` bytes at `offset`, and returns them as a list of slices. Returns fewer bytes only at
+    /// the end of the file.
     ///
     /// # Errors
-    /// `Invalid` for an unknown handle; `Corrupt`; errors of the store.
+    /// `Invalid` for an unknown handle; `Corrupt`; store errors.
     pub fn read(&self, handle: Handle, offset: u64, len: usize) -> Result<Vec<Bytes>> {
-        self.read_in(handle, offset, len, ReadContext::default())
+        self.read_with_context(handle, offset, len, ReadContext::default())
     }
 
-    /// Does the same as [`Mount::read`] for a reader that `context` describes.
+    /// Like [`Mount::read`], on behalf of the reader in `context`.
     ///
     /// # Errors
-    /// Same as [`Mount::read`]; `Denied` for an indexer, if bytes are at the server.
-    pub fn read_in(
+    /// Same as [`Mount::read`]; `Denied` if data must be fetched and the reader is a file indexer, which may
+    /// not trigger downloads.
+    pub fn read_with_context(
         &self,
         handle: Handle,
         offset: u64,
         len: usize,
         context: ReadContext,
     ) -> Result<Vec<Bytes>> {
-        self.table.handle(handle)?.file.read(range_of(offset, len), context)
+        self.table.handle(handle)?.file.read(to_range(offset, len), context)
     }
 
-    /// Starts the same read, but waits for nothing except the local disk.
+    /// Starts a read like [`Mount::read_with_context`], but blocks only on the local disk.
     ///
     /// # Errors
     /// Same as [`Mount::read`].
@@ -76,91 +78,103 @@ impl Mount {
         len: usize,
         context: ReadContext,
     ) -> Result<StartedRead> {
-        self.table.handle(handle)?.file.start_read(range_of(offset, len), context)
+        self.table.handle(handle)?.file.start_read(to_range(offset, len), context)
     }
 }
 
-fn range_of(offset: u64, len: usize) -> Range<u64> {
+fn to_range(offset: u64, len: usize) -> Range<u64> {
     offset..offset.saturating_add(len as u64)
 }
 
 impl PartialRead {
-    /// Fetches the missing chunks, and then calls `answer` on the thread that received the last one. `answer`
-    /// must not read from a mount itself.
+    /// Fetches the missing chunks, and then calls `callback` on the thread that received the last one.
+    /// `callback` must not read from a mount itself.
     ///
     /// # Errors
-    /// `answer` gets `Unavailable` if the server does not respond in time, `Denied` for an indexer, and
-    /// `Corrupt`.
-    pub fn fetch(mut self, context: ReadContext, answer: impl FnOnce(Result<Vec<Bytes>>) + Send + 'static) {
+    /// `callback` gets `Unavailable` if the server does not respond in time, `Denied` if the reader is a file
+    /// indexer, or `Corrupt`.
+    pub fn fetch_missing(
+        mut self,
+        context: ReadContext,
+        callback: impl FnOnce(Result<Vec<Bytes>>) + Send + 'static,
+    ) {
         let drive = self.file.shared.drive.clone();
         let chunks = std::mem::take(&mut self.missing);
-        let soon = std::mem::take(&mut self.soon);
-        let wanted = MissingChunks { of: self.of, chunks, soon, context };
-        let finish = move |bodies: Result<Bodies>| answer(bodies.and_then(|bodies| self.finish(&bodies)));
-        let fetch = drive.contents().fetch().expect("a drive that fetches nothing lacks nothing");
-        fetch.request(wanted, Box::new(finish));
+        let upcoming = std::mem::take(&mut self.upcoming);
+        let missing_chunks = MissingChunks { file: self.node, chunks, upcoming, context };
+        let finish =
+            move |bodies: Result<ChunkBodies>| callback(bodies.and_then(|bodies| self.finish(&bodies)));
+        let fetch =
+            drive.contents().fetcher().expect("chunks can be missing only if the drive has a fetcher");
+        fetch.request(missing_chunks, Box::new(finish));
     }
 
     /// Returns the bytes. `bodies` are the chunks that were missing.
-    fn finish(self, bodies: &Bodies) -> Result<Vec<Bytes>> {
+    fn finish(self, bodies: &ChunkBodies) -> Result<Vec<Bytes>> {
         let drive = &self.file.shared.drive;
-        let bytes_of = |part| match part {
+        let into_bytes = |part| match part {
             ReadPart::Bytes(bytes) => Ok(bytes),
             ReadPart::Missing(fragment) => {
                 let id = fragment.chunk().expect("only chunks are missing");
                 let body = bodies.get(&id).expect("a read gets all of its chunks");
-                if let Some(fetch) = drive.contents().fetch() {
-                    fetch.arrived(&id, fragment.len as usize);
+                if let Some(fetcher) = drive.contents().fetcher() {
+                    fetcher.take_fetched(&id, fragment.len as usize);
                 }
-                part_of(body, &fragment)
+                slice_chunk(body, &fragment)
             }
         };
-        self.parts.into_iter().map(bytes_of).collect()
+        self.parts.into_iter().map(into_bytes).collect()
     }
 }
 
 impl WorkingFile {
     fn read(self: &Arc<Self>, range: Range<u64>, context: ReadContext) -> Result<Vec<Bytes>> {
-        let data = self.ready_in(&range, context)?;
+        let data = self.lock_range_with_context(&range, context)?;
         let mut read = self.gather(data, range)?;
         let chunks = std::mem::take(&mut read.missing);
-        let Some(fetch) = self.shared.drive.contents().fetch().filter(|_| !chunks.is_empty()) else {
+        let Some(fetcher) = self.shared.drive.contents().fetcher().filter(|_| !chunks.is_empty()) else {
             return self.complete(read, context);
         };
-        let wanted = |of| MissingChunks { of, chunks: chunks.clone(), soon: read.soon.clone(), context };
-        let bodies = self.held(|of| fetch.wait_for(wanted(of)))?;
+        let missing_chunks = |node| MissingChunks {
+            file: node,
+            chunks: chunks.clone(),
+            upcoming: read.upcoming.clone(),
+            context,
+        };
+        let bodies = self.with_source_node(|node| fetcher.wait_for(missing_chunks(node)))?;
         read.finish(&bodies)
     }
 
     fn start_read(self: &Arc<Self>, range: Range<u64>, context: ReadContext) -> Result<StartedRead> {
-        let Some(data) = self.try_ready_for(&range)? else { return Ok(StartedRead::Blocked) };
+        let Some(data) = self.try_lock_range(&range)? else { return Ok(StartedRead::Blocked) };
         let read = self.gather(data, range)?;
         if read.missing.is_empty() {
             return self.complete(read, context).map(StartedRead::Done);
         }
-        // The content of a replaced file may be at one of two nodes, which have to be tried in turn.
-        let is_at_one = self.copy.lock().is_none();
-        Ok(if is_at_one { StartedRead::Partial(read) } else { StartedRead::Blocked })
+        // A replaced file's content may belong to either of two nodes, which must be tried in turn.
+        let has_single_source = self.separate_file.lock().is_none();
+        Ok(if has_single_source { StartedRead::Partial(read) } else { StartedRead::Blocked })
     }
 
-    /// Completes a read that lacks nothing.
+    /// Completes a read that has no missing chunks, and starts readahead.
     fn complete(&self, mut read: PartialRead, context: ReadContext) -> Result<Vec<Bytes>> {
-        let soon = std::mem::take(&mut read.soon);
-        if !soon.is_empty() {
-            self.shared.drive.contents().read_ahead(read.of, soon, context);
+        let upcoming = std::mem::take(&mut read.upcoming);
+        if !upcoming.is_empty() {
+            self.shared.drive.contents().read_ahead(read.node, upcoming, context);
         }
-        read.finish(&Bodies::new())
+        read.finish(&ChunkBodies::new())
     }
 
-    /// Collects the local parts of a range whose part of the manifest is known. Looks for each chunk once.
+    /// Collects the locally available parts of a range whose manifest pages are loaded. Each chunk is looked
+    /// up only once.
     fn gather(self: &Arc<Self>, data: OpenFileGuard<'_>, range: Range<u64>) -> Result<PartialRead> {
         let offset = range.start;
         let end = data.size.min(range.end);
         let mut fragments = Vec::new();
-        data.each(offset..end, |fragment| fragments.push(fragment));
+        data.for_each_fragment(offset..end, |fragment| fragments.push(fragment));
         let mut staged = Vec::new();
         for fragment in fragments.iter().filter(|fragment| fragment.backing == BackingStore::Staged) {
-            staged.push(data.staging.part(fragment.at, fragment.len)?);
+            staged.push(data.staging.slice(fragment.offset, fragment.len)?);
         }
         let tail = match &data.stream {
             Some(stream) if offset < end && end > stream.start() => {
@@ -168,14 +182,20 @@ impl WorkingFile {
             }
             _ => Default::default(),
         };
-        let has_soon = offset < end && self.shared.drive.contents().fetch().is_some();
-        let soon = if has_soon { self.soon(&data, offset..end) } else { Chunks::new() };
+        let should_prefetch = offset < end && self.shared.drive.contents().fetcher().is_some();
+        let upcoming = if should_prefetch { self.upcoming(&data, offset..end) } else { Chunks::new() };
         let file = self.clone();
         let lease = data.lease.clone();
         drop(data);
         let parts = Vec::with_capacity(fragments.len() + 2);
-        let mut read =
-            PartialRead { file, of: self.holder(), parts, missing: Chunks::new(), soon, _lease: lease };
+        let mut read = PartialRead {
+            file,
+            node: self.source_node(),
+            parts,
+            missing: Chunks::new(),
+            upcoming,
+            _lease: lease,
+        };
         let mut staged = staged.into_iter();
         for fragment in fragments {
             match fragment.backing {
@@ -186,7 +206,7 @@ impl WorkingFile {
                 BackingStore::Hole | BackingStore::Unwritten => {
                     read.parts.extend(zeros(fragment.len).map(ReadPart::Bytes))
                 }
-                BackingStore::Chunk { .. } => read.add(fragment)?,
+                BackingStore::Chunk { .. } => read.add_fragment(fragment)?,
             }
         }
         read.parts.extend(tail.into_iter().filter(|bytes| !bytes.is_empty()).map(ReadPart::Bytes));
@@ -195,21 +215,21 @@ impl WorkingFile {
 
     /// Returns the chunks that a reader of `range` will probably read next, or the manifest pages that list
     /// them.
-    fn soon(&self, data: &OpenFileData, range: Range<u64>) -> Chunks {
+    fn upcoming(&self, data: &OpenFileData, range: Range<u64>) -> Chunks {
         let mut chunks = Chunks::new();
-        if let Some(ahead) = self.ahead.lock().read(&range, data.size) {
-            data.each(ahead, |fragment| add(&mut chunks, &fragment));
+        if let Some(ahead) = self.read_ahead.lock().read(&range, data.size) {
+            data.for_each_fragment(ahead, |fragment| add_chunk(&mut chunks, &fragment));
         }
         chunks
     }
 
     /// Appends the bytes of a hole or a chunk to `out`.
-    pub fn fetch(&self, fragment: Fragment, out: &mut Vec<Bytes>) -> Result<()> {
+    pub fn read_fragment(&self, fragment: Fragment, out: &mut Vec<Bytes>) -> Result<()> {
         match fragment.chunk() {
             None => out.extend(zeros(fragment.len)),
             Some(id) => {
-                let body = self.held(|of| self.shared.drive.contents().chunk(of, &id))?;
-                out.push(part_of(&body, &fragment)?);
+                let body = self.with_source_node(|node| self.shared.drive.contents().chunk(node, &id))?;
+                out.push(slice_chunk(&body, &fragment)?);
             }
         }
         Ok(())
@@ -217,14 +237,14 @@ impl WorkingFile {
 }
 
 impl PartialRead {
-    /// Adds a part of a chunk, if the chunk is on this device.
-    fn add(&mut self, fragment: Fragment) -> Result<()> {
+    /// Adds a fragment's bytes if its chunk is local, and otherwise records the chunk as missing.
+    fn add_fragment(&mut self, fragment: Fragment) -> Result<()> {
         let Some(id) = fragment.chunk() else { return Ok(()) };
-        let usage = ChunkUse { bytes: fragment.len as usize, keeps: !fragment.is_whole_chunk() };
-        match self.file.shared.drive.contents().chunk_here(self.of, &id, usage)? {
-            Some(body) => self.parts.push(ReadPart::Bytes(part_of(&body, &fragment)?)),
+        let usage = ChunkUse { bytes: fragment.len as usize, should_cache: !fragment.is_whole_chunk() };
+        match self.file.shared.drive.contents().local_chunk(self.node, &id, usage)? {
+            Some(body) => self.parts.push(ReadPart::Bytes(slice_chunk(&body, &fragment)?)),
             None => {
-                add(&mut self.missing, &fragment);
+                add_chunk(&mut self.missing, &fragment);
                 self.parts.push(ReadPart::Missing(fragment));
             }
         }
@@ -233,22 +253,23 @@ impl PartialRead {
 }
 
 /// Adds the chunk or page of a fragment, with its length, if it is not in the list.
-fn add(chunks: &mut Chunks, fragment: &Fragment) {
-    let BackingStore::Chunk { id, whole, .. } = fragment.backing else { return };
+fn add_chunk(chunks: &mut Chunks, fragment: &Fragment) {
+    let BackingStore::Chunk { id, chunk_len, .. } = fragment.backing else { return };
     if chunks.iter().all(|(other, _)| *other != id) {
-        // Fragments of unread pages do not know the length of the page.
-        chunks.push((id, if whole == u32::MAX { PAGE_BYTES } else { whole }));
+        // A fragment that stands for an unloaded manifest page does not have the length of the page, so
+        // assume the maximum.
+        chunks.push((id, if chunk_len == u32::MAX { PAGE_BYTES } else { chunk_len }));
     }
 }
 
-/// Returns the part of a chunk that `fragment` stands for.
+/// Returns the slice of a chunk that `fragment` refers to.
 ///
 /// # Errors
-/// `Corrupt` if the chunk has another length than the manifest says.
-fn part_of(body: &Bytes, fragment: &Fragment) -> Result<Bytes> {
-    let BackingStore::Chunk { id, skip, whole } = fragment.backing else { return Ok(Bytes::new()) };
-    if body.len() != whole as usize {
-        return Err(Error::corrupt(format!("chunk {id} differs in length from its extent")));
+/// `Corrupt` if the chunk's length differs from the length in the manifest.
+fn slice_chunk(body: &Bytes, fragment: &Fragment) -> Result<Bytes> {
+    let BackingStore::Chunk { id, skip, chunk_len } = fragment.backing else { return Ok(Bytes::new()) };
+    if body.len() != chunk_len as usize {
+        return Err(Error::corrupt(format!("the length of chunk {id} does not match its extent")));
     }
     Ok(body.slice(skip as usize..skip as usize + fragment.len as usize))
 }

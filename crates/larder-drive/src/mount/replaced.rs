@@ -1,11 +1,11 @@
-//! Replaced files: those whose content another door replaces while they are open here.
+//! Handles files whose content another frontend replaces while they are open in this mount.
 //!
-//! Their handles keep the old content. `inodes` gives the new one another number, and `separate_file`
-//! publishes what is still written to the old one.
+//! Existing handles keep the old content. `inodes` assigns the new content a new inode number, and
+//! `separate_file` publishes any further writes to the old content.
 
 use super::data::OpenFileData;
-use super::file::{OpenFileState, WorkingFile};
-use super::table::Open;
+use super::table::OpenHandle;
+use super::working_file::{OpenFileState, WorkingFile};
 use super::{Handle, Inode, InodeTarget, Inodes, Mount, OpenFlags};
 use crate::{Actor, is_in_tree};
 use larder_core::{Error, Node, NodeContent, NodeId, Result};
@@ -14,72 +14,75 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl WorkingFile {
-    /// Returns false if [`WorkingFile::is_replaced`] is certainly false. Does not ask the catalog.
+    /// A cheap check that does not query the catalog. If it returns false, [`WorkingFile::is_replaced`] is
+    /// definitely false.
     pub fn may_be_replaced(&self) -> bool {
-        // While a reader holds the data, it may have cleared `stale` and not set `replaced` yet.
+        // Return true while the data is locked, because the reader that holds the lock may have cleared
+        // `stale` without having set `replaced` yet.
         let data = self.data.try_lock();
         data.is_none() || self.stale.load(Ordering::Acquire) || self.replaced.load(Ordering::Acquire)
     }
 
-    /// Returns true if another door has replaced the content that is open here.
+    /// Returns true if another frontend has replaced the open content.
     pub fn is_replaced(&self) -> bool {
         if self.replaced.load(Ordering::Acquire) {
             return true;
         }
         let data = self.data.lock();
-        data.is_clean() && self.shared.drive.catalog().node(self.id).is_ok_and(|node| differs(&node, &data))
+        data.is_clean()
+            && self.shared.drive.catalog().node(self.id).is_ok_and(|node| content_differs(&node, &data))
     }
 
-    /// Returns true if the open handles, `writers` of them for writing, keep their content when another door
-    /// replaces it. On a server, no door can replace a file that is open for writing.
-    pub fn keeps(&self, writers: usize) -> bool {
+    /// Returns true if the open handles keep their content when another frontend replaces the file. `writers`
+    /// is the number of writable handles. On a server, a file that is open for writing cannot be replaced.
+    pub fn keeps_replaced_content(&self, writers: usize) -> bool {
         writers == 0 || self.shared.is_mirror
     }
 
-    /// Returns the node with its live attributes; [`OpenFileState::Replaced`] if it has new content that the
-    /// open handles do not get.
-    pub fn show(&self, writers: usize) -> Result<OpenFileState> {
-        let data = self.keeps(writers).then(|| self.data.lock());
-        // Lock the live attributes before reading the node: a commit in between only moves them into the
-        // catalog.
+    /// Returns the node with its live attributes, or [`OpenFileState::Replaced`] if the node has new content
+    /// that the open handles will not see.
+    pub fn state(&self, writers: usize) -> Result<OpenFileState> {
+        let data = self.keeps_replaced_content(writers).then(|| self.data.lock());
+        // Lock the live attributes before reading the node. A commit between the two steps is then harmless,
+        // because it only moves those attributes into the catalog.
         let live = self.live.lock();
         let mut node = self.shared.drive.catalog().node(self.id)?;
         let is_replaced = self.replaced.load(Ordering::Acquire);
-        if is_replaced || data.is_some_and(|data| data.is_clean() && differs(&node, &data)) {
+        if is_replaced || data.is_some_and(|data| data.is_clean() && content_differs(&node, &data)) {
             return Ok(OpenFileState::Replaced);
         }
-        live.show(&mut node);
+        live.overlay(&mut node);
         Ok(OpenFileState::Open(Box::new(node)))
     }
 
-    /// Pins the versions that are current now in place of those since the file was opened, if it needs no
-    /// older one. Otherwise a file that stays open because the disk is full would keep the history that takes
-    /// the space.
-    pub fn renew_hold(&self) {
+    /// Moves the file's snapshot pin forward to the present, if no older version is needed. Otherwise a file
+    /// that stays open because the disk is full would prevent purging the history that fills the disk.
+    pub fn renew_pin(&self) {
         let catalog = self.shared.drive.catalog();
         // Pin before the checks, so that the versions that they find are not purged.
-        let hold = self.shared.drive.commits().hold();
-        // A file that is in use now has another chance later.
+        let pin = self.shared.drive.commits().pin_snapshot();
+        // If the file is busy, skip it until the next retry.
         let Some(data) = self.data.try_lock() else { return };
         let is_current = !self.replaced.load(Ordering::Acquire)
-            && catalog.node(self.id).is_ok_and(|node| !differs(&node, &data))
+            && catalog.node(self.id).is_ok_and(|node| !content_differs(&node, &data))
             && is_in_tree(catalog, self.id).unwrap_or(false);
         if is_current {
-            *self.hold.lock() = hold;
+            *self.pin.lock() = pin;
         }
     }
 
-    /// Returns true if no handle has this open for writing and nothing is left to publish.
-    pub fn is_only_read(&self) -> bool {
+    /// Returns true if no handle has this file open for writing and nothing is left to publish.
+    pub fn is_read_only(&self) -> bool {
         self.writers.load(Ordering::Acquire) == 0 && self.data.lock().is_clean()
     }
 
-    /// Returns the node as the open handles see it once its content was replaced: without a name.
+    /// Returns the node as the open handles see it after its content was replaced. To them, it looks like an
+    /// unlinked file.
     pub fn replaced_node(&self) -> Node {
         let data = self.data.lock();
-        let mut node = self.live.lock().forgotten();
+        let mut node = self.live.lock().unlinked_node();
         if data.is_clean() {
-            node.content = NodeContent::File(data.head.clone());
+            node.content = NodeContent::File(data.root.clone());
         }
         // It may have been a draft when it was opened, but only published content can be replaced.
         node.draft = false;
@@ -87,8 +90,8 @@ impl WorkingFile {
     }
 }
 
-fn differs(node: &Node, data: &OpenFileData) -> bool {
-    node.head().is_some_and(|head| *head != data.head)
+fn content_differs(node: &Node, data: &OpenFileData) -> bool {
+    node.manifest_root().is_some_and(|root| *root != data.root)
 }
 
 impl Mount {
@@ -97,18 +100,18 @@ impl Mount {
         &self.table.inodes
     }
 
-    /// If another door has replaced a file that is open here, leaves its [`Inode`] to the open handles.
+    /// If another frontend has replaced an open file, leaves the old [`Inode`] to the open handles and
+    /// assigns the node a new number.
     pub fn refresh(&self, id: NodeId) {
         self.table.refresh(id);
     }
 
-    /// Returns the attributes of an inode for stat(2). For current content that is the same as
-    /// [`Mount::node`]; for replaced content, the former node without a name and with the current owner and
-    /// mode.
+    /// Returns an inode's attributes for stat(2). For current content, this matches [`Mount::node`]. For
+    /// replaced content, returns the former node as unlinked, with the current owner and mode.
     ///
     /// # Errors
     /// `NotFound`; `Conflict` for an unknown inode.
-    pub fn node_at(&self, inode: Inode) -> Result<Node> {
+    pub fn inode_node(&self, inode: Inode) -> Result<Node> {
         loop {
             match self.inodes().find(inode) {
                 InodeTarget::Current(id) => {
@@ -120,14 +123,14 @@ impl Mount {
                 }
                 InodeTarget::Replaced(id) => {
                     let Some((file, mut node)) = self.inodes().replaced(inode) else { continue };
-                    // Its writers may have changed it since.
+                    // Handles that still write to the replaced content may have changed it since.
                     node = file.map_or(node, |file| file.replaced_node());
-                    if let Ok(now) = self.drive.catalog().node(id) {
-                        (node.mode, node.uid, node.gid) = (now.mode, now.uid, now.gid);
+                    if let Ok(current) = self.drive.catalog().node(id) {
+                        (node.mode, node.uid, node.gid) = (current.mode, current.uid, current.gid);
                     }
                     return Ok(node);
                 }
-                InodeTarget::Gone => return Err(gone(inode)),
+                InodeTarget::Unknown => return Err(replaced_error(inode)),
             }
         }
     }
@@ -138,49 +141,51 @@ impl Mount {
     /// # Errors
     /// Same as [`Mount::open`]; `Conflict` if the content was replaced: the caller has to look up the name
     /// again.
-    pub fn open_at(&self, actor: &Actor, inode: Inode, flags: OpenFlags) -> Result<Handle> {
+    pub fn open_inode(&self, actor: &Actor, inode: Inode, flags: OpenFlags) -> Result<Handle> {
         if let InodeTarget::Current(id) = self.inodes().find(inode) {
             let handle = self.open(actor, id, flags)?;
             if self.inodes().current(id) == inode {
                 return Ok(handle);
             }
-            // The handle may be one of the old or of the new content.
+            // The handle could refer to either the old or the new content.
             let _ = self.release(handle);
         }
-        if flags.change() {
-            return Err(gone(inode));
+        if flags.is_modifying() {
+            return Err(replaced_error(inode));
         }
-        let (file, node) = self.inodes().replaced(inode).ok_or_else(|| gone(inode))?;
+        let (file, node) = self.inodes().replaced(inode).ok_or_else(|| replaced_error(inode))?;
         let file = match file {
             Some(file) => file,
-            // It may have been changed after it was replaced.
-            None if self.inodes().was_writable(inode) => return Err(gone(inode)),
+            // The content may have been modified after it was replaced, so `node` may be outdated.
+            None if self.inodes().was_writable(inode) => return Err(replaced_error(inode)),
             None => self.reopen(inode, node)?,
         };
-        self.table.join(&file);
-        Ok(self.table.add(Open { file, flags }))
+        self.table.attach(&file);
+        Ok(self.table.add(OpenHandle { file, flags }))
     }
 
     /// Opens content that was replaced and closed after the caller looked up its name.
     fn reopen(&self, inode: Inode, node: Node) -> Result<Arc<WorkingFile>> {
-        // Pin before the check, so that a version that is in the history then is not purged.
-        let hold = self.drive.commits().hold();
+        // Pin before the check, so that a version that the check finds in the history is not purged
+        // afterward.
+        let pin = self.drive.commits().pin_snapshot();
         // A device needs no check: it requests the chunks of a version from its server.
-        if !self.drive.fetches() {
-            // Read the node first, because its content may become a version.
-            let mut is_kept = self.drive.catalog().node(node.id)?.head() == node.head();
+        if !self.drive.is_remote() {
+            // Read the node before its earlier versions, because a concurrent commit may move its current
+            // content into the history.
+            let mut is_retained = self.drive.catalog().node(node.id)?.manifest_root() == node.manifest_root();
             for old in versions(self.drive.catalog(), node.id) {
-                is_kept |= old?.node.head() == node.head();
-                if is_kept {
+                is_retained |= old?.node.manifest_root() == node.manifest_root();
+                if is_retained {
                     break;
                 }
             }
-            if !is_kept {
-                return Err(gone(inode));
+            if !is_retained {
+                return Err(replaced_error(inode));
             }
         }
-        let file = Arc::new(WorkingFile::new(self.shared.clone(), node, hold));
-        self.inodes().reopened(inode, &file);
+        let file = Arc::new(WorkingFile::new(self.shared.clone(), node, pin));
+        self.inodes().set_reopened(inode, &file);
         Ok(file)
     }
 
@@ -188,24 +193,24 @@ impl Mount {
     /// attributes.
     ///
     /// # Errors
-    /// `Invalid` for a wrong handle; `TooLarge`; `NoSpace`; same as [`Mount::node_at`].
-    pub fn resize_at(&self, inode: Inode, handle: Handle, size: u64) -> Result<Node> {
+    /// `Invalid` for a wrong handle; `TooLarge`; `NoSpace`; same as [`Mount::inode_node`].
+    pub fn resize_inode(&self, inode: Inode, handle: Handle, size: u64) -> Result<Node> {
         self.table.writer(handle)?.file.resize(size)?;
-        self.node_at(inode)
+        self.inode_node(inode)
     }
 
     /// Returns the node of an inode whose content is to be changed.
     ///
     /// # Errors
     /// `Conflict` if the content was replaced: the caller has to look up the name again.
-    pub fn changeable(&self, inode: Inode) -> Result<NodeId> {
+    pub fn node_for_write(&self, inode: Inode) -> Result<NodeId> {
         match self.inodes().find(inode) {
             InodeTarget::Current(id) => Ok(id),
-            InodeTarget::Replaced(_) | InodeTarget::Gone => Err(gone(inode)),
+            InodeTarget::Replaced(_) | InodeTarget::Unknown => Err(replaced_error(inode)),
         }
     }
 }
 
-fn gone(inode: Inode) -> Error {
+fn replaced_error(inode: Inode) -> Error {
     Error::conflict(format!("the content of inode {} was replaced", inode.0))
 }

@@ -1,34 +1,33 @@
-//! Replaced files, written after the news: publishes content in a separate file, `NAME (kept N)`, next to the
-//! file that it was written for.
+//! Publishes writes to replaced content as a separate file, `NAME (kept N)`, next to the original.
 //!
-//! If another device replaces a file that is open for writing here, its writers continue with the old
-//! content. Their changes are never lost, and never overwrite the new content.
+//! If another device replaces a file that is open for writing in this mount, the writers continue with the
+//! old content. Their changes are never lost, and never overwrite the new content.
 //!
 //! See `docs/decisions/0042-open-writers-keep-their-content.md`.
 
-use super::file::WorkingFile;
+use super::working_file::WorkingFile;
 use crate::acl;
 use crate::conflict::{Conflict, ConflictSubject};
-use larder_core::name::NAME_MAX_BYTES;
+use larder_core::name::MAX_NAME_BYTES;
 use larder_core::{
-    Error, ErrorKind, Head, Name, Node, NodeContent, NodeId, NodeKind, Result, Timestamp, existing,
+    Error, ErrorKind, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, Result, Timestamp, existing,
 };
 use larder_store::catalog::{NewNode, RawTable, records};
 use larder_store::{Committed, Durability, Expect, Op};
 use std::sync::atomic::Ordering;
 
-/// The most names that are tried for content that cannot keep its own name.
-pub(super) const NAMES_MAX: u32 = 1000;
+/// Maximum number of numbered names to try.
+pub(super) const MAX_NUMBERED_NAMES: u32 = 1000;
 /// The permission bits of a mode.
 const PERMISSIONS: u16 = 0o777;
 /// Maximum number of attempts at a commit if the separate file keeps changing.
-const TRIES_MAX: u32 = 100;
+const MAX_ATTEMPTS: u32 = 100;
 
-/// Changes of content that was replaced.
+/// Changes made to content that has been replaced.
 pub(super) struct ReplacedEdit<'a> {
     /// The committed version that the changes are based on.
-    pub was: &'a Head,
-    pub head: &'a Head,
+    pub base: &'a ManifestRoot,
+    pub root: &'a ManifestRoot,
     pub mtime: Timestamp,
 }
 
@@ -40,13 +39,14 @@ pub(super) struct SeparateFile {
 }
 
 impl WorkingFile {
-    /// Returns the node that commits go to; `None` if the next commit has to create it.
-    pub(super) fn published_in(&self) -> Option<NodeId> {
-        if self.replaced.load(Ordering::Acquire) { *self.copy.lock() } else { Some(self.id) }
+    /// Returns the node that changes are committed to, or `None` if the next commit has to create a separate
+    /// file.
+    pub(super) fn commit_target(&self) -> Option<NodeId> {
+        if self.replaced.load(Ordering::Acquire) { *self.separate_file.lock() } else { Some(self.id) }
     }
 
-    /// Returns true if changes go into a separate file: another door has replaced the open content, or the
-    /// file was purged. A device may purge a file that was opened after the server had removed its folder.
+    /// Returns true if changes must go to a separate file, because another frontend replaced the open content
+    /// or the file was purged. A device may purge a file that was opened after the server removed its folder.
     pub(super) fn is_separate(&self) -> Result<bool> {
         let is_gone = || Ok::<_, Error>(existing(self.shared.drive.catalog().node(self.id))?.is_none());
         if !self.replaced.load(Ordering::Acquire) && self.was_purged() && is_gone()? {
@@ -55,154 +55,157 @@ impl WorkingFile {
         Ok(self.replaced.load(Ordering::Acquire))
     }
 
-    /// Returns true if a file that the catalog lacks was purged, and false if its name was removed. The
-    /// catalog deletes a draft together with its name, which may happen before its creator has opened it.
+    /// For a file missing from the catalog, returns true if it was purged rather than unlinked. Unlinking a
+    /// draft deletes it outright, possibly before its creator has opened it.
     pub(super) fn was_purged(&self) -> bool {
-        !self.unlinked_here.load(Ordering::Acquire) && !self.live.lock().was_draft()
+        !self.unlinked_locally.load(Ordering::Acquire) && !self.live.lock().was_draft()
     }
 
-    /// Returns the node under which the server has the chunks of this file.
-    pub(super) fn holder(&self) -> NodeId {
-        let copy = *self.copy.lock();
+    /// Returns the node whose id must be used to request this file's chunks from the server.
+    pub(super) fn source_node(&self) -> NodeId {
+        let copy = *self.separate_file.lock();
         // Until the server has the separate file, missing content is in the history of the original one.
-        let is_uploaded = |copy: &NodeId| self.shared.drive.is_unsent(*copy).is_ok_and(|waits| !waits);
+        let is_uploaded =
+            |copy: &NodeId| self.shared.drive.is_unsent(*copy).is_ok_and(|is_unsent| !is_unsent);
         copy.filter(is_uploaded).unwrap_or(self.id)
     }
 
-    /// Calls `read` with the node under which the server has this file's content, and tries another node of
-    /// the file if that fails.
-    pub(super) fn held<T>(&self, read: impl Fn(NodeId) -> Result<T>) -> Result<T> {
-        let first = self.holder();
-        let other = if first == self.id { *self.copy.lock() } else { Some(self.id) };
+    /// Calls `read` with the node from which the server can serve this file's content. On failure, tries the
+    /// other candidate (the original or the separate file).
+    pub(super) fn with_source_node<T>(&self, read: impl Fn(NodeId) -> Result<T>) -> Result<T> {
+        let first = self.source_node();
+        let other = if first == self.id { *self.separate_file.lock() } else { Some(self.id) };
         match (read(first), other) {
             // The server may have an older version of the separate file, because it is written repeatedly.
             (Err(error), Some(other)) if !affects_both(error.kind()) => read(other),
-            (got, _) => got,
+            (result, _) => result,
         }
     }
 
-    /// Publishes changes of replaced content in a separate file. Later changes go into the same file, unless
-    /// it was changed by others.
+    /// Publishes changes to replaced content in a separate file. Later changes go into the same file, unless
+    /// someone else has changed it.
     ///
     /// # Errors
-    /// Returns errors of the store; `Exists` if no name is free.
-    pub(super) fn publish_separately(&self, late: &ReplacedEdit<'_>, durability: Durability) -> Result<()> {
-        let actor = self.writer();
-        for _ in 0..TRIES_MAX {
-            let Some(copy) = self.copy_with(late.was)? else {
-                let kept = self.create_separate_file(late.head, late.mtime, durability)?;
-                self.published_to(kept.id, &kept.committed);
+    /// Store errors; `Exists` if no name is free.
+    pub(super) fn publish_separately(&self, edit: &ReplacedEdit<'_>, durability: Durability) -> Result<()> {
+        let actor = self.commit_actor();
+        for _ in 0..MAX_ATTEMPTS {
+            let Some(copy) = self.find_separate_file(edit.base)? else {
+                let created = self.create_separate_file(edit.root, edit.mtime, durability)?;
+                self.set_separate_file(created.id, &created.committed);
                 return Ok(());
             };
             let interim = self.data.lock().interim(self.shared.drive.now());
             let op = Op::SetContent {
                 node: copy.id,
-                head: late.head.clone(),
-                mtime: late.mtime,
+                root: edit.root.clone(),
+                mtime: edit.mtime,
                 interim,
                 base: None,
             };
             let expect = vec![Expect::Version(copy.id, copy.version)];
             match self.shared.drive.commits().commit_unchecked(&actor, expect, vec![op], durability) {
                 Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::NotFound) => {}
-                done => return done.map(|committed| self.published_to(copy.id, &committed)),
+                result => return result.map(|committed| self.set_separate_file(copy.id, &committed)),
             }
         }
         Err(Error::unavailable(format!("node {}: the separate copy of its changes keeps changing", self.id)))
     }
 
     /// Registers the separate file that now has the changes.
-    fn published_to(&self, copy: NodeId, committed: &Committed) {
-        *self.copy.lock() = Some(copy);
-        // Like any file that is open for writing, it must not be changed by other doors.
-        let writing = self.shared.drive.files_in_use().writing(copy);
-        *self.copy_writing.lock() = Some(writing);
-        // The kernel has another inode for this file, and no process requested this change there.
+    fn set_separate_file(&self, copy: NodeId, committed: &Committed) {
+        *self.separate_file.lock() = Some(copy);
+        // Like any file that is open for writing, it must not be modified by other frontends.
+        let writing = self.shared.drive.files_in_use().mark_writing(copy);
+        *self.separate_file_guard.lock() = Some(writing);
+        // Notify this mount too. The kernel knows the separate file as a different inode, and does not expect
+        // it to change.
         self.shared.drive.subscribers().notify(&committed.changes);
     }
 
-    /// Returns the separate file that has the version `was`, if there is one. If this file was in conflict
-    /// before, that is the conflict copy.
-    fn copy_with(&self, was: &Head) -> Result<Option<Node>> {
+    /// Returns the separate file whose content is `base`, if there is one. If an earlier commit of this file
+    /// caused a conflict, the conflict copy serves as the separate file.
+    fn find_separate_file(&self, base: &ManifestRoot) -> Result<Option<Node>> {
         let catalog = self.shared.drive.catalog();
-        let known = *self.copy.lock();
-        let copies = match known {
+        let separate_file = *self.separate_file.lock();
+        let copies = match separate_file {
             Some(copy) => vec![copy],
             None => {
                 let mut copies = Vec::new();
-                for note in records(catalog, RawTable::Conflicts) {
-                    let conflict = Conflict::read(&note?.1).ok();
+                for record in records(catalog, RawTable::Conflicts) {
+                    let conflict = Conflict::decode(&record?.1).ok();
                     copies.extend(conflict.filter(|conflict| conflict.theirs == self.id).map(|c| c.ours));
                 }
                 copies
             }
         };
         let copies = copies.into_iter().filter_map(|copy| catalog.node(copy).ok());
-        Ok(copies.into_iter().find(|copy| copy.nlink > 0 && copy.head() == Some(was)))
+        Ok(copies.into_iter().find(|copy| copy.nlink > 0 && copy.manifest_root() == Some(base)))
     }
 
-    /// Creates a file next to this one, with its owner and permissions, for content that cannot be published
-    /// in it.
+    /// Creates a sibling file with the same owner and permissions, for content that cannot be published in
+    /// this file.
     ///
     /// # Errors
-    /// Returns errors of the store; `Exists` if no name is free.
+    /// Store errors; `Exists` if no name is free.
     pub(super) fn create_separate_file(
         &self,
-        head: &Head,
+        root: &ManifestRoot,
         mtime: Timestamp,
         durability: Durability,
     ) -> Result<SeparateFile> {
         let catalog = self.shared.drive.catalog();
-        let mut node = catalog.node(self.id).or_else(|_| Ok::<_, Error>(self.live.lock().forgotten()))?;
-        // The catalog lacks the owner and the mode that a new file has got since.
-        self.live.lock().show(&mut node);
+        let mut node = catalog.node(self.id).or_else(|_| Ok::<_, Error>(self.live.lock().unlinked_node()))?;
+        // The catalog does not yet have a new file's deferred owner and mode.
+        self.live.lock().overlay(&mut node);
         let name = node.name.clone().map_or_else(|| Name::new(node.id.to_string()), Ok)?;
-        let is_there = catalog.node(node.parent).is_ok_and(|folder| folder.nlink > 0);
-        let parent = if is_there { node.parent } else { NodeId::ROOT };
-        let actor = self.writer();
+        let parent_exists = catalog.node(node.parent).is_ok_and(|folder| folder.nlink > 0);
+        let parent = if parent_exists { node.parent } else { NodeId::ROOT };
+        let actor = self.commit_actor();
         let id = catalog.new_id()?;
-        // On a server, the unchanged chunks may be only on a device.
+        // On a server, the unchanged chunks may exist only on a host device, so register the new content as
+        // derived from device-hosted content.
         let drive = &self.shared.drive;
-        drive.held().hold_made(head, || {
-            Ok(drive.held().newest_in(self.id)?.map_or_else(Vec::new, |held| held.holders))
+        drive.hosted().register_derived(root, || {
+            Ok(drive.hosted().newest_record(self.id)?.map_or_else(Vec::new, |record| record.hosts))
         })?;
-        for number in 1..=NAMES_MAX {
-            let name = numbered(&name, number)?;
-            let new = NewNode {
+        for number in 1..=MAX_NUMBERED_NAMES {
+            let name = numbered_name(&name, number)?;
+            let new_node = NewNode {
                 id,
                 kind: NodeKind::File,
                 mode: node.mode & PERMISSIONS,
                 uid: node.uid,
                 gid: node.gid,
-                content: NodeContent::File(head.clone()),
+                content: NodeContent::File(root.clone()),
                 mtime: Some(mtime),
                 draft: false,
             };
-            let mut ops = vec![Op::Create { parent, name: name.clone(), node: Box::new(new) }];
-            ops.extend(acl::copied(catalog, self.id, id)?);
+            let mut ops = vec![Op::Create { parent, name: name.clone(), node: Box::new(new_node) }];
+            ops.extend(acl::copy_op(catalog, self.id, id)?);
             if self.replaced.load(Ordering::Acquire) && self.shared.is_mirror {
                 let theirs = self.id;
                 let at = self.shared.drive.now();
                 ops.push(
-                    Conflict { theirs, ours: id, over: ConflictSubject::Content, at, old: None }.noted(),
+                    Conflict { theirs, ours: id, over: ConflictSubject::Content, at, old: None }.record_op(),
                 );
             }
             match self.shared.drive.commits().commit_unchecked(&actor, Vec::new(), ops, durability) {
                 Err(error) if error.kind() == ErrorKind::Exists => {}
-                done => return done.map(|committed| SeparateFile { id, name, committed }),
+                result => return result.map(|committed| SeparateFile { id, name, committed }),
             }
         }
-        Err(Error::exists(format!("cannot save a copy of {name}: {NAMES_MAX} copies already exist")))
+        Err(Error::exists(format!("cannot save a copy of {name}: {MAX_NUMBERED_NAMES} copies already exist")))
     }
 }
 
-/// Returns `name (kept N)`. A long name is cut to fit.
-pub(super) fn numbered(name: &Name, number: u32) -> Result<Name> {
+/// Returns `name (kept N)`, truncating a long name to fit.
+pub(super) fn numbered_name(name: &Name, number: u32) -> Result<Name> {
     let suffix = format!(" (kept {number})");
     let bytes = name.as_bytes();
-    let room = bytes.len().min(NAME_MAX_BYTES - suffix.len());
+    let max_len = bytes.len().min(MAX_NAME_BYTES - suffix.len());
     // Cutting a character in half would make the name invalid UTF-8, which some clients do not show.
-    let len = std::str::from_utf8(bytes).map_or(room, |text| text.floor_char_boundary(room));
+    let len = std::str::from_utf8(bytes).map_or(max_len, |text| text.floor_char_boundary(max_len));
     Name::new([&bytes[..len], suffix.as_bytes()].concat())
 }
 
@@ -216,14 +219,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_separate_files_fit_and_stay_text() {
-        let numbered = |text: &str| numbered(&Name::new(text).expect("the name is valid"), 1);
+    fn numbered_names_fit_and_stay_valid_utf8() {
+        let numbered_name = |text: &str| numbered_name(&Name::new(text).expect("the name is valid"), 1);
         for text in ["a".repeat(255), format!("a{}", "ü".repeat(127))] {
-            let kept = numbered(&text).expect("the name fits");
+            let kept = numbered_name(&text).expect("the name fits");
             let kept = std::str::from_utf8(kept.as_bytes()).expect("no character is cut in half");
             let start = kept.strip_suffix(" (kept 1)").expect("the name has a number");
             assert!(text.starts_with(start) && start.len() > 240, "{kept}");
         }
-        assert_eq!(numbered("ä").expect("the name fits").as_bytes(), "ä (kept 1)".as_bytes());
+        assert_eq!(numbered_name("ä").expect("the name fits").as_bytes(), "ä (kept 1)".as_bytes());
     }
 }

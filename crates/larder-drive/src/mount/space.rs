@@ -1,9 +1,9 @@
-//! Start → unpublished: holes in open files, and copies between open files. They change which content a range
-//! refers to, and `commit` publishes that like written bytes. Allocating checks the free space, but sets none
-//! aside.
+//! fallocate(2), lseek(2) and copy_file_range(2) for open files. Allocations and copies change what a range
+//! refers to, and the `commit` module publishes such a change like any write. Allocating checks free space
+//! but does not reserve it.
 
 use super::data::layer::{BackingStore, Fragment};
-use super::file::{SIZE_MAX_BYTES, WHOLE, WorkingFile, too_big};
+use super::working_file::{MAX_FILE_BYTES, WHOLE_FILE, WorkingFile, too_large_error};
 use super::{Allocate, FileOffset, Handle, Mount, Seek};
 use crate::fetch::ReadContext;
 use bytes::Bytes;
@@ -13,18 +13,18 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 impl Mount {
-    /// Allocates a range of the file, or makes it a hole or zeros. Source: fallocate(2).
+    /// Allocates a range of the file, punches a hole in it, or zeroes it. Source: fallocate(2).
     ///
     /// # Errors
-    /// `Invalid` for an empty range or a wrong handle; `TooLarge`; `NoSpace` if the range does not fit on the
-    /// disk; `QuotaExceeded`.
-    pub fn allocate(&self, handle: Handle, offset: u64, len: u64, how: Allocate) -> Result<()> {
+    /// `Invalid` for an empty range or an invalid handle; `TooLarge`; `NoSpace` if the range does not fit on
+    /// the disk; `QuotaExceeded`.
+    pub fn allocate(&self, handle: Handle, offset: u64, len: u64, mode: Allocate) -> Result<()> {
         let open = self.table.writer(handle)?;
         if len == 0 {
             return Err(Error::invalid("fallocate: the range is empty"));
         }
-        let end = offset.checked_add(len).filter(|end| *end <= SIZE_MAX_BYTES);
-        open.file.allocate(offset, end.ok_or_else(|| too_big("fallocate"))?, how)
+        let end = offset.checked_add(len).filter(|end| *end <= MAX_FILE_BYTES);
+        open.file.allocate(offset, end.ok_or_else(|| too_large_error("fallocate"))?, mode)
     }
 
     /// Returns the start of the next data or hole, at or after `offset`. There is a hole at the end of every
@@ -32,52 +32,64 @@ impl Mount {
     ///
     /// # Errors
     /// `Invalid` if `offset` is at or after the end, or if no data follows.
-    pub fn seek(&self, handle: Handle, offset: u64, what: Seek) -> Result<u64> {
-        self.seek_in(handle, offset, what, ReadContext::default())
+    pub fn seek(&self, handle: Handle, offset: u64, target: Seek) -> Result<u64> {
+        self.seek_with_context(handle, offset, target, ReadContext::default())
     }
 
-    /// Does the same as [`Mount::seek`] in the context of a read.
+    /// Like [`Mount::seek`], on behalf of the reader in `context`.
     ///
     /// # Errors
-    /// Same as [`Mount::seek`]; `Denied` for an indexer, if it needs data of the server.
-    pub fn seek_in(&self, handle: Handle, offset: u64, what: Seek, context: ReadContext) -> Result<u64> {
-        self.table.handle(handle)?.file.seek(offset, what, context)
+    /// Same as [`Mount::seek`]; `Denied` if data must be fetched and the reader is a file indexer, which may
+    /// not trigger downloads.
+    pub fn seek_with_context(
+        &self,
+        handle: Handle,
+        offset: u64,
+        target: Seek,
+        context: ReadContext,
+    ) -> Result<u64> {
+        self.table.handle(handle)?.file.seek(offset, target, context)
     }
 
-    /// Copies up to `len` bytes from one open file to another, or within one. Returns the number of bytes
-    /// copied. Chunks are copied by reference. Bytes that are not in chunks yet are read and written, only
-    /// some MiB of them in one call, so a copy may be shorter than `len` even before the end of the source.
-    /// Source: copy_file_range(2).
+    /// Copies up to `len` bytes between open files, or within one file, like copy_file_range(2). Returns the
+    /// number of bytes copied.
+    ///
+    /// Chunks are copied by reference. Data that has not been chunked yet is read and written, a few MiB per
+    /// call at most, so a copy may be short even before the end of the source.
     ///
     /// # Errors
-    /// `Invalid` for overlapping ranges of one file or a wrong handle; `TooLarge`; `NoSpace`; `Unsupported`
-    /// if the first bytes are only at the server of this device. The kernel then reads and writes them.
+    /// `Invalid` for overlapping ranges or a bad handle; `TooLarge`; `NoSpace`; `Unsupported` if the first
+    /// bytes are only on this device's server, in which case the kernel falls back to reading and writing.
     pub fn copy_range(&self, from: FileOffset, to: FileOffset, len: u64) -> Result<u64> {
         let source = self.table.handle(from.handle)?;
         let target = self.table.writer(to.handle)?;
         let from = from.offset;
-        let at = to.offset;
-        if at >= SIZE_MAX_BYTES {
-            return Err(too_big("copy"));
+        let target_offset = to.offset;
+        if target_offset >= MAX_FILE_BYTES {
+            return Err(too_large_error("copy"));
         }
-        // Callers may ask for more than there is.
-        let len = len.min(SIZE_MAX_BYTES - at);
-        let from_end = from.checked_add(len).ok_or_else(|| too_big("copy"))?;
-        let at_end = at + len;
-        if Arc::ptr_eq(&source.file, &target.file) && from < at_end && at < from_end {
+        // Callers may request more bytes than a file can hold, so clamp the length.
+        let len = len.min(MAX_FILE_BYTES - target_offset);
+        let source_end = from.checked_add(len).ok_or_else(|| too_large_error("copy"))?;
+        let target_end = target_offset + len;
+        if Arc::ptr_eq(&source.file, &target.file) && from < target_end && target_offset < source_end {
             return Err(Error::invalid("copy: the ranges overlap"));
         }
-        let (parts, _lease) = source.file.parts(from, from_end)?;
+        let (parts, _lease) = source.file.copy_parts(from, source_end)?;
         let mut copied = 0;
         for part in parts {
             let len = part.len();
-            let pasted = match part {
-                CopyPart::Bytes(bytes) => target.file.write(Some(at + copied), &bytes).map(|len| len as u64),
-                CopyPart::Fragment(fragment) => target.file.refer(at + copied, fragment),
+            let written = match part {
+                CopyPart::Bytes(bytes) => {
+                    target.file.write(Some(target_offset + copied), &bytes).map(|len| len as u64)
+                }
+                CopyPart::Fragment(fragment) => {
+                    target.file.insert_reference(target_offset + copied, fragment)
+                }
             };
-            match pasted {
-                Ok(pasted) if pasted == len => copied += pasted,
-                Ok(pasted) => return Ok(copied + pasted),
+            match written {
+                Ok(written) if written == len => copied += written,
+                Ok(written) => return Ok(copied + written),
                 Err(error) if copied == 0 => return Err(error),
                 Err(_) => break,
             }
@@ -86,8 +98,8 @@ impl Mount {
     }
 }
 
-/// The most bytes that one copy reads into memory. The caller continues after them.
-const COPIED_MAX_BYTES: u64 = 4 << 20;
+/// Maximum number of staged bytes that one copy call reads into memory. The caller continues from there.
+const MAX_STAGED_COPY_BYTES: u64 = 4 << 20;
 
 /// A part of a file to copy: bytes, or a reference to stored content.
 enum CopyPart {
@@ -105,90 +117,90 @@ impl CopyPart {
 }
 
 impl WorkingFile {
-    fn allocate(&self, offset: u64, end: u64, how: Allocate) -> Result<()> {
-        if how != Allocate::PunchHole {
-            let data = self.ready()?;
+    fn allocate(&self, offset: u64, end: u64, mode: Allocate) -> Result<()> {
+        if mode != Allocate::PunchHole {
+            let data = self.lock_all()?;
             let needed = data.holes_in(offset, end) + end.saturating_sub(offset.max(data.size));
             drop(data);
-            // Without the lock, because it may wait for garbage collection.
+            // Check without holding the file's lock, because the check may wait for garbage collection.
             self.shared.drive.quota().check_room(needed)?;
             self.shared.drive.chunks().check_space(needed)?;
         }
-        let mut data = self.ready_to_change()?;
-        self.wait_for_cut(&mut data);
-        let grows = matches!(how, Allocate::Extend | Allocate::ZeroRange { keep_size: false });
-        let clears = matches!(how, Allocate::PunchHole | Allocate::ZeroRange { .. });
+        let mut data = self.lock_for_change()?;
+        self.wait_for_chunking(&mut data);
+        let grows = matches!(mode, Allocate::Extend | Allocate::ZeroRange { keep_size: false });
+        let clears = matches!(mode, Allocate::PunchHole | Allocate::ZeroRange { .. });
         let is_longer = grows && end > data.size;
-        if is_longer || (clears && end > data.settled_end()) {
-            data.end_stream()?;
+        if is_longer || (clears && end > data.stream_start()) {
+            data.close_stream()?;
         }
         if is_longer {
             data.resize(end)?;
         }
         let mut ranges = Vec::new();
-        let until = end.min(data.size);
-        if clears && offset < until {
-            ranges.push((offset, until - offset));
+        let end_in_file = end.min(data.size);
+        if clears && offset < end_in_file {
+            ranges.push((offset, end_in_file - offset));
         } else if !clears {
-            data.each(offset..until, |part| {
-                ranges.extend((part.backing == BackingStore::Hole).then_some((part.at, part.len)))
+            data.for_each_fragment(offset..end_in_file, |part| {
+                ranges.extend((part.backing == BackingStore::Hole).then_some((part.offset, part.len)))
             });
         }
         if ranges.is_empty() && !is_longer {
             return Ok(());
         }
-        let backing = if how == Allocate::PunchHole { BackingStore::Hole } else { BackingStore::Unwritten };
-        ranges.into_iter().for_each(|(at, len)| data.cover(Fragment { at, len, backing }));
-        self.note_change(&mut data);
+        let backing = if mode == Allocate::PunchHole { BackingStore::Hole } else { BackingStore::Unwritten };
+        ranges.into_iter().for_each(|(offset, len)| data.overlay(Fragment { offset, len, backing }));
+        self.record_change(&mut data);
         Ok(())
     }
 
-    fn seek(&self, offset: u64, what: Seek, context: ReadContext) -> Result<u64> {
+    fn seek(&self, offset: u64, target: Seek, context: ReadContext) -> Result<u64> {
         // If there are no holes, the manifest pages are not needed.
-        let mut data = self.ready_for(&(0..0))?;
+        let mut data = self.lock_range(&(0..0))?;
         if data.hole_bytes > 0 {
             drop(data);
-            data = self.ready_in(&WHOLE, context)?;
+            data = self.lock_range_with_context(&WHOLE_FILE, context)?;
         }
-        let nowhere = || Error::invalid(format!("seek: no data at or after offset {offset}"));
+        let no_data = || Error::invalid(format!("seek: no data at or after offset {offset}"));
         if offset >= data.size {
-            return Err(nowhere());
+            return Err(no_data());
         }
         if data.hole_bytes == 0 {
-            return Ok(if what == Seek::Data { offset } else { data.size });
+            return Ok(if target == Seek::Data { offset } else { data.size });
         }
-        let settled = data.settled_end();
-        let found = data.walk(offset..settled, |fragment| {
-            let is_it = (fragment.backing == BackingStore::Hole) == (what == Seek::Hole);
-            if is_it { ControlFlow::Break(fragment.at) } else { ControlFlow::Continue(()) }
+        let stream_start = data.stream_start();
+        let found = data.walk(offset..stream_start, |fragment| {
+            let is_match = (fragment.backing == BackingStore::Hole) == (target == Seek::Hole);
+            if is_match { ControlFlow::Break(fragment.offset) } else { ControlFlow::Continue(()) }
         });
-        match (found, what) {
+        match (found, target) {
             (Some(at), _) => Ok(at),
             (None, Seek::Hole) => Ok(data.size),
-            (None, Seek::Data) if settled < data.size => Ok(settled.max(offset)),
-            (None, Seek::Data) => Err(nowhere()),
+            (None, Seek::Data) if stream_start < data.size => Ok(stream_start.max(offset)),
+            (None, Seek::Data) => Err(no_data()),
         }
     }
 
-    /// Returns the parts from `from` to `to`. They end earlier at the end of the file, or when one copy would
-    /// read too many bytes. The lease protects chunks among them that are not committed.
-    fn parts(&self, from: u64, to: u64) -> Result<(Vec<CopyPart>, Option<Arc<Lease>>)> {
-        let mut data = self.ready()?;
-        self.wait_for_cut(&mut data);
+    /// Returns the parts to copy from `from` to `to`, stopping early at the end of the file or at the read
+    /// limit. The returned lease protects any uncommitted chunks among them.
+    fn copy_parts(&self, from: u64, to: u64) -> Result<(Vec<CopyPart>, Option<Arc<Lease>>)> {
+        let mut data = self.lock_all()?;
+        self.wait_for_chunking(&mut data);
         let lease = data.lease.clone();
         let to = to.min(data.size);
         let mut parts = Vec::new();
-        let mut room = COPIED_MAX_BYTES;
+        let mut remaining = MAX_STAGED_COPY_BYTES;
         let stopped = data.walk(from..to, |fragment| {
             if fragment.backing != BackingStore::Staged {
                 parts.push(CopyPart::Fragment(fragment));
                 return ControlFlow::Continue(());
             }
-            let len = fragment.len.min(room);
-            room -= len;
-            let read = data.staging.part(fragment.at, len).and_then(|part| part.bytes());
+            let len = fragment.len.min(remaining);
+            remaining -= len;
+            let read = data.staging.slice(fragment.offset, len).and_then(|part| part.bytes());
             let read = read.map(|bytes| parts.push(CopyPart::Bytes(bytes)));
-            if room == 0 || read.is_err() { ControlFlow::Break(read) } else { ControlFlow::Continue(()) }
+            if remaining == 0 || read.is_err() { ControlFlow::Break(read) } else { ControlFlow::Continue(()) }
         });
         if let Some(read) = stopped {
             return read.map(|()| (parts, lease));
@@ -201,30 +213,31 @@ impl WorkingFile {
         Ok((parts, lease))
     }
 
-    /// Makes the range at `at` refer to the content of `fragment`, which is from another range.
+    /// Makes the range at `offset` reference the content of `fragment`.
     ///
     /// # Errors
-    /// `Unsupported` for a chunk that is only at the server of this device. That sends chunks only as parts
-    /// of a file that it knows, and it does not know this content yet: nothing here could read it.
-    fn refer(&self, at: u64, fragment: Fragment) -> Result<u64> {
-        let mut data = self.ready_to_change()?;
-        self.wait_for_cut(&mut data);
+    /// `Unsupported` if the chunk is only on this device's server. The server only serves chunks as part of
+    /// file content that it knows, so the chunk would be unreadable through the new, not yet uploaded
+    /// content.
+    fn insert_reference(&self, offset: u64, fragment: Fragment) -> Result<u64> {
+        let mut data = self.lock_for_change()?;
+        self.wait_for_chunking(&mut data);
         if let BackingStore::Chunk { id, .. } = fragment.backing {
-            // Before the lookup, so that a chunk found there stays.
-            self.lease(&mut data).hold(&id);
+            // Lease before the lookup, so that a chunk found to be present stays present.
+            self.lease(&mut data).protect(&id);
             let drive = &self.shared.drive;
-            if drive.fetches() && !drive.chunks().missing(&[id])?.is_empty() {
+            if drive.is_remote() && !drive.chunks().missing(&[id])?.is_empty() {
                 return Err(Error::unsupported("copy: the content is not on this device"));
             }
         }
-        if at + fragment.len > data.settled_end() {
-            data.end_stream()?;
+        if offset + fragment.len > data.stream_start() {
+            data.close_stream()?;
         }
-        if at > data.size {
-            data.resize(at)?;
+        if offset > data.size {
+            data.resize(offset)?;
         }
-        data.cover(Fragment { at, ..fragment });
-        self.note_change(&mut data);
+        data.overlay(Fragment { offset, ..fragment });
+        self.record_change(&mut data);
         Ok(fragment.len)
     }
 }

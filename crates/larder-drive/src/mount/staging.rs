@@ -1,40 +1,41 @@
-//! Unpublished changes. The staging area of an open file: it holds bytes that are written at random until
-//! they are committed. They have the same offset as in the file. A few are kept in memory, more in a sparse
-//! file without a name. The kernel's page cache makes that file fast, and its writeback bounds the memory.
+//! The staging area of an open file, which holds random writes until they are committed. Staged bytes keep
+//! their file offset. Small amounts stay in memory, and larger amounts go to an anonymous sparse file. The
+//! page cache keeps that file fast, and writeback bounds its memory use.
 
 use super::budget::{Budget, Reservation};
-use crate::drive::unnamed_file::{self, StagingDir, failed};
+use crate::drive::temp_file::{self, StagingDir, staging_error};
 use larder_core::{Error, Result};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 /// Staged bytes are kept in memory if all of them are below this offset and the budget allows it.
-const MEMORY_MAX_BYTES: u64 = 128 * 1024;
+const MAX_MEMORY_BYTES: u64 = 128 * 1024;
 
 /// The staging area of one file.
 pub(super) struct Staging {
-    place: StagingDir,
+    dir: StagingDir,
     budget: Arc<Budget>,
-    bytes: Bytes,
+    bytes: Storage,
 }
 
-enum Bytes {
+enum Storage {
     Memory(Vec<u8>, Reservation),
     File(Arc<File>),
 }
 
-/// The content of a staging area at one moment. Bytes that are staged later may become visible in it.
+/// A view of a staging area that can be read without holding the open file's lock. Later writes may become
+/// visible through it.
 #[derive(Clone)]
-pub(super) enum Staged {
+pub(super) enum StagingSnapshot {
     Memory(Arc<Vec<u8>>),
     File(Arc<File>),
 }
 
 impl Staging {
-    pub fn new(place: StagingDir, budget: Arc<Budget>) -> Self {
+    pub fn new(dir: StagingDir, budget: Arc<Budget>) -> Self {
         let reserved = budget.reserve(0).expect("reserving 0 bytes always succeeds");
-        Self { place, budget, bytes: Bytes::Memory(Vec::new(), reserved) }
+        Self { dir, budget, bytes: Storage::Memory(Vec::new(), reserved) }
     }
 
     /// Writes `bytes` at `at`.
@@ -43,95 +44,96 @@ impl Staging {
     /// `NoSpace` and other errors of the disk.
     pub fn write(&mut self, at: u64, bytes: &[u8]) -> Result<()> {
         let end = at + bytes.len() as u64;
-        if let Bytes::Memory(held, reserved) = &mut self.bytes {
+        if let Storage::Memory(buffer, reserved) = &mut self.bytes {
             let end = end as usize;
-            if end as u64 <= MEMORY_MAX_BYTES && reserved.grow_to(end.max(held.len())) {
-                if held.len() < end {
-                    held.resize(end, 0);
+            if end as u64 <= MAX_MEMORY_BYTES && reserved.grow_to(end.max(buffer.len())) {
+                if buffer.len() < end {
+                    buffer.resize(end, 0);
                 }
-                held[at as usize..end].copy_from_slice(bytes);
+                buffer[at as usize..end].copy_from_slice(bytes);
                 return Ok(());
             }
-            let file = unnamed_file::create(&self.place)?;
-            file.write_all_at(held, 0).map_err(failed)?;
-            self.bytes = Bytes::File(Arc::new(file));
+            let file = temp_file::create(&self.dir)?;
+            file.write_all_at(buffer, 0).map_err(staging_error)?;
+            self.bytes = Storage::File(Arc::new(file));
         }
         match &self.bytes {
-            Bytes::File(file) => file.write_all_at(bytes, at).map_err(failed),
-            Bytes::Memory(..) => unreachable!("the staged bytes were just moved to a file"),
+            Storage::File(file) => file.write_all_at(bytes, at).map_err(staging_error),
+            Storage::Memory(..) => unreachable!("the staged bytes were just moved to a file"),
         }
     }
 
     /// Returns the current content, to be read without the file's lock.
-    pub fn staged(&self) -> Staged {
+    pub fn snapshot(&self) -> StagingSnapshot {
         match &self.bytes {
-            Bytes::Memory(held, _) => Staged::Memory(Arc::new(held.clone())),
-            Bytes::File(file) => Staged::File(file.clone()),
+            Storage::Memory(buffer, _) => StagingSnapshot::Memory(Arc::new(buffer.clone())),
+            Storage::File(file) => StagingSnapshot::File(file.clone()),
         }
     }
 
-    /// Returns the `len` bytes from `at` on. Those in a staging file are read later, without the file's lock.
+    /// Returns the `len` bytes at offset `at`. Reads from a staging file are deferred, so that they can
+    /// happen without holding the open file's lock.
     ///
     /// # Errors
-    /// `Corrupt` if they were never staged.
-    pub fn part(&self, at: u64, len: u64) -> Result<StagedPart> {
+    /// `Corrupt` if the bytes were never staged.
+    pub fn slice(&self, at: u64, len: u64) -> Result<StagedSlice> {
         match &self.bytes {
-            Bytes::Memory(held, _) => {
+            Storage::Memory(buffer, _) => {
                 let mut bytes = vec![0; len as usize];
-                read_memory(held, at, &mut bytes)?;
-                Ok(StagedPart::Read(bytes))
+                read_memory(buffer, at, &mut bytes)?;
+                Ok(StagedSlice::Read(bytes))
             }
-            Bytes::File(file) => Ok(StagedPart::Later(file.clone(), at, len)),
+            Storage::File(file) => Ok(StagedSlice::Deferred(file.clone(), at, len)),
         }
     }
 
     /// Returns the folder for staging files.
-    pub fn place(&self) -> StagingDir {
-        self.place.clone()
+    pub fn dir(&self) -> StagingDir {
+        self.dir.clone()
     }
 
     /// Drops all bytes and releases their space.
     pub fn clear(&mut self) {
-        if !matches!(&self.bytes, Bytes::Memory(held, _) if held.is_empty()) {
-            *self = Staging::new(self.place.clone(), self.budget.clone());
+        if !matches!(&self.bytes, Storage::Memory(buffer, _) if buffer.is_empty()) {
+            *self = Staging::new(self.dir.clone(), self.budget.clone());
         }
     }
 }
 
 /// Staged bytes, in memory or still to be read.
-pub(super) enum StagedPart {
+pub(super) enum StagedSlice {
     Read(Vec<u8>),
-    Later(Arc<File>, u64, u64),
+    Deferred(Arc<File>, u64, u64),
 }
 
-impl StagedPart {
+impl StagedSlice {
     /// Returns the bytes.
     pub fn bytes(self) -> Result<bytes::Bytes> {
         match self {
-            StagedPart::Read(bytes) => Ok(bytes.into()),
-            StagedPart::Later(file, at, len) => {
+            StagedSlice::Read(bytes) => Ok(bytes.into()),
+            StagedSlice::Deferred(file, at, len) => {
                 let mut bytes = vec![0; len as usize];
-                file.read_exact_at(&mut bytes, at).map_err(failed)?;
+                file.read_exact_at(&mut bytes, at).map_err(staging_error)?;
                 Ok(bytes.into())
             }
         }
     }
 }
 
-impl Staged {
-    /// Reads the bytes from `at` on into `into`.
-    pub fn read(&self, at: u64, into: &mut [u8]) -> Result<()> {
+impl StagingSnapshot {
+    /// Reads the bytes from `at` on into `out`.
+    pub fn read(&self, at: u64, out: &mut [u8]) -> Result<()> {
         match self {
-            Staged::Memory(held) => read_memory(held, at, into),
-            Staged::File(file) => file.read_exact_at(into, at).map_err(failed),
+            StagingSnapshot::Memory(buffer) => read_memory(buffer, at, out),
+            StagingSnapshot::File(file) => file.read_exact_at(out, at).map_err(staging_error),
         }
     }
 }
 
-fn read_memory(held: &[u8], at: u64, into: &mut [u8]) -> Result<()> {
+fn read_memory(buffer: &[u8], at: u64, out: &mut [u8]) -> Result<()> {
     let from = at as usize;
-    let bytes = held.get(from..from + into.len());
-    into.copy_from_slice(bytes.ok_or_else(|| Error::corrupt("staged bytes are missing"))?);
+    let bytes = buffer.get(from..from + out.len());
+    out.copy_from_slice(bytes.ok_or_else(|| Error::corrupt("staged bytes are missing"))?);
     Ok(())
 }
 
@@ -140,28 +142,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_move_from_memory_to_a_file_when_they_grow() {
+    fn spills_to_a_file_when_it_grows() {
         let folder = tempfile::tempdir().expect("temporary folder was created");
-        for place in [None, Some(Arc::new(folder.path().to_path_buf()))] {
-            let mut staging = Staging::new(place, Arc::new(Budget::new(1 << 20)));
+        for dir in [None, Some(Arc::new(folder.path().to_path_buf()))] {
+            let mut staging = Staging::new(dir, Arc::new(Budget::new(1 << 20)));
             staging.write(5, b"first").expect("the data is in memory");
-            staging.write(MEMORY_MAX_BYTES + 5, b"second").expect("the data is in a file");
-            let mut back = [0; 5];
-            staging.staged().read(5, &mut back).expect("bytes were moved to the file");
-            assert_eq!(&back, b"first");
-            let part = staging.part(MEMORY_MAX_BYTES + 5, 6).expect("the data is in a file");
+            staging.write(MAX_MEMORY_BYTES + 5, b"second").expect("the data is in a file");
+            let mut read_back = [0; 5];
+            staging.snapshot().read(5, &mut read_back).expect("bytes were moved to the file");
+            assert_eq!(&read_back, b"first");
+            let part = staging.slice(MAX_MEMORY_BYTES + 5, 6).expect("the data is in a file");
             assert_eq!(part.bytes().expect("the data is in a file"), &b"second"[..]);
         }
     }
 
     #[test]
-    fn without_budget_bytes_go_to_a_file() {
+    fn spills_to_a_file_when_the_budget_is_exhausted() {
         let budget = Arc::new(Budget::new(4));
         let mut staging = Staging::new(None, budget.clone());
         staging.write(0, b"12345").expect("the data is in a file");
-        assert!(matches!(staging.bytes, Bytes::File(_)));
+        assert!(matches!(staging.bytes, Storage::File(_)));
         staging.clear();
         staging.write(0, b"1234").expect("the data is in memory");
-        assert!(matches!(staging.bytes, Bytes::Memory(..)) && budget.reserve(1).is_none());
+        assert!(matches!(staging.bytes, Storage::Memory(..)) && budget.reserve(1).is_none());
     }
 }

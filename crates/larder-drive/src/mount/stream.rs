@@ -1,21 +1,22 @@
-//! Unpublished changes. The growing end of a file: bytes that are appended in order go directly into chunks.
+//! The append stream at the end of a file, which turns sequential writes directly into chunks.
 //!
-//! Appended bytes fill one block while another, full one is cut, hashed and stored. The bytes after the last
-//! certain cut of a block move to the front of the next, which has room for them.
+//! The stream is double-buffered. Appends fill one block while the previous block is split into chunks,
+//! hashed and stored. The bytes at the end of a block do not form a complete chunk yet, so they are carried
+//! over to space reserved at the front of the next block (its headroom).
 
 use super::budget::{Budget, Reservation};
 use larder_core::chunker::{self, MAX_BYTES};
 use larder_core::{ChunkId, Result};
 use std::sync::Arc;
 
-/// The size from which on a block is cut. Large enough that the bytes carried over (under 1 MiB) and the
-/// wake-up of a thread matter little; small enough for eight streams in the budget.
+/// The size at which a block is chunked. Large enough to amortize the carried-over bytes (under 1 MiB) and
+/// the thread wakeup, and small enough to fit eight streams in the budget.
 const BLOCK_BYTES: usize = 2 * MAX_BYTES;
-/// The room at the front of a block for the rest of the previous one.
-const HEAD_BYTES: usize = MAX_BYTES;
-/// The longest write that a block takes: the most that the kernel sends at a time.
-pub(super) const WRITE_MAX_BYTES: usize = MAX_BYTES;
-const FULL_BYTES: usize = HEAD_BYTES + BLOCK_BYTES + WRITE_MAX_BYTES;
+/// Headroom at the front of a block for the remainder of the previous block.
+const HEADROOM_BYTES: usize = MAX_BYTES;
+/// The largest write that a block accepts, which is the largest write that the kernel sends.
+pub(super) const MAX_WRITE_BYTES: usize = MAX_BYTES;
+const BLOCK_CAPACITY: usize = HEADROOM_BYTES + BLOCK_BYTES + MAX_WRITE_BYTES;
 
 /// A buffer of consecutive bytes of the file: `bytes[from..to]`.
 pub(super) struct Block {
@@ -43,7 +44,7 @@ impl Block {
     fn append(&mut self, bytes: &[u8]) -> bool {
         let end = self.to + bytes.len();
         if end > self.bytes.len() {
-            let len = end.next_power_of_two().min(FULL_BYTES.max(end));
+            let len = end.next_power_of_two().min(BLOCK_CAPACITY.max(end));
             if !self.reserved.grow_to(len) {
                 return false;
             }
@@ -61,32 +62,35 @@ impl Block {
     }
 }
 
-/// The end of a file, from `start` on.
+/// Buffers the end of a file, from offset `start`.
 pub(super) struct AppendStream {
     start: u64,
-    /// The full block that is being cut. It lies before `filling`.
-    cutting: Option<Arc<Block>>,
-    /// True while a thread cuts it.
+    /// The full block being chunked. It precedes `filling` in the file.
+    chunking: Option<Arc<Block>>,
+    /// True while a thread is chunking `chunking`.
     pub in_flight: bool,
     filling: Block,
     spare: Option<Block>,
-    /// True if it holds bytes that the layers below do not have.
+    /// True if the stream holds bytes that the file's other layers do not have.
     pub dirty: bool,
 }
 
-/// The result of cutting a block: its chunks and their lengths, in order.
-pub(super) type Cut = Vec<(ChunkId, usize)>;
+/// The chunks produced from a block, in order, with their lengths.
+pub(super) type ChunkList = Vec<(ChunkId, usize)>;
 
-/// Stores the chunks of `bytes` whose end no later byte can change.
-pub(super) fn cut(bytes: &[u8], mut put: impl FnMut(&ChunkId, &[u8]) -> Result<()>) -> Result<Cut> {
+/// Splits `bytes` into chunks, and stores those whose boundaries cannot be affected by later bytes.
+pub(super) fn split_into_chunks(
+    bytes: &[u8],
+    mut put: impl FnMut(&ChunkId, &[u8]) -> Result<()>,
+) -> Result<ChunkList> {
     let mut chunks = Vec::with_capacity(bytes.len() / chunker::AVG_BYTES);
     let mut rest = bytes;
     while rest.len() >= MAX_BYTES {
-        let (body, behind) = rest.split_at(chunker::cut(rest));
+        let (body, remainder) = rest.split_at(chunker::first_chunk_len(rest));
         let id = ChunkId::from_body(body);
         put(&id, body)?;
         chunks.push((id, body.len()));
-        rest = behind;
+        rest = remainder;
     }
     Ok(chunks)
 }
@@ -97,7 +101,7 @@ impl AppendStream {
     pub fn new(budget: &Arc<Budget>, start: u64, tail: &[u8]) -> Option<Self> {
         let mut filling = Block::new(budget, 0, 0)?;
         filling.append(tail).then_some(())?;
-        Some(Self { start, cutting: None, in_flight: false, filling, spare: None, dirty: false })
+        Some(Self { start, chunking: None, in_flight: false, filling, spare: None, dirty: false })
     }
 
     pub fn start(&self) -> u64 {
@@ -110,23 +114,23 @@ impl AppendStream {
 
     /// Returns the start of the part that can still be changed.
     pub fn filling_start(&self) -> u64 {
-        self.start + self.cutting.as_ref().map_or(0, |block| block.len() as u64)
+        self.start + self.chunking.as_ref().map_or(0, |block| block.len() as u64)
     }
 
-    pub fn is_cutting(&self) -> bool {
-        self.cutting.is_some()
+    pub fn is_chunking(&self) -> bool {
+        self.chunking.is_some()
     }
 
-    /// Returns true if a block has to be cut before more bytes are appended.
+    /// Returns true if the block has to be chunked before more bytes are appended.
     pub fn is_full(&self) -> bool {
-        self.filling.to >= HEAD_BYTES + BLOCK_BYTES
+        self.filling.to >= HEADROOM_BYTES + BLOCK_BYTES
     }
 
     /// Appends bytes. Returns false if there is no memory for them.
     pub fn append(&mut self, bytes: &[u8]) -> bool {
-        let done = self.filling.append(bytes);
-        self.dirty |= done;
-        done
+        let appended = self.filling.append(bytes);
+        self.dirty |= appended;
+        appended
     }
 
     /// Overwrites bytes at or after [`AppendStream::filling_start`].
@@ -136,20 +140,20 @@ impl AppendStream {
         self.dirty = true;
     }
 
-    /// Drops everything after `end`, which must not be before the start. No block may be in the process of
-    /// being cut.
+    /// Drops everything after `end`, which must not be before the start. No block may be in the middle of
+    /// chunking.
     pub fn truncate(&mut self, end: u64) {
         if end < self.filling_start()
-            && let Some(block) = self.cutting.take()
+            && let Some(block) = self.chunking.take()
         {
-            self.filling = Arc::into_inner(block).expect("a block that could not be cut was returned");
+            self.filling = Arc::into_inner(block).expect("a block whose chunking failed has no other owner");
         }
         self.filling.to = self.filling.from + (end - self.filling_start()) as usize;
         self.dirty = true;
     }
 
-    /// Drops everything before `start`, which must not be after the end. No block may be in the process of
-    /// being cut.
+    /// Drops everything before `start`, which must not be after the end. No block may be in the middle of
+    /// chunking.
     pub fn trim(&mut self, start: u64) {
         self.filling.from += (start - self.start) as usize;
         self.start = start;
@@ -158,58 +162,58 @@ impl AppendStream {
     /// Returns the bytes from `from` to `to`, in at most two parts.
     pub fn slices(&self, from: u64, to: u64) -> [&[u8]; 2] {
         let middle = self.filling_start();
-        let cutting = self.cutting.as_ref().map_or(&[][..], |block| block.pending());
+        let chunking = self.chunking.as_ref().map_or(&[][..], |block| block.pending());
         let part = |bytes: &'_ [u8], start: u64| {
             let clip = |at: u64| at.saturating_sub(start).min(bytes.len() as u64) as usize;
             clip(from)..clip(to)
         };
         let filling = self.filling.pending();
-        [&cutting[part(cutting, self.start)], &filling[part(filling, middle)]]
+        [&chunking[part(chunking, self.start)], &filling[part(filling, middle)]]
     }
 
-    /// Hands over the full block for cutting. Returns `None` if the previous one is not done, or if there is
-    /// no memory for another.
+    /// Swaps out the full block for chunking. Returns `None` if the previous block is not done yet, or if
+    /// there is no memory for another block.
     pub fn rotate(&mut self, budget: &Arc<Budget>) -> Option<Arc<Block>> {
-        if self.is_cutting() {
+        if self.is_chunking() {
             return None;
         }
         let mut next = match self.spare.take() {
             Some(spare) => spare,
-            None => Block::new(budget, FULL_BYTES, HEAD_BYTES)?,
+            None => Block::new(budget, BLOCK_CAPACITY, HEADROOM_BYTES)?,
         };
-        (next.from, next.to) = (HEAD_BYTES, HEAD_BYTES);
+        (next.from, next.to) = (HEADROOM_BYTES, HEADROOM_BYTES);
         let full = Arc::new(std::mem::replace(&mut self.filling, next));
-        self.cutting = Some(full.clone());
+        self.chunking = Some(full.clone());
         self.in_flight = true;
         Some(full)
     }
 
-    /// Returns the block that could not be cut, for another attempt.
+    /// Returns the block whose chunking failed, for another attempt.
     pub fn retry(&mut self) -> Option<Arc<Block>> {
-        let block = self.cutting.clone().filter(|_| !self.in_flight);
+        let block = self.chunking.clone().filter(|_| !self.in_flight);
         self.in_flight |= block.is_some();
         block
     }
 
-    /// Cuts the current block in place, if there is no memory for a second one.
-    pub fn cut_in_place(&mut self, put: impl FnMut(&ChunkId, &[u8]) -> Result<()>) -> Result<Cut> {
-        let chunks = cut(self.filling.pending(), put)?;
-        let done: usize = chunks.iter().map(|(_, len)| len).sum();
+    /// Chunks the current block in place. Used when there is no memory for a second block.
+    pub fn chunk_in_place(&mut self, put: impl FnMut(&ChunkId, &[u8]) -> Result<()>) -> Result<ChunkList> {
+        let chunks = split_into_chunks(self.filling.pending(), put)?;
+        let chunked_bytes: usize = chunks.iter().map(|(_, len)| len).sum();
         let block = &mut self.filling;
-        block.bytes.copy_within(block.from + done..block.to, 0);
-        (block.from, block.to) = (0, block.len() - done);
-        self.start += done as u64;
+        block.bytes.copy_within(block.from + chunked_bytes..block.to, 0);
+        (block.from, block.to) = (0, block.len() - chunked_bytes);
+        self.start += chunked_bytes as u64;
         Ok(chunks)
     }
 
-    /// Registers that `block` was cut into chunks of `done` bytes in total.
-    pub fn cut_done(&mut self, block: Arc<Block>, done: usize) {
+    /// Records that the first `chunked_bytes` bytes of `block` have been stored as chunks.
+    pub fn finish_chunking(&mut self, block: Arc<Block>, chunked_bytes: usize) {
         self.in_flight = false;
-        self.cutting = None;
-        self.start += done as u64;
-        self.filling.prepend(&block.pending()[done..]);
-        // Reuse the buffer, unless it was a small first one.
-        self.spare = Arc::try_unwrap(block).ok().filter(|block| block.bytes.len() >= FULL_BYTES);
+        self.chunking = None;
+        self.start += chunked_bytes as u64;
+        self.filling.prepend(&block.pending()[chunked_bytes..]);
+        // Reuse the buffer, unless it belongs to the stream's first block and never grew to full size.
+        self.spare = Arc::try_unwrap(block).ok().filter(|block| block.bytes.len() >= BLOCK_CAPACITY);
     }
 }
 
@@ -219,25 +223,26 @@ mod tests {
 
     #[test]
     fn chunks_do_not_depend_on_write_sizes() {
-        let mut all = vec![0; 9 << 20];
-        blake3::Hasher::new().finalize_xof().fill(&mut all);
+        let mut content = vec![0; 9 << 20];
+        blake3::Hasher::new().finalize_xof().fill(&mut content);
         let budget = Arc::new(Budget::new(64 << 20));
-        for write in [4096, 100_000, WRITE_MAX_BYTES] {
+        for write_len in [4096, 100_000, MAX_WRITE_BYTES] {
             let mut stream = AppendStream::new(&budget, 0, &[]).expect("memory was reserved");
             let mut chunks = Vec::new();
-            for piece in all.chunks(write) {
-                assert!(stream.append(piece));
+            for part in content.chunks(write_len) {
+                assert!(stream.append(part));
                 if stream.is_full() {
-                    let block = stream.rotate(&budget).expect("nothing is being cut");
-                    let cut = cut(block.pending(), |_, _| Ok(())).expect("the chunks are stored");
-                    stream.cut_done(block, cut.iter().map(|(_, len)| len).sum());
-                    chunks.extend(cut);
+                    let block = stream.rotate(&budget).expect("no block is being chunked");
+                    let block_chunks =
+                        split_into_chunks(block.pending(), |_, _| Ok(())).expect("the chunks are stored");
+                    stream.finish_chunking(block, block_chunks.iter().map(|(_, len)| len).sum());
+                    chunks.extend(block_chunks);
                 }
             }
             let [_, rest] = stream.slices(stream.start(), stream.end());
-            assert_eq!(rest, &all[stream.start() as usize..], "writes of {write}");
-            let expected = cut(&all, |_, _| Ok(())).expect("the chunks are stored");
-            assert_eq!(chunks, expected[..chunks.len()], "writes of {write}");
+            assert_eq!(rest, &content[stream.start() as usize..], "writes of {write_len}");
+            let expected = split_into_chunks(&content, |_, _| Ok(())).expect("the chunks are stored");
+            assert_eq!(chunks, expected[..chunks.len()], "writes of {write_len}");
         }
     }
 }

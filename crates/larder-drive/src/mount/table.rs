@@ -1,9 +1,9 @@
-//! Unpublished and unsaved changes: the table of open files and their handles. Sharded, so that operations on
-//! different files rarely wait for one another.
+//! The table of open files and their handles, including closed files whose changes are not saved yet. Sharded
+//! so that operations on different files rarely contend.
 
-use super::file::{OpenFileState, WorkingFile};
+use super::working_file::{OpenFileState, WorkingFile};
 use super::{Handle, Inodes, OpenFlags};
-use crate::{Drive, FilesInUse, WriteMark};
+use crate::{Drive, FilesInUse, WriteGuard};
 use larder_core::{Error, Node, NodeId, Result};
 use larder_store::Durability;
 use parking_lot::{Mutex, RwLock};
@@ -12,17 +12,17 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// The number of shards: more than the threads of a mount.
+/// The number of shards, which is more than the number of threads that a mount uses.
 const SHARDS: usize = 32;
-/// The most files without a handle that are kept because their last commit failed. The changes of further
-/// ones are given up.
-const UNSAVED_MAX: usize = 256;
-/// The most closed files that are remembered. If more are closed during a listing, all of its nodes are read
-/// again.
-const CLOSED_MAX: usize = 1024;
+/// Maximum number of closed files retained because their last commit failed. Beyond this, changes are
+/// discarded.
+const MAX_UNSAVED_FILES: usize = 256;
+/// Number of recently closed files to remember. If more are closed during a listing, all of its nodes are
+/// reread.
+const MAX_CLOSED_FILES: usize = 1024;
 
 /// The open file behind a handle.
-pub(super) struct Open {
+pub(super) struct OpenHandle {
     pub file: Arc<WorkingFile>,
     pub flags: OpenFlags,
 }
@@ -32,46 +32,46 @@ struct Slot {
     handles: usize,
     /// The number of handles that change the file.
     writers: usize,
-    /// Marks the file as open for writing, for other doors. Set while there are such handles, and then until
-    /// the file is saved: the commit would otherwise overwrite a version that another door published before
-    /// it.
-    writing: Option<WriteMark>,
+    /// Blocks other frontends from modifying the file. Held while there are writers and until the file is
+    /// saved, because the commit would otherwise overwrite a version that another frontend had published in
+    /// the meantime.
+    write_guard: Option<WriteGuard>,
 }
 
 impl Slot {
-    /// Lets other doors change the file again, if no handle here changes it and it is saved. Returns true if
-    /// the slot can be dropped.
+    /// Releases the write guard if the file has no writers and is saved. Returns true if the slot can be
+    /// dropped.
     fn drop_saved(&mut self) -> bool {
         let saved = self.writers == 0 && self.file.is_saved();
         if saved {
-            self.writing = None;
-            *self.file.copy_writing.lock() = None;
-            self.file.note_outcome(None);
+            self.write_guard = None;
+            *self.file.separate_file_guard.lock() = None;
+            self.file.record_outcome(None);
         }
         saved && self.handles == 0
     }
 }
 
 #[derive(Default)]
-struct Files {
+struct Shard {
     current: HashMap<NodeId, Slot>,
-    /// Files whose content another door replaced. Their handles keep the old content.
+    /// Files whose content another frontend replaced. Their handles keep the old content.
     detached: Vec<Slot>,
 }
 
-impl Files {
+impl Shard {
     /// Returns the slot of `file`; `None` for replaced content that was opened again after its last close.
-    fn own(&mut self, file: &Arc<WorkingFile>) -> Option<&mut Slot> {
-        let is_it = |slot: &&mut Slot| Arc::ptr_eq(&slot.file, file);
+    fn slot_mut(&mut self, file: &Arc<WorkingFile>) -> Option<&mut Slot> {
+        let is_same = |slot: &&mut Slot| Arc::ptr_eq(&slot.file, file);
         let current = self.current.get_mut(&file.id).into_iter();
-        current.chain(&mut self.detached).find(is_it)
+        current.chain(&mut self.detached).find(is_same)
     }
 
     /// Drops the slot of `file`. Returns true if it was the current one of its node.
     fn remove(&mut self, file: &Arc<WorkingFile>) -> bool {
-        let is_it = |slot: &Slot| Arc::ptr_eq(&slot.file, file);
-        self.detached.retain(|slot| !is_it(slot));
-        let is_current = self.current.get(&file.id).is_some_and(is_it);
+        let is_same = |slot: &Slot| Arc::ptr_eq(&slot.file, file);
+        self.detached.retain(|slot| !is_same(slot));
+        let is_current = self.current.get(&file.id).is_some_and(is_same);
         if is_current {
             self.current.remove(&file.id);
         }
@@ -87,16 +87,16 @@ impl Files {
 #[derive(Default)]
 struct ClosedFiles {
     count: u64,
-    /// The last of them, the newest at the end.
-    last: VecDeque<NodeId>,
+    /// The most recently closed files, newest last.
+    recent: VecDeque<NodeId>,
 }
 
 impl ClosedFiles {
     fn add(&mut self, id: NodeId) {
         self.count += 1;
-        self.last.push_back(id);
-        if self.last.len() > CLOSED_MAX {
-            self.last.pop_front();
+        self.recent.push_back(id);
+        if self.recent.len() > MAX_CLOSED_FILES {
+            self.recent.pop_front();
         }
     }
 }
@@ -104,11 +104,11 @@ impl ClosedFiles {
 /// The open files of a mount.
 #[derive(Default)]
 pub(super) struct OpenFileTable {
-    files: [Mutex<Files>; SHARDS],
-    /// The number of current files. While it is 0, lookups need no lock.
+    files: [Mutex<Shard>; SHARDS],
+    /// The number of open files, excluding detached ones. While it is 0, lookups need no lock.
     count: AtomicUsize,
-    handles: [RwLock<HashMap<u64, Arc<Open>>>; SHARDS],
-    next: AtomicU64,
+    handles: [RwLock<HashMap<u64, Arc<OpenHandle>>>; SHARDS],
+    next_handle: AtomicU64,
     unsaved: AtomicUsize,
     closed: Mutex<ClosedFiles>,
     /// The inode numbers of files whose content was replaced while they were open.
@@ -129,26 +129,29 @@ impl OpenFileTable {
         self.shard(id).lock().current.get(&id).map(|slot| slot.file.clone())
     }
 
-    /// Returns how many files were closed after changes so far, for [`OpenFileTable::was_closed`].
-    pub fn closes(&self) -> u64 {
+    /// Returns the number of files that have been closed after modification so far, for use with
+    /// [`OpenFileTable::was_closed`].
+    pub fn close_count(&self) -> u64 {
         self.closed.lock().count
     }
 
-    /// Returns true if a file was changed and closed since [`OpenFileTable::closes`] returned `closes`, or
-    /// may have been. Its node may lack what processes have seen, if it was read from the catalog in between.
+    /// Returns true if the file may have been modified and closed since [`OpenFileTable::close_count`]
+    /// returned `closes`. If so, a node read from the catalog in between may be missing changes that
+    /// processes have already seen.
     pub fn was_closed(&self, id: NodeId, closes: u64) -> bool {
         let closed = self.closed.lock();
-        let new = (closed.count - closes) as usize;
-        new > closed.last.len() || closed.last.iter().rev().take(new).any(|last| *last == id)
+        let newly_closed = (closed.count - closes) as usize;
+        newly_closed > closed.recent.len()
+            || closed.recent.iter().rev().take(newly_closed).any(|closed_id| *closed_id == id)
     }
 
-    fn shard(&self, id: NodeId) -> &Mutex<Files> {
+    fn shard(&self, id: NodeId) -> &Mutex<Shard> {
         &self.files[id.0 as usize % SHARDS]
     }
 
-    /// Returns the node of an open file with its live attributes; `None` if it is not open. If another door
-    /// replaced the content, leaves the old content to its handles and returns the new node: a caller must
-    /// never get the size of one content with the inode number of the other.
+    /// Returns an open file's node with its live attributes, or `None` if the file is not open. If another
+    /// frontend replaced the content, detaches the old content and returns the new node, so that a caller
+    /// never pairs the size of one version with the inode number of the other.
     pub fn live_node(&self, id: NodeId) -> Result<Option<Node>> {
         if self.count.load(Ordering::SeqCst) == 0 {
             return Ok(None);
@@ -156,7 +159,7 @@ impl OpenFileTable {
         let mut files = self.shard(id).lock();
         let Some(slot) = files.current.get(&id) else { return Ok(None) };
         let file = slot.file.clone();
-        match file.show(slot.writers)? {
+        match file.state(slot.writers)? {
             OpenFileState::Open(node) => Ok(Some(*node)),
             OpenFileState::Replaced => {
                 self.detach(&mut files, id);
@@ -165,38 +168,42 @@ impl OpenFileTable {
         }
     }
 
-    /// If another door replaced the file, leaves the old content to its handles. Later opens get the new one.
+    /// If another frontend replaced the file, detaches the old content for its handles. Later opens get the
+    /// new content.
     pub fn refresh(&self, id: NodeId) {
         if self.count.load(Ordering::SeqCst) > 0 {
             self.detach_replaced(&mut self.shard(id).lock(), id);
         }
     }
 
-    fn detach_replaced(&self, files: &mut Files, id: NodeId) {
-        if files.current.get(&id).is_some_and(|slot| slot.file.keeps(slot.writers) && slot.file.is_replaced())
+    fn detach_replaced(&self, files: &mut Shard, id: NodeId) {
+        if files
+            .current
+            .get(&id)
+            .is_some_and(|slot| slot.file.keeps_replaced_content(slot.writers) && slot.file.is_replaced())
         {
             self.detach(files, id);
         }
     }
 
-    fn detach(&self, files: &mut Files, id: NodeId) {
+    fn detach(&self, files: &mut Shard, id: NodeId) {
         let Some(mut slot) = files.current.remove(&id) else { return };
         slot.file.replaced.store(true, Ordering::Release);
-        // A file without a handle is only waiting to be saved.
+        // A file without a handle is only waiting to be saved, so it needs no inode number of its own.
         if slot.handles > 0 {
             self.inodes.replace(&slot.file);
         }
-        // Last, because callers that find no open file take no lock: they must get the new number with the
-        // new content.
+        // Decrement last. Callers that see no open files skip the lock, and must get the new inode number
+        // together with the new content.
         self.count.fetch_sub(1, Ordering::AcqRel);
-        // No handle here writes the new content of the node.
-        slot.writing = None;
+        // Release the write guard, because the detached handles do not write to the node's new content.
+        slot.write_guard = None;
         files.detached.push(slot);
     }
 
     /// Adds a handle to a file whose content was replaced.
-    pub fn join(&self, file: &Arc<WorkingFile>) {
-        if let Some(slot) = self.shard(file.id).lock().own(file) {
+    pub fn attach(&self, file: &Arc<WorkingFile>) {
+        if let Some(slot) = self.shard(file.id).lock().slot_mut(file) {
             if slot.handles == 0 {
                 self.unsaved.fetch_sub(1, Ordering::Relaxed);
             }
@@ -204,23 +211,23 @@ impl OpenFileTable {
         }
     }
 
-    /// Adds a handle to the open file of a node. If there is none, `make` opens it. Pass `busy` for a handle
-    /// that changes the file, to register it as a writer.
+    /// Adds a handle to the open file of a node. If the node is not open yet, `load_file` opens it. Pass
+    /// `files_in_use` for a handle that changes the file, to register it as a writer.
     ///
     /// # Errors
-    /// Returns errors of `make`, which must not commit.
+    /// Errors from `load_file`, which must not commit.
     pub fn open(
         &self,
         id: NodeId,
-        busy: Option<&FilesInUse>,
-        make: impl FnOnce() -> Result<Arc<WorkingFile>>,
+        files_in_use: Option<&FilesInUse>,
+        load_file: impl FnOnce() -> Result<Arc<WorkingFile>>,
     ) -> Result<Arc<WorkingFile>> {
-        // `make` reads the node under the lock, and from now on every lookup takes the lock. So a later
-        // commit finds the file here and marks it.
+        // `load_file` reads the node under the lock, and from now on every lookup takes the lock. A later
+        // commit therefore finds the file in this table and marks it as stale.
         let mut files = self.shard(id).lock();
-        // A handle that only reads may still get the old content until the commit of the other door returns,
-        // so the marks are enough for it.
-        if files.current.get(&id).is_some_and(|slot| busy.is_some() || slot.file.may_be_replaced()) {
+        // A read-only open is allowed to get the old content until the other frontend's commit returns, so
+        // the cheap check in `may_be_replaced` is enough for it.
+        if files.current.get(&id).is_some_and(|slot| files_in_use.is_some() || slot.file.may_be_replaced()) {
             self.detach_replaced(&mut files, id);
         }
         let slot = match files.current.entry(id) {
@@ -232,51 +239,51 @@ impl OpenFileTable {
             }
             Entry::Vacant(vacant) => {
                 self.count.fetch_add(1, Ordering::SeqCst);
-                let file = make().inspect_err(|_| {
+                let file = load_file().inspect_err(|_| {
                     self.count.fetch_sub(1, Ordering::SeqCst);
                 })?;
-                vacant.insert(Slot { file, handles: 0, writers: 0, writing: None })
+                vacant.insert(Slot { file, handles: 0, writers: 0, write_guard: None })
             }
         };
         slot.handles += 1;
-        if let Some(busy) = busy {
+        if let Some(files_in_use) = files_in_use {
             slot.writers += 1;
             slot.file.writers.store(slot.writers, Ordering::Release);
-            slot.writing.get_or_insert_with(|| busy.writing(id));
+            slot.write_guard.get_or_insert_with(|| files_in_use.mark_writing(id));
         }
         Ok(slot.file.clone())
     }
 
-    /// Unregisters a writer whose handle is about to be closed; `wrote` is false for a handle that only read.
-    /// Returns true if no writer is left: the caller then has to save the file.
-    pub fn leave(&self, file: &Arc<WorkingFile>, wrote: bool) -> bool {
+    /// Unregisters a writer whose handle is about to be closed; `is_writer` is false for a handle that only
+    /// read. Returns true if no writer is left: the caller then has to save the file.
+    pub fn unregister_writer(&self, file: &Arc<WorkingFile>, is_writer: bool) -> bool {
         let mut files = self.shard(file.id).lock();
-        let Some(slot) = files.own(file) else { return false };
-        slot.writers = slot.writers.saturating_sub(usize::from(wrote));
+        let Some(slot) = files.slot_mut(file) else { return false };
+        slot.writers = slot.writers.saturating_sub(usize::from(is_writer));
         file.writers.store(slot.writers, Ordering::Release);
         slot.writers == 0
     }
 
     /// Removes a handle from the file. A file without handles that is not saved is kept to be saved later, up
-    /// to [`UNSAVED_MAX`] files.
+    /// to [`MAX_UNSAVED_FILES`] files.
     pub fn close(&self, file: &Arc<WorkingFile>) {
         let id = file.id;
         let mut files = self.shard(id).lock();
-        let Some(slot) = files.own(file) else { return };
+        let Some(slot) = files.slot_mut(file) else { return };
         slot.handles = slot.handles.saturating_sub(1);
         if !slot.drop_saved() {
-            if slot.handles > 0 || self.unsaved.fetch_add(1, Ordering::Relaxed) < UNSAVED_MAX {
+            if slot.handles > 0 || self.unsaved.fetch_add(1, Ordering::Relaxed) < MAX_UNSAVED_FILES {
                 return;
             }
             self.unsaved.fetch_sub(1, Ordering::Relaxed);
             tracing::error!(node = id.0, "discarded the changes of a closed file that could not be saved");
         }
-        self.forget(&mut files, file);
+        self.remove_file(&mut files, file);
     }
 
-    fn forget(&self, files: &mut Files, file: &Arc<WorkingFile>) {
-        if file.data.lock().committed > 0 {
-            // First, for callers that no longer find the file.
+    fn remove_file(&self, files: &mut Shard, file: &Arc<WorkingFile>) {
+        if file.data.lock().committed_generation > 0 {
+            // Record this first, so that callers that no longer find the file see it as closed.
             self.closed.lock().add(file.id);
         }
         if files.remove(file) {
@@ -284,20 +291,21 @@ impl OpenFileTable {
         }
     }
 
-    /// Drops the files of a node that were kept to be saved, if they are saved by now or removed.
+    /// Drops the closed files of a node that were retained because of unsaved changes, if they have since
+    /// been saved or unlinked.
     pub fn drop_saved(&self, id: NodeId) {
         let mut files = self.shard(id).lock();
-        let Files { current, detached } = &mut *files;
-        let own =
+        let Shard { current, detached } = &mut *files;
+        let slots =
             current.get_mut(&id).into_iter().chain(detached.iter_mut().filter(|slot| slot.file.id == id));
-        let gone: Vec<_> = own.filter_map(|slot| slot.drop_saved().then(|| slot.file.clone())).collect();
-        for file in gone {
-            self.forget(&mut files, &file);
+        let saved: Vec<_> = slots.filter_map(|slot| slot.drop_saved().then(|| slot.file.clone())).collect();
+        for file in saved {
+            self.remove_file(&mut files, &file);
             self.unsaved.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
-    /// Returns the files without a handle that are kept to be saved.
+    /// Returns the closed files that are retained because their changes are not saved yet.
     pub fn unsaved(&self) -> Vec<Arc<WorkingFile>> {
         if self.unsaved.load(Ordering::Relaxed) == 0 {
             return Vec::new();
@@ -305,9 +313,9 @@ impl OpenFileTable {
         self.files_where(|slot| slot.handles == 0)
     }
 
-    /// Retries to save the files whose last close could not. Stops at the first failure, because the next
-    /// file would probably wait for the same disk or server. Begins with the files that were retried least,
-    /// so that a file that always fails does not keep the others from being saved.
+    /// Retries saving the files whose last close failed. Stops at the first failure, because the next file
+    /// would probably wait for the same disk or server. Starts with the least-retried files, so that a file
+    /// that always fails cannot starve the others.
     pub fn save_unsaved(&self) {
         let mut files = self.unsaved();
         files.sort_by_cached_key(|file| file.retries.load(Ordering::Relaxed));
@@ -320,10 +328,10 @@ impl OpenFileTable {
         }
     }
 
-    /// Does the same as [`OpenFileTable::save_unsaved`]. Before, lets go of history that no open file needs:
-    /// on a device, it may take the space that the unsaved files lack.
+    /// Like [`OpenFileTable::save_unsaved`], but first unpins history that no open file needs. On a device,
+    /// that history may be using the space that the unsaved files need.
     pub fn retry_unsaved(&self) {
-        self.all().iter().for_each(|file| file.renew_hold());
+        self.all().iter().for_each(|file| file.renew_pin());
         self.save_unsaved();
     }
 
@@ -332,47 +340,47 @@ impl OpenFileTable {
         self.files_where(|_| true)
     }
 
-    fn files_where(&self, is_wanted: fn(&Slot) -> bool) -> Vec<Arc<WorkingFile>> {
+    fn files_where(&self, predicate: fn(&Slot) -> bool) -> Vec<Arc<WorkingFile>> {
         let mut files = Vec::new();
         for shard in &self.files {
-            files.extend(shard.lock().all().filter(|slot| is_wanted(slot)).map(|slot| slot.file.clone()));
+            files.extend(shard.lock().all().filter(|slot| predicate(slot)).map(|slot| slot.file.clone()));
         }
         files
     }
 
     /// Makes open files drop their manifests, except those that are in use or have changes.
-    pub fn forget_manifests(&self) {
+    pub fn evict_manifests(&self) {
         for shard in &self.handles {
             let files: Vec<_> = shard.read().values().map(|open| open.file.clone()).collect();
-            files.iter().for_each(|file| file.forget_manifest());
+            files.iter().for_each(|file| file.evict_manifest());
         }
     }
 
     /// Creates a handle.
-    pub fn add(&self, open: Open) -> Handle {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
+    pub fn add(&self, open: OpenHandle) -> Handle {
+        let number = self.next_handle.fetch_add(1, Ordering::Relaxed);
         self.handles[number as usize % SHARDS].write().insert(number, Arc::new(open));
         Handle(number)
     }
 
     /// Returns the open file behind a handle.
-    pub fn handle(&self, handle: Handle) -> Result<Arc<Open>> {
+    pub fn handle(&self, handle: Handle) -> Result<Arc<OpenHandle>> {
         let open = self.handles[handle.0 as usize % SHARDS].read().get(&handle.0).cloned();
-        open.ok_or_else(|| bad(handle))
+        open.ok_or_else(|| bad_handle_error(handle))
     }
 
     /// Returns the open file behind a handle that is open for writing.
-    pub fn writer(&self, handle: Handle) -> Result<Arc<Open>> {
-        Some(self.handle(handle)?).filter(|open| open.flags.write).ok_or_else(|| bad(handle))
+    pub fn writer(&self, handle: Handle) -> Result<Arc<OpenHandle>> {
+        Some(self.handle(handle)?).filter(|open| open.flags.write).ok_or_else(|| bad_handle_error(handle))
     }
 
     /// Removes a handle.
-    pub fn remove(&self, handle: Handle) -> Result<Arc<Open>> {
+    pub fn remove(&self, handle: Handle) -> Result<Arc<OpenHandle>> {
         let open = self.handles[handle.0 as usize % SHARDS].write().remove(&handle.0);
-        open.ok_or_else(|| bad(handle))
+        open.ok_or_else(|| bad_handle_error(handle))
     }
 }
 
-fn bad(handle: Handle) -> Error {
+fn bad_handle_error(handle: Handle) -> Error {
     Error::invalid(format!("handle {} is closed, or not open for writing", handle.0))
 }

@@ -1,36 +1,35 @@
-//! Unpublished changes: the thread that cuts full blocks of streams into chunks, so that writers only copy
-//! bytes.
+//! The background thread that splits full stream blocks into chunks, so that writers only have to copy bytes.
 
 use crate::{Stoppable, Worker};
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 
-/// The most blocks that wait. A writer that finds the queue full cuts its block itself.
-const QUEUE_MAX: usize = 4;
+/// Maximum number of queued blocks. If the queue is full, the writer chunks its block itself.
+const QUEUE_CAPACITY: usize = 4;
 
-/// The queue of blocks to cut. `None` ends the thread.
+/// The queue of blocks to chunk. Sending `None` stops the thread.
 pub(super) struct Queue<Job>(SyncSender<Option<Job>>);
 
 impl<Job: Send + 'static> Queue<Job> {
-    /// Creates the queue and starts the thread that calls `cut` for each job. If that fails, writers cut
-    /// their own blocks.
-    pub fn start(cut: fn(Job)) -> (Option<Worker<Self>>, Arc<Self>) {
-        let (sender, receiver) = sync_channel(QUEUE_MAX);
+    /// Creates the queue and starts a thread that calls `process` for each job. If the thread cannot be
+    /// started, writers chunk their own blocks.
+    pub fn start(process: fn(Job)) -> (Option<Worker<Self>>, Arc<Self>) {
+        let (sender, receiver) = sync_channel(QUEUE_CAPACITY);
         let queue = Arc::new(Queue(sender));
         let run = move |_: &Self| {
             while let Ok(Some(job)) = receiver.recv() {
-                cut(job);
+                process(job);
             }
         };
         let worker = Worker::spawn("larder-cut", &queue, run);
         if let Err(error) = &worker {
-            tracing::warn!(%error, "starting the chunking thread failed; writes are slower");
+            tracing::warn!(%error, "failed to start the chunking thread; writes will be slower");
         }
         (worker.ok(), queue)
     }
 
     /// Queues a job, or returns it if the queue is full.
-    pub fn offer(&self, job: Job) -> Result<(), Job> {
+    pub fn try_push(&self, job: Job) -> Result<(), Job> {
         self.0
             .try_send(Some(job))
             .or_else(|(TrySendError::Full(job) | TrySendError::Disconnected(job))| job.map_or(Ok(()), Err))
@@ -39,7 +38,7 @@ impl<Job: Send + 'static> Queue<Job> {
 
 impl<Job> Stoppable for Queue<Job> {
     fn stop(&self) {
-        // Fails only if the thread has ended.
+        // Fails only if the thread has already exited.
         let _ = self.0.send(None);
     }
 }

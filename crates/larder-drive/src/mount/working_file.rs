@@ -1,17 +1,18 @@
-//! Unpublished changes: an open file. All handles of a node share one, so that each of them sees every write
-//! at once.
+//! The state of an open file. All handles of a node share one `WorkingFile`, so each sees every write
+//! immediately.
 //!
-//! Lock order: `commit_lock`, `publish_lock`, `data`, `live`. The lock on the data is held while bytes are
-//! copied in memory and for calls into the page cache, but never while chunks are read, cut or stored.
+//! Lock order: `commit_lock`, `publish_lock`, `data`, `live`. The `data` lock is held for memory copies and
+//! page cache calls. It is released to read, split or store chunks, except when there is no memory for a
+//! second stream block.
 
 use super::budget::Budget;
 use super::data::layer::BackingStore;
-use super::data::{OpenFileData, lacks_content};
-use super::live::Live;
-use super::stream::{self, AppendStream, Block, WRITE_MAX_BYTES};
+use super::data::{OpenFileData, is_unreadable_content};
+use super::live_attrs::LiveAttrs;
+use super::stream::{self, AppendStream, Block, MAX_WRITE_BYTES};
 use super::worker::Queue;
-use crate::drive::unnamed_file::StagingDir;
-use crate::{Actor, Drive, SnapshotPin, WriteMark};
+use crate::drive::temp_file::StagingDir;
+use crate::{Actor, Drive, SnapshotPin, WriteGuard};
 use larder_core::{Error, ErrorKind, Node, NodeId, Result, existing};
 use larder_policy::ReadAhead;
 use larder_store::Lease;
@@ -21,36 +22,36 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
-/// The largest file size in a mount, as on ext4. Staged bytes have the same offset in a staging file, which
-/// may be on ext4.
-pub(super) const SIZE_MAX_BYTES: u64 = (1 << 44) - 4096;
+/// Maximum file size in a mount, matching ext4. Staged bytes keep their offset in the staging file, which may
+/// itself be on ext4.
+pub(super) const MAX_FILE_BYTES: u64 = (1 << 44) - 4096;
 /// The range of a whole file.
-pub(super) const WHOLE: Range<u64> = 0..u64::MAX;
-/// More changed ranges than this are stored as chunks before the next commit. They take about 24 MiB.
-/// Rewriting a 1 GiB file at random, 4 KiB at a time, makes at most 66,000.
-const RUNS_MAX: usize = 256 * 1024;
-/// More staged bytes than this are stored as chunks before the next commit, which bounds the size of staging
-/// files.
-const STAGED_MAX_BYTES: u64 = 1 << 30;
+pub(super) const WHOLE_FILE: Range<u64> = 0..u64::MAX;
+/// Above this many changed ranges (about 24 MiB of memory), changes are stored as chunks without waiting for
+/// a commit. Randomly rewriting a 1 GiB file in 4 KiB writes produces at most 66,000 ranges.
+const MAX_CHANGED_RANGES: usize = 256 * 1024;
+/// Above this many staged bytes, changes are stored as chunks without waiting for a commit. Bounds the size
+/// of staging files.
+const MAX_STAGED_BYTES: u64 = 1 << 30;
 
 /// The state that all open files of a mount share.
 pub(super) struct SharedMountState {
     pub drive: Arc<Drive>,
     /// The number of the mount.
     pub mount: u64,
-    /// True on a device: other devices may replace files without a check here.
+    /// True on a device, where other devices can replace files without passing local checks.
     pub is_mirror: bool,
     pub budget: Arc<Budget>,
     /// The memory budget for the manifests of open files.
     pub manifest_budget: Arc<Budget>,
     /// Makes open files drop manifests that can be read again.
-    pub forget_manifests: Box<dyn Fn() + Send + Sync>,
-    pub place: StagingDir,
-    pub queue: Arc<Queue<CutJob>>,
+    pub evict_manifests: Box<dyn Fn() + Send + Sync>,
+    pub staging_dir: StagingDir,
+    pub queue: Arc<Queue<ChunkJob>>,
 }
 
-/// A block to cut on the worker's thread.
-pub(super) struct CutJob {
+/// A block for the worker thread to split into chunks.
+pub(super) struct ChunkJob {
     file: Arc<WorkingFile>,
     block: Arc<Block>,
     lease: Arc<Lease>,
@@ -61,42 +62,42 @@ pub(super) struct WorkingFile {
     pub id: NodeId,
     pub shared: Arc<SharedMountState>,
     pub data: Mutex<OpenFileData>,
-    /// Signalled when a block of the stream has been cut.
-    settled: Condvar,
-    pub live: Mutex<Live>,
-    /// Serialises commits, which may wait for a server.
+    /// Signaled when a stream block has been chunked.
+    block_chunked: Condvar,
+    pub live: Mutex<LiveAttrs>,
+    /// Serializes commits, which may wait for a server.
     pub commit_lock: Mutex<()>,
     /// Held only while the catalog makes a commit.
     pub publish_lock: Mutex<()>,
-    /// Set when another door may have published a version.
+    /// Set when another frontend may have published a new version.
     pub stale: AtomicBool,
-    /// Set when another door has published a version and the handles here keep the old content, or when the
-    /// file was purged. Changes are then published in a separate file.
+    /// Set when another frontend has published a version while local handles keep the old content, or when
+    /// the file was purged. Changes are then published as a separate file.
     pub replaced: AtomicBool,
     /// Set when this mount removes the last name. As POSIX specifies, processes can then still open the file
     /// through their descriptors, also for writing.
-    pub unlinked_here: AtomicBool,
-    /// The separate file, once it exists.
-    pub copy: Mutex<Option<NodeId>>,
+    pub unlinked_locally: AtomicBool,
+    /// The separate file that receives the changes after the content was replaced, once that file exists.
+    pub separate_file: Mutex<Option<NodeId>>,
     /// Marks the separate file as open for writing.
-    pub copy_writing: Mutex<Option<WriteMark>>,
+    pub separate_file_guard: Mutex<Option<WriteGuard>>,
     /// The number of handles that change the file.
     pub writers: AtomicUsize,
-    /// The user who opened the file for writing last. The history has this name for its content.
+    /// The uid that most recently opened the file for writing. History attributes the content to this user.
     pub writer_uid: AtomicU32,
     /// The number of retries to save the file since its last close.
     pub retries: AtomicUsize,
     /// Pins the version that this file started from, and all later ones.
-    pub hold: Mutex<SnapshotPin>,
+    pub pin: Mutex<SnapshotPin>,
     /// The readahead window of sequential reads.
-    pub ahead: Mutex<ReadAhead>,
+    pub read_ahead: Mutex<ReadAhead>,
 }
 
-/// The result of a look at an open file.
+/// The result of refreshing an open file against the catalog.
 pub(super) enum OpenFileState {
     /// The node with the live size and times.
     Open(Box<Node>),
-    /// The node has new content, and the handles here keep the old one.
+    /// The node has new content, and this mount's open handles keep the old content.
     Replaced,
 }
 
@@ -104,153 +105,157 @@ pub(super) enum OpenFileState {
 pub(super) type OpenFileGuard<'a> = MutexGuard<'a, OpenFileData>;
 
 impl WorkingFile {
-    /// Opens `node`, which must have been read after `hold` was taken.
-    pub fn new(shared: Arc<SharedMountState>, node: Node, hold: SnapshotPin) -> Self {
-        let head = node.head().cloned().unwrap_or_default();
-        let listed = shared.manifest_budget.reserve(0).expect("reserving 0 bytes always succeeds");
-        let data = OpenFileData::new(head, shared.place.clone(), shared.budget.clone(), listed);
+    /// Opens `node`, which must have been read after `pin` was taken.
+    pub fn new(shared: Arc<SharedMountState>, node: Node, pin: SnapshotPin) -> Self {
+        let root = node.manifest_root().cloned().unwrap_or_default();
+        let manifest_memory = shared.manifest_budget.reserve(0).expect("reserving 0 bytes always succeeds");
+        let data =
+            OpenFileData::new(root, shared.staging_dir.clone(), shared.budget.clone(), manifest_memory);
         Self {
             id: node.id,
             data: Mutex::new(data),
-            settled: Condvar::new(),
+            block_chunked: Condvar::new(),
             writer_uid: AtomicU32::new(node.uid),
-            live: Mutex::new(Live::new(node)),
+            live: Mutex::new(LiveAttrs::new(node)),
             commit_lock: Mutex::new(()),
             publish_lock: Mutex::new(()),
             stale: AtomicBool::new(false),
             replaced: AtomicBool::new(false),
-            unlinked_here: AtomicBool::new(false),
-            copy: Mutex::default(),
-            copy_writing: Mutex::default(),
+            unlinked_locally: AtomicBool::new(false),
+            separate_file: Mutex::default(),
+            separate_file_guard: Mutex::default(),
             writers: AtomicUsize::new(0),
             retries: AtomicUsize::new(0),
-            ahead: Mutex::default(),
-            hold: Mutex::new(hold),
+            read_ahead: Mutex::default(),
+            pin: Mutex::new(pin),
             shared,
         }
     }
 
     /// Returns the actor of the commits that publish content.
-    pub fn writer(&self) -> Actor {
-        Actor::of_mount(self.shared.mount, self.writer_uid.load(Ordering::Relaxed), 0)
+    pub fn commit_actor(&self) -> Actor {
+        Actor::for_mount(self.shared.mount, self.writer_uid.load(Ordering::Relaxed), 0)
     }
 
     /// Locks the data, brings it up to date, and loads the whole manifest.
     ///
     /// # Errors
-    /// Returns errors of reading the manifest; `OutOfMemory` if the manifests of all open files take
-    /// too much memory.
-    pub fn ready(&self) -> Result<OpenFileGuard<'_>> {
-        self.ready_for(&WHOLE)
+    /// Errors from reading the manifest; `OutOfMemory` if the manifests of all open files exceed their
+    /// budget.
+    pub fn lock_all(&self) -> Result<OpenFileGuard<'_>> {
+        self.lock_range(&WHOLE_FILE)
     }
 
-    /// Returns true if a write at `at`, or at the end, may have to fetch something or wait for the lock.
+    /// Returns true if a write may have to fetch something or wait for the lock. `at` is the offset of the
+    /// write, or `None` for an append.
     pub fn may_wait(&self, at: Option<u64>) -> bool {
         self.data.try_lock().is_none_or(|data| {
             let lacks_pages = match &data.manifest {
-                Some(manifest) => !manifest.pages(&WHOLE, 1).is_empty(),
-                None => data.head.depth > 0,
+                Some(manifest) => !manifest.unread_pages(&WHOLE_FILE, 1).is_empty(),
+                None => data.root.depth > 0,
             };
-            // The stream continues from the last chunk.
+            // A new append stream begins with the file's last chunk, which may have to be fetched.
             let starts_stream = data.stream.is_none() && data.size > 0 && at.is_none_or(|at| at == data.size);
-            let consolidates = data.live.len() > RUNS_MAX || data.staged_since > STAGED_MAX_BYTES;
+            let consolidates =
+                data.live.len() > MAX_CHANGED_RANGES || data.staged_since_recount > MAX_STAGED_BYTES;
             lacks_pages || starts_stream || consolidates
         })
     }
 
-    /// Records for tools whether the bytes of this file are stored.
-    pub fn note_outcome(&self, failure: Option<&Error>) {
-        self.shared.drive.unsaved().note(self.id, std::ptr::from_ref(self).addr(), failure);
+    /// Records whether saving this file succeeded, so that tools can report it.
+    pub fn record_outcome(&self, failure: Option<&Error>) {
+        self.shared.drive.unsaved().record(self.id, std::ptr::from_ref(self).addr(), failure);
     }
 
-    /// Adopts the version that another door published. If the handles here keep their old content, only marks
-    /// the file as replaced.
-    pub fn follow(&self, data: &mut OpenFileData) -> Result<()> {
+    /// Switches to the version that another frontend published. If local handles must keep their old content,
+    /// only marks the file as replaced.
+    pub fn sync_with_catalog(&self, data: &mut OpenFileData) -> Result<()> {
         if self.replaced.load(Ordering::Acquire) {
             return Ok(());
         }
         let Some(node) = existing(self.shared.drive.catalog().node(self.id))? else { return Ok(()) };
-        let other = node.head().filter(|head| **head != data.head);
-        if other.is_some() && self.keeps(self.writers.load(Ordering::Acquire)) {
+        let new_root = node.manifest_root().filter(|root| **root != data.root);
+        if new_root.is_some() && self.keeps_replaced_content(self.writers.load(Ordering::Acquire)) {
             self.replaced.store(true, Ordering::Release);
             return Ok(());
         }
-        if let Some(head) = other {
-            data.rebase(head.clone());
+        if let Some(root) = new_root {
+            data.rebase(root.clone());
         }
-        self.live.lock().follow(node);
+        self.live.lock().reset_to(node);
         Ok(())
     }
 
-    /// Does the same as [`WorkingFile::ready`] before a change that may add ranges. If there are too many
-    /// changed ranges or staged bytes, stores them as chunks first.
-    pub fn ready_to_change(&self) -> Result<OpenFileGuard<'_>> {
-        let mut data = self.ready()?;
-        if data.live.len() > RUNS_MAX || data.has_staged(STAGED_MAX_BYTES) {
+    /// Like [`WorkingFile::lock_all`], before a change that may add ranges. If there are too many changed
+    /// ranges or staged bytes, first stores them as chunks.
+    pub fn lock_for_change(&self) -> Result<OpenFileGuard<'_>> {
+        let mut data = self.lock_all()?;
+        if data.live.len() > MAX_CHANGED_RANGES || data.exceeds_staged_limit(MAX_STAGED_BYTES) {
             drop(data);
             self.consolidate()?;
-            data = self.ready()?;
+            data = self.lock_all()?;
         }
         Ok(data)
     }
 
-    /// Waits until no block of the stream is being cut. A block that could not be stored stays in memory.
-    pub fn wait_for_cut(&self, data: &mut OpenFileGuard<'_>) {
+    /// Waits until no stream block is being chunked. A block that could not be stored stays in memory.
+    pub fn wait_for_chunking(&self, data: &mut OpenFileGuard<'_>) {
         while data.stream.as_ref().is_some_and(|stream| stream.in_flight) {
-            data.in_use += 1;
-            self.settled.wait(data);
-            data.in_use -= 1;
+            data.manifest_users += 1;
+            self.block_chunked.wait(data);
+            data.manifest_users -= 1;
         }
     }
 
-    /// Waits until every full block of the stream has been cut. Retries a block that could not be stored.
+    /// Waits until every full stream block has been chunked, retrying any block that could not be stored.
     ///
     /// # Errors
-    /// Returns errors of storing chunks, if the retry fails as well.
+    /// Store errors if the retry also fails.
     pub fn flush_stream(&self, data: &mut OpenFileGuard<'_>) -> Result<()> {
         loop {
-            self.wait_for_cut(data);
+            self.wait_for_chunking(data);
             match data.stream.as_mut().and_then(AppendStream::retry) {
-                Some(block) => self.cut_on_caller(data, block)?,
+                Some(block) => self.chunk_inline(data, block)?,
                 None => return Ok(()),
             }
         }
     }
 
-    /// Cuts a block on the calling thread.
-    fn cut_on_caller(&self, data: &mut OpenFileGuard<'_>, block: Arc<Block>) -> Result<()> {
+    /// Chunks a block on the calling thread.
+    fn chunk_inline(&self, data: &mut OpenFileGuard<'_>, block: Arc<Block>) -> Result<()> {
         let lease = self.lease(data);
-        let cut = unlocked(data, || self.cut(&lease, &block));
-        let done = data.cut_done(block, cut);
-        self.settled.notify_all();
-        done
+        let chunked = unlocked(data, || self.chunk_block(&lease, &block));
+        let result = data.finish_chunking(block, chunked);
+        self.block_chunked.notify_all();
+        result
     }
 
-    fn cut(&self, lease: &Lease, block: &Block) -> Result<stream::Cut> {
+    fn chunk_block(&self, lease: &Lease, block: &Block) -> Result<stream::ChunkList> {
         let chunks = self.shared.drive.chunks();
-        stream::cut(block.pending(), |id, body| chunks.put(lease, id, body).map(drop))
+        stream::split_into_chunks(block.pending(), |id, body| chunks.put(lease, id, body).map(drop))
     }
 
-    /// Cuts a block on the worker's thread. After an error, the block is kept, and the next write or commit
-    /// retries it.
-    pub fn cut_on_worker(CutJob { file, block, lease }: CutJob) {
-        let cut = catch_unwind(AssertUnwindSafe(|| file.cut(&lease, &block)));
-        let cut = cut.unwrap_or_else(|_| Err(Error::internal("storing a chunk panicked")));
-        let _ = file.data.lock().cut_done(block, cut);
-        file.settled.notify_all();
+    /// Chunks a block on the worker thread. On error the block is kept, and the next write or commit retries
+    /// it.
+    pub fn chunk_on_worker(ChunkJob { file, block, lease }: ChunkJob) {
+        let chunked = catch_unwind(AssertUnwindSafe(|| file.chunk_block(&lease, &block)));
+        let chunked = chunked.unwrap_or_else(|_| Err(Error::internal("storing a chunk panicked")));
+        let _ = file.data.lock().finish_chunking(block, chunked);
+        file.block_chunked.notify_all();
     }
 
     pub fn lease(&self, data: &mut OpenFileData) -> Arc<Lease> {
         data.lease.get_or_insert_with(|| Arc::new(self.shared.drive.chunks().lease())).clone()
     }
 
-    /// Writes `bytes` at `at`, or at the end of the file. Returns the number of bytes written.
+    /// Writes `bytes` at offset `at`, or at the end of the file if `at` is `None`. Returns the number of
+    /// bytes written.
     ///
     /// # Errors
-    /// `NoSpace`; `TooLarge` beyond [`SIZE_MAX_BYTES`]; errors of reading the end of the file.
+    /// `NoSpace`; `TooLarge` beyond [`MAX_FILE_BYTES`]; errors from reading the file's last chunk.
     pub fn write(self: &Arc<Self>, at: Option<u64>, bytes: &[u8]) -> Result<usize> {
         let mut written = 0;
-        for part in bytes.chunks(WRITE_MAX_BYTES) {
+        for part in bytes.chunks(MAX_WRITE_BYTES) {
             match self.write_one(at.map(|at| at + written as u64), part) {
                 Err(error) if written == 0 => return Err(error),
                 // Report the part that was written. The caller retries the rest, and gets the error then.
@@ -262,16 +267,16 @@ impl WorkingFile {
     }
 
     fn write_one(self: &Arc<Self>, at: Option<u64>, bytes: &[u8]) -> Result<()> {
-        let data = &mut self.ready_to_change()?;
+        let data = &mut self.lock_for_change()?;
         let mut has_memory = true;
         loop {
             let at = at.unwrap_or(data.size);
-            let end = at.checked_add(bytes.len() as u64).filter(|end| *end <= SIZE_MAX_BYTES);
-            let end = end.ok_or_else(|| too_big("write"))?;
+            let end = at.checked_add(bytes.len() as u64).filter(|end| *end <= MAX_FILE_BYTES);
+            let end = end.ok_or_else(|| too_large_error("write"))?;
             if at > data.size {
-                self.wait_for_cut(data);
+                self.wait_for_chunking(data);
                 if at > data.size {
-                    data.end_stream()?;
+                    data.close_stream()?;
                     return self.stage(data, at, bytes);
                 }
                 continue;
@@ -286,22 +291,22 @@ impl WorkingFile {
             if end <= stream.start() {
                 return self.stage(data, at, bytes);
             }
-            if stream.is_cutting()
+            if stream.is_chunking()
                 && (at < stream.filling_start() || (stream.is_full() && end > stream.end()))
             {
                 self.flush_stream(data)?;
             } else if stream.is_full() && end > stream.end() {
-                self.cut_full_block(data)?;
+                self.chunk_full_block(data)?;
             } else if data.write_to_stream(at, bytes)? {
-                self.note_change(data);
-                if data.stream.as_ref().is_some_and(|stream| stream.is_full() && !stream.is_cutting()) {
+                self.record_change(data);
+                if data.stream.as_ref().is_some_and(|stream| stream.is_full() && !stream.is_chunking()) {
                     // If storing fails, the bytes are kept, and the next write or commit reports the error.
-                    let _ = self.cut_full_block(data);
+                    let _ = self.chunk_full_block(data);
                 }
                 return Ok(());
             } else {
                 self.flush_stream(data)?;
-                data.end_stream()?;
+                data.close_stream()?;
                 has_memory = false;
             }
         }
@@ -309,35 +314,35 @@ impl WorkingFile {
 
     fn stage(&self, data: &mut OpenFileData, at: u64, bytes: &[u8]) -> Result<()> {
         data.stage(at, bytes)?;
-        self.note_change(data);
+        self.record_change(data);
         Ok(())
     }
 
-    /// Has a full block cut: by the worker if it is free, otherwise on this thread.
-    fn cut_full_block(self: &Arc<Self>, data: &mut OpenFileGuard<'_>) -> Result<()> {
-        // Cutting releases the lock. With a new generation, a commit in progress does not mistake the stream
-        // for the one that it has stored.
+    /// Chunks a full block on the worker if it is idle, or else on this thread.
+    fn chunk_full_block(self: &Arc<Self>, data: &mut OpenFileGuard<'_>) -> Result<()> {
+        // Chunking releases the lock. Bump the generation so that a commit in progress does not assume that
+        // the stream is unchanged.
         data.generation += 1;
         let lease = self.lease(data);
         let budget = data.budget.clone();
         let Some(stream) = &mut data.stream else { return Ok(()) };
         if let Some(block) = stream.rotate(&budget) {
-            let job = CutJob { file: self.clone(), block, lease };
-            return match self.shared.queue.offer(job) {
+            let job = ChunkJob { file: self.clone(), block, lease };
+            return match self.shared.queue.try_push(job) {
                 Ok(()) => Ok(()),
-                Err(CutJob { block, .. }) => self.cut_on_caller(data, block),
+                Err(ChunkJob { block, .. }) => self.chunk_inline(data, block),
             };
         }
-        // There is no memory for a second block: cut in place, and keep the lock.
+        // There is no memory for a second block, so chunk in place while holding the lock.
         let at = stream.start();
         let chunks = self.shared.drive.chunks();
-        let cut = stream.cut_in_place(|id, body| chunks.put(&lease, id, body).map(drop))?;
-        data.chunks_at(at, cut);
+        let chunked = stream.chunk_in_place(|id, body| chunks.put(&lease, id, body).map(drop))?;
+        data.insert_chunks(at, chunked);
         Ok(())
     }
 
-    /// Starts a stream at the last chunk of the file, or at its end if that cannot be read now. Returns false
-    /// if there is no memory for one.
+    /// Starts an append stream at the file's last chunk, or at the end of the file if that chunk is
+    /// unreadable. Returns false if the memory budget is exhausted.
     fn start_stream(&self, data: &mut OpenFileGuard<'_>) -> Result<bool> {
         let budget = data.budget.clone();
         let Some(last) = data.last_chunk() else {
@@ -346,11 +351,12 @@ impl WorkingFile {
         };
         let BackingStore::Chunk { id, .. } = last.backing else { return Ok(false) };
         let size = data.size;
-        let body = unlocked(data, || self.held(|of| self.shared.drive.contents().chunk(of, &id)));
+        let body =
+            unlocked(data, || self.with_source_node(|node| self.shared.drive.contents().chunk(node, &id)));
         if data.stream.is_none() && data.size == size && data.last_chunk() == Some(last) {
             data.stream = match body {
-                Err(error) if lacks_content(&error) => AppendStream::new(&budget, size, &[]),
-                body => AppendStream::new(&budget, last.at, &body?),
+                Err(error) if is_unreadable_content(&error) => AppendStream::new(&budget, size, &[]),
+                body => AppendStream::new(&budget, last.offset, &body?),
             };
             return Ok(data.stream.is_some());
         }
@@ -362,37 +368,38 @@ impl WorkingFile {
     /// # Errors
     /// `TooLarge`; `NoSpace`.
     pub fn resize(&self, size: u64) -> Result<()> {
-        if size > SIZE_MAX_BYTES {
-            return Err(too_big("truncate"));
+        if size > MAX_FILE_BYTES {
+            return Err(too_large_error("truncate"));
         }
-        // An empty file needs no page of the old manifest, which may be at a server.
-        let mut data = if size == 0 { self.ready_for(&(0..0))? } else { self.ready()? };
+        // Truncating to zero needs no pages of the old manifest, which is important because they may be only
+        // on the server.
+        let mut data = if size == 0 { self.lock_range(&(0..0))? } else { self.lock_all()? };
         if size != data.size {
             // Truncating needs no space, so a block that could not be stored is not retried.
-            self.wait_for_cut(&mut data);
+            self.wait_for_chunking(&mut data);
             data.resize(size)?;
         }
-        self.note_change(&mut data);
+        self.record_change(&mut data);
         Ok(())
     }
 
-    /// Registers a change of the data. Call it before the lock is released: a commit that ends afterwards
-    /// must see that there are more changes.
-    pub fn note_change(&self, data: &mut OpenFileData) {
+    /// Records a change to the data. Call this before releasing the lock, so that a commit that finishes
+    /// later sees that more changes exist.
+    pub fn record_change(&self, data: &mut OpenFileData) {
         data.generation += 1;
-        self.live.lock().wrote(data.size, data.size - data.hole_bytes, self.shared.drive.now());
+        self.live.lock().record_write(data.size, data.size - data.hole_bytes, self.shared.drive.now());
     }
 }
 
 /// Releases the lock during `call`. The manifest stays in memory.
 pub(super) fn unlocked<T>(data: &mut OpenFileGuard<'_>, call: impl FnOnce() -> T) -> T {
-    data.in_use += 1;
-    let done = MutexGuard::unlocked(data, call);
-    data.in_use -= 1;
-    done
+    data.manifest_users += 1;
+    let result = MutexGuard::unlocked(data, call);
+    data.manifest_users -= 1;
+    result
 }
 
-/// Returns the error for a file beyond [`SIZE_MAX_BYTES`].
-pub(super) fn too_big(what: &str) -> Error {
-    Error::new(ErrorKind::TooLarge, format!("{what}: file too large"))
+/// Returns the error for a file beyond [`MAX_FILE_BYTES`].
+pub(super) fn too_large_error(operation: &str) -> Error {
+    Error::new(ErrorKind::TooLarge, format!("{operation}: file too large"))
 }

@@ -1,62 +1,62 @@
-//! Some hundred names that follow each other, in a few pieces of memory. `sorted` chooses the block of a
-//! name. It asks `has_room` before it adds one, because positions in the text have 16 bits.
+//! A block of a few hundred consecutive names, packed into a few allocations. The `sorted` module picks the
+//! block for each name. It must check `has_room` before inserting, because text offsets are 16 bits wide.
 
 use larder_core::{Location, Name, NodeId};
 use memchr::memmem::Finder;
 use std::cmp::Ordering;
 
-/// The most bytes of text in a block. A change moves half of them on average.
-const TEXT_BYTES: usize = 16 << 10;
-/// The most names in a block.
-const NAMES_MAX: usize = 1024;
+/// Maximum bytes of text per block. An insertion or removal moves half of them on average.
+const MAX_TEXT_BYTES: usize = 16 << 10;
+/// Maximum number of names per block.
+const MAX_NAMES: usize = 1024;
 
 /// Names, sorted by folder and then in byte order.
 #[derive(Default)]
 pub(super) struct NameBlock {
     folders: Vec<NodeId>,
-    /// The names themselves; empty where the plain text is the same.
-    names: Texts,
-    /// The names without case and accents.
-    plain: Texts,
+    /// The original names. Empty where a name equals its normalized form.
+    names: StringTable,
+    /// The normalized names, with case and accents folded.
+    folded: StringTable,
 }
 
 impl NameBlock {
-    /// About the memory of a full block, in bytes.
-    pub(super) const SIZE_BYTES: usize = 3 * TEXT_BYTES;
+    /// Approximate memory use of a full block, in bytes.
+    pub(super) const SIZE_BYTES: usize = 3 * MAX_TEXT_BYTES;
 
     pub(super) fn len(&self) -> usize {
         self.folders.len()
     }
 
     /// Returns the name at this position, with its folder.
-    pub(super) fn place(&self, at: usize) -> Location {
-        (self.folders[at], Name::new(self.name(at)).expect("only valid names are added"))
+    pub(super) fn location(&self, index: usize) -> Location {
+        (self.folders[index], Name::new(self.name(index)).expect("only valid names are added"))
     }
 
-    fn name(&self, at: usize) -> &[u8] {
-        match self.names.get(at) {
-            [] => self.plain.get(at),
+    fn name(&self, index: usize) -> &[u8] {
+        match self.names.get(index) {
+            [] => self.folded.get(index),
             name => name,
         }
     }
 
     /// Compares the name at this position with another one.
-    fn compare(&self, at: usize, place: &Location) -> Ordering {
-        (self.folders[at], self.name(at)).cmp(&(place.0, place.1.as_bytes()))
+    fn compare(&self, index: usize, location: &Location) -> Ordering {
+        (self.folders[index], self.name(index)).cmp(&(location.0, location.1.as_bytes()))
     }
 
-    /// Returns true if all names here come after `place`.
-    pub(super) fn is_after(&self, place: &Location) -> bool {
-        self.len() > 0 && self.compare(0, place) == Ordering::Greater
+    /// Returns true if all names here come after `location`.
+    pub(super) fn is_after(&self, location: &Location) -> bool {
+        self.len() > 0 && self.compare(0, location) == Ordering::Greater
     }
 
-    /// Returns the position of a name, or, as an error, where it belongs.
-    pub(super) fn position(&self, place: &Location) -> Result<usize, usize> {
+    /// Binary searches for a name. Returns `Ok` with its index, or `Err` with the insertion point.
+    pub(super) fn position(&self, location: &Location) -> Result<usize, usize> {
         let mut start = 0;
         let mut end = self.len();
         while start < end {
             let middle = usize::midpoint(start, end);
-            match self.compare(middle, place) {
+            match self.compare(middle, location) {
                 Ordering::Less => start = middle + 1,
                 Ordering::Equal => return Ok(middle),
                 Ordering::Greater => end = middle,
@@ -66,108 +66,111 @@ impl NameBlock {
     }
 
     /// Returns true if another name fits.
-    pub(super) fn has_room(&self, name: &Name, plain: &[u8]) -> bool {
-        let has_room = |texts: &Texts, text: &[u8]| texts.bytes.len() + text.len() < TEXT_BYTES;
-        self.len() < NAMES_MAX && has_room(&self.names, name.as_bytes()) && has_room(&self.plain, plain)
+    pub(super) fn has_room(&self, name: &Name, folded: &[u8]) -> bool {
+        let has_room = |texts: &StringTable, text: &[u8]| texts.bytes.len() + text.len() < MAX_TEXT_BYTES;
+        self.len() < MAX_NAMES && has_room(&self.names, name.as_bytes()) && has_room(&self.folded, folded)
     }
 
-    pub(super) fn insert(&mut self, at: usize, place: &Location, plain: &[u8]) {
-        let name = place.1.as_bytes();
-        let own: &[u8] = if name == plain { &[] } else { name };
-        self.folders.insert(at, place.0);
-        self.names.insert(at, own);
-        self.plain.insert(at, plain);
+    pub(super) fn insert(&mut self, index: usize, location: &Location, folded: &[u8]) {
+        let name = location.1.as_bytes();
+        let original: &[u8] = if name == folded { &[] } else { name };
+        self.folders.insert(index, location.0);
+        self.names.insert(index, original);
+        self.folded.insert(index, folded);
     }
 
-    pub(super) fn remove(&mut self, at: usize) {
-        self.folders.remove(at);
-        self.names.remove(at);
-        self.plain.remove(at);
+    pub(super) fn remove(&mut self, index: usize) {
+        self.folders.remove(index);
+        self.names.remove(index);
+        self.folded.remove(index);
     }
 
-    /// Removes the names from a position on, and returns them.
-    pub(super) fn split_off(&mut self, at: usize) -> Self {
+    /// Removes and returns the names at and after the given position.
+    pub(super) fn split_off(&mut self, index: usize) -> Self {
         Self {
-            folders: self.folders.split_off(at),
-            names: self.names.split_off(at),
-            plain: self.plain.split_off(at),
+            folders: self.folders.split_off(index),
+            names: self.names.split_off(index),
+            folded: self.folded.split_off(index),
         }
     }
 
-    /// Returns true if this block and the next one should be one, because together they would be half full.
-    pub(super) fn should_join(&self, next: &Self) -> bool {
-        let is_short = |one: &Texts, two: &Texts| one.bytes.len() + two.bytes.len() < TEXT_BYTES / 2;
-        let is_small = self.len() + next.len() < NAMES_MAX / 2;
+    /// Returns true if this block should be merged with `next`, because one is empty or together they are
+    /// less than half full.
+    pub(super) fn should_merge(&self, next: &Self) -> bool {
+        let is_short = |left: &StringTable, right: &StringTable| {
+            left.bytes.len() + right.bytes.len() < MAX_TEXT_BYTES / 2
+        };
+        let is_small = self.len() + next.len() < MAX_NAMES / 2;
         let is_empty = self.len() == 0 || next.len() == 0;
-        is_empty || is_small && is_short(&self.names, &next.names) && is_short(&self.plain, &next.plain)
+        is_empty || is_small && is_short(&self.names, &next.names) && is_short(&self.folded, &next.folded)
     }
 
     /// Adds the names of the next block.
-    pub(super) fn join(&mut self, next: &Self) {
+    pub(super) fn append(&mut self, next: &Self) {
         self.folders.extend_from_slice(&next.folders);
-        self.names.join(&next.names);
-        self.plain.join(&next.plain);
+        self.names.append(&next.names);
+        self.folded.append(&next.folded);
     }
 
-    /// Iterates over the positions, from `from` on, of the names that contain a plain text.
+    /// Iterates over the indexes, starting at `from`, of the names that contain the normalized `text`.
     pub(super) fn find(&self, text: &Finder<'_>, from: usize) -> impl Iterator<Item = usize> {
-        let mut offset = self.plain.start(from);
+        let mut offset = self.folded.start(from);
         std::iter::from_fn(move || {
-            let found = offset + text.find(&self.plain.bytes[offset..])?;
-            let at = self.plain.at(found)?;
-            offset = self.plain.start(at + 1);
-            Some(at)
+            let found = offset + text.find(&self.folded.bytes[offset..])?;
+            let index = self.folded.index_at(found)?;
+            offset = self.folded.start(index + 1);
+            Some(index)
         })
     }
 }
 
-/// Texts behind each other. Each ends with a zero byte, which no name contains, so that nothing is found
-/// across two of them.
+/// Concatenated NUL-terminated strings. Names never contain NUL, so a match cannot span two strings.
 #[derive(Default)]
-struct Texts {
+struct StringTable {
     bytes: Vec<u8>,
-    /// The end of each text, after its zero byte. A block is short enough for these numbers.
+    /// End offset of each string, after its NUL. Blocks are small enough for 16-bit offsets.
     ends: Vec<u16>,
 }
 
-impl Texts {
-    /// Returns where a text starts, or, for the one after the last, where that ends.
-    fn start(&self, at: usize) -> usize {
-        at.checked_sub(1).map_or(0, |before| usize::from(self.ends[before]))
+impl StringTable {
+    /// Returns the start offset of the string with the given index, or the total length if the index is one
+    /// past the end.
+    fn start(&self, index: usize) -> usize {
+        index.checked_sub(1).map_or(0, |before| usize::from(self.ends[before]))
     }
 
-    fn get(&self, at: usize) -> &[u8] {
-        &self.bytes[self.start(at)..usize::from(self.ends[at]) - 1]
+    fn get(&self, index: usize) -> &[u8] {
+        &self.bytes[self.start(index)..usize::from(self.ends[index]) - 1]
     }
 
-    /// Returns which text has the byte at `offset`.
-    fn at(&self, offset: usize) -> Option<usize> {
+    /// Returns the index of the string that contains the byte at `offset`.
+    fn index_at(&self, offset: usize) -> Option<usize> {
         let at = self.ends.partition_point(|end| usize::from(*end) <= offset);
         (at < self.ends.len()).then_some(at)
     }
 
-    fn insert(&mut self, at: usize, text: &[u8]) {
-        let start = self.start(at);
+    fn insert(&mut self, index: usize, text: &[u8]) {
+        let start = self.start(index);
         self.bytes.splice(start..start, text.iter().copied().chain([0]));
-        self.ends.insert(at, start as u16);
-        self.ends[at..].iter_mut().for_each(|end| *end += text.len() as u16 + 1);
+        self.ends.insert(index, start as u16);
+        self.ends[index..].iter_mut().for_each(|end| *end += text.len() as u16 + 1);
     }
 
-    fn remove(&mut self, at: usize) {
-        let start = self.start(at);
-        let end = self.ends.remove(at);
+    fn remove(&mut self, index: usize) {
+        let start = self.start(index);
+        let end = self.ends.remove(index);
         self.bytes.drain(start..usize::from(end));
-        self.ends[at..].iter_mut().for_each(|later| *later -= end - start as u16);
+        self.ends[index..].iter_mut().for_each(|later| *later -= end - start as u16);
     }
 
-    fn split_off(&mut self, at: usize) -> Self {
-        let start = self.start(at);
+    fn split_off(&mut self, index: usize) -> Self {
+        let start = self.start(index);
         let bytes = self.bytes.split_off(start);
-        let ends = self.ends.split_off(at).into_iter().map(|end| end - start as u16).collect();
+        let ends = self.ends.split_off(index).into_iter().map(|end| end - start as u16).collect();
         Self { bytes, ends }
     }
 
-    fn join(&mut self, next: &Self) {
+    fn append(&mut self, next: &Self) {
         let start = self.bytes.len() as u16;
         self.bytes.extend_from_slice(&next.bytes);
         self.ends.extend(next.ends.iter().map(|end| start + end));

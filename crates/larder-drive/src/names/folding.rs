@@ -1,33 +1,34 @@
-//! Decides which letters count as the same in a search. Names and searched texts pass through the same
-//! function. Its results are only in memory, so it can change without a new store format.
+//! Case and accent folding for search. Names and queries go through the same function. Its output is never
+//! persisted, so it can change without a store format change.
 
 use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::canonical_combining_class;
 
-/// Returns a name, or a part of one, without case and accents. The result for a part is a part of the result
-/// for the whole.
-pub(super) fn plain(name: &[u8]) -> Vec<u8> {
+/// Folds the case and strips the accents of a name or query. Folding a substring yields a substring of the
+/// folded whole.
+pub(super) fn folded(name: &[u8]) -> Vec<u8> {
     if name.is_ascii() {
         return name.to_ascii_lowercase();
     }
     let text = String::from_utf8_lossy(name);
-    let mut plain = String::with_capacity(text.len());
-    for letter in text.nfkd().filter(|letter| canonical_combining_class(*letter) == 0) {
-        // In upper case, `ß` is `SS`, and all forms of sigma are the same. Only `ẞ` stays as it is there.
-        let upper = letter.to_lowercase().flat_map(char::to_uppercase);
-        for letter in upper.flat_map(char::to_lowercase) {
-            match letter {
-                // Unicode takes these for letters of their own, but people search for them like this.
-                'æ' => plain.push_str("ae"),
-                'œ' => plain.push_str("oe"),
-                'ø' => plain.push('o'),
-                'đ' => plain.push('d'),
-                'ł' => plain.push('l'),
-                _ => plain.push(letter),
+    let mut folded = String::with_capacity(text.len());
+    for character in text.nfkd().filter(|character| canonical_combining_class(*character) == 0) {
+        // Uppercasing maps `ß` to `SS` and unifies all forms of sigma. It leaves `ẞ` unchanged, so lowercase
+        // first.
+        let upper = character.to_lowercase().flat_map(char::to_uppercase);
+        for character in upper.flat_map(char::to_lowercase) {
+            match character {
+                // Unicode does not decompose these characters, but people search for them by these spellings.
+                'æ' => folded.push_str("ae"),
+                'œ' => folded.push_str("oe"),
+                'ø' => folded.push('o'),
+                'đ' => folded.push('d'),
+                'ł' => folded.push('l'),
+                _ => folded.push(character),
             }
         }
     }
-    plain.into_bytes()
+    folded.into_bytes()
 }
 
 #[cfg(test)]
@@ -35,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn case_and_accents_make_no_difference() {
+    fn folds_case_and_accents() {
         for (name, expected) in [
             ("IMG_01.JPG", "img_01.jpg"),
             ("Äpfel", "apfel"),
@@ -49,21 +50,21 @@ mod tests {
             ("が", "か"),
             ("\u{301}", ""),
         ] {
-            assert_eq!(plain(name.as_bytes()), expected.as_bytes(), "{name}");
+            assert_eq!(folded(name.as_bytes()), expected.as_bytes(), "{name}");
         }
-        assert_eq!(plain(b"A\xffB"), "a\u{fffd}b".as_bytes());
+        assert_eq!(folded(b"A\xffB"), "a\u{fffd}b".as_bytes());
     }
 
     #[test]
-    fn a_part_stays_a_part() {
+    fn folding_preserves_substrings() {
         let name = "Žluťoučký_한글-ﷺ Ǆ \u{1f82}";
-        let whole = String::from_utf8(plain(name.as_bytes())).expect("the name is UTF-8");
+        let folded_name = String::from_utf8(folded(name.as_bytes())).expect("the name is UTF-8");
         let starts: Vec<usize> = name.char_indices().map(|(start, _)| start).collect();
         for (index, start) in starts.iter().enumerate() {
             for end in starts[index..].iter().copied().chain([name.len()]) {
                 let part =
-                    String::from_utf8(plain(&name.as_bytes()[*start..end])).expect("the name is UTF-8");
-                assert!(whole.contains(&part), "{:?}: {part:?} in {whole:?}", &name[*start..end]);
+                    String::from_utf8(folded(&name.as_bytes()[*start..end])).expect("the name is UTF-8");
+                assert!(folded_name.contains(&part), "{:?}: {part:?} in {folded_name:?}", &name[*start..end]);
             }
         }
     }

@@ -1,127 +1,130 @@
-//! Finds names of a project by a part of them, regardless of the case and the accents of their letters.
+//! An in-memory index for case- and accent-insensitive substring search over a project's names.
 //!
-//! The names are in memory from the first search on. Commits do not update them: each search first applies
-//! the new entries of the change feed. Names in deleted folders stay, because the feed does not repeat them
-//! if the folder is restored. So callers check that a found name is in the tree.
+//! The first search builds the index. Commits do not update it. Instead, each search first applies the new
+//! entries from the change feed. Names in deleted folders are kept, because the feed does not repeat them
+//! when the folder is restored. Callers must therefore check that each match is still in the tree.
 //!
-//! `sorted` keeps the names in the parts of `block`, `letters` says which letters count as the same, and
-//! `memory` limits the names of all projects together.
+//! `sorted` stores the names in the blocks defined by `block`, `folding` folds case and accents, and
+//! `memory` limits the total size across projects.
 //!
-//! See `docs/decisions/0260-names-are-searched-in-memory.md`.
+//! See `docs/decisions/0260-in-memory-name-search.md`.
 
 mod block;
-mod letters;
+mod folding;
 mod memory;
 mod sorted;
 
-pub(crate) use memory::NameMemory;
+pub(crate) use memory::SearchMemory;
 
 use crate::events::changes_after;
+use folding::folded;
 use larder_core::{Error, ErrorKind, Location, Result, stop};
-use larder_store::catalog::{Cursor, PAGE};
+use larder_store::catalog::{Cursor, PAGE_SIZE};
 use larder_store::{Catalog, CatalogChange};
-use letters::plain;
 use parking_lot::Mutex;
 use sorted::SortedNames;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// The most pages of names and changes that one search reads. All names that fit into memory have fewer.
-const PAGES_MAX: usize = 100_000;
-/// The most pages of changes that are followed. If there are more, all names are read again, which is faster.
-const CHANGE_PAGES_MAX: usize = 256;
-/// Interval at which a search that waits for another one checks whether its client has left.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum number of pages of names and changes that one search reads. Any index that fits in memory needs
+/// fewer.
+const MAX_PAGES: usize = 100_000;
+/// Maximum number of change feed pages to replay. Beyond this, rebuilding the index is faster.
+const MAX_CHANGE_PAGES: usize = 256;
+/// How often a search that is waiting for another search checks for cancellation.
+const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The names of a project, for searches.
-pub(crate) struct SearchableNames {
+/// The search index of a project's names.
+pub(crate) struct NameIndex {
     catalog: Arc<dyn Catalog>,
-    memory: Arc<NameMemory>,
-    known: Mutex<KnownNames>,
-    /// About the memory of `known`, in bytes. It changes only while that is locked.
+    memory: Arc<SearchMemory>,
+    state: Mutex<IndexState>,
+    /// Approximate memory use of `state` in bytes. Only changes while `state` is locked.
     size_bytes: AtomicUsize,
 }
 
 /// The names that were read from the catalog.
 #[derive(Default)]
-struct KnownNames {
+struct IndexState {
     names: SortedNames,
-    /// The position up to which the change feed was followed; `None` before the first name is read.
-    followed: Option<Cursor>,
+    /// Current position in the change feed. `None` before the initial scan.
+    cursor: Option<Cursor>,
     /// True once all names were read.
     is_complete: bool,
-    /// The number of names minus the number of nodes when all names had been read. Files can have several
-    /// names.
-    links: u64,
-    /// The number of nodes when there were too many names; 0 if there never were.
-    refused_nodes: u64,
+    /// The number of names minus the number of nodes after the initial scan. These extra names are hard
+    /// links.
+    extra_links: u64,
+    /// The node count when the index last exceeded the memory limit, or 0 if it has not.
+    nodes_when_too_large: u64,
 }
 
-impl KnownNames {
-    /// Returns true if most names are those of nodes that a purge has deleted. The feed does not report them.
+impl IndexState {
+    /// Returns true if most indexed names belong to purged nodes, which the feed does not report.
     fn is_outdated(&self, nodes: u64) -> bool {
-        self.is_complete && self.names.count() > 2 * (nodes + self.links)
+        self.is_complete && self.names.count() > 2 * (nodes + self.extra_links)
     }
 }
 
-impl SearchableNames {
-    /// Creates the names of the project with this catalog. They are read by the first search.
-    pub(crate) fn new(catalog: Arc<dyn Catalog>, memory: Arc<NameMemory>) -> Arc<Self> {
-        Arc::new(Self { catalog, memory, known: Mutex::default(), size_bytes: AtomicUsize::new(0) })
+impl NameIndex {
+    /// Creates an empty index, which the first search populates.
+    pub(crate) fn new(catalog: Arc<dyn Catalog>, memory: Arc<SearchMemory>) -> Arc<Self> {
+        Arc::new(Self { catalog, memory, state: Mutex::default(), size_bytes: AtomicUsize::new(0) })
     }
 
     fn size_bytes(&self) -> usize {
         self.size_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns up to `limit` names that contain `text`, after the name `after`, by folder and in byte order.
-    /// Every commit that ended before this call counts.
+    /// Returns up to `limit` names that contain `text`, starting after `after` and ordered by folder and name
+    /// bytes. Reflects every commit that finished before this call.
     ///
     /// # Errors
-    /// `Unsupported` on a device, and for too many names; `Unavailable` if others need the memory, or if the
-    /// client has left; errors of the catalog.
+    /// `Unsupported` on a device, or if there are too many names; `Unavailable` if other projects need the
+    /// memory or the request is canceled; catalog errors.
     pub(crate) fn find(
         self: &Arc<Self>,
         text: &str,
         after: Option<&Location>,
         limit: usize,
     ) -> Result<Vec<Location>> {
-        // The first search of a large project takes seconds.
-        let mut known = loop {
+        // Wait in a way that can be canceled, because the first search of a large project holds the lock for
+        // seconds.
+        let mut state = loop {
             stop::check()?;
-            if let Some(known) = self.known.try_lock_for(LOOK_INTERVAL) {
-                break known;
+            if let Some(state) = self.state.try_lock_for(CANCEL_CHECK_INTERVAL) {
+                break state;
             }
         };
-        self.update(&mut known)?;
-        Ok(known.names.find(&plain(text.as_bytes()), after, limit))
+        self.update(&mut state)?;
+        Ok(state.names.find(&folded(text.as_bytes()), after, limit))
     }
 
-    /// Reads the new entries. After an error, the next search goes on from there.
-    fn update(self: &Arc<Self>, known: &mut KnownNames) -> Result<()> {
+    /// Brings the index up to date. After an error, the next search resumes the work.
+    fn update(self: &Arc<Self>, state: &mut IndexState) -> Result<()> {
         let nodes = self.catalog.counts()?.nodes;
-        if known.is_outdated(nodes) {
-            *known = KnownNames::default();
+        if state.is_outdated(nodes) {
+            *state = IndexState::default();
         }
-        // Another attempt would take long, fail again, and make other projects lose their names in memory.
-        if known.refused_nodes > 0 && nodes > known.refused_nodes / 10 * 9 {
+        // The project was too large last time and has not shrunk by a tenth. Another attempt would be slow,
+        // fail again, and evict the indexes of other projects.
+        if state.nodes_when_too_large > 0 && nodes > state.nodes_when_too_large / 10 * 9 {
             return Err(memory::too_many_names());
         }
-        known.refused_nodes = 0;
-        for number in 0..PAGES_MAX {
+        state.nodes_when_too_large = 0;
+        for number in 0..MAX_PAGES {
             stop::check()?;
-            if number == CHANGE_PAGES_MAX && known.is_complete {
-                *known = KnownNames::default();
+            if number == MAX_CHANGE_PAGES && state.is_complete {
+                *state = IndexState::default();
             }
-            let is_current = self.read_page(known)?;
-            self.size_bytes.store(known.names.size_bytes(), Ordering::Relaxed);
+            let is_current = self.read_page(state)?;
+            self.size_bytes.store(state.names.size_bytes(), Ordering::Relaxed);
             if let Err(error) = self.memory.make_room(self) {
                 let is_too_large = error.kind() == ErrorKind::Unsupported;
-                // Names that came one by one take more memory than those that are read in order.
-                let can_shrink = is_too_large && known.is_complete;
-                let refused_nodes = if is_too_large && !can_shrink { nodes } else { 0 };
-                *known = KnownNames { refused_nodes, ..KnownNames::default() };
+                // An index built by incremental inserts is less compact than a freshly built index.
+                let can_shrink = is_too_large && state.is_complete;
+                let nodes_when_too_large = if is_too_large && !can_shrink { nodes } else { 0 };
+                *state = IndexState { nodes_when_too_large, ..IndexState::default() };
                 self.size_bytes.store(0, Ordering::Relaxed);
                 if !can_shrink {
                     return Err(error);
@@ -130,39 +133,40 @@ impl SearchableNames {
                 return Ok(());
             }
         }
-        Err(Error::unavailable("names change faster than they can be read"))
+        Err(Error::unavailable("names are changing faster than they can be indexed"))
     }
 
-    /// Reads a page of all names or, once these are known, of changes. Returns true if there are no more.
-    fn read_page(&self, known: &mut KnownNames) -> Result<bool> {
-        let Some(followed) = &known.followed else {
-            // Before the first name, so that no change is missed.
-            known.followed = Some(self.catalog.now()?);
+    /// Reads the next page of the initial scan of all names or, once that scan is complete, the next page of
+    /// changes. Returns true if the index is up to date.
+    fn read_page(&self, state: &mut IndexState) -> Result<bool> {
+        let Some(cursor) = &state.cursor else {
+            // Take the cursor before reading any name, so that no change is missed.
+            state.cursor = Some(self.catalog.latest_cursor()?);
             return Ok(false);
         };
-        if !known.is_complete {
-            let page = self.catalog.all_names(known.names.last().as_ref(), PAGE)?;
-            page.iter().for_each(|place| known.names.insert(place));
-            known.is_complete = page.is_empty();
-            known.links = known.names.count().saturating_sub(self.catalog.counts()?.nodes);
+        if !state.is_complete {
+            let page = self.catalog.all_names(state.names.last().as_ref(), PAGE_SIZE)?;
+            page.iter().for_each(|location| state.names.insert(location));
+            state.is_complete = page.is_empty();
+            state.extra_links = state.names.count().saturating_sub(self.catalog.counts()?.nodes);
             return Ok(false);
         }
-        let Some((changes, end)) = changes_after(&*self.catalog, followed, PAGE)? else {
-            *known = KnownNames::default();
+        let Some((changes, end)) = changes_after(&*self.catalog, cursor, PAGE_SIZE)? else {
+            *state = IndexState::default();
             return Ok(false);
         };
-        changes.iter().for_each(|change| self.follow(change, &mut known.names));
-        known.followed = Some(end);
-        Ok(changes.len() < PAGE)
+        changes.iter().for_each(|change| self.apply_change(change, &mut state.names));
+        state.cursor = Some(end);
+        Ok(changes.len() < PAGE_SIZE)
     }
 
-    fn follow(&self, change: &CatalogChange, names: &mut SortedNames) {
+    fn apply_change(&self, change: &CatalogChange, names: &mut SortedNames) {
         match change {
-            CatalogChange::Named { parent, name, .. } => names.insert(&(*parent, name.clone())),
-            CatalogChange::Unnamed { parent, name, .. } => {
-                // The feed also has the end of a folder that never got its name. Another node may have it. If
-                // that cannot be read, the name stays, which only takes memory.
-                let is_gone = self.catalog.lookup_here(*parent, name).is_err_and(|error| {
+            CatalogChange::Linked { parent, name, .. } => names.insert(&(*parent, name.clone())),
+            CatalogChange::Unlinked { parent, name, .. } => {
+                // The feed also reports the removal of a draft folder that was never published, and another
+                // node may have that name. If the lookup fails, keep the name, which only costs memory.
+                let is_gone = self.catalog.lookup_local(*parent, name).is_err_and(|error| {
                     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
                 });
                 if is_gone {
@@ -176,10 +180,10 @@ impl SearchableNames {
         }
     }
 
-    /// Forgets all names, unless they are being searched. Returns the freed memory in bytes.
-    fn forget(&self) -> Option<usize> {
-        let mut known = self.known.try_lock()?;
-        *known = KnownNames::default();
+    /// Evicts the index unless it is being searched. Returns the number of bytes freed.
+    fn evict(&self) -> Option<usize> {
+        let mut state = self.state.try_lock()?;
+        *state = IndexState::default();
         Some(self.size_bytes.swap(0, Ordering::Relaxed))
     }
 }

@@ -1,8 +1,8 @@
-//! The names of a project, sorted by folder and then in byte order, as the catalog lists them. They are in
-//! blocks, so that a change moves only some KiB.
+//! A project's names in catalog order, by folder and then by name bytes. They are split into blocks, so that
+//! a change moves only a few KiB.
 
 use super::block::NameBlock;
-use super::letters::plain;
+use super::folding::folded;
 use larder_core::Location;
 use memchr::memmem::Finder;
 
@@ -19,78 +19,81 @@ impl SortedNames {
         self.count
     }
 
-    /// Returns about how much memory they take, in bytes.
+    /// Returns the approximate memory use in bytes.
     pub(super) fn size_bytes(&self) -> usize {
         self.blocks.len() * NameBlock::SIZE_BYTES
     }
 
     pub(super) fn last(&self) -> Option<Location> {
         let block = self.blocks.last()?;
-        block.len().checked_sub(1).map(|at| block.place(at))
+        block.len().checked_sub(1).map(|position| block.location(position))
     }
 
-    /// Returns the number of the block that has a name, if any has.
-    fn block_of(&self, place: &Location) -> usize {
-        self.blocks.partition_point(|block| !block.is_after(place)).saturating_sub(1)
+    /// Returns the index of the block that would contain `location`.
+    fn block_index(&self, location: &Location) -> usize {
+        self.blocks.partition_point(|block| !block.is_after(location)).saturating_sub(1)
     }
 
-    /// Adds a name, unless it is there.
-    pub(super) fn insert(&mut self, place: &Location) {
+    /// Adds a name, unless it is already present.
+    pub(super) fn insert(&mut self, location: &Location) {
         if self.blocks.is_empty() {
             self.blocks.push(NameBlock::default());
         }
-        let mut number = self.block_of(place);
+        let mut number = self.block_index(location);
         let block = &self.blocks[number];
-        let Err(mut at) = block.position(place) else { return };
-        let plain = plain(place.1.as_bytes());
-        if !block.has_room(&place.1, &plain) {
+        let Err(mut position) = block.position(location) else { return };
+        let folded = folded(location.1.as_bytes());
+        if !block.has_room(&location.1, &folded) {
             let length = block.len();
-            // Names that arrive in order fill whole blocks.
-            let is_last = at == length && number + 1 == self.blocks.len();
+            // When appending after the last name, start a new block instead of splitting, so that names that
+            // arrive in order fill whole blocks.
+            let is_last = position == length && number + 1 == self.blocks.len();
             let middle = if is_last { length } else { length / 2 };
             let rest = self.blocks[number].split_off(middle);
             self.blocks.insert(number + 1, rest);
-            if at >= middle {
+            if position >= middle {
                 number += 1;
-                at -= middle;
+                position -= middle;
             }
         }
-        self.blocks[number].insert(at, place, &plain);
+        self.blocks[number].insert(position, location, &folded);
         self.count += 1;
     }
 
     /// Removes a name if it is there.
-    pub(super) fn remove(&mut self, place: &Location) {
-        let number = self.block_of(place);
+    pub(super) fn remove(&mut self, location: &Location) {
+        let number = self.block_index(location);
         let Some(block) = self.blocks.get_mut(number) else { return };
-        let Ok(at) = block.position(place) else { return };
-        block.remove(at);
+        let Ok(position) = block.position(location) else { return };
+        block.remove(position);
         self.count -= 1;
         let left = number.min(self.blocks.len().saturating_sub(2));
-        if let [one, two, ..] = &mut self.blocks[left..]
-            && one.should_join(two)
+        if let [first_block, second_block, ..] = &mut self.blocks[left..]
+            && first_block.should_merge(second_block)
         {
-            one.join(two);
+            first_block.append(second_block);
             self.blocks.remove(left + 1);
         }
     }
 
-    /// Returns up to `limit` names that contain a plain text, after the name `after`.
+    /// Returns up to `limit` names that contain the normalized `text`, starting after `after`.
     pub(super) fn find(&self, text: &[u8], after: Option<&Location>, limit: usize) -> Vec<Location> {
         let mut found = Vec::new();
-        // Zero bytes separate the names.
+        // Zero bytes separate the names, so a query that contains one cannot match any name.
         if text.contains(&0) {
             return found;
         }
         let finder = Finder::new(text);
-        let first = after.map_or(0, |after| self.block_of(after));
+        let first = after.map_or(0, |after| self.block_index(after));
         let mut from = match (after, self.blocks.get(first)) {
-            (Some(after), Some(block)) => block.position(after).map_or_else(|at| at, |at| at + 1),
+            (Some(after), Some(block)) => {
+                block.position(after).map_or_else(|position| position, |position| position + 1)
+            }
             _ => 0,
         };
         for block in self.blocks.iter().skip(first) {
             let room = limit - found.len();
-            found.extend(block.find(&finder, from).take(room).map(|at| block.place(at)));
+            found.extend(block.find(&finder, from).take(room).map(|position| block.location(position)));
             if found.len() == limit {
                 break;
             }
@@ -108,48 +111,48 @@ mod tests {
     use std::collections::BTreeSet;
     use std::ops::Bound;
 
-    /// Returns one of 4,000 names in few folders. They have all lengths, so that some fill a block soon.
-    fn place(random: &mut Random) -> Location {
+    /// Returns one of 4,000 names in a few folders. The lengths vary, so that some blocks fill up quickly.
+    fn location(random: &mut Random) -> Location {
         let number = random.below(4000);
         let text = format!("{}{number}\u{c4}", "x".repeat(number as usize % 200));
         (NodeId(number % 7), Name::new(text).expect("the name is valid"))
     }
 
     #[test]
-    fn blocks_have_the_same_names_as_a_set() {
+    fn behaves_like_a_sorted_set() {
         let mut random = Random::seeded();
         let mut names = SortedNames::default();
         let mut expected = BTreeSet::new();
-        // Grows first, and then shrinks.
+        // The set grows in the first half of the steps, and shrinks in the second half.
         for step in 0..40_000 {
-            let place = place(&mut random);
+            let location = location(&mut random);
             let is_growing = step < 20_000;
-            if random.once_in(if is_growing { 10 } else { 2 }) {
-                names.remove(&place);
-                expected.remove(&place);
+            if random.one_in(if is_growing { 10 } else { 2 }) {
+                names.remove(&location);
+                expected.remove(&location);
             } else if is_growing {
-                names.insert(&place);
-                expected.insert(place);
+                names.insert(&location);
+                expected.insert(location);
             }
-            if random.once_in(200) {
-                let after = self::place(&mut random);
+            if random.one_in(200) {
+                let after = self::location(&mut random);
                 let text = random.below(1000).to_string();
                 let rest = expected.range::<Location, _>((Bound::Excluded(&after), Bound::Unbounded));
-                let rest = rest.filter(|place| place.1.to_string_lossy().contains(&text)).take(5);
+                let rest = rest.filter(|location| location.1.to_string_lossy().contains(&text)).take(5);
                 let found = names.find(text.as_bytes(), Some(&after), 5);
                 assert!(found.iter().eq(rest), "step {step}: {text} after {after:?}: {found:?}");
             }
         }
         assert!(names.find(b"", None, usize::MAX).iter().eq(&expected));
         assert_eq!((names.last().as_ref(), names.count()), (expected.last(), expected.len() as u64));
-        for place in &expected {
-            names.remove(place);
+        for location in &expected {
+            names.remove(location);
         }
         assert_eq!((names.last(), names.count(), names.blocks.len()), (None, 0, 1));
     }
 
     #[test]
-    fn names_in_order_fill_whole_blocks() {
+    fn sorted_inserts_fill_whole_blocks() {
         let mut names = SortedNames::default();
         for number in 0..100_000 {
             names.insert(&(NodeId(1), Name::new(format!("{number:07}")).expect("the name is valid")));

@@ -1,11 +1,11 @@
-//! Finds the files with privileges in deleted trees that a commit restores, before the commit takes any lock.
+//! Finds privileged files in the deleted trees that a commit restores, before the commit takes any lock.
 //!
-//! `privileges` ends these privileges in the same commit. By then, it only has to search trees that were
-//! deleted in between.
+//! The `privileges` module strips those privileges in the same commit. While it holds its lock, it then only
+//! has to scan trees that were deleted after this search.
 
-use super::{ended_mode, has_capabilities};
+use super::{has_capabilities, mode_without_set_id};
 use crate::Actor;
-use crate::reach::is_in_tree;
+use crate::reachability::is_in_tree;
 use larder_core::{ErrorKind, Location, NodeId, Result, existing};
 use larder_store::catalog::entries;
 use larder_store::{Catalog, Op};
@@ -14,27 +14,27 @@ use std::collections::HashMap;
 /// The files with privileges in the deleted trees that a commit restores.
 pub(crate) struct RestoredPrivileges<'a> {
     catalog: &'a dyn Catalog,
-    /// By the node that is restored.
+    /// Keyed by the root of each restored tree.
     files: HashMap<NodeId, Vec<NodeId>>,
 }
 
 impl<'a> RestoredPrivileges<'a> {
-    /// Finds the files that lose their privileges if `actor` commits `ops`. Reads whole trees, so callers
-    /// hold no lock. Nothing is added to a deleted tree in the meantime.
+    /// Finds the files that would lose privileges if `actor` committed `ops`. Scans whole trees, so callers
+    /// must not hold locks. The result stays valid, because nothing is added to a deleted tree.
     pub(crate) fn find(catalog: &'a dyn Catalog, actor: &Actor, ops: &[Op]) -> Result<Self> {
         let mut files = HashMap::new();
         for op in ops.iter().filter(|_| !actor.keeps_privileges) {
-            let top = match op {
+            let root = match op {
                 Op::Undelete { node, .. } | Op::Revive { node, .. } => {
                     (!is_in_tree(catalog, *node)?).then_some(*node)
                 }
                 // A rename within the same folder restores nothing.
-                Op::Rename { from, to, .. } if from.0 != to.0 => back_from(catalog, from)?,
+                Op::Rename { from, to, .. } if from.0 != to.0 => restored_by_move(catalog, from)?,
                 _ => None,
             };
-            let Some(top) = top else { continue };
+            let Some(root) = root else { continue };
             // The commit itself reports a missing node.
-            files.extend(existing(privileged_below(catalog, top))?.map(|found| (top, found)));
+            files.extend(existing(privileged_below(catalog, root))?.map(|found| (root, found)));
         }
         Ok(Self { catalog, files })
     }
@@ -44,15 +44,16 @@ impl<'a> RestoredPrivileges<'a> {
         self.catalog
     }
 
-    /// Returns `top`, and the files with privileges below it.
-    pub(super) fn take(&mut self, top: NodeId) -> Result<Vec<NodeId>> {
-        // A tree that was not found was deleted only now.
-        self.files.remove(&top).map_or_else(|| privileged_below(self.catalog, top), Ok)
+    /// Returns `root`, and the files with privileges below it.
+    pub(super) fn take(&mut self, root: NodeId) -> Result<Vec<NodeId>> {
+        // A tree that is not in the map was deleted after the scan.
+        self.files.remove(&root).map_or_else(|| privileged_below(self.catalog, root), Ok)
     }
 }
 
-/// Returns the node behind a name in a deleted folder: moving it from there restores it.
-pub(super) fn back_from(catalog: &dyn Catalog, (parent, name): &Location) -> Result<Option<NodeId>> {
+/// Returns the node at the location if the location is inside a deleted folder, because moving the node out
+/// of that folder restores it.
+pub(super) fn restored_by_move(catalog: &dyn Catalog, (parent, name): &Location) -> Result<Option<NodeId>> {
     if is_in_tree(catalog, *parent)? {
         return Ok(None);
     }
@@ -64,16 +65,16 @@ pub(super) fn back_from(catalog: &dyn Catalog, (parent, name): &Location) -> Res
     }
 }
 
-/// Returns `top`, and the files below it that have privileges.
-fn privileged_below(catalog: &dyn Catalog, top: NodeId) -> Result<Vec<NodeId>> {
-    let mut found = vec![top];
-    let mut folders = Vec::from_iter(catalog.node(top)?.is_folder().then_some(top));
+/// Returns `root`, and the files below it that have privileges.
+fn privileged_below(catalog: &dyn Catalog, root: NodeId) -> Result<Vec<NodeId>> {
+    let mut found = vec![root];
+    let mut folders = Vec::from_iter(catalog.node(root)?.is_folder().then_some(root));
     while let Some(folder) = folders.pop() {
         for entry in entries(catalog, folder) {
             let node = entry?.node;
             if node.is_folder() {
                 folders.push(node.id);
-            } else if ended_mode(&node, || false).is_some() || has_capabilities(catalog, node.id)? {
+            } else if mode_without_set_id(&node, || false).is_some() || has_capabilities(catalog, node.id)? {
                 found.push(node.id);
             }
         }

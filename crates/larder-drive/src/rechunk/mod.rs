@@ -1,29 +1,29 @@
-//! Cuts new and changed files into chunks. Unchanged chunks are kept: after a change, cutting continues only
-//! until a cut falls on an old chunk boundary.
+//! Splits new and modified files into chunks, reusing unchanged chunks. After a change, rechunking continues
+//! only until a cut coincides with an old chunk boundary.
 
 use crate::fragment::{BackingStore, Fragment};
 use larder_core::chunker::{self, MAX_BYTES, MIN_BYTES};
 use larder_core::{ChunkId, Result};
 
-/// Shorter holes after data become zeros in its chunk: a separate chunk for every few pages would cost more
-/// than the holes save.
-const HOLE_MIN_BYTES: u64 = MIN_BYTES as u64;
-/// From this many extents on, data between two holes is padded to at least [`ISLAND_MIN_BYTES`].
-const EXTENTS_UNASKED: u64 = 65_536;
-/// The shortest chunk between two holes of such a file; zeros pad shorter ones. Servers refuse manifests of
-/// more than 262,144 extents that average less than 2 KiB.
-const ISLAND_MIN_BYTES: u64 = 8 << 10;
-/// The maximum number of bytes of unchanged chunks that are read after a change to find an old boundary.
-/// After that, a chunk is cut short at the start of the next old one. Chunks cut by another implementation
-/// may never share a boundary with ours.
-const MISSED_MAX_BYTES: u64 = 8 * MAX_BYTES as u64;
-/// The most bytes that are read at a time.
-const STEP_BYTES: u64 = 2 * MAX_BYTES as u64;
+/// Holes that are shorter than this and follow data are stored as zeros in that data's chunk. A separate
+/// chunk for every few pages would cost more than the holes save.
+const MIN_HOLE_BYTES: u64 = MIN_BYTES as u64;
+/// Once a file has this many extents, data between two holes is padded to at least [`MIN_ISLAND_BYTES`].
+const PADDING_THRESHOLD_EXTENTS: u64 = 65_536;
+/// Minimum size of a chunk between two holes (an "island") in a file with that many extents, enforced by zero
+/// padding. Servers reject manifests with more than 262,144 extents that average less than 2 KiB.
+const MIN_ISLAND_BYTES: u64 = 8 << 10;
+/// Maximum number of unchanged bytes to read after a change while looking for an old boundary. After that, a
+/// cut is forced at the start of the next old chunk. Chunks produced by another implementation may never
+/// share a boundary with ours.
+const MAX_RESYNC_BYTES: u64 = 8 * MAX_BYTES as u64;
+/// Maximum number of bytes per read.
+const MAX_READ_BYTES: u64 = 2 * MAX_BYTES as u64;
 
 /// The storage behind a [`Rechunker`]: reads old content, stores chunks and lists them in the new manifest.
-pub(crate) trait Material {
-    /// Appends the bytes of `fragment`, which is never a hole, to `into`.
-    fn read(&mut self, fragment: Fragment, into: &mut Vec<u8>) -> Result<()>;
+pub(crate) trait ChunkIo {
+    /// Appends the bytes of `fragment`, which is never a hole, to `buffer`.
+    fn read(&mut self, fragment: Fragment, buffer: &mut Vec<u8>) -> Result<()>;
 
     /// Stores a chunk.
     fn put(&mut self, id: &ChunkId, body: &[u8]) -> Result<()>;
@@ -32,184 +32,189 @@ pub(crate) trait Material {
     ///
     /// # Errors
     /// Returns errors of storing manifest pages; `Invalid` if the file becomes too long.
-    fn list(&mut self, id: ChunkId, len_bytes: u64) -> Result<()>;
+    fn push_extent(&mut self, id: ChunkId, len_bytes: u64) -> Result<()>;
 }
 
 /// Cuts the fragments of a file, given in order, into chunks.
 pub(crate) struct Rechunker<M> {
-    material: M,
-    /// Buffered bytes. Those before `cut` are stored already.
+    io: M,
+    /// Buffered bytes. Those before the index `cut` have already been stored.
     pending: Vec<u8>,
     cut: usize,
-    /// An unchanged chunk below the minimum size, held back: it ended only because its file did. It stays
-    /// unless new bytes follow it.
-    small: Option<Fragment>,
+    /// An unchanged chunk that is below the minimum size because it was the last chunk of its file. It is
+    /// held back, and is reused unless new bytes follow it.
+    deferred_small_chunk: Option<Fragment>,
     /// Bytes of unchanged chunks that were read since the last change without meeting an old boundary.
-    missed_bytes: u64,
+    resync_bytes: u64,
     /// Number of extents so far.
-    extents: u64,
+    extent_count: u64,
 }
 
-impl<M: Material> Rechunker<M> {
-    pub(crate) fn new(material: M) -> Self {
-        Self { material, pending: Vec::new(), cut: 0, small: None, missed_bytes: 0, extents: 0 }
+impl<M: ChunkIo> Rechunker<M> {
+    pub(crate) fn new(io: M) -> Self {
+        Self { io, pending: Vec::new(), cut: 0, deferred_small_chunk: None, resync_bytes: 0, extent_count: 0 }
     }
 
-    /// Returns the storage behind it.
-    pub(crate) fn material(&mut self) -> &mut M {
-        &mut self.material
+    /// Returns the underlying storage.
+    pub(crate) fn io(&mut self) -> &mut M {
+        &mut self.io
     }
 
     /// Appends the next fragment.
     pub(crate) fn add(&mut self, fragment: Fragment) -> Result<()> {
-        let hole = fragment.hole();
-        self.decide_small(!fragment.is_whole_chunk() && hole.is_none())?;
-        match hole {
-            Some(id) if self.is_idle() || fragment.len >= HOLE_MIN_BYTES => self.hole(id, fragment.len),
+        let hole_id = fragment.hole_id();
+        self.resolve_small_chunk(!fragment.is_whole_chunk() && hole_id.is_none())?;
+        match hole_id {
+            Some(id) if self.is_buffer_empty() || fragment.len >= MIN_HOLE_BYTES => {
+                self.add_hole(id, fragment.len)
+            }
             _ if !fragment.is_whole_chunk() => self.feed(fragment),
-            _ if self.is_idle() => self.keep_or_wait(fragment),
-            _ => self.rejoin(fragment),
+            _ if self.is_buffer_empty() => self.reuse_or_defer(fragment),
+            _ => self.resync(fragment),
         }
     }
 
-    /// Ends the current chunk here instead of where its content says, so that no bytes around have to be read
-    /// to find a boundary.
-    pub(crate) fn part(&mut self) -> Result<()> {
-        self.decide_small(false)?;
-        self.end_run()
+    /// Forces a chunk boundary here, so that no surrounding bytes have to be read to find a content-defined
+    /// boundary.
+    pub(crate) fn force_boundary(&mut self) -> Result<()> {
+        self.resolve_small_chunk(false)?;
+        self.flush()
     }
 
     /// Appends bytes from memory.
-    pub(crate) fn bytes(&mut self, mut bytes: &[u8]) -> Result<()> {
-        self.decide_small(!bytes.is_empty())?;
-        self.missed_bytes = 0;
-        if self.is_idle() {
+    pub(crate) fn add_bytes(&mut self, mut bytes: &[u8]) -> Result<()> {
+        self.resolve_small_chunk(!bytes.is_empty())?;
+        self.resync_bytes = 0;
+        if self.is_buffer_empty() {
             while bytes.len() >= MAX_BYTES {
-                let (chunk, rest) = bytes.split_at(chunker::cut(bytes));
-                store(&mut self.material, chunk)?;
-                self.extents += 1;
+                let (chunk, rest) = bytes.split_at(chunker::first_chunk_len(bytes));
+                store(&mut self.io, chunk)?;
+                self.extent_count += 1;
                 bytes = rest;
             }
         }
-        // Not on every call, because this moves the remaining bytes to the front.
-        if self.cut >= MAX_BYTES || self.is_idle() {
+        // Do not drop the stored bytes on every call, because doing so moves the remaining bytes to the
+        // front.
+        if self.cut >= MAX_BYTES || self.is_buffer_empty() {
             self.pending.drain(..self.cut);
             self.cut = 0;
         }
         self.pending.extend_from_slice(bytes);
-        self.cut_certain()
+        self.cut_stable_chunks()
     }
 
     /// Cuts and stores the remaining bytes.
     pub(crate) fn finish(mut self) -> Result<M> {
-        self.decide_small(false)?;
-        self.end_run()?;
-        Ok(self.material)
+        self.resolve_small_chunk(false)?;
+        self.flush()?;
+        Ok(self.io)
     }
 
-    fn is_idle(&self) -> bool {
+    fn is_buffer_empty(&self) -> bool {
         self.cut == self.pending.len()
     }
 
-    fn is_long(&self) -> bool {
-        self.extents >= EXTENTS_UNASKED
+    fn has_many_extents(&self) -> bool {
+        self.extent_count >= PADDING_THRESHOLD_EXTENTS
     }
 
-    /// Lists a hole with the id of its kind. In a file of many extents, its first bytes may instead pad a
-    /// short chunk before it.
-    fn hole(&mut self, id: ChunkId, len_bytes: u64) -> Result<()> {
-        let run = (self.pending.len() - self.cut) as u64;
-        let is_island = self.is_long() && (1..ISLAND_MIN_BYTES).contains(&run);
-        let filling = if is_island { len_bytes.min(ISLAND_MIN_BYTES - run) } else { 0 };
-        self.pending.resize(self.pending.len() + filling as usize, 0);
-        self.end_run()?;
-        self.extents += 1;
-        self.material.list(id, len_bytes - filling)
+    /// Appends a hole to the manifest. `id` identifies the kind of hole. In a file with many extents, the
+    /// first bytes of the hole may instead be used to pad a short chunk before it.
+    fn add_hole(&mut self, id: ChunkId, len_bytes: u64) -> Result<()> {
+        let pending_bytes = (self.pending.len() - self.cut) as u64;
+        let is_island = self.has_many_extents() && (1..MIN_ISLAND_BYTES).contains(&pending_bytes);
+        let padding = if is_island { len_bytes.min(MIN_ISLAND_BYTES - pending_bytes) } else { 0 };
+        self.pending.resize(self.pending.len() + padding as usize, 0);
+        self.flush()?;
+        self.extent_count += 1;
+        self.io.push_extent(id, len_bytes - padding)
     }
 
-    fn decide_small(&mut self, new_bytes_follow: bool) -> Result<()> {
-        let is_long = self.is_long();
-        match self.small.take() {
-            Some(small) if new_bytes_follow || (is_long && small.len < ISLAND_MIN_BYTES) => self.feed(small),
+    fn resolve_small_chunk(&mut self, new_bytes_follow: bool) -> Result<()> {
+        let is_long = self.has_many_extents();
+        match self.deferred_small_chunk.take() {
+            Some(small) if new_bytes_follow || (is_long && small.len < MIN_ISLAND_BYTES) => self.feed(small),
             Some(small) => self.reuse(small),
             None => Ok(()),
         }
     }
 
-    fn keep_or_wait(&mut self, fragment: Fragment) -> Result<()> {
+    fn reuse_or_defer(&mut self, fragment: Fragment) -> Result<()> {
         if fragment.len >= MIN_BYTES as u64 {
             return self.reuse(fragment);
         }
-        self.small = Some(fragment);
+        self.deferred_small_chunk = Some(fragment);
         Ok(())
     }
 
     fn reuse(&mut self, fragment: Fragment) -> Result<()> {
-        self.extents += 1;
-        fragment.chunk().map_or(Ok(()), |id| self.material.list(id, fragment.len))
+        self.extent_count += 1;
+        fragment.chunk().map_or(Ok(()), |id| self.io.push_extent(id, fragment.len))
     }
 
-    /// Buffers the bytes of `fragment`, and stores the chunks whose end no later byte can change.
+    /// Buffers the bytes of `fragment`, and stores the chunks whose boundaries cannot be affected by later
+    /// bytes.
     fn feed(&mut self, fragment: Fragment) -> Result<()> {
         if fragment.backing == BackingStore::Staged {
-            self.missed_bytes = 0;
+            self.resync_bytes = 0;
         }
-        let mut at = fragment.at;
+        let mut at = fragment.offset;
         while at < fragment.end() {
-            let part = fragment.part(at, fragment.end().min(at + STEP_BYTES));
+            let part = fragment.slice(at, fragment.end().min(at + MAX_READ_BYTES));
             self.pending.drain(..self.cut);
             self.cut = 0;
-            match part.hole() {
+            match part.hole_id() {
                 Some(_) => self.pending.resize(self.pending.len() + part.len as usize, 0),
-                None => self.material.read(part, &mut self.pending)?,
+                None => self.io.read(part, &mut self.pending)?,
             }
-            self.cut_certain()?;
+            self.cut_stable_chunks()?;
             at = part.end();
         }
         Ok(())
     }
 
-    /// Reads an unchanged chunk that follows changed bytes. If a cut falls on its start, it is kept.
-    fn rejoin(&mut self, fragment: Fragment) -> Result<()> {
-        self.cut_certain()?;
-        if self.is_idle() {
-            return self.keep_or_wait(fragment);
+    /// Handles an unchanged chunk that follows changed bytes. The chunk is reused if a cut falls on its
+    /// start.
+    fn resync(&mut self, fragment: Fragment) -> Result<()> {
+        self.cut_stable_chunks()?;
+        if self.is_buffer_empty() {
+            return self.reuse_or_defer(fragment);
         }
-        if self.missed_bytes >= MISSED_MAX_BYTES {
-            self.end_run()?;
-            return self.keep_or_wait(fragment);
+        if self.resync_bytes >= MAX_RESYNC_BYTES {
+            self.flush()?;
+            return self.reuse_or_defer(fragment);
         }
-        self.missed_bytes += fragment.len;
+        self.resync_bytes += fragment.len;
         self.pending.drain(..self.cut);
         self.cut = 0;
-        self.material.read(fragment, &mut self.pending)?;
-        let meeting = self.pending.len() - fragment.len as usize;
+        self.io.read(fragment, &mut self.pending)?;
+        let old_boundary = self.pending.len() - fragment.len as usize;
         // A cut before the end of the buffer does not depend on the bytes that follow.
-        while self.cut < meeting {
-            let len = chunker::cut(&self.pending[self.cut..]);
+        while self.cut < old_boundary {
+            let len = chunker::first_chunk_len(&self.pending[self.cut..]);
             if self.cut + len == self.pending.len() && len < MAX_BYTES {
                 return Ok(());
             }
-            store(&mut self.material, &self.pending[self.cut..self.cut + len])?;
-            self.extents += 1;
+            store(&mut self.io, &self.pending[self.cut..self.cut + len])?;
+            self.extent_count += 1;
             self.cut += len;
         }
-        if self.cut == meeting {
+        if self.cut == old_boundary {
             self.cut = self.pending.len();
-            self.keep_or_wait(fragment)?;
+            self.reuse_or_defer(fragment)?;
         }
         Ok(())
     }
 
-    fn cut_certain(&mut self) -> Result<()> {
+    fn cut_stable_chunks(&mut self) -> Result<()> {
         while self.pending.len() - self.cut >= MAX_BYTES {
             self.cut_one()?;
         }
         Ok(())
     }
 
-    fn end_run(&mut self) -> Result<()> {
-        while !self.is_idle() {
+    fn flush(&mut self) -> Result<()> {
+        while !self.is_buffer_empty() {
             self.cut_one()?;
         }
         self.pending.clear();
@@ -219,18 +224,18 @@ impl<M: Material> Rechunker<M> {
 
     fn cut_one(&mut self) -> Result<()> {
         let rest = &self.pending[self.cut..];
-        let len = chunker::cut(rest);
-        store(&mut self.material, &rest[..len])?;
-        self.extents += 1;
+        let len = chunker::first_chunk_len(rest);
+        store(&mut self.io, &rest[..len])?;
+        self.extent_count += 1;
         self.cut += len;
         Ok(())
     }
 }
 
-fn store(material: &mut impl Material, body: &[u8]) -> Result<()> {
+fn store(io: &mut impl ChunkIo, body: &[u8]) -> Result<()> {
     let id = ChunkId::from_body(body);
-    material.put(&id, body)?;
-    material.list(id, body.len() as u64)
+    io.put(&id, body)?;
+    io.push_extent(id, body.len() as u64)
 }
 
 #[cfg(test)]

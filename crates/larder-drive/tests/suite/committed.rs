@@ -1,11 +1,11 @@
 //! Tests the committed state of a drive: uploads, readers, copies, history and locks.
 
+mod concatenation;
 mod copies;
-mod joined;
 
 use larder_core::{DrivePath, ErrorKind, Name, NodeId, OpId, Result, Timestamp};
 use larder_drive::{
-    Actor, Clock, CopyDepth, Destination, Door, Drive, DriveParts, DriveSettings, LockRequest, OpenFlags,
+    Actor, Clock, CopyDepth, Destination, Drive, DriveDeps, DriveSettings, Frontend, LockRequest, OpenFlags,
     RestorePoint, WriteTarget,
 };
 use larder_store::catalog::{Attrs, CatalogRecords, RawTable, Replace, Unlink};
@@ -33,10 +33,10 @@ fn fixture() -> Fixture {
         static NEXT: AtomicU8 = AtomicU8::new(0);
         bytes.fill(NEXT.fetch_add(1, Ordering::Relaxed));
     };
-    let parts = DriveParts { chunks: chunks.clone(), catalog: catalog.clone(), clock: clock.clone(), random };
+    let deps = DriveDeps { chunks: chunks.clone(), catalog: catalog.clone(), clock: clock.clone(), random };
     let settings = DriveSettings { history_ns: 100 * SECOND, ..DriveSettings::default() };
-    let drive = Drive::open(parts, settings).expect("drive opens");
-    Fixture { drive, chunks, catalog, clock, actor: Actor::new(Door::Dav, 0, 0, "ann") }
+    let drive = Drive::open(deps, settings).expect("drive opens");
+    Fixture { drive, chunks, catalog, clock, actor: Actor::new(Frontend::Dav, 0, 0, "ann") }
 }
 
 fn name(text: &str) -> Name {
@@ -61,8 +61,8 @@ impl Fixture {
         let mut bytes = Vec::new();
         loop {
             match reader.read(bytes.len() as u64, usize::MAX)? {
-                piece if piece.is_empty() => return Ok(bytes),
-                piece => bytes.extend_from_slice(&piece),
+                block if block.is_empty() => return Ok(bytes),
+                block => bytes.extend_from_slice(&block),
             }
         }
     }
@@ -106,9 +106,9 @@ fn reader_keeps_its_version_through_replacement_purge_and_sweep() {
     f.sweep();
     let mut offset = 0;
     while offset < reader.size_bytes() {
-        let piece = reader.read(offset, usize::MAX).expect("old version is readable");
-        assert_eq!(piece, long[offset as usize..][..piece.len()]);
-        offset += piece.len() as u64;
+        let block = reader.read(offset, usize::MAX).expect("old version is readable");
+        assert_eq!(block, long[offset as usize..][..block.len()]);
+        offset += block.len() as u64;
     }
     drop(reader);
     f.sweep();
@@ -116,7 +116,7 @@ fn reader_keeps_its_version_through_replacement_purge_and_sweep() {
 }
 
 #[test]
-fn copy_moves_no_bytes_and_refuses_its_own_source() {
+fn copy_shares_chunks_and_rejects_copying_into_itself() {
     let f = fixture();
     let folder =
         f.drive.make_folder(&f.actor, NodeId::ROOT, name("d"), 0o755).expect("folder was created").id;
@@ -138,12 +138,16 @@ fn copy_moves_no_bytes_and_refuses_its_own_source() {
 }
 
 #[test]
-fn copy_and_rename_check_their_expectations_at_commit() {
+fn copy_and_rename_check_preconditions_at_commit() {
     let f = fixture();
     let id = f.put(NodeId::ROOT, "a", b"one").expect("the content is stored");
-    let seen = vec![Expect::Version(id, f.drive.node(id).expect("node exists").version)];
+    let preconditions = vec![Expect::Version(id, f.drive.node(id).expect("node exists").version)];
     f.put(NodeId::ROOT, "a", b"two").expect("the content is stored");
-    let to = || Destination { to: (NodeId::ROOT, name("b")), replace: Replace::Tree, expect: seen.clone() };
+    let to = || Destination {
+        to: (NodeId::ROOT, name("b")),
+        replace: Replace::Tree,
+        expect: preconditions.clone(),
+    };
     let copied = f.drive.copy(&f.actor, id, CopyDepth::Zero, to());
     assert_eq!(copied.expect_err("the node has changed meanwhile").kind(), ErrorKind::Conflict);
     let renamed = f.drive.rename(&f.actor, (NodeId::ROOT, name("a")), to());
@@ -153,7 +157,7 @@ fn copy_and_rename_check_their_expectations_at_commit() {
 }
 
 #[test]
-fn names_are_joined_only_if_both_lead_to_the_given_file() {
+fn rename_onto_hard_link_requires_both_names_to_match() {
     let f = fixture();
     let [a, b] = ["a", "b"].map(|text| (NodeId::ROOT, name(text)));
     let old = f.put(a.0, "a", b"old").expect("the content is stored");
@@ -161,9 +165,9 @@ fn names_are_joined_only_if_both_lead_to_the_given_file() {
     let new = f.put(a.0, "a", b"new").expect("the content is stored");
     let link = Op::Link { node: new, parent: b.0, name: b.1.clone() };
     f.drive.commit(&f.actor, Vec::new(), vec![link], Durability::Process).expect("the file has two names");
-    let join = |file| f.drive.join(&f.actor, file, a.clone(), b.clone().into());
-    assert_eq!(join(old).expect_err("both names lead to another file").kind(), ErrorKind::Conflict);
-    join(new).expect("one name is left");
+    let rename = |file| f.drive.rename_onto_hard_link(&f.actor, file, a.clone(), b.clone().into());
+    assert_eq!(rename(old).expect_err("both names refer to another file").kind(), ErrorKind::Conflict);
+    rename(new).expect("one name is left");
     assert_eq!(f.read("/b").expect("file exists"), b"new");
     assert_eq!(f.drive.resolve(&path("/a")).expect_err("the name is gone").kind(), ErrorKind::NotFound);
 }
@@ -176,7 +180,7 @@ fn every_change_can_be_undone() {
     f.clock.advance(SECOND);
     f.drive.remove(&f.actor, NodeId::ROOT, &name("a"), Unlink::File).expect("the name is removed");
     f.clock.advance(SECOND);
-    let texts: Vec<(u64, bool)> = f
+    let versions: Vec<(u64, bool)> = f
         .drive
         .history()
         .versions(&path("/a"))
@@ -184,7 +188,7 @@ fn every_change_can_be_undone() {
         .iter()
         .map(|v| (v.number, v.deleted))
         .collect();
-    assert_eq!(texts, [(1, false), (2, true)]);
+    assert_eq!(versions, [(1, false), (2, true)]);
     f.drive
         .history()
         .restore(&f.actor, &path("/a"), RestorePoint::Latest, None)
@@ -207,7 +211,7 @@ fn every_change_can_be_undone() {
 }
 
 #[test]
-fn locks_bind_others_expire_and_survive_a_restart() {
+fn locks_block_writers_survive_a_restart_and_expire() {
     let f = fixture();
     let folder =
         f.drive.make_folder(&f.actor, NodeId::ROOT, name("d"), 0o755).expect("folder was created").id;
@@ -224,14 +228,17 @@ fn locks_bind_others_expire_and_survive_a_restart() {
         f.drive.locks().acquire(&f.actor, request).expect_err("the lock exists already").kind(),
         ErrorKind::Locked
     );
-    let again = DriveParts {
+    let reopened = DriveDeps {
         chunks: f.chunks.clone(),
         catalog: f.catalog.clone() as Arc<dyn Catalog>,
         clock: f.clock.clone(),
         random: |_| {},
     };
-    let again = Drive::open(again, DriveSettings::default()).expect("drive opens");
-    assert_eq!(again.locks().covering(folder).expect("the locks are readable"), std::slice::from_ref(&lock));
+    let reopened = Drive::open(reopened, DriveSettings::default()).expect("drive opens");
+    assert_eq!(
+        reopened.locks().covering(folder).expect("the locks are readable"),
+        std::slice::from_ref(&lock)
+    );
     let mut holder = f.actor.clone();
     holder.lock_tokens.push(lock.token);
     f.drive.make_folder(&holder, folder, name("sub"), 0o755).expect("the holder may change the folder");
@@ -239,7 +246,7 @@ fn locks_bind_others_expire_and_survive_a_restart() {
     f.put(folder, "a", b"x").expect("lock has expired");
 }
 
-fn lock_of(root: NodeId, deep: bool) -> LockRequest {
+fn lock_request(root: NodeId, deep: bool) -> LockRequest {
     LockRequest { root, deep, shared: false, owner_xml: String::new(), timeout_s: 10 }
 }
 
@@ -252,9 +259,9 @@ fn repeating_a_commit_succeeds_despite_new_locks() {
         f.drive.commits().commit_once(&f.actor, OpId(op_id), vec![], vec![Op::SetAttrs { node: id, attrs }])
     };
     assert_eq!(commit(1, 0o600).expect("first commit").changes.len(), 1);
-    f.drive.locks().acquire(&f.actor, lock_of(id, false)).expect("lock was acquired");
+    f.drive.locks().acquire(&f.actor, lock_request(id, false)).expect("lock was acquired");
     assert_eq!(commit(1, 0o640).expect("repeated commit").changes, []);
-    assert_eq!(commit(2, 0o640).expect_err("another commit is refused").kind(), ErrorKind::Locked);
+    assert_eq!(commit(2, 0o640).expect_err("another commit is rejected").kind(), ErrorKind::Locked);
     f.drive.commits().wait_durable().expect("the log is durable");
     assert_eq!(f.drive.node(id).expect("node exists").mode, 0o600);
 }
@@ -266,18 +273,18 @@ fn expired_locks_leave_no_records() {
     let b = f.put(NodeId::ROOT, "b", b"x").expect("the content is stored");
     let records =
         || f.catalog.records_page(RawTable::Locks, None, usize::MAX).expect("the records are readable").len();
-    f.drive.locks().acquire(&f.actor, lock_of(a, false)).expect("lock was acquired");
+    f.drive.locks().acquire(&f.actor, lock_request(a, false)).expect("lock was acquired");
     f.clock.advance(20 * SECOND);
-    f.drive.locks().acquire(&f.actor, lock_of(b, false)).expect("lock was acquired");
+    f.drive.locks().acquire(&f.actor, lock_request(b, false)).expect("lock was acquired");
     assert_eq!(records(), 1);
     f.clock.advance(20 * SECOND);
-    let again = DriveParts {
+    let reopened = DriveDeps {
         chunks: f.chunks.clone(),
         catalog: f.catalog.clone() as Arc<dyn Catalog>,
         clock: f.clock.clone(),
         random: |_| {},
     };
-    Drive::open(again, DriveSettings::default()).expect("drive opens");
+    Drive::open(reopened, DriveSettings::default()).expect("drive opens");
     assert_eq!(records(), 0);
 }
 
@@ -288,8 +295,8 @@ fn a_folder_is_busy_while_a_file_in_it_is_written() {
         f.drive.make_folder(&f.actor, NodeId::ROOT, name("d"), 0o755).expect("folder was created").id;
     let sub = f.drive.make_folder(&f.actor, folder, name("sub"), 0o755).expect("folder was created").id;
     let id = f.put(sub, "a", b"x").expect("the content is stored");
-    let writing = f.drive.files_in_use().writing(id);
-    let acquire = |deep| f.drive.locks().acquire(&f.actor, lock_of(folder, deep));
+    let writing = f.drive.files_in_use().mark_writing(id);
+    let acquire = |deep| f.drive.locks().acquire(&f.actor, lock_request(folder, deep));
     assert_eq!(acquire(true).expect_err("a file below is being written").kind(), ErrorKind::Locked);
     let rename = |text| {
         let from = (NodeId::ROOT, name("d"));
@@ -307,7 +314,7 @@ fn a_folder_is_busy_while_a_file_in_it_is_written() {
 }
 
 #[test]
-fn a_file_that_is_written_keeps_all_folders_with_its_names() {
+fn open_writer_protects_every_folder_that_links_to_the_file() {
     let f = fixture();
     let [one, two, _other] = ["one", "two", "other"].map(|text| {
         f.drive.make_folder(&f.actor, NodeId::ROOT, name(text), 0o755).expect("folder was created").id
@@ -318,16 +325,16 @@ fn a_file_that_is_written_keeps_all_folders_with_its_names() {
     let remove = |text| {
         f.drive.remove(&f.actor, NodeId::ROOT, &name(text), Unlink::Tree).map_err(|error| error.kind())
     };
-    let writing = f.drive.files_in_use().writing(id);
+    let writing = f.drive.files_in_use().mark_writing(id);
     assert_eq!(["one", "two", "other"].map(remove), [Err(ErrorKind::Locked), Err(ErrorKind::Locked), Ok(())]);
     drop(writing);
     f.drive.remove(&f.actor, two, &name("newest"), Unlink::File).expect("the name is removed");
-    let _writing = f.drive.files_in_use().writing(id);
+    let _writing = f.drive.files_in_use().mark_writing(id);
     assert_eq!(["one", "two"].map(remove), [Err(ErrorKind::Locked), Ok(())], "only one name is left");
 }
 
 #[test]
-fn interim_contents_last_as_long_as_their_readers() {
+fn interim_versions_live_as_long_as_their_readers() {
     let f = fixture();
     let mount = f.drive.mount();
     let flags = OpenFlags { read: true, write: true, truncate: false };
@@ -359,7 +366,7 @@ fn a_lock_and_a_concurrent_commit_exclude_each_other() {
     let f = fixture();
     let id = f.put(NodeId::ROOT, "a", b"x").expect("the content is stored");
     f.put(NodeId::ROOT, "b", b"x").expect("the content is stored");
-    let other = Actor::new(Door::Dav, 0, 0, "ben");
+    let other = Actor::new(Frontend::Dav, 0, 0, "ben");
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -367,16 +374,16 @@ fn a_lock_and_a_concurrent_commit_exclude_each_other() {
                 // This operation is checked first, long before the commit is applied.
                 let first = Op::SetAttrs { node: id, attrs: Attrs::default() };
                 let b = || (NodeId::ROOT, name("b"));
-                let nothing = || Op::Rename { from: b(), to: b(), replace: Replace::Posix };
-                let ops = std::iter::once(first).chain((0..100).map(|_| nothing())).collect();
+                let no_op = || Op::Rename { from: b(), to: b(), replace: Replace::Posix };
+                let ops = std::iter::once(first).chain((0..100).map(|_| no_op())).collect();
                 let _ = f.drive.commit(&f.actor, Vec::new(), ops, Durability::Process);
             }
         });
         let version = || f.catalog.node(id).expect("node exists").version;
         let changed = (0..scaled(500)).any(|_| {
-            let lock = f.drive.locks().acquire(&other, lock_of(id, false)).expect("lock was acquired");
-            let locked = version();
-            let changed = (0..50).any(|_| version() != locked);
+            let lock = f.drive.locks().acquire(&other, lock_request(id, false)).expect("lock was acquired");
+            let version_when_locked = version();
+            let changed = (0..50).any(|_| version() != version_when_locked);
             f.drive.locks().release(&other, &lock.token).expect("the handle is released");
             changed
         });

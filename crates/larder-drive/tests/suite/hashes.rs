@@ -1,7 +1,9 @@
-//! Tests the hashes of long files: they are those of the present bytes, and survive a restart.
+//! Tests that the hashes of large files match their current content and survive a restart.
 
-use larder_core::{ChunkId, ErrorKind, Head, Manifest, Name, NodeContent, NodeId, NodeKind, Timestamp};
-use larder_drive::{Actor, Clock, CopyDepth, Door, Drive, DriveParts, DriveSettings, WriteTarget};
+use larder_core::{
+    ChunkId, ErrorKind, Manifest, ManifestRoot, Name, NodeContent, NodeId, NodeKind, Timestamp,
+};
+use larder_drive::{Actor, Clock, CopyDepth, Drive, DriveDeps, DriveSettings, Frontend, WriteTarget};
 use larder_store::catalog::{NewNode, RawTable, Unlink};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{ChunkStore, Durability, KvCatalog, Op};
@@ -26,26 +28,26 @@ fn name(text: &str) -> Name {
 
 impl Server {
     fn new() -> Self {
-        Self::over(Arc::default(), Arc::default(), Clock::manual(Timestamp(1000 * DAY)))
+        Self::open(Arc::default(), Arc::default(), Clock::manual(Timestamp(1000 * DAY)))
     }
 
-    fn over(chunks: Arc<MemoryChunks>, kv: Arc<MemoryKv>, clock: Clock) -> Self {
+    fn open(chunks: Arc<MemoryChunks>, kv: Arc<MemoryKv>, clock: Clock) -> Self {
         let catalog = KvCatalog::open(kv.clone(), clock.now(), (0, 0)).expect("the catalog opens");
-        let parts = DriveParts {
+        let deps = DriveDeps {
             chunks: chunks.clone(),
             catalog: Arc::new(catalog),
             clock: clock.clone(),
             random: |bytes| bytes.fill(7),
         };
-        let drive = Drive::open(parts, DriveSettings::default()).expect("the drive opens");
-        Self { chunks, kv, clock, drive, actor: Actor::new(Door::Api, 0, 0, "ann") }
+        let drive = Drive::open(deps, DriveSettings::default()).expect("the drive opens");
+        Self { chunks, kv, clock, drive, actor: Actor::new(Frontend::Api, 0, 0, "ann") }
     }
 
-    /// Ends the process, and starts another one on the same data.
+    /// Simulates a restart by reopening the drive on the same data.
     fn restarted(self) -> Self {
         let Self { chunks, kv, clock, drive, .. } = self;
         drop(drive);
-        Self::over(chunks, kv, clock)
+        Self::open(chunks, kv, clock)
     }
 
     fn put(&self, file: &str, bytes: &[u8]) -> NodeId {
@@ -81,17 +83,17 @@ impl Server {
         (first, ChunkId(*hasher.finalize().as_bytes()))
     }
 
-    /// Creates a file with this content, whose chunks are there.
+    /// Creates a file from `manifest`, without storing the content chunks.
     fn create(&self, file: &str, manifest: &Manifest) {
         let lease = self.chunks.lease();
-        let head = manifest.to_head(|id, page| self.chunks.put(&lease, &id, page).map(drop));
+        let manifest_root = manifest.to_root(|id, page| self.chunks.put(&lease, &id, page).map(drop));
         let node = NewNode {
             id: self.drive.catalog().new_id().expect("an id is reserved"),
             kind: NodeKind::File,
             mode: 0o644,
             uid: 0,
             gid: 0,
-            content: NodeContent::File(head.expect("the list is stored")),
+            content: NodeContent::File(manifest_root.expect("the manifest is stored")),
             mtime: None,
             draft: false,
         };
@@ -103,28 +105,32 @@ impl Server {
         committed.expect("the change is committed");
     }
 
-    fn head(&self, file: &str) -> Head {
+    fn manifest_root(&self, file: &str) -> ManifestRoot {
         let node = self.drive.lookup(ROOT, &name(file)).expect("the file exists");
-        node.head().expect("the node is a file").clone()
+        node.manifest_root().expect("the node is a file").clone()
     }
 
     fn hash(&self, file: &str) -> Option<ChunkId> {
-        self.drive.hashes().get(&self.head(file)).expect("the index answers")
+        self.drive.hashes().get(&self.manifest_root(file)).expect("the index is readable")
     }
 
-    /// Gives the server time until it has nothing left to do.
-    fn work(&self) {
+    /// Runs background hashing until no work is left.
+    fn hash_all(&self) {
         while !self.drive.hashes().compute_some() {}
     }
 
-    /// Returns the number of contents about which something is stored.
-    fn stored(&self) -> usize {
-        self.drive.catalog().records_page(RawTable::Hashes, None, 99).expect("the index answers").len()
+    /// Returns the number of stored hash records.
+    fn stored_hashes(&self) -> usize {
+        self.drive
+            .catalog()
+            .records_page(RawTable::Hashes, None, 99)
+            .expect("the index lookup succeeds")
+            .len()
     }
 }
 
 #[test]
-fn long_files_get_the_hash_of_their_present_bytes() {
+fn large_files_report_the_hash_of_their_current_content() {
     let server = Server::new();
     let mut random = Random::seeded();
     let [old, new] = [5 * MIB, 3 * MIB].map(|length| random.bytes(length));
@@ -133,7 +139,7 @@ fn long_files_get_the_hash_of_their_present_bytes() {
     server.put("short", b"short");
     assert_eq!(["file", "sparse"].map(|file| server.hash(file)), [None, None]);
     assert_eq!(server.hash("short"), Some(ChunkId::from_body(b"short")));
-    server.work();
+    server.hash_all();
     assert_eq!(server.hash("file"), Some(ChunkId::from_body(&old)));
     assert_eq!(server.hash("sparse"), Some(sparse));
 
@@ -142,52 +148,52 @@ fn long_files_get_the_hash_of_their_present_bytes() {
     copy.expect("the file is copied");
     server.put("file", &new);
     assert_eq!(["copy", "file"].map(|file| server.hash(file)), [Some(ChunkId::from_body(&old)), None]);
-    server.work();
+    server.hash_all();
     assert_eq!(server.hash("file"), Some(ChunkId::from_body(&new)));
-    // The old content comes back.
+    // Write the old content again.
     server.put("file", &old);
     assert_eq!(server.hash("file"), Some(ChunkId::from_body(&old)));
 }
 
 #[test]
-fn files_get_their_hashes_also_after_a_restart() {
+fn hashing_resumes_after_a_restart() {
     let server = Server::new();
     server.put("whole", &Random::new(2).bytes(2 * MIB));
-    server.work();
-    let whole = server.hash("whole");
-    assert!(whole.is_some());
+    server.hash_all();
+    let finished_hash = server.hash("whole");
+    assert!(finished_hash.is_some());
     let (_, sparse) = server.put_sparse("sparse", 100);
     let server = server.restarted();
-    assert_eq!(["whole", "sparse"].map(|file| server.hash(file)), [whole, None]);
-    server.work();
+    assert_eq!(["whole", "sparse"].map(|file| server.hash(file)), [finished_hash, None]);
+    server.hash_all();
     assert_eq!(server.hash("sparse"), Some(sparse));
 }
 
 #[test]
-fn a_hash_stays_as_long_as_its_content() {
+fn hash_is_kept_until_its_content_is_purged() {
     let server = Server::new();
     let mut random = Random::seeded();
     for file in ["kept", "kept", "deleted"] {
         server.put(file, &random.bytes(2 * MIB));
-        server.work();
+        server.hash_all();
     }
-    server.commit(Op::Unlink { parent: ROOT, name: name("deleted"), what: Unlink::File });
-    let a_day_later = || {
+    server.commit(Op::Unlink { parent: ROOT, name: name("deleted"), mode: Unlink::File });
+    let stored_hashes_a_day_later = || {
         server.clock.advance(DAY);
-        server.work();
-        server.stored()
+        server.hash_all();
+        server.stored_hashes()
     };
-    assert_eq!(a_day_later(), 3, "an old version and a deleted file can be restored");
-    assert!(server.drive.retention().purge_history_older(0).expect("the history is purged").count > 0);
-    assert_eq!(a_day_later(), 1);
+    assert_eq!(stored_hashes_a_day_later(), 3, "an old version and a deleted file can be restored");
+    assert!(server.drive.retention().purge_history_older_than(0).expect("the history is purged").count > 0);
+    assert_eq!(stored_hashes_a_day_later(), 1);
     assert!(server.hash("kept").is_some());
 }
 
 #[test]
-fn a_request_can_compute_a_hash() {
+fn computes_a_hash_on_request() {
     let server = Server::new();
     let (first, sparse) = server.put_sparse("sparse", 100);
-    let content = server.head("sparse");
+    let content = server.manifest_root("sparse");
     // A slow machine may need several calls.
     let hash = loop {
         match server.drive.hashes().compute(&content) {
@@ -197,28 +203,31 @@ fn a_request_can_compute_a_hash() {
     };
     assert_eq!((hash, server.hash("sparse")), (Some(sparse), Some(sparse)));
 
-    // A part of this one is not here.
+    // One chunk of this file is missing.
     server.put_sparse("partial", 101);
     server.chunks.sweep(|id| *id != first);
-    server.work();
+    server.hash_all();
     assert_eq!(server.hash("partial"), None);
-    assert_eq!(server.drive.hashes().compute(&server.head("partial")).expect("the index answers"), None);
+    assert_eq!(
+        server.drive.hashes().compute(&server.manifest_root("partial")).expect("the index lookup succeeds"),
+        None
+    );
 }
 
 #[test]
-fn very_long_contents_get_no_time_unless_a_client_asks() {
+fn background_hashing_skips_huge_files() {
     let mut random = Random::seeded();
     let chunk = random.bytes(MIB);
     for id in [ChunkId::HOLE, ChunkId::UNWRITTEN, ChunkId::from_body(&chunk)] {
         let server = Server::new();
         server.chunks.put(&server.chunks.lease(), &ChunkId::from_body(&chunk), &chunk).expect("it is stored");
-        // 16 GiB take some seconds.
-        let mut long = Manifest::default();
-        (0..16 << 10).for_each(|_| long.push(id, MIB as u64));
-        server.create("long", &long);
-        let film = random.bytes(3 * MIB);
-        server.put("film", &film);
-        server.work();
-        assert_eq!((server.hash("film"), server.hash("long")), (Some(ChunkId::from_body(&film)), None));
+        // Hashing 16 GiB would take several seconds.
+        let mut huge = Manifest::default();
+        (0..16 << 10).for_each(|_| huge.push(id, MIB as u64));
+        server.create("long", &huge);
+        let video = random.bytes(3 * MIB);
+        server.put("film", &video);
+        server.hash_all();
+        assert_eq!((server.hash("film"), server.hash("long")), (Some(ChunkId::from_body(&video)), None));
     }
 }

@@ -1,13 +1,14 @@
-//! Tests locks on a tree: what they cover, who may end them, and how clocks, limits and restarts affect them.
+//! Tests locks on a tree: what they cover, who may release them, and how clocks, limits and restarts affect
+//! them.
 
 mod model;
 
 use larder_core::{ErrorKind, Name, NodeId, Timestamp};
-use larder_drive::{Actor, Clock, Door, Drive, DriveParts, DriveSettings, Lock, LockRequest, WriteTarget};
+use larder_drive::{Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend, Lock, LockRequest, WriteTarget};
 use larder_store::KvCatalog;
 use larder_store::catalog::{CatalogRecords, RawTable, Unlink};
-use larder_store::faulty::{Faults, Faulty, StoreCall};
 use larder_store::memory::{MemoryChunks, MemoryKv};
+use larder_testkit::faulty::{Faults, Faulty, StoreCall};
 use proptest::prelude::*;
 use std::cell::Cell;
 use std::sync::Arc;
@@ -34,22 +35,22 @@ impl Fixture {
         let clock = Clock::manual(Timestamp(1000 * DAY));
         let chunks = Arc::new(MemoryChunks::default());
         let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
-        Fixture::over(chunks, Arc::new(catalog), clock)
+        Fixture::open(chunks, Arc::new(catalog), clock)
     }
 
-    fn over(chunks: Arc<MemoryChunks>, catalog: Arc<KvCatalog>, clock: Clock) -> Fixture {
-        let parts =
-            DriveParts { chunks: chunks.clone(), catalog: catalog.clone(), clock: clock.clone(), random };
-        let drive = Drive::open(parts, DriveSettings::default()).expect("drive opens");
+    fn open(chunks: Arc<MemoryChunks>, catalog: Arc<KvCatalog>, clock: Clock) -> Fixture {
+        let deps =
+            DriveDeps { chunks: chunks.clone(), catalog: catalog.clone(), clock: clock.clone(), random };
+        let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
         Fixture { drive, chunks, catalog, clock }
     }
 
     fn restarted(self) -> Fixture {
-        Fixture::over(self.chunks, self.catalog, self.clock)
+        Fixture::open(self.chunks, self.catalog, self.clock)
     }
 
     fn folder(&self, parent: NodeId, text: &str) -> NodeId {
-        let owner = Actor::new(Door::Api, 0, 0, "creator");
+        let owner = Actor::new(Frontend::Api, 0, 0, "creator");
         self.drive.make_folder(&owner, parent, name(text), 0o755).expect("folder was created").id
     }
 
@@ -68,7 +69,7 @@ impl Fixture {
 }
 
 fn actor(user: &str) -> Actor {
-    Actor::new(Door::Dav, 0, 0, user)
+    Actor::new(Frontend::Dav, 0, 0, user)
 }
 
 fn name(text: &str) -> Name {
@@ -79,7 +80,7 @@ fn name(text: &str) -> Name {
 fn only_an_owner_can_release_the_lock_of_another_user() {
     let f = Fixture::new();
     let lock = f.lock("ed", NodeId::ROOT, true, false).expect("lock was acquired");
-    let release = |by: &Actor| f.drive.locks().release(by, &lock.token);
+    let release = |caller: &Actor| f.drive.locks().release(caller, &lock.token);
     assert_eq!(release(&actor("vi")).expect_err("another user's lock").kind(), ErrorKind::Denied);
     assert!(!f.is_free(NodeId::ROOT));
     release(&Actor { is_owner: true, ..actor("owner") }).expect("an owner may release any lock");
@@ -88,37 +89,39 @@ fn only_an_owner_can_release_the_lock_of_another_user() {
 }
 
 #[test]
-fn a_lock_that_could_not_be_taken_is_not_held() {
+fn failed_acquire_leaves_no_lock() {
     let clock = Clock::manual(Timestamp(1000 * DAY));
     let faults = Faults::default();
     let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
     let catalog = Arc::new(Faulty::new(catalog, faults.clone()));
     let chunks = Arc::new(Faulty::new(MemoryChunks::default(), faults.clone()));
-    let parts = DriveParts { chunks, catalog: catalog.clone(), clock, random };
-    let drive = Drive::open(parts, DriveSettings::default()).expect("drive opens");
+    let deps = DriveDeps { chunks, catalog: catalog.clone(), clock, random };
+    let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
     let root =
         drive.make_folder(&actor("ed"), NodeId::ROOT, name("a"), 0o755).expect("folder was created").id;
     for call in [StoreCall::Read, StoreCall::Commit, StoreCall::Sync] {
-        // Each call of this kind fails once, until none is left.
-        for passes in 0.. {
-            faults.fail(call, passes, 1, ErrorKind::Unavailable);
+        // Fail each call of this kind in turn, until the lock is acquired.
+        for successful_calls in 0.. {
+            faults.fail(call, successful_calls, 1, ErrorKind::Unavailable);
             let request =
                 LockRequest { root, deep: true, shared: false, owner_xml: String::new(), timeout_s: 60 };
             let taken = drive.locks().acquire(&actor("ed"), request);
-            faults.heal();
+            faults.clear();
             if let Ok(lock) = taken {
-                assert!(passes > 0, "{call:?} was never called");
+                assert!(successful_calls > 0, "{call:?} was never called");
                 drive.locks().release(&actor("ed"), &lock.token).expect("the handle is released");
                 break;
             }
             drive.locks().check(&actor("vi"), root, true).expect("no lock is held");
-            assert!(catalog.records_page(RawTable::Locks, None, 1).expect("the index answers").is_empty());
+            assert!(
+                catalog.records_page(RawTable::Locks, None, 1).expect("the index lookup succeeds").is_empty()
+            );
         }
     }
 }
 
 #[test]
-fn a_lock_refused_by_a_failing_disk_does_not_return() {
+fn lock_rejected_by_a_failing_disk_stays_gone_after_a_restart() {
     let start = Timestamp(1000 * DAY);
     let faults = Faults::default();
     let clock = Clock::manual(start);
@@ -126,9 +129,9 @@ fn a_lock_refused_by_a_failing_disk_does_not_return() {
     let catalog = Arc::new(Faulty::new(catalog, faults.clone()));
     let chunks = Arc::new(Faulty::new(MemoryChunks::default(), faults.clone()));
     let open = |clock: &Clock| {
-        let parts =
-            DriveParts { chunks: chunks.clone(), catalog: catalog.clone(), clock: clock.clone(), random };
-        Drive::open(parts, DriveSettings::default()).expect("drive opens")
+        let deps =
+            DriveDeps { chunks: chunks.clone(), catalog: catalog.clone(), clock: clock.clone(), random };
+        Drive::open(deps, DriveSettings::default()).expect("drive opens")
     };
     let is_free = |drive: &Drive| drive.locks().check(&actor("vi"), NodeId::ROOT, true).is_ok();
     let drive = open(&clock);
@@ -144,23 +147,24 @@ fn a_lock_refused_by_a_failing_disk_does_not_return() {
     };
     drive.locks().acquire(&actor("ed"), request).expect_err("the disk fails");
     assert!(is_free(&drive));
-    // After a power cut, it could be a lock that was granted.
+    // Simulate a reboot. After a power failure, the record could belong to a lock that was granted, so it is
+    // honored.
     assert!(!is_free(&open(&Clock::manual(start))));
-    faults.heal();
+    faults.clear();
     assert!(is_free(&open(&clock)));
     assert!(catalog.records_page(RawTable::Locks, None, 1).expect("the records are readable").is_empty());
 }
 
 #[test]
-fn a_lock_binds_commits_of_another_server() {
+fn lock_blocks_commits_on_another_server() {
     let f = Fixture::new();
     let folder = f.folder(NodeId::ROOT, "a");
-    // It shares the catalog, and nothing else.
-    let other = Fixture::over(f.chunks.clone(), f.catalog.clone(), f.clock.clone());
+    // The other server shares only the storage and the clock, not the in-memory state.
+    let other = Fixture::open(f.chunks.clone(), f.catalog.clone(), f.clock.clone());
     let lock = f.lock("ed", folder, true, false).expect("lock was acquired");
-    let make = |by: &Actor| {
-        let made = other.drive.make_folder(by, folder, name("b"), 0o755);
-        made.map(drop).map_err(|error| error.kind())
+    let make = |caller: &Actor| {
+        let result = other.drive.make_folder(caller, folder, name("b"), 0o755);
+        result.map(drop).map_err(|error| error.kind())
     };
     assert_eq!(make(&actor("vi")), Err(ErrorKind::Locked));
     assert_eq!(
@@ -174,7 +178,7 @@ fn a_lock_binds_commits_of_another_server() {
 }
 
 #[test]
-fn breaking_locks_at_a_folder_frees_its_whole_tree() {
+fn breaking_locks_on_a_folder_frees_its_whole_tree() {
     let f = Fixture::new();
     let a = f.folder(NodeId::ROOT, "a");
     let b = f.folder(a, "b");
@@ -198,37 +202,41 @@ fn the_locks_of_a_removed_user_are_released() {
     let b = f.folder(NodeId::ROOT, "b");
     f.lock("ed", a, true, false).expect("lock was acquired");
     f.lock("vi", b, true, false).expect("lock was acquired");
-    assert_eq!(f.drive.locks().end_locks_of("ed").expect("locks were released"), 1);
+    assert_eq!(f.drive.locks().release_all_for_user("ed").expect("locks were released"), 1);
     assert!(f.is_free(a) && !f.is_free(b));
 }
 
 #[test]
-fn a_refused_user_can_find_the_lock() {
+fn reports_the_root_of_the_blocking_lock() {
     let f = Fixture::new();
-    let above = f.folder(NodeId::ROOT, "a");
-    let locked = f.folder(above, "b");
+    let parent = f.folder(NodeId::ROOT, "a");
+    let locked = f.folder(parent, "b");
     let lock = f.lock("ed", locked, false, false).expect("lock was acquired");
-    let found =
-        |by: &Actor, deep| f.drive.locks().blocking_root(by, above, deep).expect("the locks are readable");
-    assert_eq!((found(&actor("ed"), true), found(&actor("ed"), false)), (Some(locked), None));
-    let carrier = |user| Actor { lock_tokens: vec![lock.token.clone()], ..actor(user) };
-    assert_eq!((found(&carrier("ed"), true), found(&carrier("vi"), true)), (None, Some(locked)));
+    let blocking_root = |caller: &Actor, deep| {
+        f.drive.locks().blocking_root(caller, parent, deep).expect("the locks are readable")
+    };
+    assert_eq!((blocking_root(&actor("ed"), true), blocking_root(&actor("ed"), false)), (Some(locked), None));
+    let with_token = |user| Actor { lock_tokens: vec![lock.token.clone()], ..actor(user) };
+    assert_eq!(
+        (blocking_root(&with_token("ed"), true), blocking_root(&with_token("vi"), true)),
+        (None, Some(locked))
+    );
 }
 
 #[test]
-fn a_refusal_names_what_a_mount_uses() {
+fn error_names_the_file_that_a_mount_is_using() {
     let f = Fixture::new();
     let folder = f.folder(NodeId::ROOT, "plans");
-    let _writing = f.drive.files_in_use().writing(folder);
+    let _writing = f.drive.files_in_use().mark_writing(folder);
     let removed = f.drive.remove(&actor("ed"), NodeId::ROOT, &name("plans"), Unlink::Tree);
-    for refused in [removed, f.lock("ed", folder, false, false).map(drop)] {
-        let error = refused.expect_err("a mount uses the folder");
-        assert_eq!((error.kind(), error.what()), (ErrorKind::Locked, "plans is in use in a mount"));
+    for rejected in [removed, f.lock("ed", folder, false, false).map(drop)] {
+        let error = rejected.expect_err("a mount uses the folder");
+        assert_eq!((error.kind(), error.message()), (ErrorKind::Locked, "plans is in use in a mount"));
     }
 }
 
 #[test]
-fn a_lock_for_a_user_binds_only_others() {
+fn user_lock_blocks_only_other_users() {
     let f = Fixture::new();
     let folder = f.folder(NodeId::ROOT, "a");
     let target =
@@ -238,17 +246,17 @@ fn a_lock_for_a_user_binds_only_others() {
     let lock = lock.expect("lock was acquired");
     let check = |f: &Fixture| {
         for (node, deep) in [(file, false), (folder, true)] {
-            let may = |user| f.drive.locks().check(&actor(user), node, deep).is_ok();
-            assert_eq!((may("ed"), may("vi")), (true, false), "{node}");
+            let is_allowed = |user| f.drive.locks().check(&actor(user), node, deep).is_ok();
+            assert_eq!((is_allowed("ed"), is_allowed("vi")), (true, false), "{node}");
         }
-        let found =
+        let blocking_root =
             |user| f.drive.locks().blocking_root(&actor(user), folder, true).expect("the locks are readable");
-        assert_eq!((found("ed"), found("vi")), (None, Some(file)));
+        assert_eq!((blocking_root("ed"), blocking_root("vi")), (None, Some(file)));
     };
     check(&f);
     let f = f.restarted();
     check(&f);
-    assert_eq!(f.drive.locks().on(file, "ed", 1), std::slice::from_ref(&lock));
+    assert_eq!(f.drive.locks().on_node(file, "ed", 1), std::slice::from_ref(&lock));
     f.drive.locks().release(&actor("ed"), &lock.token).expect("the user holds it");
     assert!(f.is_free(folder));
 }
@@ -264,7 +272,7 @@ fn one_user_cannot_use_up_all_locks() {
 }
 
 #[test]
-fn a_clock_jump_neither_ends_nor_extends_a_lock() {
+fn clock_jump_neither_expires_nor_extends_a_lock() {
     for jump in [400 * DAY, -400 * DAY] {
         let f = Fixture::new();
         let lock = f.lock("ed", NodeId::ROOT, true, false).expect("lock was acquired");
@@ -291,7 +299,7 @@ fn a_restart_with_a_clock_set_back_does_not_extend_locks() {
 }
 
 #[test]
-fn a_restart_with_a_clock_set_ahead_ends_no_lock() {
+fn restart_with_a_clock_set_ahead_does_not_expire_locks() {
     let f = Fixture::new();
     let folder = f.folder(NodeId::ROOT, "a");
     f.lock("ed", folder, true, false).expect("lock was acquired");
@@ -300,7 +308,7 @@ fn a_restart_with_a_clock_set_ahead_ends_no_lock() {
     assert!(!f.is_free(folder));
     // The machine boots, and its clock is still wrong.
     let clock = Clock::manual(f.clock.now());
-    let f = Fixture::over(f.chunks, f.catalog, clock);
+    let f = Fixture::open(f.chunks, f.catalog, clock);
     assert!(!f.is_free(folder));
     f.clock.advance(61 * SECOND);
     assert!(f.is_free(folder));

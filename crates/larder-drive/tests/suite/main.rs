@@ -1,4 +1,4 @@
-//! Tests how a drive behaves, through its public interface.
+//! Tests the behavior of a drive through its public API.
 
 mod attributes;
 mod committed;
@@ -6,8 +6,8 @@ mod hashes;
 mod history;
 mod locks;
 mod mount;
-mod placed;
 mod privileges;
 mod projects;
 mod search;
+mod selective_sync;
 mod sorted;

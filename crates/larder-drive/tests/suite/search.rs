@@ -1,12 +1,12 @@
-//! Tests that a search finds the same names as a walk through the tree, and measures how long it takes.
+//! Tests that a search finds the same names as a tree walk, and measures how long it takes.
 
-use larder_core::{DrivePath, ErrorKind, Head, Name, NodeContent, NodeId, NodeKind, Timestamp};
-use larder_drive::{Actor, Clock, Door, Drive, DriveParts, DriveSettings, Placements};
-use larder_protocol::RulesRecord;
+use larder_core::{DrivePath, ErrorKind, ManifestRoot, Name, NodeContent, NodeId, NodeKind, Timestamp};
+use larder_device_proto::RulesRecord;
+use larder_drive::{Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend, Placements};
 use larder_store::catalog::{NewNode, Replace, Unlink};
-use larder_store::faulty::{Faults, Faulty, StoreCall};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Durability, KvCatalog, Op};
+use larder_testkit::faulty::{Faults, Faulty, StoreCall};
 use larder_testkit::{Random, scaled};
 use std::sync::Arc;
 use std::time::Instant;
@@ -14,7 +14,7 @@ use std::time::Instant;
 const ROOT: NodeId = NodeId::ROOT;
 /// The number of changes that are attempted.
 const STEPS: u64 = 4000;
-/// Few names, so that changes often meet, each with its form without case and accents.
+/// Names with their case- and accent-folded forms. The set is small, so that changes often collide.
 static NAMES: [(&str, &str); 7] = [
     ("a", "a"),
     ("A", "a"),
@@ -24,8 +24,8 @@ static NAMES: [(&str, &str); 7] = [
     ("STRASSE 1", "strasse 1"),
     ("e\u{301}", "e"),
 ];
-/// What is searched, in the same two forms.
-static TEXTS: [(&str, &str); 6] =
+/// Search queries with their folded forms.
+static QUERIES: [(&str, &str); 6] =
     [("A", "a"), ("\u{e4}B", "ab"), ("\u{df}", "ss"), ("E 1", "e 1"), ("\u{e9}", "e"), ("x", "x")];
 
 struct Fixture {
@@ -44,68 +44,70 @@ impl Fixture {
         let clock = Clock::manual(Timestamp(1));
         let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
         let faults = Faults::default();
-        let parts = DriveParts {
+        let deps = DriveDeps {
             chunks: Arc::new(MemoryChunks::default()),
             catalog: Arc::new(Faulty::new(catalog, faults.clone())),
             clock: clock.clone(),
             random: |bytes| bytes.fill(7),
         };
-        let drive = Drive::open(parts, DriveSettings::default()).expect("drive opens");
-        Self { drive, faults, clock, actor: Actor::new(Door::Dav, 0, 0, "ann") }
+        let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
+        Self { drive, faults, clock, actor: Actor::new(Frontend::Dav, 0, 0, "ann") }
     }
 
-    /// Returns true if the operation was possible.
+    /// Commits `op` and returns true if it succeeded.
     fn run(&self, op: Op) -> bool {
         self.drive.commit(&self.actor, Vec::new(), vec![op], Durability::Process).is_ok()
     }
 
-    /// Changes any names and nodes, deleted ones included. Many of these changes are impossible.
+    /// Attempts a random change to random names and nodes, including deleted ones. Many of these changes
+    /// fail.
     fn change(&self, random: &mut Random) -> bool {
-        let new = self.drive.catalog().new_id().expect("an id is reserved");
+        let new_id = self.drive.catalog().new_id().expect("an id is reserved");
         let node = |random: &mut Random| {
-            if random.once_in(2) {
+            if random.one_in(2) {
                 return ROOT;
             }
-            let from = NodeId(ROOT.0 + random.below(new.0));
+            let from = NodeId(ROOT.0 + random.below(new_id.0));
             self.drive.catalog().first_node_from(from).expect("the nodes are readable").unwrap_or(ROOT)
         };
-        let place = |random: &mut Random| {
+        let location = |random: &mut Random| {
             let (text, _) = NAMES[random.below(NAMES.len() as u64) as usize];
             (node(random), name(text))
         };
-        let (parent, name) = place(random);
+        let (parent, name) = location(random);
         self.run(match random.below(9) {
-            0 | 1 => create(new, parent, name, NodeKind::Folder),
-            2 | 3 => create(new, parent, name, NodeKind::File),
+            0 | 1 => create(new_id, parent, name, NodeKind::Folder),
+            2 | 3 => create(new_id, parent, name, NodeKind::File),
             4 => Op::Link { node: node(random), parent, name },
-            5 => Op::Unlink { parent, name, what: Unlink::Tree },
-            6 => Op::Rename { from: place(random), to: (parent, name), replace: Replace::Tree },
-            7 => Op::Exchange { a: place(random), b: (parent, name) },
+            5 => Op::Unlink { parent, name, mode: Unlink::Tree },
+            6 => Op::Rename { from: location(random), to: (parent, name), replace: Replace::Tree },
+            7 => Op::Exchange { a: location(random), b: (parent, name) },
             _ => Op::Undelete { node: node(random), to: (parent, name) },
         })
     }
 }
 
 fn create(id: NodeId, parent: NodeId, name: Name, kind: NodeKind) -> Op {
-    let content = if kind == NodeKind::File { NodeContent::File(Head::default()) } else { NodeContent::None };
+    let content =
+        if kind == NodeKind::File { NodeContent::File(ManifestRoot::default()) } else { NodeContent::None };
     let node = NewNode { id, kind, mode: 0o755, uid: 0, gid: 0, content, mtime: None, draft: false };
     Op::Create { parent, name, node: Box::new(node) }
 }
 
-/// Returns the sorted paths of all names that contain a text without case and accents.
+/// Returns the sorted paths of all names whose folded form contains `text`.
 fn walk(drive: &Drive, text: &str) -> Vec<String> {
     let mut paths = Vec::new();
     let mut folders = vec![(ROOT, DrivePath::default())];
     while let Some((folder, path)) = folders.pop() {
         for entry in drive.tree().list(folder, None, usize::MAX).expect("the folder is listed") {
-            let known = NAMES.iter().find(|(name, _)| name.as_bytes() == entry.name.as_bytes());
-            let (_, plain) = known.expect("one of the names");
-            let at = path.join(entry.name);
-            if plain.contains(text) {
-                paths.push(at.to_string());
+            let name_pair = NAMES.iter().find(|(name, _)| name.as_bytes() == entry.name.as_bytes());
+            let (_, folded) = name_pair.expect("one of the names");
+            let child_path = path.join(entry.name);
+            if folded.contains(text) {
+                paths.push(child_path.to_string());
             }
             if entry.node.is_folder() {
-                folders.push((entry.node.id, at));
+                folders.push((entry.node.id, child_path));
             }
         }
     }
@@ -113,8 +115,8 @@ fn walk(drive: &Drive, text: &str) -> Vec<String> {
     paths
 }
 
-/// Returns the sorted paths in all pages of a search.
-fn found(drive: &Drive, text: &str, limit: usize) -> Vec<String> {
+/// Returns the sorted paths from all pages of a search.
+fn search(drive: &Drive, text: &str, limit: usize) -> Vec<String> {
     let mut paths = Vec::new();
     let mut next = None;
     loop {
@@ -130,7 +132,7 @@ fn found(drive: &Drive, text: &str, limit: usize) -> Vec<String> {
 }
 
 #[test]
-fn a_search_finds_what_a_walk_finds_after_any_changes() {
+fn search_matches_a_tree_walk_after_random_changes() {
     let mut random = Random::seeded();
     let f = Fixture::new();
     let text = "exclude A\nexclude /a/*b\n".to_owned();
@@ -139,18 +141,18 @@ fn a_search_finds_what_a_walk_finds_after_any_changes() {
     let mut changes = 0;
     let mut hits = 0;
     for step in 0..STEPS {
-        if random.once_in(100) {
+        if random.one_in(100) {
             f.clock.advance(1);
-            f.drive.retention().purge_history_older(0).expect("the history is purged");
+            f.drive.retention().purge_history_older_than(0).expect("the history is purged");
         } else {
             changes += u64::from(f.change(&mut random));
         }
-        if random.once_in(4) {
-            let (text, plain) = TEXTS[random.below(TEXTS.len() as u64) as usize];
+        if random.one_in(4) {
+            let (text, folded) = QUERIES[random.below(QUERIES.len() as u64) as usize];
             let limit = 1 + random.below(20) as usize;
             for drive in [&f.drive, &device] {
-                let expected = walk(drive, plain);
-                assert_eq!(found(drive, text, limit), expected, "step {step}: {text}");
+                let expected = walk(drive, folded);
+                assert_eq!(search(drive, text, limit), expected, "step {step}: {text}");
                 hits += expected.len();
             }
         }
@@ -159,7 +161,7 @@ fn a_search_finds_what_a_walk_finds_after_any_changes() {
 }
 
 #[test]
-fn a_search_sees_every_commit_that_ended_before_it() {
+fn search_sees_every_earlier_commit() {
     let f = Fixture::new();
     let f = &f;
     std::thread::scope(|scope| {
@@ -169,40 +171,40 @@ fn a_search_sees_every_commit_that_ended_before_it() {
                     let [old, new] = ["old", "new"].map(|text| format!("{text}-{writer}-{number}."));
                     let id = f.drive.catalog().new_id().expect("an id is reserved");
                     assert!(f.run(create(id, ROOT, name(&old), NodeKind::File)));
-                    assert_eq!(found(&f.drive, &old, 10), [format!("/{old}")]);
+                    assert_eq!(search(&f.drive, &old, 10), [format!("/{old}")]);
                     let from = (ROOT, name(&old));
                     assert!(f.run(Op::Rename { from, to: (ROOT, name(&new)), replace: Replace::Nothing }));
-                    assert_eq!(found(&f.drive, &old, 10), [""; 0]);
-                    assert_eq!(found(&f.drive, &new, 10), [format!("/{new}")]);
+                    assert_eq!(search(&f.drive, &old, 10), [""; 0]);
+                    assert_eq!(search(&f.drive, &new, 10), [format!("/{new}")]);
                 }
             });
         }
     });
-    assert_eq!(found(&f.drive, "NEW", 7).len(), 400);
+    assert_eq!(search(&f.drive, "NEW", 7).len(), 400);
 }
 
 #[test]
-fn lost_events_and_errors_hide_no_name_from_later_searches() {
+fn search_recovers_from_lost_events_and_errors() {
     let f = Fixture::new();
     let make = |text: &str| {
         let id = f.drive.catalog().new_id().expect("an id is reserved");
         assert!(f.run(create(id, ROOT, name(text), NodeKind::File)));
     };
     make("a1");
-    assert_eq!(found(&f.drive, "a", 10), ["/a1"]);
+    assert_eq!(search(&f.drive, "a", 10), ["/a1"]);
     make("a2");
-    // The first call of a search reads the change feed.
+    // The first catalog call that a search makes reads the change feed.
     f.faults.fail(StoreCall::Read, 0, 1, ErrorKind::Conflict);
-    assert_eq!(found(&f.drive, "a", 10), ["/a1", "/a2"]);
+    assert_eq!(search(&f.drive, "a", 10), ["/a1", "/a2"]);
     make("a3");
     f.faults.fail(StoreCall::Read, 0, 1, ErrorKind::Unavailable);
     let failed = f.drive.search().by_name("a", None, 10).expect_err("the catalog fails");
     assert_eq!(failed.kind(), ErrorKind::Unavailable);
-    assert_eq!(found(&f.drive, "a", 10), ["/a1", "/a2", "/a3"]);
+    assert_eq!(search(&f.drive, "a", 10), ["/a1", "/a2", "/a3"]);
 }
 
 #[test]
-fn each_search_of_many_names_is_measured() {
+fn measures_searches_over_many_names() {
     let f = Fixture::new();
     let count = scaled(10_000).min(1_000_000);
     for start in (0..count).step_by(100) {
@@ -212,15 +214,15 @@ fn each_search_of_many_names_is_measured() {
             let id = f.drive.catalog().new_id().expect("an id is reserved");
             ops.push(create(id, folder, name(&format!("IMG_{number:07}.JPG")), NodeKind::File));
         }
-        let made = f.drive.commit(&f.actor, Vec::new(), ops, Durability::Process);
-        made.expect("the files are made");
+        let committed = f.drive.commit(&f.actor, Vec::new(), ops, Durability::Process);
+        committed.expect("the files are made");
     }
     for (text, expected) in
         [("first", 0), ("missing", 0), ("img_0004711", 1), ("7.jpg", 100), ("i", 100), ("missing", 0)]
     {
-        let begun = Instant::now();
+        let started = Instant::now();
         let page = f.drive.search().by_name(text, None, 100).expect("the names are readable");
-        println!("{count} names, {text:?}: {:?}", begun.elapsed());
+        println!("{count} names, {text:?}: {:?}", started.elapsed());
         assert_eq!(page.entries.len(), expected, "{text}");
     }
 }

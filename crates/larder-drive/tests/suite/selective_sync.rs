@@ -1,27 +1,27 @@
 //! Tests that no call shows an excluded node, and that no change to visible nodes affects a hidden one.
 
 use larder_core::{DrivePath, ErrorKind, Name, NodeId, Result, Timestamp};
+use larder_device_proto::RulesRecord;
 use larder_drive::{
-    Actor, Clock, CopyDepth, Destination, Door, Drive, DriveParts, DriveSettings, MakeKind, Placements,
+    Actor, Clock, CopyDepth, Destination, Drive, DriveDeps, DriveSettings, Frontend, MakeKind, Placements,
     RenameFlags, WriteTarget,
 };
-use larder_protocol::RulesRecord;
 use larder_store::catalog::{Replace, Unlink};
-use larder_store::faulty::{Faults, Faulty, StoreCall};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{CatalogChange, Durability, KvCatalog, Op};
+use larder_testkit::faulty::{Faults, Faulty, StoreCall};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-/// How long an answer is delayed, so that a change may overtake it.
-const OVERTAKEN: Duration = Duration::from_millis(100);
+/// How long a response is delayed, to give a change the chance to overtake it.
+const RESPONSE_DELAY: Duration = Duration::from_millis(100);
 
-/// A whole drive, and the same drive as a device sees it.
+/// An unfiltered drive, and the same drive as a device sees it.
 struct Fixture {
-    all: Arc<Drive>,
-    seen: Arc<Drive>,
+    unfiltered: Arc<Drive>,
+    filtered: Arc<Drive>,
     actor: Actor,
-    /// Counts what is read of the catalog.
+    /// Counts catalog reads.
     faults: Faults,
 }
 
@@ -36,24 +36,26 @@ fn fixture(rules: &str, tree: &[&str]) -> Fixture {
     let chunks = Arc::new(MemoryChunks::default());
     let faults = Faults::default();
     let catalog = Arc::new(Faulty::new(catalog, faults.clone()));
-    let parts = DriveParts { chunks, catalog, clock, random: |bytes| bytes.fill(7) };
-    let all = Drive::open(parts, DriveSettings::default()).expect("drive opens");
-    let ruled = RulesRecord { version: 1, text: rules.to_owned(), ..RulesRecord::default() };
-    let seen = all.filtered_by(Arc::new(Placements::fixed(ruled)));
-    let fixture = Fixture { all, seen, actor: Actor::new(Door::Dav, 0, 0, "ann"), faults };
-    for at in tree {
-        let path = DrivePath::parse(at).expect("the path is valid");
+    let deps = DriveDeps { chunks, catalog, clock, random: |bytes| bytes.fill(7) };
+    let unfiltered = Drive::open(deps, DriveSettings::default()).expect("drive opens");
+    let record = RulesRecord { version: 1, text: rules.to_owned(), ..RulesRecord::default() };
+    let filtered = unfiltered.filtered_by(Arc::new(Placements::fixed(record)));
+    let fixture = Fixture { unfiltered, filtered, actor: Actor::new(Frontend::Dav, 0, 0, "ann"), faults };
+    for tree_entry in tree {
+        let path = DrivePath::parse(tree_entry).expect("the path is valid");
         let (parent, last) = path.split().expect("the path is not the root");
-        let parent = fixture.all.resolve(&parent).expect("parent exists").id;
-        if at.ends_with('/') {
+        let parent = fixture.unfiltered.resolve(&parent).expect("parent exists").id;
+        if tree_entry.ends_with('/') {
             drop(
                 fixture
-                    .all
+                    .unfiltered
                     .make_folder(&fixture.actor, parent, last.clone(), 0o755)
                     .expect("folder was created"),
             )
         } else {
-            fixture.put(&fixture.all, parent, last.clone(), at.as_bytes()).expect("the content is stored")
+            fixture
+                .put(&fixture.unfiltered, parent, last.clone(), tree_entry.as_bytes())
+                .expect("the content is stored")
         }
     }
     fixture
@@ -68,7 +70,7 @@ impl Fixture {
     }
 
     fn id(&self, path: &str) -> NodeId {
-        self.all.resolve(&DrivePath::parse(path).expect("the path is valid")).expect(path).id
+        self.unfiltered.resolve(&DrivePath::parse(path).expect("the path is valid")).expect(path).id
     }
 
     /// Returns all paths that `drive` shows.
@@ -93,8 +95,8 @@ impl Fixture {
 }
 
 #[track_caller]
-fn refused<T>(kind: ErrorKind, outcome: Result<T>) {
-    assert_eq!(outcome.err().expect("the call is refused").kind(), kind);
+fn assert_rejected<T>(kind: ErrorKind, outcome: Result<T>) {
+    assert_eq!(outcome.err().expect("the call is rejected").kind(), kind);
 }
 
 const TREE: [&str; 8] = ["a/", "a/keep/", "a/keep/x", "a/b.iso", "a/c", "films/", "films/one", "note"];
@@ -102,23 +104,30 @@ const TREE: [&str; 8] = ["a/", "a/keep/", "a/keep/x", "a/b.iso", "a/c", "films/"
 #[test]
 fn excluded_nodes_are_neither_listed_nor_found() {
     let f = fixture("exclude a\npin a/keep\nexclude films\nexclude *.iso", &TREE);
-    assert_eq!(f.paths(&f.seen), ["/a", "/a/keep", "/a/keep/x", "/note"], "folder a leads to a pinned node");
-    assert_eq!(f.paths(&f.all).len(), TREE.len(), "the whole drive shows every node");
+    assert_eq!(
+        f.paths(&f.filtered),
+        ["/a", "/a/keep", "/a/keep/x", "/note"],
+        "folder a leads to a pinned node"
+    );
+    assert_eq!(f.paths(&f.unfiltered).len(), TREE.len(), "the whole drive shows every node");
     for path in ["films", "films/one", "a/c", "a/b.iso"] {
-        refused(ErrorKind::NotFound, f.seen.resolve(&DrivePath::parse(path).expect("the path is valid")));
+        assert_rejected(
+            ErrorKind::NotFound,
+            f.filtered.resolve(&DrivePath::parse(path).expect("the path is valid")),
+        );
     }
-    let mount = f.seen.mount();
-    refused(ErrorKind::NotFound, mount.lookup(NodeId::ROOT, &name("films")));
-    assert_eq!(mount.lookup_here(NodeId::ROOT, &name("films")), None);
+    let mount = f.filtered.mount();
+    assert_rejected(ErrorKind::NotFound, mount.lookup(NodeId::ROOT, &name("films")));
+    assert_eq!(mount.lookup_local(NodeId::ROOT, &name("films")), None);
     assert_eq!(mount.list(f.id("a"), None, 10).expect("the folder is listed").len(), 1);
     // A short page would end a listing, so hidden names must not shorten it.
     assert_eq!(mount.list(NodeId::ROOT, None, 2).expect("the folder is listed").len(), 2);
 }
 
 #[test]
-fn a_stored_rule_with_an_invalid_pattern_leaves_the_others_in_force() {
+fn invalid_stored_pattern_leaves_other_rules_in_effect() {
     let f = fixture("exclude *\\xE9\nexclude a\nexclude films", &TREE);
-    assert_eq!(f.paths(&f.seen), ["/note"]);
+    assert_eq!(f.paths(&f.filtered), ["/note"]);
 }
 
 #[test]
@@ -126,31 +135,31 @@ fn no_change_creates_or_replaces_a_hidden_node() {
     let f = fixture("exclude films\nexclude *.iso", &TREE);
     let root = NodeId::ROOT;
     let actor = &f.actor;
-    let before = f.paths(&f.all);
+    let before = f.paths(&f.unfiltered);
     let to = |text: &str| (NodeId::ROOT, name(text));
-    let mount = f.seen.mount();
+    let mount = f.filtered.mount();
     for text in ["films", "new.iso"] {
-        refused(ErrorKind::Denied, f.seen.make_folder(actor, root, name(text), 0o755));
-        refused(ErrorKind::Denied, f.put(&f.seen, root, name(text), b"mine"));
-        refused(ErrorKind::Denied, mount.make(actor, (root, name(text)), MakeKind::Fifo, 0o644));
-        refused(ErrorKind::Denied, mount.link(actor, f.id("note"), root, name(text)));
+        assert_rejected(ErrorKind::Denied, f.filtered.make_folder(actor, root, name(text), 0o755));
+        assert_rejected(ErrorKind::Denied, f.put(&f.filtered, root, name(text), b"mine"));
+        assert_rejected(ErrorKind::Denied, mount.make(actor, (root, name(text)), MakeKind::Fifo, 0o644));
+        assert_rejected(ErrorKind::Denied, mount.link(actor, f.id("note"), root, name(text)));
         for replace in [Replace::Nothing, Replace::Posix, Replace::Tree] {
             let hidden = || Destination { replace, ..to(text).into() };
-            refused(ErrorKind::Denied, f.seen.rename(actor, to("a"), hidden()));
+            assert_rejected(ErrorKind::Denied, f.filtered.rename(actor, to("a"), hidden()));
             let source = f.id("note");
-            let copy = f.seen.copy(actor, source, CopyDepth::Infinity, hidden());
-            refused(ErrorKind::Denied, copy);
+            let copy = f.filtered.copy(actor, source, CopyDepth::Infinity, hidden());
+            assert_rejected(ErrorKind::Denied, copy);
         }
         for flags in [RenameFlags::Replace, RenameFlags::NoReplace] {
-            refused(ErrorKind::Denied, mount.rename(actor, to("note"), to(text), flags));
+            assert_rejected(ErrorKind::Denied, mount.rename(actor, to("note"), to(text), flags));
         }
         let swap = vec![Op::Exchange { a: to("note"), b: to(text) }];
-        refused(ErrorKind::Denied, f.seen.commit(actor, Vec::new(), swap, Durability::Process));
-        let gone = vec![Op::Unlink { parent: root, name: name(text), what: Unlink::Tree }];
-        let gone = f.seen.commit(actor, Vec::new(), gone, Durability::Process);
-        assert!(gone.is_err(), "{text}");
+        assert_rejected(ErrorKind::Denied, f.filtered.commit(actor, Vec::new(), swap, Durability::Process));
+        let removal = vec![Op::Unlink { parent: root, name: name(text), mode: Unlink::Tree }];
+        let removal = f.filtered.commit(actor, Vec::new(), removal, Durability::Process);
+        assert!(removal.is_err(), "{text}");
     }
-    assert_eq!(f.paths(&f.all), before);
+    assert_eq!(f.paths(&f.unfiltered), before);
 }
 
 #[test]
@@ -158,20 +167,20 @@ fn a_folder_with_hidden_entries_is_not_removed() {
     let f = fixture("exclude *.iso", &TREE);
     let root = NodeId::ROOT;
     let actor = &f.actor;
-    let before = f.paths(&f.all);
-    refused(ErrorKind::NotEmpty, f.seen.remove(actor, root, &name("a"), Unlink::Tree));
+    let before = f.paths(&f.unfiltered);
+    assert_rejected(ErrorKind::NotEmpty, f.filtered.remove(actor, root, &name("a"), Unlink::Tree));
     let from = (root, name("films"));
     let to = Destination { replace: Replace::Tree, ..(root, name("a")).into() };
-    refused(ErrorKind::NotEmpty, f.seen.rename(actor, from, to));
+    assert_rejected(ErrorKind::NotEmpty, f.filtered.rename(actor, from, to));
     for (folder, entry) in [("a/keep", "x"), ("a", "c"), ("a", "keep")] {
-        let what = if entry == "keep" { Unlink::EmptyFolder } else { Unlink::File };
-        f.seen.remove(actor, f.id(folder), &name(entry), what).expect("visible entry was removed");
+        let mode = if entry == "keep" { Unlink::EmptyFolder } else { Unlink::File };
+        f.filtered.remove(actor, f.id(folder), &name(entry), mode).expect("visible entry was removed");
     }
-    refused(ErrorKind::NotEmpty, f.seen.mount().rmdir(actor, root, &name("a")));
-    assert_eq!(f.paths(&f.all).len(), before.len() - 3);
-    f.seen.remove(actor, root, &name("films"), Unlink::Tree).expect("nothing in it is hidden");
-    // Without hidden nodes below, a folder is not searched.
-    f.seen.rename(actor, (root, name("note")), (f.id("a"), name("d"))).expect("the file is moved");
+    assert_rejected(ErrorKind::NotEmpty, f.filtered.mount().rmdir(actor, root, &name("a")));
+    assert_eq!(f.paths(&f.unfiltered).len(), before.len() - 3);
+    f.filtered.remove(actor, root, &name("films"), Unlink::Tree).expect("nothing in it is hidden");
+    // Visible files can still be moved into a folder that has hidden entries.
+    f.filtered.rename(actor, (root, name("note")), (f.id("a"), name("d"))).expect("the file is moved");
 }
 
 #[test]
@@ -179,58 +188,66 @@ fn rules_apply_to_a_copied_tree_at_its_new_path() {
     let f = fixture("exclude /x\nexclude /films/keep", &TREE);
     let root = NodeId::ROOT;
     let actor = &f.actor;
-    let copy = |to: (NodeId, Name)| f.seen.copy(actor, f.id("a"), CopyDepth::Infinity, to).map(drop);
-    // Its `x` becomes b/keep/x, which the first rule does not match.
+    let copy = |to: (NodeId, Name)| f.filtered.copy(actor, f.id("a"), CopyDepth::Infinity, to).map(drop);
+    // The copy of `x` becomes `b/keep/x`, which the first rule does not match.
     copy((root, name("b"))).expect("no rule hides the copy");
-    assert!(f.paths(&f.seen).contains(&"/b/keep/x".to_owned()));
-    f.all.remove(actor, root, &name("films"), Unlink::Tree).expect("the name is removed");
-    refused(ErrorKind::Denied, copy((root, name("films"))));
+    assert!(f.paths(&f.filtered).contains(&"/b/keep/x".to_owned()));
+    f.unfiltered.remove(actor, root, &name("films"), Unlink::Tree).expect("the name is removed");
+    assert_rejected(ErrorKind::Denied, copy((root, name("films"))));
 }
 
 #[test]
-fn a_single_request_sees_the_same_names_at_any_depth() {
+fn per_request_view_matches_the_regular_view_at_any_depth() {
     const DEPTH: usize = 200;
     let f = fixture("exclude **/d/hidden\nexclude *.iso", &[]);
     let mut folder = NodeId::ROOT;
     let mut folders = vec![NodeId::ROOT];
     for _ in 0..DEPTH {
-        folder = f.all.make_folder(&f.actor, folder, name("d"), 0o755).expect("folder was created").id;
+        folder = f.unfiltered.make_folder(&f.actor, folder, name("d"), 0o755).expect("folder was created").id;
         folders.push(folder);
         for entry in ["hidden", "shown", "b.iso"] {
-            f.put(&f.all, folder, name(entry), b"x").expect("the content is stored");
+            f.put(&f.unfiltered, folder, name(entry), b"x").expect("the content is stored");
         }
     }
-    let once = f.all.filtered_for_request(f.seen.placements().expect("drive has rules").clone());
+    let per_request =
+        f.unfiltered.filtered_for_request(f.filtered.placements().expect("drive has rules").clone());
     let names = |drive: &Drive, folder| {
         let listed = drive.tree().list(folder, None, 10).expect("the folder is listed");
         listed.into_iter().map(|entry| entry.name.to_string()).collect::<Vec<_>>()
     };
-    // Down, up again, and alternating between both ends.
-    let far = (0..=DEPTH).map(|at| if at % 2 == 0 { at } else { DEPTH - at });
-    for at in (0..=DEPTH).chain((0..=DEPTH).rev()).chain(far) {
-        assert_eq!(names(&once, folders[at]), names(&f.seen, folders[at]), "{at} folders deep");
-        let is_shown = once.lookup(folders[at], &name("shown")).is_ok();
-        assert_eq!((is_shown, once.lookup(folders[at], &name("hidden")).is_ok()), (at > 0, false));
+    // Visit the folders from the top down, then from the bottom up, and then alternating between both ends.
+    let alternating = (0..=DEPTH).map(|depth| if depth % 2 == 0 { depth } else { DEPTH - depth });
+    for depth in (0..=DEPTH).chain((0..=DEPTH).rev()).chain(alternating) {
+        assert_eq!(
+            names(&per_request, folders[depth]),
+            names(&f.filtered, folders[depth]),
+            "{depth} folders deep"
+        );
+        let is_shown = per_request.lookup(folders[depth], &name("shown")).is_ok();
+        assert_eq!(
+            (is_shown, per_request.lookup(folders[depth], &name("hidden")).is_ok()),
+            (depth > 0, false)
+        );
     }
 }
 
-/// Returns the names that subscribers are notified of when a device gets the rules `is`: `+` for names that
-/// appear, `-` for names that disappear.
-fn reported(f: &Fixture, is: &str, version: u64) -> Vec<String> {
+/// Applies `rules` and returns the names that subscribers are notified of, prefixed with `+` if they appear
+/// and `-` if they disappear.
+fn reported(f: &Fixture, rules: &str, version: u64) -> Vec<String> {
     let changed = Arc::new(Mutex::new(Vec::new()));
     let sink = changed.clone();
-    let _subscription = f.seen.subscribers().subscribe(
+    let _subscription = f.filtered.subscribers().subscribe(
         Box::new(move |event| {
             sink.lock().expect("no panic").extend(event.changes.iter().map(|change| match change {
-                CatalogChange::Named { name, .. } => format!("+{name}"),
-                CatalogChange::Unnamed { name, .. } => format!("-{name}"),
+                CatalogChange::Linked { name, .. } => format!("+{name}"),
+                CatalogChange::Unlinked { name, .. } => format!("-{name}"),
                 other => panic!("{other:?}"),
             }));
         }),
         None,
     );
-    let ruled = RulesRecord { version, text: is.to_owned(), ..RulesRecord::default() };
-    f.seen.begin_rules_update().adopt(&ruled, f.all.catalog()).expect("the rules are adopted");
+    let record = RulesRecord { version, text: rules.to_owned(), ..RulesRecord::default() };
+    f.filtered.begin_rules_update().apply(&record, f.unfiltered.catalog()).expect("the rules are adopted");
     let mut changed = changed.lock().expect("no panic").clone();
     changed.sort_unstable();
     changed
@@ -247,12 +264,12 @@ fn a_rule_change_reports_exactly_the_affected_names() {
         ["-c", "-note"],
         "b.iso and films were hidden before"
     );
-    assert_eq!(f.paths(&f.seen), ["/a", "/a/keep", "/a/keep/x"]);
+    assert_eq!(f.paths(&f.filtered), ["/a", "/a/keep", "/a/keep/x"]);
     assert_eq!(reported(&f, "", 6), ["+b.iso", "+c", "+films", "+note"]);
-    // Rules that this release does not understand leave the present ones in force.
+    // Rules that this release cannot parse leave the current rules in effect.
     assert_eq!(reported(&f, "exclude films", 7), ["-films"]);
     assert_eq!(reported(&f, "of a later version: films", 8), [""; 0]);
-    assert!(!f.paths(&f.seen).contains(&"/films".to_owned()));
+    assert!(!f.paths(&f.filtered).contains(&"/films".to_owned()));
 }
 
 #[test]
@@ -263,8 +280,8 @@ fn names_that_could_not_be_read_are_reported_later() {
     let broken = KvCatalog::open(MemoryKv::default(), at, (0, 0)).expect("catalog opens");
     let broken = Faulty::new(broken, faults.clone());
     faults.fail(StoreCall::Read, 0, 1, ErrorKind::Corrupt);
-    let ruled = RulesRecord { version: 2, text: "exclude films".to_owned(), ..RulesRecord::default() };
-    refused(ErrorKind::Corrupt, f.seen.begin_rules_update().adopt(&ruled, &broken));
+    let record = RulesRecord { version: 2, text: "exclude films".to_owned(), ..RulesRecord::default() };
+    assert_rejected(ErrorKind::Corrupt, f.filtered.begin_rules_update().apply(&record, &broken));
     assert_eq!(reported(&f, "exclude films", 2), ["-films"]);
     assert_eq!(reported(&f, "exclude films", 2), [""; 0]);
 }
@@ -272,32 +289,33 @@ fn names_that_could_not_be_read_are_reported_later() {
 #[test]
 fn a_delayed_reply_does_not_replace_newer_rules() {
     let f = fixture("", &TREE);
-    let of = |version, text: &str| RulesRecord { version, text: text.to_owned(), ..RulesRecord::default() };
-    let server = Mutex::new(of(2, "exclude films"));
+    let rules_record =
+        |version, text: &str| RulesRecord { version, text: text.to_owned(), ..RulesRecord::default() };
+    let server = Mutex::new(rules_record(2, "exclude films"));
     let read = || server.lock().expect("no panic").clone();
-    let asked = mpsc::channel();
+    let requested = mpsc::channel();
     let changed = mpsc::channel();
     std::thread::scope(|scope| {
         let f = &f;
         let server = &server;
         scope.spawn(move || {
-            asked.1.recv().expect("the other thread asks");
-            let update = f.seen.begin_rules_update();
-            let new = of(3, "exclude *.iso");
+            requested.1.recv().expect("the other thread sent its request");
+            let update = f.filtered.begin_rules_update();
+            let new = rules_record(3, "exclude *.iso");
             *server.lock().expect("no panic") = new.clone();
-            update.adopt(&new, f.all.catalog()).expect("the rules are adopted");
+            update.apply(&new, f.unfiltered.catalog()).expect("the rules are adopted");
             // The other thread may have stopped waiting.
             let _ = changed.0.send(());
         });
-        let update = f.seen.begin_rules_update();
+        let update = f.filtered.begin_rules_update();
         let old = read();
-        asked.0.send(()).expect("the other thread changes the rules");
-        // The answer is delayed. The change overtakes it if it can.
-        let _ = changed.1.recv_timeout(OVERTAKEN);
-        update.adopt(&old, f.all.catalog()).expect("the rules are adopted");
+        requested.0.send(()).expect("the other thread changes the rules");
+        // Delay the response, so that the change overtakes it if it can.
+        let _ = changed.1.recv_timeout(RESPONSE_DELAY);
+        update.apply(&old, f.unfiltered.catalog()).expect("the rules are adopted");
     });
-    let now = f.seen.placements().expect("drive has rules").current().ruled.clone();
-    assert_eq!(now, read());
+    let current = f.filtered.placements().expect("drive has rules").current().record.clone();
+    assert_eq!(current, read());
 }
 
 #[test]
@@ -307,7 +325,7 @@ fn a_rule_change_reads_only_folders_that_it_can_affect() {
     let big = f.id("big");
     let node = |number: usize| {
         let new = larder_store::catalog::NewNode {
-            id: f.all.catalog().new_id().expect("an id is reserved"),
+            id: f.unfiltered.catalog().new_id().expect("an id is reserved"),
             kind: larder_core::NodeKind::Fifo,
             mode: 0o644,
             uid: 0,
@@ -319,10 +337,10 @@ fn a_rule_change_reads_only_folders_that_it_can_affect() {
         Op::Create { parent: big, name: name(&format!("file-{number}")), node: Box::new(new) }
     };
     let ops = (0..FILES).map(node).collect();
-    f.all.commit(&f.actor, Vec::new(), ops, Durability::Process).expect("node was created");
-    let read_for = |is: &str, version| {
+    f.unfiltered.commit(&f.actor, Vec::new(), ops, Durability::Process).expect("node was created");
+    let read_for = |rules: &str, version| {
         let before = f.faults.items_read();
-        (reported(&f, is, version).len(), f.faults.items_read() - before)
+        (reported(&f, rules, version).len(), f.faults.items_read() - before)
     };
     let (names, items) = read_for("exclude small", 2);
     assert!(names == 1 && items < 100, "{names} names reported, {items} items read for one path");

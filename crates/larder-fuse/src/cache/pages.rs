@@ -1,9 +1,9 @@
-//! Drops the kernel's cached pages of files that other doors have changed.
+//! Drops the kernel's cached pages of files that other frontends have changed.
 //!
-//! The kernel then waits for each page that a pending read holds, and that read may be waiting for a server.
-//! So a separate thread does this, and defers a file until its reads are answered. In the meantime, the file
-//! is opened without the page cache ([`PageDropQueue::is_pending`]). A file that was replaced while it was
-//! open needs none of this, because its new content has a new inode.
+//! Dropping pages blocks on any page held by a pending read, which may itself be waiting for a server. A
+//! dedicated thread therefore does the dropping, and defers each file until its reads have completed. In the
+//! meantime, new opens of the file bypass the page cache ([`PageDropQueue::is_pending`]). A file that was
+//! replaced while open needs none of this, because its new content has a new inode.
 
 use larder_core::{NodeId, RefCounts};
 use larder_drive::Inode;
@@ -13,9 +13,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// The most queued files, 16 bytes each.
-const QUEUE_MAX: usize = 65_536;
-/// The number of counters of pending reads. Inodes that share a counter only wait for each other's reads.
+/// Maximum number of queued files, at 16 bytes each.
+const MAX_QUEUED: usize = 65_536;
+/// Number of pending-read counters. Inodes share counters, which is harmless: a collision only makes them
+/// wait for each other's reads.
 const COUNTERS: usize = 1024;
 
 #[derive(Default)]
@@ -25,10 +26,11 @@ struct PageQueue {
     deferred: Vec<NodeId>,
     /// The number of times that each node is in `queue`, in `deferred`, or being processed.
     pending: RefCounts<NodeId>,
-    /// The number of nodes ever queued, and how many of them were processed or deferred, in order.
+    /// The number of nodes ever queued. `processed` counts how many of them have been processed or deferred,
+    /// which happens in queue order.
     pushed: u64,
-    passed: u64,
-    ended: bool,
+    processed: u64,
+    is_shut_down: bool,
 }
 
 /// The queue between the notifying thread and the thread that drops pages.
@@ -36,17 +38,17 @@ pub(crate) struct PageDropQueue {
     state: Mutex<PageQueue>,
     changed: Condvar,
     reads: [AtomicU32; COUNTERS],
-    deferred: AtomicUsize,
+    deferred_count: AtomicUsize,
 }
 
 impl Default for PageDropQueue {
     fn default() -> Self {
         let reads = std::array::from_fn(|_| AtomicU32::new(0));
-        Self { state: Mutex::default(), changed: Condvar::new(), reads, deferred: AtomicUsize::new(0) }
+        Self { state: Mutex::default(), changed: Condvar::new(), reads, deferred_count: AtomicUsize::new(0) }
     }
 }
 
-/// A pending read. Drop it after the read is answered.
+/// Guard for a pending read. Drop it after the reply has been sent.
 pub(crate) struct PendingRead {
     pages: Arc<PageDropQueue>,
     inode: Inode,
@@ -54,8 +56,8 @@ pub(crate) struct PendingRead {
 
 impl Drop for PendingRead {
     fn drop(&mut self) {
-        let before = self.pages.counter(self.inode).fetch_sub(1, Ordering::SeqCst);
-        if before == 1 && self.pages.deferred.load(Ordering::SeqCst) > 0 {
+        let reads_before = self.pages.counter(self.inode).fetch_sub(1, Ordering::SeqCst);
+        if reads_before == 1 && self.pages.deferred_count.load(Ordering::SeqCst) > 0 {
             // Taking the lock ensures that a thread which saw the old count is waiting by now and gets the
             // signal.
             drop(self.pages.state.lock());
@@ -69,12 +71,12 @@ impl PageDropQueue {
         &self.reads[inode.0 as usize % COUNTERS]
     }
 
-    fn is_read(&self, inode: Inode) -> bool {
+    fn has_pending_reads(&self, inode: Inode) -> bool {
         self.counter(inode).load(Ordering::SeqCst) > 0
     }
 
-    /// Records a read of `inode`. The read must be answered before the returned value is dropped.
-    pub(crate) fn reading(self: &Arc<Self>, inode: Inode) -> PendingRead {
+    /// Records a pending read of `inode`. Send the reply before dropping the guard.
+    pub(crate) fn begin_read(self: &Arc<Self>, inode: Inode) -> PendingRead {
         self.counter(inode).fetch_add(1, Ordering::SeqCst);
         PendingRead { pages: self.clone(), inode }
     }
@@ -82,7 +84,7 @@ impl PageDropQueue {
     /// Queues a node whose pages have to be dropped. Returns false if the queue is full.
     pub(crate) fn push(&self, id: NodeId) -> bool {
         let mut state = self.state.lock();
-        if state.queue.len() >= QUEUE_MAX {
+        if state.queue.len() >= MAX_QUEUED {
             return false;
         }
         state.pending.add(id);
@@ -97,55 +99,56 @@ impl PageDropQueue {
         self.state.lock().pending.contains(&id)
     }
 
-    /// Waits until everything queued so far was processed, or deferred because of reads. Returns false after
-    /// `limit`.
-    pub(crate) fn flush(&self, limit: Duration) -> bool {
+    /// Waits until every node queued so far has been processed, or deferred because of pending reads. Returns
+    /// false if that takes longer than `timeout`.
+    pub(crate) fn flush(&self, timeout: Duration) -> bool {
         let mut state = self.state.lock();
         let pushed = state.pushed;
-        let behind = |state: &mut PageQueue| state.passed < pushed && !state.ended;
-        !self.changed.wait_while_for(&mut state, behind, limit).timed_out()
+        let is_behind = |state: &mut PageQueue| state.processed < pushed && !state.is_shut_down;
+        !self.changed.wait_while_for(&mut state, is_behind, timeout).timed_out()
     }
 
     /// Makes [`PageDropQueue::run`] return.
-    pub(crate) fn end(&self) {
-        self.state.lock().ended = true;
+    pub(crate) fn shut_down(&self) {
+        self.state.lock().is_shut_down = true;
         self.changed.notify_all();
     }
 
-    /// Calls `drop_pages` for each queued node until [`PageDropQueue::end`]. `inode` returns the inode number
-    /// of a node.
+    /// Calls `drop_pages` for each queued node until [`PageDropQueue::shut_down`]. `inode` returns the inode
+    /// number of a node.
     pub(crate) fn run(&self, inode: impl Fn(NodeId) -> Inode, drop_pages: impl Fn(Inode)) {
         let mut state = self.state.lock();
-        while !state.ended {
-            let Some((id, is_next)) = self.next(&mut state, &inode) else {
+        while !state.is_shut_down {
+            let Some((id, is_from_queue)) = self.next(&mut state, &inode) else {
                 self.changed.wait(&mut state);
                 continue;
             };
             parking_lot::MutexGuard::unlocked(&mut state, || drop_pages(inode(id)));
-            state.passed += u64::from(is_next);
+            state.processed += u64::from(is_from_queue);
             state.pending.remove(&id);
             self.changed.notify_all();
         }
     }
 
-    /// Takes a node without pending reads. The second value is true if it was not deferred before.
+    /// Takes a node that has no pending reads. The second value is true if the node came straight from the
+    /// queue, and false if it had been deferred.
     fn next(&self, state: &mut PageQueue, inode: &impl Fn(NodeId) -> Inode) -> Option<(NodeId, bool)> {
-        let found = state.deferred.iter().position(|id| !self.is_read(inode(*id)));
-        if let Some(at) = found {
-            let id = state.deferred.swap_remove(at);
-            self.deferred.store(state.deferred.len(), Ordering::SeqCst);
+        let found = state.deferred.iter().position(|id| !self.has_pending_reads(inode(*id)));
+        if let Some(index) = found {
+            let id = state.deferred.swap_remove(index);
+            self.deferred_count.store(state.deferred.len(), Ordering::SeqCst);
             return Some((id, false));
         }
         while let Some(id) = state.queue.pop_front() {
             state.deferred.push(id);
-            // Set before the check, so that a read which ends after the check sees it.
-            self.deferred.store(state.deferred.len(), Ordering::SeqCst);
-            if !self.is_read(inode(id)) {
+            // Publish before checking, so that a read that finishes after the check wakes this thread.
+            self.deferred_count.store(state.deferred.len(), Ordering::SeqCst);
+            if !self.has_pending_reads(inode(id)) {
                 state.deferred.pop();
-                self.deferred.store(state.deferred.len(), Ordering::SeqCst);
+                self.deferred_count.store(state.deferred.len(), Ordering::SeqCst);
                 return Some((id, true));
             }
-            state.passed += 1;
+            state.processed += 1;
             self.changed.notify_all();
         }
         None
@@ -162,23 +165,23 @@ mod tests {
         let pages = Arc::new(PageDropQueue::default());
         let (dropped, drops) = mpsc::channel();
         let running = pages.clone();
-        let own = |id: NodeId| Inode(id.0);
+        let to_inode = |id: NodeId| Inode(id.0);
         let thread = std::thread::spawn(move || {
-            running.run(own, |inode| dropped.send(inode.0).expect("the test waits for it"))
+            running.run(to_inode, |inode| dropped.send(inode.0).expect("the receiver is alive"))
         });
-        let first = pages.reading(Inode(7));
-        let second = pages.reading(Inode(7));
+        let first = pages.begin_read(Inode(7));
+        let second = pages.begin_read(Inode(7));
         assert!(pages.push(NodeId(7)) && pages.push(NodeId(8)));
-        let limit = Duration::from_secs(30);
-        assert!(pages.flush(limit), "deferred pages delay nothing");
-        assert_eq!(drops.recv_timeout(limit), Ok(8));
+        let timeout = Duration::from_secs(30);
+        assert!(pages.flush(timeout), "deferred pages delay nothing");
+        assert_eq!(drops.recv_timeout(timeout), Ok(8));
         assert!(pages.is_pending(NodeId(7)));
         drop(first);
         assert!(pages.push(NodeId(9)));
-        assert_eq!(drops.recv_timeout(limit), Ok(9), "page 7 is still being read");
+        assert_eq!(drops.recv_timeout(timeout), Ok(9), "page 7 is still being read");
         drop(second);
-        assert_eq!(drops.recv_timeout(limit), Ok(7));
-        pages.end();
+        assert_eq!(drops.recv_timeout(timeout), Ok(7));
+        pages.shut_down();
         thread.join().expect("no panic");
         assert!(!pages.is_pending(NodeId(7)));
     }
@@ -186,7 +189,7 @@ mod tests {
     #[test]
     fn the_queue_is_bounded() {
         let pages = PageDropQueue::default();
-        assert!((0..QUEUE_MAX as u64).all(|i| pages.push(NodeId(i))));
+        assert!((0..MAX_QUEUED as u64).all(|i| pages.push(NodeId(i))));
         assert!(!pages.push(NodeId(0)));
     }
 }

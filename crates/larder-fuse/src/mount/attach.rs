@@ -1,12 +1,12 @@
-//! Opens and closes the connection to the kernel: with mount(2) if this process may call it, otherwise with
-//! the setuid program `fusermount3`.
+//! Opens and closes the FUSE connection, using mount(2) if this process is allowed to, and the setuid helper
+//! `fusermount3` otherwise.
 //!
-//! fuser's own mounting is not used. It does not distinguish a busy mount point from a missing one, and it
-//! puts the source into an option string without escaping commas.
+//! fuser's own mount support is not used, because it does not distinguish a busy mount point from a missing
+//! one, and does not escape commas in the source.
 
 use crate::FuseOptions;
+use crate::mount::mount_point::MountPoint;
 use crate::mount::mountinfo::DeviceNumber;
-use crate::mount::point::Point;
 use larder_core::{Error, ErrorKind, Result};
 use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::Errno;
@@ -20,7 +20,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-/// The setuid program that mounts for ordinary users.
+/// The setuid helper that mounts for unprivileged users.
 const FUSERMOUNT: &str = "fusermount3";
 /// The bit of CAP_SYS_ADMIN in the mask of `/proc/self/status`. Source: capabilities(7).
 const SYS_ADMIN_BIT: u32 = 21;
@@ -28,7 +28,7 @@ const SYS_ADMIN_BIT: u32 = 21;
 /// Checks that this process can mount through FUSE.
 ///
 /// # Errors
-/// `Unsupported`, in one line that says how to fix it.
+/// `Unsupported`, with a one-line message that explains the fix.
 pub fn is_available() -> Result<()> {
     match rustix::fs::open("/dev/fuse", OFlags::RDWR, Mode::empty()) {
         Ok(_) => {}
@@ -37,7 +37,7 @@ pub fn is_available() -> Result<()> {
         }
         Err(_) => {
             return Err(Error::unsupported(
-                "there is no /dev/fuse: run `modprobe fuse` as root, or start the container with \
+                "/dev/fuse does not exist: run `modprobe fuse` as root, or start the container with \
                  `--device /dev/fuse --cap-add SYS_ADMIN`",
             ));
         }
@@ -46,9 +46,9 @@ pub fn is_available() -> Result<()> {
         return Ok(());
     }
     if rustix::process::geteuid().is_root() {
-        let what =
-            "root may not mount here: start the container with `--cap-add SYS_ADMIN --device /dev/fuse`";
-        return Err(Error::unsupported(what));
+        let message = "root is not allowed to mount here: start the container with `--cap-add SYS_ADMIN --device \
+             /dev/fuse`";
+        return Err(Error::unsupported(message));
     }
     match Command::new(FUSERMOUNT).arg("-V").stdout(Stdio::null()).stderr(Stdio::null()).status() {
         Ok(status) if status.success() => Ok(()),
@@ -65,8 +65,8 @@ pub fn may_mount() -> bool {
 }
 
 /// Mounts with mount(2). Requires [`may_mount`].
-pub(crate) fn mount_directly(point: &Point, options: &FuseOptions) -> Result<OwnedFd> {
-    let what = || format!("mount at {}", point.path().display());
+pub(crate) fn mount_directly(point: &MountPoint, options: &FuseOptions) -> Result<OwnedFd> {
+    let context = || format!("mount at {}", point.path().display());
     let flags = OFlags::RDWR | OFlags::CLOEXEC;
     let device = rustix::fs::open("/dev/fuse", flags, Mode::empty())
         .map_err(|e| Error::io("open /dev/fuse", e.into()))?;
@@ -82,8 +82,8 @@ pub(crate) fn mount_directly(point: &Point, options: &FuseOptions) -> Result<Own
     }
     let data = CString::new(data).expect("mount options have no NUL");
     let source = options.source.as_str();
-    rustix::mount::mount(source, point.held(), "fuse.larder", flags_of(options), data.as_c_str())
-        .map_err(|e| Error::io(what(), e.into()))?;
+    rustix::mount::mount(source, point.fd_path(), "fuse.larder", mount_flags(options), data.as_c_str())
+        .map_err(|e| Error::io(context(), e.into()))?;
     if options.read_only
         && let Err(error) = allow_writes_elsewhere(point.path())
     {
@@ -92,38 +92,39 @@ pub(crate) fn mount_directly(point: &Point, options: &FuseOptions) -> Result<Own
     Ok(device)
 }
 
-/// Makes the file system at `mountpoint` writable, so that other places of it can be. This place stays
-/// read-only. The other order would fail whenever a program tried to write in between.
+/// Makes the file system at `mountpoint` writable while this mount point stays read-only, so that bind mounts
+/// of it can be writable. Mounting read-write first and then restricting the mount would fail if a process
+/// started writing in between.
 fn allow_writes_elsewhere(mountpoint: &Path) -> std::io::Result<()> {
-    let point = Point::open(mountpoint)?;
-    let context = rustix::mount::fspick(CWD, point.held(), FsPickFlags::FSPICK_CLOEXEC)?;
+    let point = MountPoint::open(mountpoint)?;
+    let context = rustix::mount::fspick(CWD, point.fd_path(), FsPickFlags::FSPICK_CLOEXEC)?;
     rustix::mount::fsconfig_set_flag(&context, "rw")?;
     Ok(rustix::mount::fsconfig_reconfigure(&context)?)
 }
 
 /// Changes the flags of a mount point. Requires [`may_mount`].
 pub(crate) fn remount(mountpoint: &Path, options: &FuseOptions) -> Result<()> {
-    let failed = |e| Error::io(format!("remount {}", mountpoint.display()), e);
-    let point = Point::open(mountpoint).map_err(failed)?;
-    if !point.is_own_mount(&options.source).map_err(failed)? {
-        let what = format!("{} is not a mount of {} by this user", mountpoint.display(), options.source);
-        return Err(Error::denied(what));
+    let to_error = |e| Error::io(format!("remount {}", mountpoint.display()), e);
+    let point = MountPoint::open(mountpoint).map_err(to_error)?;
+    if !point.is_own_mount(&options.source).map_err(to_error)? {
+        let message = format!("{} is not a mount of {} by this user", mountpoint.display(), options.source);
+        return Err(Error::denied(message));
     }
-    match rustix::mount::mount_remount(point.held(), flags_of(options) | MountFlags::BIND, c"") {
+    match rustix::mount::mount_remount(point.fd_path(), mount_flags(options) | MountFlags::BIND, c"") {
         Ok(()) => Ok(()),
         Err(Errno::PERM) => {
             Err(Error::denied("only root can change the options of a mount: unmount it first"))
         }
         Err(Errno::BUSY) => {
-            let what = format!("{} has files that are open for writing", mountpoint.display());
-            Err(Error::new(ErrorKind::Locked, what))
+            let message = format!("{} has files that are open for writing", mountpoint.display());
+            Err(Error::new(ErrorKind::Locked, message))
         }
-        Err(errno) => Err(failed(errno.into())),
+        Err(errno) => Err(to_error(errno.into())),
     }
 }
 
-fn flags_of(options: &FuseOptions) -> MountFlags {
-    // Reads set no access times: a commit for each file would take longer than reading a small one.
+fn mount_flags(options: &FuseOptions) -> MountFlags {
+    // Do not update access times, because a commit per file would cost more than reading a small file.
     let mut flags = MountFlags::NOATIME;
     flags.set(MountFlags::RDONLY, options.read_only);
     flags.set(MountFlags::NOSUID, !options.suid);
@@ -135,29 +136,29 @@ fn flags_of(options: &FuseOptions) -> MountFlags {
 
 /// Mounts with `fusermount3`, which sends the connection back over a socket. Source: fuse3's
 /// util/fusermount.c.
-pub(crate) fn mount_by_program(mountpoint: &Path, options: &FuseOptions) -> Result<OwnedFd> {
-    let failed = |e: Errno| Error::io("socket for fusermount3", e.into());
-    // Not close-on-exec, because the program inherits its end by number.
+pub(crate) fn mount_with_fusermount(mountpoint: &Path, options: &FuseOptions) -> Result<OwnedFd> {
+    let to_error = |e: Errno| Error::io("socket for fusermount3", e.into());
+    // The sockets are not close-on-exec, because `fusermount3` inherits its end by descriptor number.
     let (ours, theirs) =
         rustix::net::socketpair(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::empty(), None)
-            .map_err(failed)?;
-    let mut list = format!("fsname={},subtype=larder,noatime", escaped(&options.source));
-    // `fusermount3` never grants set-id bits and device nodes to users.
-    let words = [
+            .map_err(to_error)?;
+    let mut option_list = format!("fsname={},subtype=larder,noatime", escape_source(&options.source));
+    // `suid` and `dev` are omitted, because `fusermount3` never allows them for unprivileged users.
+    let toggles = [
         ("allow_other", options.allow_other),
         ("default_permissions", options.default_permissions),
         ("ro", options.read_only),
         ("noexec", !options.exec),
         ("sync", options.sync),
     ];
-    for (word, wanted) in words {
-        if wanted {
-            list.push(',');
-            list.push_str(word);
+    for (option, is_enabled) in toggles {
+        if is_enabled {
+            option_list.push(',');
+            option_list.push_str(option);
         }
     }
     let child = Command::new(FUSERMOUNT)
-        .args(["-o", &list, "--"])
+        .args(["-o", &option_list, "--"])
         .arg(mountpoint)
         .env("_FUSE_COMMFD", theirs.as_raw_fd().to_string())
         .stdin(Stdio::null())
@@ -166,19 +167,19 @@ pub(crate) fn mount_by_program(mountpoint: &Path, options: &FuseOptions) -> Resu
         .spawn()
         .map_err(|e| Error::io("run fusermount3", e))?;
     drop(theirs);
-    let received = receive(&ours);
+    let received = receive_fd(&ours);
     let output = child.wait_with_output().map_err(|e| Error::io("run fusermount3", e))?;
-    match received.map_err(failed)? {
+    match received.map_err(to_error)? {
         Some(device) => Ok(device),
-        None => Err(Error::denied(format!("mount at {}: {}", mountpoint.display(), complaint(&output)))),
+        None => Err(Error::denied(format!("mount at {}: {}", mountpoint.display(), stderr_message(&output)))),
     }
 }
 
-fn escaped(source: &str) -> String {
+fn escape_source(source: &str) -> String {
     source.replace('\\', "\\\\").replace(',', "\\,")
 }
 
-fn complaint(output: &Output) -> String {
+fn stderr_message(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     if text.contains("user_allow_other") {
         format!("{text}; add the line user_allow_other to /etc/fuse.conf")
@@ -187,7 +188,7 @@ fn complaint(output: &Output) -> String {
     }
 }
 
-fn receive(socket: &OwnedFd) -> rustix::io::Result<Option<OwnedFd>> {
+fn receive_fd(socket: &OwnedFd) -> rustix::io::Result<Option<OwnedFd>> {
     let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut byte = [0];
@@ -202,8 +203,8 @@ fn receive(socket: &OwnedFd) -> rustix::io::Result<Option<OwnedFd>> {
     Ok(device)
 }
 
-/// Calls umount(2) for `mountpoint`, a path without symbolic links. Fails if a part of the path has become a
-/// link, so that a user who can rename a folder above it cannot redirect this to another mount.
+/// Calls umount(2) on `mountpoint`, which must not contain symlinks. Fails if a path component has become a
+/// symlink, so that a user who can rename an ancestor cannot redirect the call to another mount.
 pub(crate) fn unmount_at(mountpoint: &Path, flags: UnmountFlags) -> rustix::io::Result<()> {
     let flags = flags | UnmountFlags::NOFOLLOW;
     let (Some(parent), Some(name)) = (mountpoint.parent(), mountpoint.file_name()) else {
@@ -211,28 +212,28 @@ pub(crate) fn unmount_at(mountpoint: &Path, flags: UnmountFlags) -> rustix::io::
     };
     let folder = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let folder = rustix::fs::open(parent, folder, Mode::empty())?;
-    let held = PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()));
-    match std::fs::read_link(&held) {
-        Ok(real) if real == parent => rustix::mount::unmount(held.join(name), flags),
+    let fd_path = PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()));
+    match std::fs::read_link(&fd_path) {
+        Ok(real) if real == parent => rustix::mount::unmount(fd_path.join(name), flags),
         _ => Err(Errno::INVAL),
     }
 }
 
-/// Unmounts. If `lazily` is true, a mount in use is detached, and ends with its last user.
+/// Unmounts. If `lazily` is true, a busy mount is detached, and is released once no process uses it any more.
 ///
 /// # Errors
-/// `Conflict` if the mount is in use.
+/// `Conflict` if the mount is busy.
 pub(crate) fn unmount(mountpoint: &Path, lazily: bool) -> Result<()> {
     let flags = if lazily { UnmountFlags::DETACH } else { UnmountFlags::empty() };
     match unmount_at(mountpoint, flags) {
         Ok(()) => Ok(()),
-        Err(Errno::PERM) => unmount_by_program(mountpoint, lazily),
+        Err(Errno::PERM) => unmount_with_fusermount(mountpoint, lazily),
         Err(Errno::BUSY) => Err(Error::conflict(format!("{} is in use", mountpoint.display()))),
         Err(errno) => Err(Error::io(format!("unmount {}", mountpoint.display()), errno.into())),
     }
 }
 
-fn unmount_by_program(mountpoint: &Path, lazily: bool) -> Result<()> {
+fn unmount_with_fusermount(mountpoint: &Path, lazily: bool) -> Result<()> {
     let mut command = Command::new(FUSERMOUNT);
     command.arg("-u");
     if lazily {
@@ -242,45 +243,45 @@ fn unmount_by_program(mountpoint: &Path, lazily: bool) -> Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    let what = format!("unmount {}: {}", mountpoint.display(), complaint(&output));
-    Err(if what.contains("busy") { Error::conflict(what) } else { Error::denied(what) })
+    let message = format!("unmount {}: {}", mountpoint.display(), stderr_message(&output));
+    Err(if message.contains("busy") { Error::conflict(message) } else { Error::denied(message) })
 }
 
-/// The switch that aborts a connection: all pending requests fail, and from then on the mount answers
+/// The `abort` control file of a FUSE connection. Aborting fails all pending requests, and later accesses get
 /// ENOTCONN.
-pub(crate) struct Switch(pub(super) OwnedFd);
+pub(crate) struct AbortFile(pub(super) OwnedFd);
 
-impl Switch {
-    /// Opens the switch of connection `minor`. Returns `None` without the necessary rights, and for users
-    /// other than root also if `fusectl` is not mounted. systemd mounts it.
+impl AbortFile {
+    /// Opens the abort file of connection `minor`. Returns `None` if permission is denied or, for non-root
+    /// users, if `fusectl` is not mounted. systemd normally mounts it.
     pub(crate) fn open(minor: u32) -> Option<Self> {
         let flags = OFlags::WRONLY | OFlags::CLOEXEC;
         let path = format!("{minor}/abort");
         let mounted = Path::new("/sys/fs/fuse/connections").join(&path);
         let opened = rustix::fs::open(mounted, flags, Mode::empty());
-        opened.or_else(|_| rustix::fs::openat(connections()?, path, flags, Mode::empty())).ok().map(Self)
+        opened.or_else(|_| rustix::fs::openat(mount_fusectl()?, path, flags, Mode::empty())).ok().map(Self)
     }
 
-    pub(crate) fn cut(&self) {
+    pub(crate) fn abort(&self) {
         if let Err(error) = rustix::io::write(&self.0, b"1") {
-            tracing::warn!(%error, "aborting the connection failed");
+            tracing::warn!(%error, "failed to abort the connection");
         }
     }
 }
 
-/// Mounts `fusectl` where no path leads to it. Only root may.
-fn connections() -> rustix::io::Result<OwnedFd> {
+/// Creates a detached `fusectl` mount. Requires root.
+fn mount_fusectl() -> rustix::io::Result<OwnedFd> {
     let context = rustix::mount::fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
     rustix::mount::fsconfig_create(&context)?;
     rustix::mount::fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())
 }
 
-/// Raises the kernel's read-ahead to the size of one reply. Only root may.
-pub(crate) fn widen_read_ahead(device: DeviceNumber) {
+/// Raises the kernel's readahead to the size of one reply. Requires root.
+pub(crate) fn raise_read_ahead(device: DeviceNumber) {
     let DeviceNumber { major, minor } = device;
     let setting = format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb");
     if let Err(error) = std::fs::write(&setting, crate::mount::kernel::READ_AHEAD_KB.to_string()) {
-        tracing::debug!(%error, setting, "raising the read-ahead failed");
+        tracing::debug!(%error, setting, "failed to raise the read-ahead");
     }
 }
 
@@ -294,7 +295,7 @@ mod tests {
         let real = folder.path().join("real");
         let link = folder.path().join("link");
         std::fs::create_dir_all(real.join("point")).expect("folder created");
-        std::os::unix::fs::symlink(&real, &link).expect("the link is made");
+        std::os::unix::fs::symlink(&real, &link).expect("the link is created");
         let mount = || rustix::mount::mount("none", real.join("point"), "tmpfs", MountFlags::empty(), None);
         if mount() == Err(Errno::PERM) {
             return;
@@ -306,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comma_in_the_source_does_not_end_the_option() {
-        assert_eq!(escaped(r"a,b\c"), r"a\,b\\c");
+    fn escapes_commas_in_the_source() {
+        assert_eq!(escape_source(r"a,b\c"), r"a\,b\\c");
     }
 }

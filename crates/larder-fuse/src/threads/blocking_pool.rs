@@ -1,57 +1,57 @@
-//! Thread pools for requests that may wait for another machine: a server, or a device that has published a
-//! file. The threads that take requests must stay free, so that lookups and attributes that are known here
-//! never wait.
+//! Thread pools for requests that may block on another machine, such as a server or a host device. They keep
+//! the request reader threads free, so that locally available lookups and attributes never have to wait.
 //!
-//! A pool may finish requests in another order than they came, as the threads that take requests do. The
-//! kernel waits for the reply to a request before it sends one that depends on it.
+//! Like the reader threads, a pool may complete requests out of order. This is safe because the kernel waits
+//! for a reply before sending a request that depends on it.
 
 use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-/// The most threads for lookups and listings that may wait. Each serves one blocked process; further requests
-/// are queued.
-pub(crate) const NAMES_MAX: usize = 32;
-/// The most threads for requests about content. More than the 64 requests that the kernel sends for
-/// read-ahead, so that read-ahead cannot occupy all of them.
-pub(crate) const CONTENT_MAX: usize = 96;
+/// Maximum number of threads for blocking lookups and listings. Each serves one blocked process, and further
+/// requests are queued.
+pub(crate) const MAX_NAME_THREADS: usize = 32;
+/// Maximum number of threads for content requests. This exceeds the kernel's limit of 64 readahead requests,
+/// so readahead cannot occupy the whole pool.
+pub(crate) const MAX_CONTENT_THREADS: usize = 96;
 
 type Work = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
 struct PoolState {
-    /// One job per waiting request, with a copy of the data of a write. The kernel bounds their number and
-    /// the size of a write.
+    /// One job per queued request, including a copy of any write data. The kernel bounds both the number of
+    /// requests and the size of a write.
     waiting: VecDeque<Work>,
-    /// The signals of the idle threads. The last one to become idle takes the next job: its stack is still in
-    /// the caches of a processor.
+    /// Wakeup signals of the idle threads, used in LIFO order because the most recently idle thread's stack
+    /// is still in the CPU caches.
     idle: Vec<Arc<Condvar>>,
-    /// All threads. Each starts when no other one is idle.
+    /// All threads. A new thread is started only when none is idle.
     threads: Vec<JoinHandle<()>>,
-    ended: bool,
+    is_shut_down: bool,
 }
 
 /// The queue of one pool, and its threads.
 pub(crate) struct BlockingPool {
-    threads_max: usize,
+    max_threads: usize,
     state: Mutex<PoolState>,
 }
 
 impl BlockingPool {
-    /// Creates a pool that starts up to `threads_max` threads.
-    pub(crate) fn new(threads_max: usize) -> Arc<Self> {
-        Arc::new(Self { threads_max, state: Mutex::default() })
+    /// Creates a pool that starts up to `max_threads` threads.
+    pub(crate) fn new(max_threads: usize) -> Arc<Self> {
+        Arc::new(Self { max_threads, state: Mutex::default() })
     }
 
-    /// Queues `work` for the next free thread. Runs it on this one if the machine has no room for any thread.
+    /// Queues `work` for the next free thread. Runs it on the calling thread if the pool cannot start any
+    /// thread at all.
     pub(crate) fn run(self: &Arc<Self>, work: Work) {
         let mut state = self.state.lock();
-        if state.ended {
+        if state.is_shut_down {
             return;
         }
         let idle = state.idle.pop();
-        if idle.is_none() && state.threads.len() < self.threads_max {
+        if idle.is_none() && state.threads.len() < self.max_threads {
             let pool = self.clone();
             let thread = std::thread::Builder::new().name("larder-blocking".into());
             match thread.spawn(move || pool.serve()) {
@@ -60,7 +60,7 @@ impl BlockingPool {
                     drop(state);
                     return work();
                 }
-                // The others take it once they are free.
+                // An existing thread picks up the job once it is free.
                 Err(_) => {}
             }
         }
@@ -71,11 +71,11 @@ impl BlockingPool {
         }
     }
 
-    /// Runs queued work until [`BlockingPool::end`].
+    /// Runs queued work until [`BlockingPool::shut_down`].
     fn serve(&self) {
         let signal = Arc::new(Condvar::new());
         let mut state = self.state.lock();
-        while !state.ended {
+        while !state.is_shut_down {
             if let Some(work) = state.waiting.pop_front() {
                 parking_lot::MutexGuard::unlocked(&mut state, work);
             } else {
@@ -85,10 +85,10 @@ impl BlockingPool {
         }
     }
 
-    /// Ends the threads. Queued work is dropped, because the kernel does not need the replies any more.
-    pub(crate) fn end(&self) {
+    /// Stops the threads. Queued work is dropped, because the kernel no longer needs the replies.
+    pub(crate) fn shut_down(&self) {
         let mut state = self.state.lock();
-        state.ended = true;
+        state.is_shut_down = true;
         let dropped = std::mem::take(&mut state.waiting);
         let idle = std::mem::take(&mut state.idle);
         drop(state);
@@ -98,7 +98,7 @@ impl BlockingPool {
         }
     }
 
-    /// Returns the threads, to wait for them after [`BlockingPool::end`].
+    /// Takes the thread handles, so that they can be joined after [`BlockingPool::shut_down`].
     pub(crate) fn take_threads(&self) -> Vec<JoinHandle<()>> {
         std::mem::take(&mut self.state.lock().threads)
     }
@@ -110,30 +110,30 @@ mod tests {
     use std::sync::mpsc;
     use std::time::Duration;
 
-    /// The longest time that a test waits for a thread.
-    const LIMIT: Duration = Duration::from_secs(30);
+    /// How long a test waits for a thread.
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     #[test]
-    fn a_job_that_waits_leaves_the_other_threads_to_others() {
+    fn blocked_job_does_not_delay_other_jobs() {
         let pool = BlockingPool::new(2);
         let (done, results) = mpsc::channel();
-        let (end, ended) = mpsc::channel::<()>();
-        let waited = done.clone();
+        let (unblock, unblocked) = mpsc::channel::<()>();
+        let blocked_done = done.clone();
         pool.run(Box::new(move || {
-            // Returns once `end` is dropped.
-            let _ = ended.recv_timeout(LIMIT);
-            waited.send("waited").expect("the test listens");
+            // Blocks until the test drops the sender.
+            let _ = unblocked.recv_timeout(TIMEOUT);
+            blocked_done.send("waited").expect("the test listens");
         }));
         for _ in 0..100 {
             let done = done.clone();
             pool.run(Box::new(move || done.send("at once").expect("the test listens")));
-            assert_eq!(results.recv_timeout(LIMIT), Ok("at once"));
+            assert_eq!(results.recv_timeout(TIMEOUT), Ok("at once"));
         }
-        drop(end);
-        assert_eq!(results.recv_timeout(LIMIT), Ok("waited"));
-        pool.end();
+        drop(unblock);
+        assert_eq!(results.recv_timeout(TIMEOUT), Ok("waited"));
+        pool.shut_down();
         let threads = pool.take_threads();
-        assert_eq!(threads.len(), 2, "the most that it may start");
+        assert_eq!(threads.len(), 2, "the pool starts no more than its maximum");
         threads.into_iter().for_each(|thread| thread.join().expect("no panic"));
     }
 }

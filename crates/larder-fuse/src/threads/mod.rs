@@ -1,9 +1,9 @@
-//! The threads of a mount: `request_readers` take requests from the kernel, and must not wait for a server.
-//! `blocking_pool` has those that may.
+//! The threads of a mount. The threads in `request_readers` read requests from the kernel and must not wait
+//! for a server. Requests that may block run in a `blocking_pool`.
 //!
-//! See `docs/decisions/0142-opens-for-reading-keep-their-thread.md`,
-//! `docs/decisions/0165-requests-are-read-from-the-device.md` and
-//! `docs/decisions/0168-what-a-copy-of-small-files-costs.md`.
+//! See `docs/decisions/0142-handle-read-only-opens-inline.md`,
+//! `docs/decisions/0165-no-fuse-over-io-uring.md` and
+//! `docs/decisions/0168-small-file-copy-cost.md`.
 
 pub(crate) mod blocking_pool;
 pub(crate) mod request_readers;

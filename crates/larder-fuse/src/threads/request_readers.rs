@@ -1,47 +1,49 @@
-//! Decides how many threads of a mount wait for requests of the kernel: leader/followers, as in Schmidt et
-//! al., "Pattern-Oriented Software Architecture", volume 2.
+//! Limits how many threads wait for kernel requests at once, using the leader/followers pattern (Schmidt et
+//! al., "Pattern-Oriented Software Architecture", volume 2).
 //!
-//! The kernel gives a request to the thread that has waited longest. If many wait, each request finds cold
-//! caches and often another processor to wake up, which takes longer than most requests. So a few threads
-//! wait in read(2) and take turns. The others are parked, and one of them takes over when the few are busy.
+//! The kernel hands each request to the thread that has waited longest. With many waiting threads, every
+//! request hits cold caches and often has to wake another CPU, which costs more than most requests. So only a
+//! few threads take turns waiting in read(2). The rest are parked, and one takes over when the active threads
+//! are all busy.
 
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The number of threads that wait for requests while others are parked. With a single one, each request
-/// would have to wake a second thread before it is carried out.
-const WAITING: usize = 2;
-/// The longest time that a thread is parked. Then it waits for a request like the others, which is also how
-/// it learns that umount(8) has ended the mount.
-const PARKED: Duration = Duration::from_millis(200);
+/// Number of threads that wait for requests while the rest are parked. With only one, every request would
+/// have to wake a second thread before running.
+const WAITING_THREADS: usize = 2;
+/// Maximum time that a thread stays parked. It then waits for a request again, which is also how it notices
+/// an umount(8).
+const PARK_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The threads that take requests.
+/// Coordinates the threads that read kernel requests.
 pub(crate) struct RequestReaders {
     state: Mutex<ReaderThreads>,
-    /// [`PARKED`], except in tests.
-    limit: Duration,
+    /// [`PARK_TIMEOUT`], except in tests.
+    park_timeout: Duration,
 }
 
 struct ReaderThreads {
     /// Number of threads that wait in read(2), or are about to.
     waiting: usize,
-    /// The signals of the parked threads. The last one takes over first, because its stack is still in the
-    /// caches.
+    /// Wakeup signals of the parked threads, used in LIFO order because the most recently parked thread's
+    /// stack is still in the CPU caches.
     parked: Vec<Arc<Condvar>>,
     /// True if this process is about to unmount.
-    is_ending: bool,
+    is_shutting_down: bool,
 }
 
 impl RequestReaders {
-    /// Returns the state of `threads` threads that all wait for requests.
+    /// Creates the coordinator for `threads` threads, all of which start out waiting for requests.
     pub(crate) fn new(threads: usize) -> Self {
-        let state = ReaderThreads { waiting: threads, parked: Vec::new(), is_ending: false };
-        Self { state: Mutex::new(state), limit: PARKED }
+        let state = ReaderThreads { waiting: threads, parked: Vec::new(), is_shutting_down: false };
+        Self { state: Mutex::new(state), park_timeout: PARK_TIMEOUT }
     }
 
-    /// Records that this thread took a request. Wakes a parked thread if no other waits for the next one.
-    pub(crate) fn take(&self) {
+    /// Records that this thread has read a request. Wakes a parked thread if no other thread is waiting for
+    /// the next request.
+    pub(crate) fn begin(&self) {
         let mut state = self.state.lock();
         state.waiting = state.waiting.saturating_sub(1);
         if state.waiting == 0
@@ -53,29 +55,30 @@ impl RequestReaders {
         }
     }
 
-    /// Records that this thread has carried out its request. Returns when it is to wait for the next one.
-    /// The caller must hold nothing that others need, because that can take [`PARKED`].
+    /// Records that this thread has finished its request, and returns once it is this thread's turn to wait
+    /// for another request. This can block for [`PARK_TIMEOUT`], so the caller must not hold anything that
+    /// other threads need.
     pub(crate) fn finish(&self) {
         let mut state = self.state.lock();
-        if state.waiting < WAITING || state.is_ending {
+        if state.waiting < WAITING_THREADS || state.is_shutting_down {
             state.waiting += 1;
             return;
         }
         let signal = Arc::new(Condvar::new());
         state.parked.push(signal.clone());
-        signal.wait_for(&mut state, self.limit);
-        // The thread that wakes another one removes its signal, and counts it as waiting.
+        signal.wait_for(&mut state, self.park_timeout);
+        // If another thread woke this thread, it has already removed the signal and updated the count.
         if let Some(at) = state.parked.iter().position(|parked| Arc::ptr_eq(parked, &signal)) {
             state.parked.remove(at);
             state.waiting += 1;
         }
     }
 
-    /// Makes all threads wait for requests from now on. Call it before an unmount, so that each of them
-    /// notices its end at once.
-    pub(crate) fn end(&self) {
+    /// Wakes all threads and disables parking. Call this before unmounting, so that every thread notices the
+    /// unmount immediately.
+    pub(crate) fn shut_down(&self) {
         let mut state = self.state.lock();
-        state.is_ending = true;
+        state.is_shutting_down = true;
         let parked = std::mem::take(&mut state.parked);
         state.waiting += parked.len();
         drop(state);
@@ -90,25 +93,25 @@ mod tests {
     use super::*;
     use std::sync::mpsc::{self, Receiver};
 
-    /// The longest time that a test waits for a thread.
-    const LIMIT: Duration = Duration::from_secs(30);
+    /// How long a test waits for a thread.
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
-    /// Returns three threads, of which two wait for requests and one has been parked after its own, until
-    /// another one wakes it. The receiver gets a message when it returns.
+    /// Simulates three threads. Two wait for requests, and the third is parked after handling a request. The
+    /// receiver gets a message when the parked thread is woken.
     fn with_one_parked() -> (Arc<RequestReaders>, Receiver<()>) {
-        let readers = Arc::new(RequestReaders { limit: 10 * LIMIT, ..RequestReaders::new(3) });
-        let (returned, returns) = mpsc::channel();
+        let readers = Arc::new(RequestReaders { park_timeout: 10 * TIMEOUT, ..RequestReaders::new(3) });
+        let (woken_sender, woken) = mpsc::channel();
         let parked = readers.clone();
         std::thread::spawn(move || {
-            parked.take();
+            parked.begin();
             parked.finish();
-            // The test may have ended.
-            let _ = returned.send(());
+            // The test may have finished already.
+            let _ = woken_sender.send(());
         });
         while readers.state.lock().parked.is_empty() {
             std::thread::yield_now();
         }
-        (readers, returns)
+        (readers, woken)
     }
 
     /// Returns how many threads wait for requests, and how many are parked.
@@ -119,28 +122,28 @@ mod tests {
 
     #[test]
     fn a_parked_thread_takes_over_when_all_others_are_busy() {
-        let (readers, returns) = with_one_parked();
-        readers.take();
-        readers.take();
-        returns.recv_timeout(LIMIT).expect("the parked thread returns");
+        let (readers, woken) = with_one_parked();
+        readers.begin();
+        readers.begin();
+        woken.recv_timeout(TIMEOUT).expect("the parked thread returns");
         assert_eq!(counts(&readers), (1, 0));
     }
 
     #[test]
-    fn a_parked_thread_waits_for_requests_again_by_itself() {
-        let readers = RequestReaders { limit: Duration::from_millis(1), ..RequestReaders::new(3) };
-        readers.take();
+    fn parked_thread_resumes_after_the_timeout() {
+        let readers = RequestReaders { park_timeout: Duration::from_millis(1), ..RequestReaders::new(3) };
+        readers.begin();
         readers.finish();
         assert_eq!(counts(&readers), (3, 0));
     }
 
     #[test]
     fn no_thread_is_parked_during_an_unmount() {
-        let (readers, returns) = with_one_parked();
-        readers.end();
-        returns.recv_timeout(LIMIT).expect("the parked thread returns");
+        let (readers, woken) = with_one_parked();
+        readers.shut_down();
+        woken.recv_timeout(TIMEOUT).expect("the parked thread returns");
         assert_eq!(counts(&readers), (3, 0));
-        readers.take();
+        readers.begin();
         readers.finish();
         assert_eq!(counts(&readers), (3, 0));
     }
@@ -149,8 +152,8 @@ mod tests {
     fn threads_that_are_needed_are_not_parked() {
         let readers = RequestReaders::new(2);
         for _ in 0..100 {
-            readers.take();
-            readers.take();
+            readers.begin();
+            readers.begin();
             readers.finish();
             readers.finish();
         }

@@ -14,7 +14,7 @@ pub type RequestBody = UnsyncBoxBody<Bytes, Infallible>;
 pub struct ResponseBody {
     incoming: Incoming,
     /// How many more bytes the caller accepts.
-    allowed_bytes: u64,
+    remaining_limit_bytes: u64,
 }
 
 /// Why a response body could not be read.
@@ -28,12 +28,12 @@ pub enum BodyError {
 
 impl ResponseBody {
     pub(super) fn new(incoming: Incoming) -> Self {
-        Self { incoming, allowed_bytes: u64::MAX }
+        Self { incoming, remaining_limit_bytes: u64::MAX }
     }
 
     /// Limits the rest of the body. Callers that collect the body in memory must set a limit.
     pub fn set_limit(&mut self, max_bytes: u64) {
-        self.allowed_bytes = max_bytes;
+        self.remaining_limit_bytes = max_bytes;
     }
 
     /// Returns the remaining length according to `Content-Length`, or 0 without that header.
@@ -50,15 +50,15 @@ impl ResponseBody {
             if let Ok(data) = frame.map_err(BodyError::Interrupted)?.into_data()
                 && !data.is_empty()
             {
-                let rest = self.allowed_bytes.checked_sub(data.len() as u64);
-                self.allowed_bytes = rest.ok_or(BodyError::TooLong)?;
+                let rest = self.remaining_limit_bytes.checked_sub(data.len() as u64);
+                self.remaining_limit_bytes = rest.ok_or(BodyError::TooLong)?;
                 return Ok(Some(data));
             }
         }
         Ok(None)
     }
 
-    /// Reads the whole body, which may have at most `max_bytes`.
+    /// Reads the whole body into memory, up to a limit of `max_bytes`.
     ///
     /// # Errors
     /// See [`BodyError`].

@@ -1,68 +1,72 @@
-//! Protects against server-side request forgery. The operator configures the URL of an OpenID provider or an
-//! ACME CA, but that service names further URLs, and it may have been compromised.
+//! Protects against server-side request forgery (SSRF). The operator configures the URL of an OpenID provider
+//! or an ACME CA, but that service supplies further URLs and may have been compromised.
 
 use http::Uri;
 use http::uri::Authority;
 use larder_core::{Error, Result};
 use std::net::{IpAddr, SocketAddr};
 
-/// Restricts a client to the internet and to the kind of network that its service is in.
+/// Restricts a client to public addresses and to the same class of network as the configured service.
 #[derive(Clone)]
 pub(super) struct Confinement {
     service: Authority,
     /// True if the service itself uses plain HTTP, because it runs on this machine.
-    allows_plain: bool,
+    allows_plain_http: bool,
 }
 
-/// From where an address can be reached.
+/// The scope of an IP address, that is, where it is reachable from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reach {
+enum AddressScope {
     /// From this machine only.
-    Machine,
+    Loopback,
     /// From the same link.
-    Link,
+    LinkLocal,
     /// From a private network.
-    Site,
+    Private,
     /// From the internet.
-    World,
+    Public,
 }
 
 impl Confinement {
     pub(super) fn new(url: &str) -> Result<Self> {
-        let uri: Uri = url.parse().map_err(|_| no_host(url))?;
-        let service = uri.authority().ok_or_else(|| no_host(url))?.clone();
-        Ok(Self { service, allows_plain: uri.scheme_str() == Some("http") })
+        let uri: Uri = url.parse().map_err(|_| no_host_error(url))?;
+        let service = uri.authority().ok_or_else(|| no_host_error(url))?.clone();
+        Ok(Self { service, allows_plain_http: uri.scheme_str() == Some("http") })
     }
 
-    /// Resolves the host of `url`, and returns the addresses that the client may connect to.
+    /// Resolves the host of `url` and returns the addresses that the client may connect to.
     ///
     /// # Errors
-    /// `Denied` if there are none; `Unavailable` if a name cannot be resolved.
-    pub(super) async fn addresses(&self, url: &Uri) -> Result<Vec<SocketAddr>> {
-        let authority = url.authority().ok_or_else(|| no_host(&url.to_string()))?;
+    /// `Denied` if no address is allowed; `Unavailable` if a host name cannot be resolved.
+    pub(super) async fn allowed_addresses(&self, url: &Uri) -> Result<Vec<SocketAddr>> {
+        let authority = url.authority().ok_or_else(|| no_host_error(&url.to_string()))?;
         let is_plain = url.scheme_str() != Some("https");
-        if is_plain && !self.allows_plain {
-            return Err(Error::denied(format!("{} names a URL without TLS: {url}", self.service)));
+        if is_plain && !self.allows_plain_http {
+            return Err(Error::denied(format!("{} refers to a URL without TLS: {url}", self.service)));
         }
-        let usual_port = if is_plain { 80 } else { 443 };
-        let mut found = resolve(authority, usual_port).await?;
+        let default_port = if is_plain { 80 } else { 443 };
+        let mut resolved = resolve(authority, default_port).await?;
         if !bare_host(authority).eq_ignore_ascii_case(bare_host(&self.service)) {
-            let own = resolve(&self.service, usual_port).await?;
-            let near: Vec<Reach> = own.iter().map(|address| reach(address.ip())).collect();
-            found.retain(|address| {
-                let reach = reach(address.ip());
-                reach == Reach::World || near.contains(&reach)
+            let service_addresses = resolve(&self.service, default_port).await?;
+            let service_scopes: Vec<AddressScope> =
+                service_addresses.iter().map(|address| scope(address.ip())).collect();
+            resolved.retain(|address| {
+                let scope = scope(address.ip());
+                scope == AddressScope::Public || service_scopes.contains(&scope)
             });
         }
-        if found.is_empty() {
-            return Err(Error::denied(format!("{} leads into another network: {authority}", self.service)));
+        if resolved.is_empty() {
+            return Err(Error::denied(format!(
+                "{} refers to a host in another network: {authority}",
+                self.service
+            )));
         }
-        Ok(found)
+        Ok(resolved)
     }
 }
 
-fn no_host(url: &str) -> Error {
-    Error::invalid(format!("{url:?} is not the URL of a server"))
+fn no_host_error(url: &str) -> Error {
+    Error::invalid(format!("{url:?} is not a valid server URL"))
 }
 
 /// Returns the host without the brackets of an IPv6 address.
@@ -70,37 +74,36 @@ pub(super) fn bare_host(authority: &Authority) -> &str {
     authority.host().trim_matches(['[', ']'])
 }
 
-async fn resolve(authority: &Authority, usual_port: u16) -> Result<Vec<SocketAddr>> {
-    let port = authority.port_u16().unwrap_or(usual_port);
-    let found = tokio::net::lookup_host((bare_host(authority), port)).await;
-    let unknown = |error: std::io::Error| {
-        Error::unavailable(format!("the address of {authority} is unknown")).with_source(error)
-    };
-    Ok(found.map_err(unknown)?.collect())
+async fn resolve(authority: &Authority, default_port: u16) -> Result<Vec<SocketAddr>> {
+    let port = authority.port_u16().unwrap_or(default_port);
+    let resolved = tokio::net::lookup_host((bare_host(authority), port)).await;
+    let resolve_error =
+        |error: std::io::Error| Error::unavailable(format!("cannot resolve {authority}")).with_source(error);
+    Ok(resolved.map_err(resolve_error)?.collect())
 }
 
-/// Sources: RFC 6890, and RFC 6598 for the networks of providers of internet access.
-fn reach(address: IpAddr) -> Reach {
+/// Classifies an address according to RFC 6890, and RFC 6598 for carrier-grade NAT.
+fn scope(address: IpAddr) -> AddressScope {
     match address.to_canonical() {
         IpAddr::V4(v4) => {
             let [first, second, third, _] = v4.octets();
-            let is_shared = first == 100 && second & 0b1100_0000 == 64;
-            // Some clouds give their machines secrets at an address in 192.0.0.0/24.
+            let is_carrier_grade_nat = first == 100 && second & 0b1100_0000 == 64;
+            // Some clouds serve instance credentials from an address in 192.0.0.0/24.
             let is_special = [first, second, third] == [192, 0, 0];
             if first == 0 || v4.is_loopback() {
-                Reach::Machine
+                AddressScope::Loopback
             } else if v4.is_link_local() {
-                Reach::Link
-            } else if v4.is_private() || is_shared || is_special {
-                Reach::Site
+                AddressScope::LinkLocal
+            } else if v4.is_private() || is_carrier_grade_nat || is_special {
+                AddressScope::Private
             } else {
-                Reach::World
+                AddressScope::Public
             }
         }
-        IpAddr::V6(v6) if v6.is_loopback() || v6.is_unspecified() => Reach::Machine,
-        IpAddr::V6(v6) if v6.is_unicast_link_local() => Reach::Link,
-        IpAddr::V6(v6) if v6.is_unique_local() => Reach::Site,
-        IpAddr::V6(_) => Reach::World,
+        IpAddr::V6(v6) if v6.is_loopback() || v6.is_unspecified() => AddressScope::Loopback,
+        IpAddr::V6(v6) if v6.is_unicast_link_local() => AddressScope::LinkLocal,
+        IpAddr::V6(v6) if v6.is_unique_local() => AddressScope::Private,
+        IpAddr::V6(_) => AddressScope::Public,
     }
 }
 
@@ -110,28 +113,28 @@ mod tests {
     use larder_core::ErrorKind;
 
     #[test]
-    fn addresses_are_known_by_their_networks() {
+    fn classifies_addresses_by_scope() {
         for (address, expected) in [
-            ("127.0.0.1", Reach::Machine),
-            ("0.0.0.0", Reach::Machine),
-            ("::1", Reach::Machine),
-            ("::ffff:127.0.0.1", Reach::Machine),
-            ("169.254.169.254", Reach::Link),
-            ("fe80::1", Reach::Link),
-            ("10.0.0.1", Reach::Site),
-            ("100.64.0.1", Reach::Site),
-            ("192.0.0.192", Reach::Site),
-            ("fd00::1", Reach::Site),
-            ("100.128.0.1", Reach::World),
-            ("198.51.100.7", Reach::World),
-            ("2001:db8::1", Reach::World),
+            ("127.0.0.1", AddressScope::Loopback),
+            ("0.0.0.0", AddressScope::Loopback),
+            ("::1", AddressScope::Loopback),
+            ("::ffff:127.0.0.1", AddressScope::Loopback),
+            ("169.254.169.254", AddressScope::LinkLocal),
+            ("fe80::1", AddressScope::LinkLocal),
+            ("10.0.0.1", AddressScope::Private),
+            ("100.64.0.1", AddressScope::Private),
+            ("192.0.0.192", AddressScope::Private),
+            ("fd00::1", AddressScope::Private),
+            ("100.128.0.1", AddressScope::Public),
+            ("198.51.100.7", AddressScope::Public),
+            ("2001:db8::1", AddressScope::Public),
         ] {
-            assert_eq!(reach(address.parse().expect(address)), expected, "{address}");
+            assert_eq!(scope(address.parse().expect(address)), expected, "{address}");
         }
     }
 
     #[test]
-    fn a_server_leads_only_into_its_own_network() {
+    fn allows_only_public_hosts_and_the_service_network() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("the runtime starts");
         for (server, host, is_allowed) in [
@@ -145,9 +148,9 @@ mod tests {
         ] {
             let confinement = Confinement::new(server).expect("the URL is valid");
             let url: Uri = format!("https://{host}").parse().expect(host);
-            let found = runtime.block_on(confinement.addresses(&url));
-            let refusal = found.err().map(|error| error.kind());
-            assert_eq!(refusal, (!is_allowed).then_some(ErrorKind::Denied), "{server} {host}");
+            let resolved = runtime.block_on(confinement.allowed_addresses(&url));
+            let rejection = resolved.err().map(|error| error.kind());
+            assert_eq!(rejection, (!is_allowed).then_some(ErrorKind::Denied), "{server} {host}");
         }
     }
 }

@@ -8,6 +8,8 @@ use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::rt::TokioIo;
 use larder_core::Result;
 use rustls::pki_types::ServerName;
+use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -17,17 +19,20 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tower_service::Service;
 
-/// The timeout for opening a TCP connection. The addresses of a host share it.
+/// The timeout for opening a TCP connection. It is divided among the addresses of the host.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the other side may take to accept sent bytes. By default Linux retries for 15 minutes, during
-/// which the published files of a device that changed networks could not be read. A server that is waiting
-/// for memory accepts nothing for up to two minutes.
+/// The timeout for a TLS handshake. The request's deadline is not enough, because the pool keeps connecting
+/// in the background if the request ends up using another connection.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long sent data may remain unacknowledged. By default Linux retransmits for 15 minutes, during which
+/// the published files of a device that changed networks would be unreadable. The timeout must exceed two
+/// minutes, because a server that is waiting for memory stops reading for up to that long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// An error from DNS, TCP, TLS or HTTP. Callers wrap it in an error that names the server.
 pub type TransportError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The result of a call that is in progress.
+/// A boxed future that resolves to the result of a call.
 pub type Pending<T, E = TransportError> = Pin<Box<dyn Future<Output = Result<T, E>> + Send>>;
 
 /// An open connection, with or without TLS.
@@ -45,6 +50,7 @@ impl Connection for Box<dyn Stream> {
 pub(super) struct Connector {
     tcp: HttpConnector,
     tls: TlsConnector,
+    handshake_timeout: Duration,
     quick_ack: bool,
     confinement: Option<Confinement>,
 }
@@ -61,7 +67,7 @@ impl Connector {
         tcp.set_tcp_user_timeout(Some(WRITE_TIMEOUT));
         tcp.enforce_http(false);
         let tls = TlsConnector::from(Arc::new(tls::config_with(verifier)?));
-        Ok(Self { tcp, tls, quick_ack, confinement })
+        Ok(Self { tcp, tls, handshake_timeout: HANDSHAKE_TIMEOUT, quick_ack, confinement })
     }
 
     pub(super) async fn connect(mut self, server: Uri) -> Result<Box<dyn Stream>, TransportError> {
@@ -71,9 +77,10 @@ impl Connector {
             _ => return Err("the URL does not start with http:// or https://".into()),
         };
         let socket = QuickAck::new(self.connect_tcp(server).await?, self.quick_ack);
-        match tls_name {
-            Some(name) => Ok(Box::new(self.tls.connect(name, socket).await?)),
-            None => Ok(Box::new(socket)),
+        let Some(name) = tls_name else { return Ok(Box::new(socket)) };
+        match tokio::time::timeout(self.handshake_timeout, self.tls.connect(name, socket)).await {
+            Ok(stream) => Ok(Box::new(stream?)),
+            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out").into()),
         }
     }
 
@@ -82,12 +89,27 @@ impl Connector {
             std::future::poll_fn(|context| self.tcp.poll_ready(context)).await?;
             return Ok(self.tcp.call(server).await?.into_inner());
         };
-        // Connect to the very addresses that were checked, because a second DNS lookup could return others.
-        let addresses = confinement.addresses(&server).await?;
-        let socket = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&addresses[..])).await??;
+        // Connect to exactly the addresses that were checked, because a second DNS lookup could return
+        // different ones.
+        let addresses = confinement.allowed_addresses(&server).await?;
+        let socket = connect_to_any(&addresses, CONNECT_TIMEOUT).await?;
         socket.set_nodelay(true)?;
         Ok(socket)
     }
+}
+
+/// Tries the addresses in turn. Each gets an equal share of `timeout`, so that a route that drops packets,
+/// such as a broken IPv6 route, leaves time for the others.
+async fn connect_to_any(addresses: &[SocketAddr], timeout: Duration) -> io::Result<TcpStream> {
+    let mut last_error = io::ErrorKind::AddrNotAvailable.into();
+    for address in addresses {
+        match tokio::time::timeout(timeout / addresses.len() as u32, TcpStream::connect(address)).await {
+            Ok(Ok(socket)) => return Ok(socket),
+            Ok(Err(error)) => last_error = error,
+            Err(elapsed) => last_error = elapsed.into(),
+        }
+    }
+    Err(last_error)
 }
 
 impl Service<Uri> for Connector {
@@ -112,12 +134,34 @@ mod tests {
     use std::net::TcpListener;
 
     #[tokio::test]
-    async fn a_lost_network_ends_a_connection_that_sends() {
+    async fn sets_the_tcp_user_timeout() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
         let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
         let mut connector = Connector::new(Verifier::trusting_nothing(), false, None).expect("TLS is set up");
         let socket = connector.connect_tcp(server.parse().expect("the URL is valid")).await;
         let timeout_ms = tcp_user_timeout(socket.expect("the client connects")).expect("the socket is open");
         assert_eq!(Duration::from_millis(timeout_ms.into()), WRITE_TIMEOUT);
+    }
+
+    #[tokio::test]
+    async fn a_handshake_with_a_silent_server_times_out() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+        let server = format!("https://{}", listener.local_addr().expect("the address is bound"));
+        let mut connector = Connector::new(Verifier::trusting_nothing(), false, None).expect("TLS is set up");
+        connector.handshake_timeout = Duration::from_millis(10);
+        let error = connector.connect(server.parse().expect("the URL is valid")).await.err();
+        assert_eq!(error.expect("the handshake fails").to_string(), "the TLS handshake timed out");
+    }
+
+    #[tokio::test]
+    async fn an_address_that_drops_packets_leaves_time_for_the_next() {
+        let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port is free"));
+        let addresses =
+            listeners.each_ref().map(|listener| listener.local_addr().expect("the address is bound"));
+        // Linux drops connection requests while the backlog is full.
+        rustix::net::listen(&listeners[0], 0).expect("the backlog shrinks");
+        let _queued = TcpStream::connect(addresses[0]).await.expect("one connection fits");
+        let socket = connect_to_any(&addresses, Duration::from_secs(2)).await.expect("the client connects");
+        assert_eq!(socket.peer_addr().expect("the socket is open"), addresses[1]);
     }
 }

@@ -16,7 +16,7 @@ mod tls;
 pub use body::{BodyError, RequestBody, ResponseBody};
 pub use connector::{CONNECT_TIMEOUT, Pending, Stream, TransportError};
 pub use tls::{
-    DistrustedCertificate, TrustAnchor, TrustSource, Verifier, is_not_http, is_not_tls, system_certificates,
+    TrustAnchor, TrustSource, UntrustedCertificate, Verifier, is_not_http, is_not_tls, system_certificates,
     tls_builder, tls_config,
 };
 
@@ -32,19 +32,19 @@ use parking_lot::RwLock;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The longest response that [`HttpClient::fetch`] reads. The key set of a large OpenID provider takes about
-/// 10 KiB, and so does a certificate chain.
-const FETCH_MAX_BYTES: u64 = 256 << 10;
+/// The maximum response size for [`HttpClient::fetch`]. For comparison, a certificate chain or the key set of
+/// a large OpenID provider is about 10 KiB.
+const MAX_FETCH_BYTES: u64 = 256 << 10;
 /// The default user agent of [`HttpClient::fetch`]. Some firewalls reject requests that have none.
 const USER_AGENT: HeaderValue = HeaderValue::from_static("larder");
 
-/// How a client uses its connections.
+/// Connection settings for an [`HttpClient`].
 #[derive(Clone, Copy, Debug)]
 pub struct ClientOptions {
     /// How long an idle connection stays in the pool.
     pub idle_timeout: Duration,
     /// The maximum number of idle connections per host.
-    pub idle_max: usize,
+    pub max_idle: usize,
     /// The size of a connection's read and write buffers. At least 8 KiB.
     pub buffer_bytes: usize,
     /// Acknowledge received data immediately, for servers that leave Nagle's algorithm on.
@@ -70,20 +70,21 @@ impl HttpClient {
         Ok(Self::with_connector(Connector::new(verifier, options.quick_ack, None)?, options))
     }
 
-    /// Creates a client for a third-party service at `url` that names further URLs to request. Those cannot
-    /// lead into a private network other than the service's own, and must use TLS if `url` does.
+    /// Creates a client for a third-party service at `url` that supplies further URLs to request. Those URLs
+    /// may point only to public addresses, or to the same class of network (loopback, link-local or private)
+    /// as the service itself. They must use TLS if `url` does.
     ///
-    /// The client trusts only `trusted`. If that is empty, this call blocks to read the system's
-    /// certificates.
+    /// The client trusts only `trusted`. If that list is empty, it trusts the system's certificates instead,
+    /// and this call blocks while it loads them.
     ///
     /// # Errors
-    /// `Invalid` for a URL without a host, and for invalid certificates.
+    /// `Invalid` if the URL has no host or a certificate is invalid.
     pub fn confined(url: &str, trusted: Vec<TrustAnchor>) -> Result<Self> {
         let connector = Connector::new(Verifier::new(trusted)?, false, Some(Confinement::new(url)?))?;
         let options = ClientOptions {
             // Some servers close idle connections after 5 s, and a POST that races with that is lost.
             idle_timeout: Duration::from_secs(4),
-            idle_max: 8,
+            max_idle: 8,
             buffer_bytes: 128 << 10,
             quick_ack: false,
         };
@@ -94,23 +95,25 @@ impl HttpClient {
         Self { pool: Arc::new(RwLock::new(new_pool(&connector, options))), connector, options }
     }
 
-    /// Sends a request, and returns the response as soon as its header has arrived, whatever its status.
+    /// Sends a request and returns the response as soon as its headers have arrived, regardless of the status
+    /// code.
     pub fn send(&self, request: Request<RequestBody>) -> Pending<Response<ResponseBody>> {
         let response = self.pool.read().request(request);
-        Box::pin(async move { Ok(response.await?.map(ResponseBody::new)) })
+        Box::pin(async move { Ok(response.await.map_err(RequestError)?.map(ResponseBody::new)) })
     }
 
-    /// Sends a request, and returns the complete response, whatever its status.
+    /// Sends a request and returns the complete response, regardless of the status code.
     ///
     /// # Errors
-    /// `Unavailable` unless a response of at most 256 KiB arrives within `timeout`.
+    /// `Unavailable` if the request fails, the body exceeds 256 KiB, or the response is not complete within
+    /// `timeout`.
     pub fn fetch(&self, mut request: Request<Bytes>, timeout: Duration) -> Pending<Response<Bytes>, Error> {
         request.headers_mut().entry(header::USER_AGENT).or_insert(USER_AGENT);
         let host = request.uri().host().unwrap_or("the server").to_owned();
         let response = self.send(request.map(|body| RequestBody::new(Full::new(body))));
         let exchange = async move {
             let (head, body) = response.await?.into_parts();
-            Ok::<_, TransportError>(Response::from_parts(head, body.read_to_end(FETCH_MAX_BYTES).await?))
+            Ok::<_, TransportError>(Response::from_parts(head, body.read_to_end(MAX_FETCH_BYTES).await?))
         };
         Box::pin(async move {
             match tokio::time::timeout(timeout, exchange).await {
@@ -129,7 +132,7 @@ impl HttpClient {
     }
 
     /// Closes the idle connections. Requests in progress are not affected.
-    pub fn drop_idle(&self) {
+    pub fn close_idle(&self) {
         let new = new_pool(&self.connector, self.options);
         let _old = std::mem::replace(&mut *self.pool.write(), new);
     }
@@ -144,7 +147,7 @@ pub fn upgrade(response: Response<ResponseBody>) -> Pending<Box<dyn Stream>> {
 fn new_pool(connector: &Connector, options: ClientOptions) -> Client<Connector, RequestBody> {
     Client::builder(TokioExecutor::new())
         .pool_idle_timeout(options.idle_timeout)
-        .pool_max_idle_per_host(options.idle_max)
+        .pool_max_idle_per_host(options.max_idle)
         .pool_timer(TokioTimer::new())
         .http1_max_buf_size(options.buffer_bytes)
         .build(connector.clone())
@@ -152,3 +155,24 @@ fn new_pool(connector: &Connector, options: ClientOptions) -> Client<Connector, 
 
 #[cfg(test)]
 mod tests;
+
+/// A failed request. Hides hyper's wrappers, such as "client error (Connect): dns error", from messages.
+#[derive(Debug)]
+struct RequestError(hyper_util::client::legacy::Error);
+
+impl std::fmt::Display for RequestError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(if self.0.is_connect() { "cannot connect" } else { "no response" })
+    }
+}
+
+impl std::error::Error for RequestError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        let first = self.0.source();
+        if !self.0.is_connect() {
+            return first;
+        }
+        let mut causes = std::iter::successors(first, |&error| error.source());
+        causes.find(|error| error.is::<std::io::Error>()).or(first)
+    }
+}

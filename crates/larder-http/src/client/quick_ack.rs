@@ -1,7 +1,8 @@
 //! A socket that acknowledges received data before it waits for more.
 //!
-//! Garage holds back the end of a response until its beginning is acknowledged (Nagle's algorithm), and Linux
-//! delays that acknowledgment by 40 ms. Without this socket, each read of a short range took that long.
+//! Garage, an S3-compatible store, holds back the end of a response until its beginning is acknowledged
+//! (Nagle's algorithm), and Linux delays that acknowledgment by 40 ms. Without this socket, each read of a
+//! short range took that long.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -24,11 +25,12 @@ impl AsyncRead for QuickAck {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let read = Pin::new(&mut self.socket).poll_read(context, into);
+        let read = Pin::new(&mut self.socket).poll_read(context, buffer);
         if self.is_enabled && read.is_pending() {
-            // The kernel resets this option by itself. If setting it fails, only time is lost.
+            // The kernel resets this option on its own, so it is set before every wait. A failure only costs
+            // latency.
             let _ = rustix::net::sockopt::set_tcp_quickack(&self.socket, true);
         }
         read

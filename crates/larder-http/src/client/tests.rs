@@ -51,16 +51,16 @@ async fn connections_are_reused_until_they_are_dropped() {
         assert_eq!(client.fetch(get(&url), TIMEOUT).await.expect("the server responds").body(), "xx");
     }
     assert_eq!(connections.load(Ordering::Relaxed), 1);
-    client.drop_idle();
+    client.close_idle();
     client.fetch(get(&url), TIMEOUT).await.expect("the server responds");
     assert_eq!(connections.load(Ordering::Relaxed), 2);
 }
 
 #[tokio::test]
 async fn fetch_rejects_a_response_over_the_limit() {
-    let (url, _) = serve(response_of_length(FETCH_MAX_BYTES)).await;
+    let (url, _) = serve(response_of_length(MAX_FETCH_BYTES)).await;
     client(&url).fetch(get(&url), TIMEOUT).await.expect("the response fits");
-    let (url, _) = serve(response_of_length(FETCH_MAX_BYTES + 1)).await;
+    let (url, _) = serve(response_of_length(MAX_FETCH_BYTES + 1)).await;
     let error = client(&url).fetch(get(&url), TIMEOUT).await.expect_err("the response is too long");
     assert!(error.to_string().contains("too long"), "{error}");
 }

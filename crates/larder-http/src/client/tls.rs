@@ -14,45 +14,46 @@ use sha2::{Digest, Sha256};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-/// The trust anchors that a user has chosen in place of the system's certificates.
+/// A trust anchor that the user has chosen instead of the system's certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TrustAnchor {
-    /// The certificate of a server, or of an authority that signs server certificates, in DER.
+    /// A DER-encoded server certificate or CA certificate.
     Certificate(Vec<u8>),
-    /// The certificate of a server that has this SHA-256 hash.
+    /// The SHA-256 fingerprint of a server certificate.
     Fingerprint([u8; 32]),
 }
 
 impl TrustAnchor {
-    /// Returns true if this is the certificate `shown`.
-    fn matches(&self, shown: &CertificateDer<'_>) -> bool {
+    /// Returns true if this anchor pins exactly the certificate `presented`.
+    fn matches(&self, presented: &CertificateDer<'_>) -> bool {
         match self {
-            Self::Certificate(der) => der[..] == shown[..],
-            Self::Fingerprint(hash) => Sha256::digest(shown)[..] == hash[..],
+            Self::Certificate(der) => der[..] == presented[..],
+            Self::Fingerprint(hash) => Sha256::digest(presented)[..] == hash[..],
         }
     }
 }
 
-/// Trusts `pinned`, or the system's certificates if that is empty.
+/// Builds a TLS client configuration that trusts `pinned`, or the system's certificates if `pinned` is empty.
 ///
 /// # Errors
-/// `Invalid` for invalid certificates.
+/// `Invalid` if a certificate is invalid.
 pub fn tls_config(pinned: Vec<TrustAnchor>) -> Result<ClientConfig> {
     config_with(Verifier::new(pinned)?)
 }
 
-/// Trusts what `verifier` accepts.
+/// Builds a TLS client configuration that verifies certificates with `verifier`.
 pub(super) fn config_with(verifier: Arc<Verifier>) -> Result<ClientConfig> {
     Ok(tls_builder()?.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
 }
 
-/// Returns the TLS versions and algorithms of all outbound connections. The caller adds whom it trusts.
+/// Returns a configuration builder with the TLS versions and algorithms used for all outbound connections.
+/// The caller adds the certificate verification.
 ///
 /// # Errors
-/// `Internal` if the algorithms do not support the versions.
+/// `Internal` if the crypto provider does not support these versions.
 pub fn tls_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>> {
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-    builder.map_err(|error| Error::internal("TLS cannot be set up").with_source(error))
+    builder.map_err(|error| Error::internal("failed to set up TLS").with_source(error))
 }
 
 /// Reads the CA certificates that the system trusts, or those in `SSL_CERT_FILE`.
@@ -65,38 +66,41 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn invalid(error: &dyn std::error::Error) -> Error {
+fn invalid_certificate(error: &dyn std::error::Error) -> Error {
     Error::invalid("invalid trusted certificate").with_source(error.to_string())
 }
 
-/// A certificate that is not trusted.
+/// The error for a server certificate that failed verification.
 #[derive(Clone, Debug)]
-pub struct DistrustedCertificate {
-    /// Its SHA-256 hash.
+pub struct UntrustedCertificate {
+    /// The certificate's SHA-256 fingerprint.
     pub fingerprint: [u8; 32],
-    why: &'static str,
+    reason: &'static str,
 }
 
-impl DistrustedCertificate {
-    /// Returns the certificate that caused `error`, if one did.
+impl UntrustedCertificate {
+    /// Returns the untrusted certificate that caused `error`, if any.
     pub fn from_error(error: &Error) -> Option<&Self> {
         causes(error).find_map(|cause| cause.downcast_ref())
     }
 
-    /// Returns the same for an error of a connection.
-    pub fn behind<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
+    /// Returns the untrusted certificate that caused a connection error, if the error's source chain contains
+    /// a rustls verification failure.
+    pub fn from_transport_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
         causes(error).find_map(|cause| match cause.downcast_ref::<rustls::Error>()? {
-            rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(why))) => why.downcast_ref(),
+            rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(reason))) => {
+                reason.downcast_ref()
+            }
             _ => None,
         })
     }
 }
 
-impl std::error::Error for DistrustedCertificate {}
+impl std::error::Error for UntrustedCertificate {}
 
-impl fmt::Display for DistrustedCertificate {
+impl fmt::Display for UntrustedCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.why)
+        f.write_str(self.reason)
     }
 }
 
@@ -111,35 +115,38 @@ pub fn is_not_http(error: &(dyn std::error::Error + 'static)) -> bool {
     causes(error).filter_map(|cause| cause.downcast_ref::<hyper::Error>()).any(hyper::Error::is_parse)
 }
 
-/// Returns an error and everything that caused it.
+/// Iterates over an error and its chain of causes.
 fn causes<'a>(
     error: &'a (dyn std::error::Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn std::error::Error + 'static)> {
     std::iter::successors(Some(error), |error| {
-        // `source` of an I/O error skips the error that it wraps, so look at that first.
-        let carried = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
-        carried.map_or_else(|| error.source(), |carried| Some(carried))
+        // An I/O error's `source` method skips the error that it wraps, so check for a wrapped error first.
+        let inner = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
+        inner.map_or_else(|| error.source(), |inner| Some(inner))
     })
 }
 
-/// Returns what a user trusts now, after a new log-in.
+/// A callback that reloads the user's trust anchors, which may have changed after a new login.
 pub type TrustSource = Box<dyn Fn() -> Option<Vec<TrustAnchor>> + Send + Sync>;
 
-/// Accepts a server that presents exactly one of the pinned certificates, regardless of its fields, and
-/// verifies others as usual. Self-signed certificates made with `openssl req -x509` are CA certificates,
-/// which a server may not present.
+/// Verifies server certificates.
+///
+/// A certificate that exactly matches a pinned one is accepted regardless of its fields; any other goes
+/// through normal WebPKI verification. Pinned certificates must bypass WebPKI because `openssl req -x509`
+/// creates self-signed CA certificates, which WebPKI does not accept from a server.
 pub struct Verifier {
     trusted: RwLock<Arc<Trusted>>,
-    again: OnceLock<TrustSource>,
+    trust_source: OnceLock<TrustSource>,
     provider: Arc<CryptoProvider>,
 }
 
-/// What a verifier accepts.
+/// The trust anchors that a verifier currently uses.
 struct Trusted {
-    /// Certificates that the user has chosen; empty for those of the system.
+    /// The anchors chosen by the user. Empty if the system's certificates are used.
     pinned: Vec<TrustAnchor>,
-    /// `None` if only fingerprints are trusted, because these sign nothing.
-    usual: Option<Arc<WebPkiServerVerifier>>,
+    /// The WebPKI verifier. `None` if there are no root certificates, for example because only fingerprints
+    /// are pinned.
+    webpki: Option<Arc<WebPkiServerVerifier>>,
 }
 
 impl Trusted {
@@ -147,44 +154,50 @@ impl Trusted {
         let mut roots = RootCertStore::empty();
         for certificate in &pinned {
             if let TrustAnchor::Certificate(der) = certificate {
-                roots.add(CertificateDer::from(der.clone())).map_err(|e| invalid(&e))?;
+                roots.add(CertificateDer::from(der.clone())).map_err(|e| invalid_certificate(&e))?;
             }
         }
         if pinned.is_empty() {
             roots.add_parsable_certificates(system_certificates());
         }
         if roots.is_empty() {
-            return Ok(Self { pinned, usual: None });
+            return Ok(Self { pinned, webpki: None });
         }
-        let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider());
-        Ok(Self { pinned, usual: Some(usual.build().map_err(|e| invalid(&e))?) })
+        let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider());
+        Ok(Self { pinned, webpki: Some(webpki.build().map_err(|e| invalid_certificate(&e))?) })
     }
 
-    /// Returns why the certificate `shown` is not trusted, if it is not.
-    fn distrust(&self, shown: &CertificateDer<'_>, check: &Check<'_>) -> Option<&'static str> {
-        if self.pinned.iter().any(|pinned| pinned.matches(shown)) {
+    /// Returns the reason why the certificate `presented` is not trusted, or `None` if it is trusted.
+    fn rejection_reason(
+        &self,
+        presented: &CertificateDer<'_>,
+        context: &VerifyContext<'_>,
+    ) -> Option<&'static str> {
+        if self.pinned.iter().any(|pinned| pinned.matches(presented)) {
             return None;
         }
-        let other = if self.pinned.is_empty() { UNKNOWN_ISSUER } else { "it has another fingerprint" };
-        let Some(usual) = &self.usual else { return Some(other) };
-        let refused =
-            usual.verify_server_cert(shown, check.chain, check.name, check.ocsp, check.now).err()?;
-        Some(match refused {
+        let reason_without_webpki =
+            if self.pinned.is_empty() { UNKNOWN_ISSUER } else { "its fingerprint does not match" };
+        let Some(webpki) = &self.webpki else { return Some(reason_without_webpki) };
+        let rejected = webpki
+            .verify_server_cert(presented, context.chain, context.name, context.ocsp, context.now)
+            .err()?;
+        Some(match rejected {
             rustls::Error::InvalidCertificate(
                 CertificateError::Expired | CertificateError::ExpiredContext { .. },
             ) => "it has expired",
             rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            ) => "it is for another name",
+            ) => "it was issued for a different name",
             _ => UNKNOWN_ISSUER,
         })
     }
 }
 
-const UNKNOWN_ISSUER: &str = "no authority that this machine knows has signed it";
+const UNKNOWN_ISSUER: &str = "it is not signed by a CA that this machine trusts";
 
-/// What decides about a certificate, besides the certificate.
-struct Check<'a> {
+/// The inputs to certificate verification, other than the certificate itself.
+struct VerifyContext<'a> {
     chain: &'a [CertificateDer<'a>],
     name: &'a ServerName<'a>,
     ocsp: &'a [u8],
@@ -192,23 +205,24 @@ struct Check<'a> {
 }
 
 impl Verifier {
-    /// Trusts `pinned`, or the system's certificates if that is empty.
+    /// Creates a verifier that trusts `pinned`, or the system's certificates if `pinned` is empty.
     ///
     /// # Errors
-    /// `Invalid` for invalid certificates.
+    /// `Invalid` if a certificate is invalid.
     pub fn new(pinned: Vec<TrustAnchor>) -> Result<Arc<Self>> {
         Trusted::new(pinned).map(Self::trusting)
     }
 
-    /// Rejects every certificate. Saves reading the system's certificates for a client that uses plain HTTP.
+    /// Creates a verifier that rejects every certificate. This avoids loading the system's certificates for a
+    /// client that only uses plain HTTP.
     pub fn trusting_nothing() -> Arc<Self> {
-        Self::trusting(Trusted { pinned: Vec::new(), usual: None })
+        Self::trusting(Trusted { pinned: Vec::new(), webpki: None })
     }
 
     fn trusting(trusted: Trusted) -> Arc<Self> {
         Arc::new(Self {
             trusted: RwLock::new(Arc::new(trusted)),
-            again: OnceLock::new(),
+            trust_source: OnceLock::new(),
             provider: provider(),
         })
     }
@@ -216,17 +230,18 @@ impl Verifier {
     /// Returns true if no certificate can be accepted, for example because the system has no CA certificates.
     pub fn trusts_nothing(&self) -> bool {
         let trusted = self.trusted.read();
-        trusted.pinned.is_empty() && trusted.usual.is_none()
+        trusted.pinned.is_empty() && trusted.webpki.is_none()
     }
 
-    /// Calls `again` for what is trusted now if a certificate is not. The first call decides.
-    pub fn renew_with(&self, again: TrustSource) {
-        let _ = self.again.set(again);
+    /// Registers `trust_source` as the callback that reloads the trust anchors when a certificate fails
+    /// verification. Only the first registration takes effect.
+    pub fn set_trust_source(&self, trust_source: TrustSource) {
+        let _ = self.trust_source.set(trust_source);
     }
 
-    /// Returns what is trusted now, if it is something else than `before`.
-    fn renewed(&self, before: &Trusted) -> Option<Trusted> {
-        let pinned = self.again.get()?()?;
+    /// Reloads the trust anchors and returns them if they differ from `before`.
+    fn reload(&self, before: &Trusted) -> Option<Trusted> {
+        let pinned = self.trust_source.get()?()?;
         if pinned == before.pinned { None } else { Trusted::new(pinned).ok() }
     }
 }
@@ -240,23 +255,25 @@ impl fmt::Debug for Verifier {
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let check = Check { chain, name, ocsp, now };
+        let context = VerifyContext { chain, name, ocsp, now };
         let trusted = self.trusted.read().clone();
-        let Some(why) = trusted.distrust(shown, &check) else { return Ok(ServerCertVerified::assertion()) };
-        if let Some(renewed) = self.renewed(&trusted)
-            && renewed.distrust(shown, &check).is_none()
+        let Some(reason) = trusted.rejection_reason(presented, &context) else {
+            return Ok(ServerCertVerified::assertion());
+        };
+        if let Some(reloaded) = self.reload(&trusted)
+            && reloaded.rejection_reason(presented, &context).is_none()
         {
-            *self.trusted.write() = Arc::new(renewed);
+            *self.trusted.write() = Arc::new(reloaded);
             return Ok(ServerCertVerified::assertion());
         }
-        let distrusted = DistrustedCertificate { fingerprint: Sha256::digest(shown).into(), why };
-        Err(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(distrusted)))))
+        let untrusted = UntrustedCertificate { fingerprint: Sha256::digest(presented).into(), reason };
+        Err(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(untrusted)))))
     }
 
     fn verify_tls12_signature(

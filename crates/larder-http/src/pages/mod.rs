@@ -1,24 +1,23 @@
-//! What browsers get: the look of pages without scripts, the headers of each kind of page, and every content
-//! policy of the server. No other crate may write a policy or a security header.
+//! Security headers and page layout for responses to browsers: the styling of script-free pages, the headers
+//! for each kind of page, and all of the server's content security policies. No other module may set a policy
+//! or a security header.
 //!
-//! Stored content never runs in the origin of this server. An owner may open a file that an editor wrote, and
-//! a script in it would run with the owner's rights. Therefore no file belongs to the server's origin
-//! (`sandbox`), no media type is guessed (`nosniff`), and a file that may contain a script is downloaded
-//! instead of shown. WebDAV clients ignore all of this.
+//! Stored content never runs in this server's origin. An owner may open a file written by an editor, and a
+//! script in that file would run with the owner's permissions. Files therefore get an opaque origin
+//! (`sandbox`), media type sniffing is disabled (`nosniff`), and files that may contain scripts are
+//! downloaded instead of displayed. WebDAV clients ignore all of this.
 //!
 //! Sources: W3C Content Security Policy Level 3 § 6, W3C Trusted Types.
-
-pub mod ranges;
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use larder_core::name_text;
 
-/// The style, which is that of the web app. The policies of the pages name its hash.
+/// The stylesheet, which matches the web app. The page policies allow it by its hash.
 const STYLE: &str = include_str!("page.css");
-/// The logo above each page, and the icons of a folder and of a file, to which lists refer.
+/// The logo at the top of each page, and the folder and file icons that listings refer to.
 const BRAND: &str = include_str!("page.html");
 
-/// Returns a policy that allows the style, and `rest`.
+/// Builds a policy that allows the stylesheet, followed by the directives in `rest`.
 macro_rules! styled {
     ($rest:literal) => {
         concat!(
@@ -29,64 +28,68 @@ macro_rules! styled {
     };
 }
 
-/// The policy of answers that are neither pages nor files: they may load and run nothing.
-const NOTHING: &str = "default-src 'none'; frame-ancestors 'none'";
-/// The policy of files: an opaque origin without scripts, forms and frames. An image, a video or a text that
-/// is opened directly becomes a document that may show this one resource.
-const FILE: &str = "sandbox; default-src 'none'; img-src 'self'; media-src 'self'; \
+/// The policy for responses that are neither pages nor files. They may not load or run anything.
+const DEFAULT_POLICY: &str = "default-src 'none'; frame-ancestors 'none'";
+/// The policy for files: an opaque origin with no scripts, forms or frames. When an image, video or text file
+/// is opened directly, the browser wraps it in a document, which must be allowed to display that resource.
+const FILE_POLICY: &str = "sandbox; default-src 'none'; img-src 'self'; media-src 'self'; \
     style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
-/// The policy of the description of the API, whose style is in it.
-const REFERENCE: &str = "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; \
+/// The policy for the API reference, which has inline styles.
+const REFERENCE_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; \
     form-action 'none'; frame-ancestors 'none'";
-/// The policy of the web app. It allows what comes from this server only, and no inline code. Solid writes
-/// its templates as HTML, which the policy `default` of `larder-web/ui/src/trusted-types.ts` allows.
-const APP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; \
+/// The policy for the web app. It allows only resources from this server, and no inline code. Solid, the UI
+/// framework, creates its templates from HTML strings, which the `default` policy in
+/// `web/src/trusted-types.ts` permits.
+const APP_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; \
     media-src 'self' blob:; font-src 'self'; connect-src 'self'; worker-src 'self'; manifest-src 'self'; \
     form-action 'self'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; \
     trusted-types default";
-/// The policy of the worker that reads PDF files. It decodes scans with WebAssembly, and can reach nothing.
-const PDF_WORKER: &str = "default-src 'none'; script-src 'wasm-unsafe-eval'";
-/// The policy of the service worker, which requests the files of the app.
-const SERVICE_WORKER: &str = "default-src 'none'; connect-src 'self'";
+/// The policy for the PDF worker. It uses WebAssembly to decode scanned images, and has no network access.
+const PDF_WORKER_POLICY: &str = "default-src 'none'; script-src 'wasm-unsafe-eval'";
+/// The policy for the service worker, which fetches the app's files.
+const SERVICE_WORKER_POLICY: &str = "default-src 'none'; connect-src 'self'";
 
-/// The referrer policy of everything that has no form.
+/// The referrer policy for responses without forms.
 const NO_REFERRER: &str = "no-referrer";
-/// The same for pages with forms, which browsers would otherwise send as if they came from another site.
-/// Source: WHATWG Fetch, append a request `Origin` header.
+/// The referrer policy for pages with forms. With `no-referrer`, browsers would submit the forms as if they
+/// came from another site. See WHATWG Fetch, "append a request `Origin` header".
 const SAME_ORIGIN: &str = "same-origin";
-/// Browsers revalidate before they show a cached copy: the password may have changed since.
+/// Makes browsers revalidate before showing a cached response, because the password may have changed in the
+/// meantime.
 const NO_CACHE: &str = "no-cache";
-/// A cache must not show the page of one client to another.
+/// Keeps caches from serving one client's page to another.
 const NO_STORE: &str = "no-store";
 
-/// A kind of page. Those with forms can send them to this server only. They are not sandboxed: browsers would
-/// send forms, and follow links, without the cookies of this server.
+/// The kind of an HTML page, which determines its security headers.
+///
+/// Pages with forms may submit them only to this server. They are not sandboxed, because browsers would then
+/// submit forms and follow links without this server's cookies.
 #[derive(Clone, Copy, Debug)]
 pub enum PageKind {
-    /// A folder, for members. It has an origin of its own. Some of its links lead to downloads.
+    /// A folder listing for members. It has an opaque origin, and some of its links start downloads.
     Folder,
-    /// The folder of a share link, which may show thumbnails.
+    /// A folder opened through a share link. It may show thumbnails.
     SharedFolder,
-    /// The file of a share link.
+    /// A file opened through a share link.
     SharedFile,
-    /// Text and forms: log-ins, invitations, passwords of links.
+    /// A page of text and forms, such as a login, an invitation or a share link's password prompt.
     Form,
-    /// The description of the API.
+    /// The API reference.
     Reference,
     /// The web app.
     App,
 }
 
 impl PageKind {
-    /// Returns the headers of such a page.
+    /// Returns the response headers for this kind of page.
     pub fn headers(self) -> [(HeaderName, HeaderValue); 4] {
         let (policy, referrer, cache) = match self {
             Self::Folder => (styled!("form-action 'none'; sandbox allow-downloads"), NO_REFERRER, NO_CACHE),
             Self::SharedFolder => (styled!("form-action 'self'; img-src 'self'"), SAME_ORIGIN, NO_CACHE),
             Self::SharedFile => (styled!("form-action 'self'"), SAME_ORIGIN, NO_CACHE),
             Self::Form => (styled!("form-action 'self'"), SAME_ORIGIN, NO_STORE),
-            Self::Reference => (REFERENCE, NO_REFERRER, NO_STORE),
-            Self::App => (APP, SAME_ORIGIN, NO_CACHE),
+            Self::Reference => (REFERENCE_POLICY, NO_REFERRER, NO_STORE),
+            Self::App => (APP_POLICY, SAME_ORIGIN, NO_CACHE),
         };
         [
             (header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8")),
@@ -97,35 +100,36 @@ impl PageKind {
     }
 }
 
-/// Returns the header for the file of the web app with this path, if it is a worker: the policy of the page
-/// does not apply to it.
+/// Returns the policy header for the web app file at `path` if the file is a worker script. Workers do not
+/// inherit the page's policy.
 pub fn worker_headers(path: &str) -> Option<[(HeaderName, &'static str); 1]> {
     let policy = match path {
-        "service-worker.js" => SERVICE_WORKER,
-        _ => path.starts_with("assets/pdf.worker").then_some(PDF_WORKER)?,
+        "service-worker.js" => SERVICE_WORKER_POLICY,
+        _ => path.starts_with("assets/pdf.worker").then_some(PDF_WORKER_POLICY)?,
     };
     Some([(header::CONTENT_SECURITY_POLICY, policy)])
 }
 
-/// Adds the security headers to an answer that is not a user's file. Headers that are already set stay.
+/// Adds security headers to a response that is not a user's file. Existing headers are left unchanged.
 pub fn harden(headers: &mut HeaderMap) {
-    add_missing(headers, const { HeaderValue::from_static(NOTHING) });
+    add_missing(headers, const { HeaderValue::from_static(DEFAULT_POLICY) });
 }
 
-/// Does the same for an answer that may be a user's file.
-pub fn guard(headers: &mut HeaderMap) {
-    add_missing(headers, const { HeaderValue::from_static(FILE) });
+/// Adds security headers to a response that may be a user's file. Existing headers are left unchanged.
+pub fn harden_file(headers: &mut HeaderMap) {
+    add_missing(headers, const { HeaderValue::from_static(FILE_POLICY) });
     headers.entry(header::CACHE_CONTROL).or_insert(const { HeaderValue::from_static(NO_CACHE) });
 }
 
-/// Does the same for an answer to a visitor of a share link.
-pub fn guard_shared(headers: &mut HeaderMap) {
+/// Adds security headers to a response for a share link visitor. Unlike [`harden_file`], it sets the referrer
+/// policy to `same-origin`.
+pub fn harden_shared_file(headers: &mut HeaderMap) {
     headers.insert(header::REFERRER_POLICY, HeaderValue::from_static(SAME_ORIGIN));
-    guard(headers);
+    harden_file(headers);
 }
 
 fn add_missing(headers: &mut HeaderMap, policy: HeaderValue) {
-    // Constants, so that no answer has to check their letters.
+    // These are constants so that their characters are not validated again for every response.
     const ALWAYS: [(HeaderName, HeaderValue); 3] = [
         (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
         (header::REFERRER_POLICY, HeaderValue::from_static(NO_REFERRER)),
@@ -137,36 +141,37 @@ fn add_missing(headers: &mut HeaderMap, policy: HeaderValue) {
     }
 }
 
-/// Makes a browser download a file instead of showing it, unless its media type cannot contain a
-/// script.
-pub fn dispose(headers: &mut HeaderMap, media: &str) {
-    if !is_passive(media) {
+/// Makes the browser download a file instead of displaying it, unless the media type cannot contain scripts.
+pub fn force_download_if_active(headers: &mut HeaderMap, media_type: &str) {
+    if !is_passive(media_type) {
         headers.insert(header::CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
     }
 }
 
-/// Returns the Content-Disposition of a download with this name. Programs that do not know the second form of
-/// the name take the first one. Source: RFC 6266 § 4.3 and appendix D.
+/// Returns a Content-Disposition value for a download named `name`. Clients that do not support `filename*`
+/// fall back to the ASCII `filename`. See RFC 6266 § 4.3 and appendix D.
 pub fn attachment(name: &str) -> HeaderValue {
-    let is_plain = |letter: &char| letter.is_ascii_alphanumeric() || "-_. ".contains(*letter);
-    let simple: String = name.chars().map(|letter| if is_plain(&letter) { letter } else { '_' }).collect();
-    let exact = larder_core::percent::encoded(name);
-    let text = format!("attachment; filename=\"{simple}\"; filename*=UTF-8''{exact}");
-    HeaderValue::try_from(text).expect("both forms have plain letters only")
+    let is_plain = |character: &char| character.is_ascii_alphanumeric() || "-_. ".contains(*character);
+    let ascii_name: String =
+        name.chars().map(|character| if is_plain(&character) { character } else { '_' }).collect();
+    let encoded_name = larder_core::percent::encoded(name);
+    let text = format!("attachment; filename=\"{ascii_name}\"; filename*=UTF-8''{encoded_name}");
+    HeaderValue::try_from(text).expect("both forms contain only ASCII characters")
 }
 
 /// Returns true if a browser shows this media type without running anything. SVG and all other XML
 /// types can contain scripts.
-fn is_passive(media: &str) -> bool {
-    let is_media = ["image/", "audio/", "video/"].iter().any(|prefix| media.starts_with(prefix));
-    (is_media && !media.ends_with("+xml"))
-        || ["text/plain", "text/csv", "text/markdown", "application/pdf", "application/json"].contains(&media)
+fn is_passive(media_type: &str) -> bool {
+    let is_media = ["image/", "audio/", "video/"].iter().any(|prefix| media_type.starts_with(prefix));
+    (is_media && !media_type.ends_with("+xml"))
+        || ["text/plain", "text/csv", "text/markdown", "application/pdf", "application/json"]
+            .contains(&media_type)
 }
 
-/// Returns a page up to its content, which ends with `</main></body></html>`. `class` is `narrow` for a page
-/// of text and forms, and empty for one with a list.
+/// Returns the HTML that precedes a page's content. The caller must close the page with
+/// `</main></body></html>`. `class` is `narrow` for a page of text and forms, and empty for a listing.
 pub fn page_start(title: &str, class: &str) -> String {
-    let title = escaped(&name_text::visible(title));
+    let title = escape_html(&name_text::sanitize_for_display(title));
     format!(
         "<!DOCTYPE html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\
@@ -174,8 +179,8 @@ pub fn page_start(title: &str, class: &str) -> String {
     )
 }
 
-/// Escapes text for a page, also for an attribute in double quotes.
-pub fn escaped(text: &str) -> String {
+/// Escapes text for use in HTML content or a double-quoted attribute.
+pub fn escape_html(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
@@ -197,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn escaped_text_is_neither_markup_nor_the_end_of_a_value() {
-        assert_eq!(escaped(r#"<b title="&lt;">"#), "&lt;b title=&quot;&amp;lt;&quot;&gt;");
+    fn escapes_markup_and_quotes() {
+        assert_eq!(escape_html(r#"<b title="&lt;">"#), "&lt;b title=&quot;&amp;lt;&quot;&gt;");
     }
 }

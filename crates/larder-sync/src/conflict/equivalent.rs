@@ -1,48 +1,49 @@
-//! Claimed → rewritten. Finds the server's counterpart of a node that was created here: an equal file, or a
-//! folder to merge with.
+//! Finds the server's equivalent of a locally created node: an identical file, or a folder to merge with.
+//! Outbox stage: claimed → rewritten.
 
 use super::local;
 use super::server_state::ServerState;
 use crate::outbox::MirrorStore;
 use larder_core::{DAY_NS, Node, NodeId, NodeWithXattrs, QueuedEntry, Result, existing};
-use larder_store::catalog::{Location, OutboxStep, PAGE, entries, paged};
+use larder_store::catalog::{Location, OutboxStep, PAGE_SIZE, entries, paginate};
 
-/// The longest time from the creation of a file to its last change here, in nanoseconds, with which it counts
-/// as new: a day. Programs rename a new file once it is complete.
-const NEW_MAX_NS: i64 = DAY_NS;
+/// A file counts as new if it was last changed within this time (one day) of its creation. Applications
+/// rename a new file as soon as it is complete.
+const MAX_NEW_AGE_NS: i64 = DAY_NS;
 
-/// The node or name that the searched steps touch.
+/// The node or name for which to search the outbox.
 #[derive(Clone, Copy)]
 enum TouchedItem<'a> {
     Node(NodeId),
     Name(&'a Location),
 }
 
-/// Returns the server's folder at `at` if the new folder `made` can be merged into it: they have no name
-/// in common, and `made` was not renamed, moved or removed since.
-pub(super) fn same_folder(
+/// Returns the server's folder at `at` if the new folder `created` can be merged into it. This requires that
+/// no name occurs in both folders, and that `created` has not been renamed, moved or removed since it was
+/// created.
+pub(super) fn mergeable_folder(
     store: &MirrorStore,
     at: &Location,
-    made: &NodeWithXattrs,
+    created: &NodeWithXattrs,
     remote: &ServerState,
 ) -> Result<Option<NodeWithXattrs>> {
-    let theirs = remote.named(at).and_then(|id| remote.folders.get(&id));
-    let is_folder = made.node.is_folder() && remote.is_alive(at.0);
+    let theirs = remote.lookup(at).and_then(|id| remote.folders.get(&id));
+    let is_folder = created.node.is_folder() && remote.exists(at.0);
     let Some(theirs) = theirs.filter(|_| is_folder) else { return Ok(None) };
-    let id = made.node.id;
+    let id = created.node.id;
     if !store.catalog().lookup(at.0, &at.1).is_ok_and(|node| node.id == id) {
         return Ok(None);
     }
-    let is_named = |step: &OutboxStep| match step {
+    let moves_or_removes_folder = |step: &OutboxStep| match step {
         OutboxStep::Rename { node, over, .. } => *node == id || over.as_ref().is_some_and(|o| o.0 == id),
         OutboxStep::Exchange { a, b } => a.1 == id || b.1 == id,
         OutboxStep::Unlink { node, .. } | OutboxStep::Undelete { node, .. } => *node == id,
         _ => false,
     };
-    // If the server's folder is known here, it was moved or removed here, and the name now belongs to
-    // another one.
+    // If the server's folder is known locally, it was moved or deleted here, and the name now belongs to a
+    // different folder.
     if store.catalog().node(theirs.node.id).is_ok()
-        || is_any_queued(store, TouchedItem::Name(at), None, is_named)?
+        || is_any_queued(store, TouchedItem::Name(at), None, moves_or_removes_folder)?
     {
         return Ok(None);
     }
@@ -54,82 +55,84 @@ pub(super) fn same_folder(
     Ok(Some(theirs.clone()))
 }
 
-/// Returns true if the server's file at `at` equals `file`, and nothing else was done with either of them
-/// here. They may also be symlinks or special files.
+/// Returns true if the server's file at `at` is identical to `file`, and neither has any other local changes.
+/// Also applies to symlinks and special files.
 pub(super) fn is_same_file(
     store: &MirrorStore,
     at: &Location,
     file: &NodeWithXattrs,
     remote: &ServerState,
 ) -> Result<bool> {
-    let made = &file.node;
+    let created = &file.node;
     // In a deleted folder, the file would not be visible.
-    if made.is_folder() || !remote.is_alive(at.0) {
+    if created.is_folder() || !remote.exists(at.0) {
         return Ok(false);
     }
-    let Some(there) = remote.equal_at(at, made, &file.xattrs) else { return Ok(false) };
-    // Another client may have moved it there. With changes from here, it will not stay equal.
-    if store.queued_times(there, None)? > 0 {
+    let Some(server_id) = remote.identical_node_at(at, created, &file.xattrs) else { return Ok(false) };
+    // Another client may have moved the server's file to this name. If that file has pending local changes,
+    // the two files will not stay identical.
+    if store.pending_step_count(server_id, None)? > 0 {
         return Ok(false);
     }
-    let is_other = |step: &OutboxStep| match step {
-        OutboxStep::Create { node, .. } if node.node.id == made.id => false,
-        step => step.touches().nodes.contains(&made.id),
+    let is_other_change = |step: &OutboxStep| match step {
+        OutboxStep::Create { node, .. } if node.node.id == created.id => false,
+        step => step.touched().nodes.contains(&created.id),
     };
-    Ok(!is_any_queued(store, TouchedItem::Node(made.id), None, is_other)?)
+    Ok(!is_any_queued(store, TouchedItem::Node(created.id), None, is_other_change)?)
 }
 
-/// Returns true if the new name of a refused rename leads to an equal file at the server, and nothing
-/// else was done with either of them here. The renamed file must be new and have no other name: share
-/// links and favourites refer to a file by its id, and two names to the same file.
-pub(super) fn is_same_renamed(
+/// Returns true if the target of a rejected rename is an identical file on the server, and neither file has
+/// any other local changes. The renamed file must be new and have no other hard links, because share links
+/// and favorites refer to a file by id, and hard links must keep referring to the same file.
+pub(super) fn is_rename_onto_identical(
     store: &MirrorStore,
     renamed: &OutboxStep,
     remote: &ServerState,
 ) -> Result<bool> {
     let OutboxStep::Rename { node: id, to, over, .. } = renamed else { return Ok(false) };
-    let is_single = |file: &&Node| !file.is_folder() && file.nlink == 1 && remote.is_alive(to.0);
-    let file = remote.nodes.get(id).and_then(Option::as_ref).filter(is_single);
-    let there = file.and_then(|file| remote.equal_at(to, file, remote.xattrs_of(*id)));
-    let Some(there) = there else { return Ok(false) };
-    // The rename itself may replace it.
-    let own = u32::from(over.as_ref().is_some_and(|over| over.0 == there));
-    if !local::kept_node(store.catalog(), *id)?.is_some_and(|file| is_new(&file))
-        || store.queued_times(there, None)? > own
+    let has_single_link = |file: &&Node| !file.is_folder() && file.nlink == 1 && remote.exists(to.0);
+    let file = remote.nodes.get(id).and_then(Option::as_ref).filter(has_single_link);
+    let server_id = file.and_then(|file| remote.identical_node_at(to, file, remote.xattrs_of(*id)));
+    let Some(server_id) = server_id else { return Ok(false) };
+    // One pending step on the server's file is allowed if it is the rename itself, replacing that file.
+    let own_step_count = u32::from(over.as_ref().is_some_and(|over| over.0 == server_id));
+    if !local::local_node(store.catalog(), *id)?.is_some_and(|file| is_new(&file))
+        || store.pending_step_count(server_id, None)? > own_step_count
     {
         return Ok(false);
     }
-    let is_other = |step: &OutboxStep| step != renamed && step.touches().nodes.contains(id);
-    Ok(!is_any_queued(store, TouchedItem::Node(*id), None, is_other)?)
+    let is_other_change = |step: &OutboxStep| step != renamed && step.touched().nodes.contains(id);
+    Ok(!is_any_queued(store, TouchedItem::Node(*id), None, is_other_change)?)
 }
 
-/// Returns true if an entry other than `refused` will create the node at the server. The refused one may
-/// create it, too, but the server did not accept that.
-pub(super) fn is_created_later(store: &MirrorStore, id: NodeId, refused: u64) -> Result<bool> {
-    let makes = |step: &OutboxStep| matches!(step, OutboxStep::Create { node, .. } if node.node.id == id);
-    is_any_queued(store, TouchedItem::Node(id), Some(refused), makes)
+/// Returns true if an entry other than `rejected` will create the node on the server. The rejected entry may
+/// create the node too, but the server did not apply it.
+pub(super) fn is_created_later(store: &MirrorStore, id: NodeId, rejected: u64) -> Result<bool> {
+    let creates = |step: &OutboxStep| matches!(step, OutboxStep::Create { node, .. } if node.node.id == id);
+    is_any_queued(store, TouchedItem::Node(id), Some(rejected), creates)
 }
 
-/// Returns true if an entry other than `except` has a step that `is_one` accepts, which must touch the
-/// item. The step that the caller handles also touches it, so there must be a second one.
+/// Returns true if an entry other than `except` has a step matching `matches_step`, which must only match
+/// steps that touch the item. The caller's own step also touches the item, so a match requires at least two
+/// such steps.
 fn is_any_queued(
     store: &MirrorStore,
     touching: TouchedItem<'_>,
     except: Option<u64>,
-    is_one: impl Fn(&OutboxStep) -> bool,
+    matches_step: impl Fn(&OutboxStep) -> bool,
 ) -> Result<bool> {
-    let times = match touching {
-        TouchedItem::Node(id) => store.queued_times(id, None)?,
-        TouchedItem::Name((folder, name)) => store.queued_times(*folder, Some(name))?,
+    let step_count = match touching {
+        TouchedItem::Node(id) => store.pending_step_count(id, None)?,
+        TouchedItem::Name((folder, name)) => store.pending_step_count(*folder, Some(name))?,
     };
-    // Usually there is none, and the outbox may be long.
-    if times <= 1 {
+    // Usually no other step touches the item, so avoid scanning the outbox, which may be long.
+    if step_count <= 1 {
         return Ok(false);
     }
-    let after = |last: Option<&QueuedEntry>| last.map_or(0, |last| last.number + 1);
-    for entry in paged(|last| store.queued(after(last), PAGE)) {
+    let next_number = |last: Option<&QueuedEntry>| last.map_or(0, |last| last.number + 1);
+    for entry in paginate(|last| store.queued(next_number(last), PAGE_SIZE)) {
         let entry = entry?;
-        if Some(entry.number) != except && entry.steps.iter().any(&is_one) {
+        if Some(entry.number) != except && entry.steps.iter().any(&matches_step) {
             return Ok(true);
         }
     }
@@ -137,5 +140,5 @@ fn is_any_queued(
 }
 
 fn is_new(file: &Node) -> bool {
-    file.ctime.0.saturating_sub(file.btime.0) <= NEW_MAX_NS
+    file.ctime.0.saturating_sub(file.btime.0) <= MAX_NEW_AGE_NS
 }

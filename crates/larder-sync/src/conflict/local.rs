@@ -1,25 +1,26 @@
-//! Claimed → rewritten: reads nodes and their names in the local catalog, and finds names for copies.
+//! Looks up nodes and names in the local catalog, and picks names for conflict copies. Outbox stage: claimed
+//! → rewritten.
 
 use larder_core::{Error, ErrorKind, Name, Node, NodeId, NodeWithXattrs, Result, existing};
-use larder_store::catalog::{CREATE_XATTRS_BYTES, Catalog, Location, entries};
+use larder_store::catalog::{Catalog, Location, MAX_CREATE_XATTRS_BYTES, entries};
 use std::collections::HashSet;
 
-/// The most names that are tried for a conflict copy.
-const NAMES_MAX: u32 = 1000;
+/// Maximum number of names to try for a conflict copy.
+const MAX_NAME_ATTEMPTS: u32 = 1000;
 
-/// Returns a name that a node has here, or the last one that it had.
+/// Returns a current local name of a node, or the last name that it had.
 pub(super) fn location_of(catalog: &dyn Catalog, node: &Node) -> Result<Location> {
     if let Some(name) = &node.name {
         return Ok((node.parent, name.clone()));
     }
-    // The last name that it got at the server is gone, but it has another one.
-    if let Some(Node { parent, name: Some(name), .. }) = kept_node(catalog, node.id)? {
+    // The node's most recent name on the server is gone, but it has another hard link.
+    if let Some(Node { parent, name: Some(name), .. }) = local_node(catalog, node.id)? {
         return Ok((parent, name));
     }
-    if let Some(known) = existing(catalog.names(node.id))?.and_then(|names| names.into_iter().next()) {
-        return Ok(known);
+    if let Some(location) = existing(catalog.names(node.id))?.and_then(|names| names.into_iter().next()) {
+        return Ok(location);
     }
-    // An earlier version of the program did not record it. That is rare enough to search the tree.
+    // Older releases did not record the name. This is rare enough that searching the tree is acceptable.
     let mut folders = vec![NodeId::ROOT];
     while let Some(folder) = folders.pop() {
         for entry in entries(catalog, folder) {
@@ -33,39 +34,43 @@ pub(super) fn location_of(catalog: &dyn Catalog, node: &Node) -> Result<Location
     Ok((NodeId::ROOT, Name::new(node.id.to_string())?))
 }
 
-/// Returns a free name beside one that is taken: `name (label).ext`. The label says why.
-pub(super) fn beside(catalog: &dyn Catalog, (parent, name): &Location, label: &str) -> Result<Location> {
-    for number in 1..=NAMES_MAX {
+/// Returns an unused name of the form `name (label).ext`, in the same folder as a name that is taken. The
+/// label tells the user why the new name was needed.
+pub(super) fn unused_sibling_name(
+    catalog: &dyn Catalog,
+    (parent, name): &Location,
+    label: &str,
+) -> Result<Location> {
+    for number in 1..=MAX_NAME_ATTEMPTS {
         let name = match number {
-            1 => name.labelled(label)?,
-            _ => name.labelled(&format!("{label} {number}"))?,
+            1 => name.with_label(label)?,
+            _ => name.with_label(&format!("{label} {number}"))?,
         };
         if existing(catalog.lookup(*parent, &name))?.is_none() {
             return Ok((*parent, name));
         }
     }
-    Err(Error::exists(format!("{NAMES_MAX} names for a copy of {name} are taken")))
+    Err(Error::exists(format!("{MAX_NAME_ATTEMPTS} names for a copy of {name} are taken")))
 }
 
 /// Returns the local state of a node; `None` if it is unknown here.
-pub(super) fn kept_node(catalog: &dyn Catalog, id: NodeId) -> Result<Option<Node>> {
-    known(catalog.node(id))
+pub(super) fn local_node(catalog: &dyn Catalog, id: NodeId) -> Result<Option<Node>> {
+    none_if_not_found(catalog.node(id))
 }
 
-/// Returns the node that a name leads to here; `None` if the name is free.
-pub(super) fn kept_entry(catalog: &dyn Catalog, at: &Location) -> Result<Option<Node>> {
-    known(catalog.lookup(at.0, &at.1))
+/// Returns the node that a name refers to locally, or `None` if the name is unused.
+pub(super) fn local_entry(catalog: &dyn Catalog, at: &Location) -> Result<Option<Node>> {
+    none_if_not_found(catalog.lookup(at.0, &at.1))
 }
 
-/// Returns a node with as many of its extended attributes as one step carries; the rewrite sends the
-/// others.
+/// Returns a node with as many of its extended attributes as fit in one step. The rewrite sends the rest.
 pub(super) fn with_xattrs(catalog: &dyn Catalog, node: Node) -> Result<NodeWithXattrs> {
     let mut xattrs = Vec::new();
     let mut bytes = 0;
     for name in catalog.xattrs(node.id)? {
         let value = catalog.xattr(node.id, &name)?;
         bytes += name.len() + value.len();
-        if bytes > CREATE_XATTRS_BYTES {
+        if bytes > MAX_CREATE_XATTRS_BYTES {
             break;
         }
         xattrs.push((name, value));
@@ -73,23 +78,23 @@ pub(super) fn with_xattrs(catalog: &dyn Catalog, node: Node) -> Result<NodeWithX
     Ok(NodeWithXattrs::new(node, xattrs))
 }
 
-/// Returns the names of a folder and of those above it, as far as they are known, or were known, here.
-pub(super) fn old_names(catalog: &dyn Catalog, folder: NodeId) -> Result<Vec<Name>> {
+/// Returns the path components of a folder, as far as its current or former ancestors are known locally.
+pub(super) fn last_known_path(catalog: &dyn Catalog, folder: NodeId) -> Result<Vec<Name>> {
     let mut names = Vec::new();
-    let mut at = folder;
+    let mut current = folder;
     // Two devices may have moved two folders into each other.
     let mut seen = HashSet::new();
-    while at != NodeId::ROOT && seen.insert(at) {
-        let Some(node) = kept_node(catalog, at)? else { break };
+    while current != NodeId::ROOT && seen.insert(current) {
+        let Some(node) = local_node(catalog, current)? else { break };
         let Some(name) = node.name else { break };
         names.push(name);
-        at = node.parent;
+        current = node.parent;
     }
     names.reverse();
     Ok(names)
 }
 
-fn known(found: Result<Node>) -> Result<Option<Node>> {
+fn none_if_not_found(found: Result<Node>) -> Result<Option<Node>> {
     match found {
         Ok(node) => Ok(Some(node)),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),

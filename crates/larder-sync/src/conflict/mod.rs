@@ -1,22 +1,23 @@
-//! Claimed → rewritten. Resolves conflicts: replaces a change that the server refuses because another client
-//! was first. Nothing that was written is lost.
+//! Conflict resolution: rewrites a change that the server rejected because another client got there first. No
+//! written data is lost. Outbox stage: claimed (taken for sending) → rewritten.
 //!
-//! - `resolve` replaces a refused entry, and `renamed` its renames; [`ConflictPolicy`] chooses between two
-//!   contents, and `records` keeps conflicts.
-//! - `place` finds a place for a node that cannot have its own, `local` a name, and `same` its
-//!   counterpart at the server. `server_state` is the state that the server returned with the refusal.
-//! - `recover` puts nodes without a place into a recovery folder.
-//! - `settle` resolves a conflict of which both sides were kept, as the user decides.
+//! - `resolve` rewrites a rejected entry, and `rename` handles its renames. [`ConflictPolicy`] chooses
+//!   between two versions of a file, and `records` records conflicts for the user.
+//! - `relocate` finds a new location for a node whose intended location is unavailable, `local` picks a name
+//!   for it, and `equivalent` finds an equivalent node on the server. `server_state` holds the state that the
+//!   server returned with the rejection.
+//! - `recover` moves nodes that have no valid location into a recovery folder.
+//! - `settle` applies the user's decision to a conflict in which both sides were kept.
 //!
 //! See `docs/design/sync.md`.
 
+mod equivalent;
 mod local;
-mod place;
 mod records;
 mod recover;
-mod renamed;
+mod relocate;
+mod rename;
 mod resolve;
-mod same;
 mod server_state;
 mod settle;
 

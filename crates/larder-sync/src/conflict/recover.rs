@@ -1,5 +1,6 @@
-//! Claimed → rewritten. The last resort for changes that the server does not accept in any other place: a
-//! recovery folder at the top, named after the device and the day, in which nodes keep their old paths.
+//! The last resort for changes that the server will not accept anywhere else. They go into a top-level
+//! recovery folder, named after the device and the date, where nodes keep their old paths. Outbox stage:
+//! claimed → rewritten.
 
 use super::local;
 use super::resolve::ResolveOptions;
@@ -7,7 +8,8 @@ use super::server_state::ServerState;
 use crate::mirror::Mirror;
 use crate::outbox::{Redirect, Rewrite};
 use larder_core::{
-    Head, Name, Node, NodeContent, NodeId, NodeKind, NodeWithXattrs, QueuedEntry, Result, Timestamp, name,
+    ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, NodeWithXattrs, QueuedEntry, Result, Timestamp,
+    name,
 };
 use larder_drive::acl::{self, Acl};
 use larder_drive::conflict::{Conflict, ConflictSubject};
@@ -15,33 +17,35 @@ use larder_store::catalog::{Location, OutboxStep};
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
-/// The most folders of an old path that are created again: those nearest to the recovered node.
-const FOLDERS_MAX: usize = 64;
+/// Maximum number of ancestor folders to recreate under the recovery folder. If the old path is deeper, the
+/// folders nearest to the recovered node are kept.
+const MAX_PATH_DEPTH: usize = 64;
 
-/// The replacement of an entry that creates its nodes in the recovery folder.
-struct Recovered {
-    /// The name of that folder.
-    top: Name,
+/// A rewritten entry that creates its nodes in the recovery folder.
+struct Recovery {
+    /// The name of the recovery folder.
+    recovery_folder: Name,
     steps: Vec<OutboxStep>,
-    /// Names that it uses.
-    named: HashMap<Location, NodeId>,
+    /// The names that the rewritten entry uses.
+    used_names: HashMap<Location, NodeId>,
     merged: Vec<(NodeId, Box<NodeWithXattrs>)>,
     redirected: Vec<Redirect>,
-    noted: Vec<Conflict>,
+    conflicts: Vec<Conflict>,
 }
 
 impl Mirror {
-    /// Replaces an entry so that it creates its nodes below the folder `how.recovered`, and makes later
-    /// entries follow. Returns `None` if that was done before.
+    /// Rewrites an entry to create its nodes under the folder `options.recovery_folder`, and redirects later
+    /// entries there. Returns `None` if the entry was already recovered.
     pub(super) fn recover(
         &self,
         entry: &QueuedEntry,
         remote: &ServerState,
-        how: &ResolveOptions<'_>,
+        options: &ResolveOptions<'_>,
     ) -> Result<Option<Rewrite>> {
-        let mut recovered = Recovered::new(Name::new(how.recovered)?);
-        // A new node whose id the server uses for another node gets a new id, regardless of its place.
-        let is_id_taken = |node: &Node| remote.is_alive(node.id) && !remote.is_same(node);
+        let mut recovery = Recovery::new(Name::new(options.recovery_folder)?);
+        // If the server uses a new node's id for a different node, the new node needs a fresh id wherever it
+        // is located.
+        let is_id_taken = |node: &Node| remote.exists(node.id) && !remote.is_same_node(node);
         let has_taken_ids = entry
             .steps
             .iter()
@@ -49,45 +53,56 @@ impl Mirror {
         for step in &entry.steps {
             match step {
                 OutboxStep::Create { at, node }
-                    if !is_id_taken(&node.node) && self.is_below(at, &recovered.top, &entry.steps)? =>
+                    if !is_id_taken(&node.node)
+                        && self.is_below(at, &recovery.recovery_folder, &entry.steps)? =>
                 {
                     if !has_taken_ids {
                         return Ok(None);
                     }
-                    let at = recovered.location_now(at);
-                    recovered.named.insert(at.clone(), node.node.id);
-                    recovered.steps.push(OutboxStep::Create { at, node: node.clone() });
+                    let at = recovery.remap_location(at);
+                    recovery.used_names.insert(at.clone(), node.node.id);
+                    recovery.steps.push(OutboxStep::Create { at, node: node.clone() });
                 }
                 OutboxStep::Create { at, node }
-                    if node.node.is_folder() && self.is_below(at, &recovered.top, &entry.steps)? =>
+                    if node.node.is_folder()
+                        && self.is_below(at, &recovery.recovery_folder, &entry.steps)? =>
                 {
-                    let id = self.renumber_folder(&node.node, at, how, &mut recovered)?;
-                    recovered.note(id, path(&local::old_names(self.local(), at.0)?, &at.1), how);
+                    let id = self.renumber_folder(&node.node, at, options, &mut recovery)?;
+                    recovery.record_conflict(
+                        id,
+                        path(&local::last_known_path(self.local(), at.0)?, &at.1),
+                        options,
+                    );
                 }
                 OutboxStep::Create { at, node } if node.node.is_folder() => {
-                    let ours = self.recover_folder((**node).clone(), at, remote, &mut recovered)?;
-                    recovered.note(ours, path(&local::old_names(self.local(), at.0)?, &at.1), how);
+                    let ours = self.recover_folder((**node).clone(), at, remote, &mut recovery)?;
+                    recovery.record_conflict(
+                        ours,
+                        path(&local::last_known_path(self.local(), at.0)?, &at.1),
+                        options,
+                    );
                 }
                 OutboxStep::Create { at, node } => {
                     let mut node = (**node).clone();
-                    let mut written = entry.steps.iter().filter_map(|step| content_of(step, node.node.id));
-                    if let Some((head, mtime)) = written.next_back() {
-                        (node.node.content, node.node.mtime) = (NodeContent::File(head), mtime);
+                    let mut written =
+                        entry.steps.iter().filter_map(|step| written_content(step, node.node.id));
+                    if let Some((root, mtime)) = written.next_back() {
+                        (node.node.content, node.node.mtime) = (NodeContent::File(root), mtime);
                     }
-                    self.recover_file(node, at, how, &mut recovered)?;
+                    self.recover_file(node, at, options, &mut recovery)?;
                 }
-                OutboxStep::Content { node, head, mtime, .. } if !recovered.has(*node) => {
-                    let (mut original, at) = self.file_of(*node)?;
-                    (original.node.content, original.node.mtime) = (NodeContent::File(head.clone()), *mtime);
-                    self.recover_file(original, &at, how, &mut recovered)?;
+                OutboxStep::Content { node, head: root, mtime, .. } if !recovery.is_redirected(*node) => {
+                    let (mut original, at) = self.file_with_location(*node)?;
+                    (original.node.content, original.node.mtime) = (NodeContent::File(root.clone()), *mtime);
+                    self.recover_file(original, &at, options, &mut recovery)?;
                 }
-                OutboxStep::Undelete { node, to } if !remote.is_alive(*node) => {
-                    if let Some(folder) = local::kept_node(self.local(), *node)?.filter(Node::is_folder) {
+                OutboxStep::Undelete { node, to } if !remote.exists(*node) => {
+                    if let Some(folder) = local::local_node(self.local(), *node)?.filter(Node::is_folder) {
                         self.recover_folder(
                             local::with_xattrs(self.local(), folder)?,
                             to,
                             remote,
-                            &mut recovered,
+                            &mut recovery,
                         )?;
                     }
                 }
@@ -95,51 +110,53 @@ impl Mirror {
                 _ => {}
             }
         }
-        let Recovered { steps, merged, redirected, noted, .. } = recovered;
-        self.recovered.fetch_add(noted.len() as u64, Ordering::Relaxed);
+        let Recovery { steps, merged, redirected, conflicts, .. } = recovery;
+        self.recovered_total.fetch_add(conflicts.len() as u64, Ordering::Relaxed);
         let mut records = Vec::new();
-        for conflict in &noted {
-            records.extend(self.note(conflict)?);
+        for conflict in &conflicts {
+            records.extend(self.record_conflict_ops(conflict)?);
         }
         Ok(Some(Rewrite { number: entry.number, steps, moved: None, redirected, merged, records }))
     }
 
-    /// Returns the replacement for [`Mirror::rewrite`] that ends an entry of which this device has lost
-    /// content. `entry` has the rest of the content, which goes into the recovery folder. The file itself
-    /// gets the server's content.
-    pub fn recover_rest(&self, entry: &QueuedEntry, how: &ResolveOptions<'_>) -> Result<Rewrite> {
-        let recovered = self.recover(entry, &ServerState::default(), how)?;
-        // Otherwise the recovery folder has it already.
-        Ok(recovered.unwrap_or_else(|| Rewrite::new(entry, entry.steps.clone())))
+    /// Builds the rewrite, to be passed to [`Mirror::rewrite`], for an entry whose content this device has
+    /// partly lost. `entry` holds the surviving content, which goes to the recovery folder. The file itself
+    /// reverts to the server's content.
+    pub fn recover_salvaged(&self, entry: &QueuedEntry, options: &ResolveOptions<'_>) -> Result<Rewrite> {
+        let rewrite = self.recover(entry, &ServerState::default(), options)?;
+        // `None` means that the entry already writes to the recovery folder.
+        Ok(rewrite.unwrap_or_else(|| Rewrite::new(entry, entry.steps.clone())))
     }
 
-    /// Returns how many files and folders went into the recovery folder since the mirror was opened.
-    pub fn recovered(&self) -> u64 {
-        self.recovered.load(Ordering::Relaxed)
+    /// Returns the number of files and folders moved to the recovery folder since the mirror was opened.
+    pub fn recovered_count(&self) -> u64 {
+        self.recovered_total.load(Ordering::Relaxed)
     }
 
     /// Returns the local path of the node that an entry writes, or else of the node in its first step.
-    pub fn about(&self, entry: &QueuedEntry) -> Result<Option<String>> {
+    pub fn entry_path(&self, entry: &QueuedEntry) -> Result<Option<String>> {
         let is_written =
             |step: &&OutboxStep| matches!(step, OutboxStep::Create { .. } | OutboxStep::Content { .. });
         let step = entry.steps.iter().rfind(is_written).or(entry.steps.first());
-        let spot = match step {
+        let location = match step {
             Some(
                 OutboxStep::Content { node, .. }
                 | OutboxStep::Attrs { node, .. }
                 | OutboxStep::Xattr { node, .. },
-            ) => local::kept_node(self.local(), *node)?
+            ) => local::local_node(self.local(), *node)?
                 .map(|node| local::location_of(self.local(), &node))
                 .transpose()?,
-            Some(step) => step.touches().names.into_iter().next(),
+            Some(step) => step.touched().names.into_iter().next(),
             None => None,
         };
-        spot.map(|(folder, name)| Ok(path(&local::old_names(self.local(), folder)?, &name))).transpose()
+        location
+            .map(|(folder, name)| Ok(path(&local::last_known_path(self.local(), folder)?, &name)))
+            .transpose()
     }
 
-    /// Returns a file that was written here, and its present or last name.
-    fn file_of(&self, id: NodeId) -> Result<(NodeWithXattrs, Location)> {
-        match local::kept_node(self.local(), id)? {
+    /// Returns a locally written file, along with its current or last name.
+    fn file_with_location(&self, id: NodeId) -> Result<(NodeWithXattrs, Location)> {
+        match local::local_node(self.local(), id)? {
             Some(node) => {
                 let at = local::location_of(self.local(), &node)?;
                 Ok((local::with_xattrs(self.local(), node)?, at))
@@ -156,125 +173,129 @@ impl Mirror {
         &self,
         original: NodeWithXattrs,
         at: &Location,
-        how: &ResolveOptions<'_>,
-        recovered: &mut Recovered,
+        options: &ResolveOptions<'_>,
+        recovery: &mut Recovery,
     ) -> Result<()> {
-        let old = local::old_names(self.local(), at.0)?;
-        let parent = self.folder_for(&old, recovered)?;
+        let old_folder_path = local::last_known_path(self.local(), at.0)?;
+        let parent = self.ensure_folder(&old_folder_path, recovery)?;
         let mut to = (parent, at.1.clone());
-        if recovered.named.contains_key(&to) || local::kept_entry(self.local(), &to)?.is_some() {
-            to = local::beside(self.local(), &to, how.label)?;
+        if recovery.used_names.contains_key(&to) || local::local_entry(self.local(), &to)?.is_some() {
+            to = local::unused_sibling_name(self.local(), &to, options.label)?;
         }
-        let was = original.node.id;
-        let id = self.id_for_new()?;
+        let old_id = original.node.id;
+        let id = self.allocate_id()?;
         if original.node.is_file() {
-            recovered.redirected.push(Redirect { from: was, to: id, there: None });
+            recovery.redirected.push(Redirect { from: old_id, to: id, server_content: None });
         }
-        recovered.note(id, path(&old, &at.1), how);
-        recovered.create(original, to, id);
+        recovery.record_conflict(id, path(&old_folder_path, &at.1), options);
+        recovery.create(original, to, id);
         Ok(())
     }
 
-    /// Creates a folder again beside the old one with a new id, because the server uses the old id for
-    /// another node. Its contents move to the new folder, here and in later entries.
+    /// Recreates a folder next to the old one under a new id, because the server uses the old id for a
+    /// different node. The folder's contents move to the new folder, both locally and in later entries.
     fn renumber_folder(
         &self,
-        made: &Node,
+        created: &Node,
         at: &Location,
-        how: &ResolveOptions<'_>,
-        recovered: &mut Recovered,
+        options: &ResolveOptions<'_>,
+        recovery: &mut Recovery,
     ) -> Result<NodeId> {
-        let mut to = recovered.location_now(at);
-        if local::kept_entry(self.local(), &to)?.is_some() {
-            to = local::beside(self.local(), &to, how.label)?;
+        let mut to = recovery.remap_location(at);
+        if local::local_entry(self.local(), &to)?.is_some() {
+            to = local::unused_sibling_name(self.local(), &to, options.label)?;
         }
-        let id = self.id_for_new()?;
-        // Use its present attributes, because later changes of them refer to the old id and are dropped.
-        let node =
-            local::kept_node(self.local(), made.id)?.filter(Node::is_folder).unwrap_or_else(|| made.clone());
-        let node = recovered.create(local::with_xattrs(self.local(), node)?, to, id);
-        recovered.merged.push((made.id, node));
-        recovered.named.insert(at.clone(), id);
+        let id = self.allocate_id()?;
+        // Use the folder's current attributes, because later attribute changes refer to the old id and are
+        // dropped.
+        let node = local::local_node(self.local(), created.id)?
+            .filter(Node::is_folder)
+            .unwrap_or_else(|| created.clone());
+        let node = recovery.create(local::with_xattrs(self.local(), node)?, to, id);
+        recovery.merged.push((created.id, node));
+        recovery.used_names.insert(at.clone(), id);
         Ok(id)
     }
 
-    /// Creates a folder that the server does not have again, below the recovery folder. Its contents move
-    /// there, here and in later entries.
+    /// Recreates, under the recovery folder, a folder that the server does not have. Its contents move there,
+    /// both locally and in later entries.
     fn recover_folder(
         &self,
         original: NodeWithXattrs,
         at: &Location,
         remote: &ServerState,
-        recovered: &mut Recovered,
+        recovery: &mut Recovery,
     ) -> Result<NodeId> {
-        let was = original.node.id;
-        // Do not empty a folder that the server has, unless that is another node with the same id.
-        let is_gone = !remote.is_alive(was) || !remote.is_same(&original.node);
-        let mut names = local::old_names(self.local(), at.0)?;
+        let old_id = original.node.id;
+        // If the server has this folder, its contents must stay in it. A different node that merely has the
+        // same id does not count.
+        let is_gone = !remote.exists(old_id) || !remote.is_same_node(&original.node);
+        let mut names = local::last_known_path(self.local(), at.0)?;
         names.push(at.1.clone());
-        let id = self.folder_for(&names, recovered)?;
-        let made = recovered.steps.iter_mut().find_map(|step| match step {
+        let id = self.ensure_folder(&names, recovery)?;
+        let created = recovery.steps.iter_mut().find_map(|step| match step {
             OutboxStep::Create { node, .. } if node.node.id == id => Some(node),
             _ => None,
         });
-        let made = match made {
-            Some(made) => {
+        let created = match created {
+            Some(created) => {
                 let Node { mode, uid, gid, mtime, .. } = original.node;
-                made.node = Node { mode, uid, gid, mtime, ..made.node.clone() };
-                Some((**made).clone())
+                created.node = Node { mode, uid, gid, mtime, ..created.node.clone() };
+                Some((**created).clone())
             }
-            None => local::kept_node(self.local(), id)?
+            None => local::local_node(self.local(), id)?
                 .map(|node| local::with_xattrs(self.local(), node))
                 .transpose()?,
         };
-        if let Some(made) = made.filter(|_| is_gone && was != id) {
-            recovered.merged.push((was, Box::new(made)));
+        if let Some(created) = created.filter(|_| is_gone && old_id != id) {
+            recovery.merged.push((old_id, Box::new(created)));
         }
         Ok(id)
     }
 
     /// Returns the folder with this path below the recovery folder, and creates missing folders on the way.
-    fn folder_for(&self, names: &[Name], recovered: &mut Recovered) -> Result<NodeId> {
-        let top = recovered.top.clone();
-        let names = names.strip_prefix(std::slice::from_ref(&top)).unwrap_or(names);
-        let names = &names[names.len().saturating_sub(FOLDERS_MAX)..];
-        let mut at = NodeId::ROOT;
-        for name in std::iter::once(&top).chain(names) {
-            let mut spot = (at, name.clone());
-            if let Some(id) = recovered.named.get(&spot) {
-                at = *id;
+    fn ensure_folder(&self, names: &[Name], recovery: &mut Recovery) -> Result<NodeId> {
+        let recovery_folder = recovery.recovery_folder.clone();
+        let names = names.strip_prefix(std::slice::from_ref(&recovery_folder)).unwrap_or(names);
+        let names = &names[names.len().saturating_sub(MAX_PATH_DEPTH)..];
+        let mut parent = NodeId::ROOT;
+        for name in std::iter::once(&recovery_folder).chain(names) {
+            let mut location = (parent, name.clone());
+            if let Some(id) = recovery.used_names.get(&location) {
+                parent = *id;
                 continue;
             }
-            match local::kept_entry(self.local(), &spot)? {
+            match local::local_entry(self.local(), &location)? {
                 Some(node) if node.is_folder() => {
-                    at = node.id;
+                    parent = node.id;
                     continue;
                 }
-                Some(_) => spot = local::beside(self.local(), &spot, "folder")?,
+                Some(_) => location = local::unused_sibling_name(self.local(), &location, "folder")?,
                 None => {}
             }
-            let id = self.id_for_new()?;
-            recovered.create(NodeWithXattrs::new(folder(id), Vec::new()), spot, id);
-            at = id;
+            let id = self.allocate_id()?;
+            recovery.create(NodeWithXattrs::new(folder(id), Vec::new()), location, id);
+            parent = id;
         }
-        Ok(at)
+        Ok(parent)
     }
 
-    /// Returns true if a name lies below `top`, given the local tree and the nodes that `steps` create.
-    fn is_below(&self, at: &Location, top: &Name, steps: &[OutboxStep]) -> Result<bool> {
-        let made = |id: NodeId| {
+    /// Returns true if a name lies below `recovery_folder`, given the local tree and the nodes that `steps`
+    /// create.
+    fn is_below(&self, at: &Location, recovery_folder: &Name, steps: &[OutboxStep]) -> Result<bool> {
+        let created_location = |id: NodeId| {
             steps.iter().find_map(|step| match step {
                 OutboxStep::Create { at, node } if node.node.id == id => Some(at.clone()),
                 _ => None,
             })
         };
         let mut at = at.clone();
-        for _ in 0..name::DEPTH_MAX {
+        for _ in 0..name::MAX_PATH_DEPTH {
             if at.0 == NodeId::ROOT {
-                return Ok(at.1 == *top);
+                return Ok(at.1 == *recovery_folder);
             }
-            at = match (made(at.0), local::kept_node(self.local(), at.0)?) {
-                (Some(spot), _) => spot,
+            at = match (created_location(at.0), local::local_node(self.local(), at.0)?) {
+                (Some(location), _) => location,
                 (None, Some(Node { parent, name: Some(name), .. })) => (parent, name),
                 _ => return Ok(false),
             };
@@ -283,51 +304,57 @@ impl Mirror {
     }
 }
 
-impl Recovered {
-    fn new(top: Name) -> Self {
+impl Recovery {
+    fn new(recovery_folder: Name) -> Self {
         Self {
-            top,
+            recovery_folder,
             steps: Vec::new(),
-            named: HashMap::new(),
+            used_names: HashMap::new(),
             merged: Vec::new(),
             redirected: Vec::new(),
-            noted: Vec::new(),
+            conflicts: Vec::new(),
         }
     }
 
-    fn has(&self, id: NodeId) -> bool {
+    fn is_redirected(&self, id: NodeId) -> bool {
         self.redirected.iter().any(|redirect| redirect.from == id)
     }
 
-    fn note(&mut self, ours: NodeId, old: String, how: &ResolveOptions<'_>) {
-        let at = how.at;
-        let old = Some(old);
-        self.noted.push(Conflict { theirs: NodeId::ROOT, ours, over: ConflictSubject::Name, at, old });
+    fn record_conflict(&mut self, ours: NodeId, old_path: String, options: &ResolveOptions<'_>) {
+        let at = options.at;
+        let old_path = Some(old_path);
+        self.conflicts.push(Conflict {
+            theirs: NodeId::ROOT,
+            ours,
+            over: ConflictSubject::Name,
+            at,
+            old: old_path,
+        });
     }
 
-    /// Returns a name with the new id of its folder, if the folder got one.
-    fn location_now(&self, (folder, name): &Location) -> Location {
-        let merged = self.merged.iter().find(|(was, _)| was == folder);
-        (merged.map_or(*folder, |(_, now)| now.node.id), name.clone())
+    /// Returns the location with its parent replaced by the parent's new id, if it has one.
+    fn remap_location(&self, (folder, name): &Location) -> Location {
+        let merged = self.merged.iter().find(|(old_id, _)| old_id == folder);
+        (merged.map_or(*folder, |(_, new_folder)| new_folder.node.id), name.clone())
     }
 
     fn create(&mut self, original: NodeWithXattrs, at: Location, id: NodeId) -> Box<NodeWithXattrs> {
         let mut node =
             Node { id, nlink: 1, parent: at.0, name: Some(at.1.clone()), draft: false, ..original.node };
-        self.named.insert(at.clone(), id);
-        // Without extended attributes: the server may refuse one, and that must not delay the content.
+        self.used_names.insert(at.clone(), id);
+        // Omit extended attributes. The server may reject one, and that must not hold up the content.
         if let Some((_, acl)) = original.xattrs.iter().find(|(name, _)| name == acl::ACCESS) {
-            node.mode = Acl::decode(acl).map_or(node.mode & 0o700, |acl| acl.mode_of_copy(node.mode));
+            node.mode = Acl::decode(acl).map_or(node.mode & 0o700, |acl| acl.mode_for_copy(node.mode));
         }
-        let made = Box::new(NodeWithXattrs::new(node, Vec::new()));
-        self.steps.push(OutboxStep::Create { at, node: made.clone() });
-        made
+        let created = Box::new(NodeWithXattrs::new(node, Vec::new()));
+        self.steps.push(OutboxStep::Create { at, node: created.clone() });
+        created
     }
 }
 
-fn content_of(step: &OutboxStep, id: NodeId) -> Option<(Head, Timestamp)> {
+fn written_content(step: &OutboxStep, id: NodeId) -> Option<(ManifestRoot, Timestamp)> {
     match step {
-        OutboxStep::Content { node, head, mtime, .. } if *node == id => Some((head.clone(), *mtime)),
+        OutboxStep::Content { node, head: root, mtime, .. } if *node == id => Some((root.clone(), *mtime)),
         _ => None,
     }
 }
@@ -336,9 +363,9 @@ fn path(folders: &[Name], name: &Name) -> String {
     folders.iter().chain([name]).map(|name| format!("/{name}")).collect()
 }
 
-/// Returns a placeholder for a node of which only the id is known.
+/// Returns a placeholder for a node when only its id is known.
 fn placeholder(id: NodeId) -> Node {
-    let at = Timestamp(0);
+    let epoch = Timestamp(0);
     Node {
         id,
         kind: NodeKind::File,
@@ -347,14 +374,14 @@ fn placeholder(id: NodeId) -> Node {
         gid: 0,
         nlink: 1,
         version: 0,
-        atime: at,
-        mtime: at,
-        ctime: at,
-        btime: at,
+        atime: epoch,
+        mtime: epoch,
+        ctime: epoch,
+        btime: epoch,
         parent: NodeId::ROOT,
         name: Name::new(id.to_string()).ok(),
         draft: false,
-        content: NodeContent::File(Head::default()),
+        content: NodeContent::File(ManifestRoot::default()),
     }
 }
 

@@ -1,14 +1,14 @@
-//! Claimed → rewritten. Resolves a refused rename: another client uses the new name, or has changed the file
-//! that was to be replaced.
+//! Resolves a rename that was rejected because another client took the new name or changed the file being
+//! replaced. Outbox stage: claimed → rewritten.
 //!
-//! Many programs create a file under a temporary name and rename it. The outbox sends that as one creation,
-//! but not if the server may have the temporary name already, or if the file replaces another one. So equal
-//! files are recognised here, too.
+//! Many applications create a file under a temporary name and then rename it. The outbox normally collapses
+//! this into a single create, but not if the server may already have the temporary name, or if the file
+//! replaces another file. Identical files therefore have to be detected here too.
 
+use super::equivalent;
 use super::resolve::Replacement;
-use super::same;
 use super::server_state::ServerState;
-use larder_core::{Head, Node, NodeId, Result};
+use larder_core::{ManifestRoot, Node, NodeId, Result};
 use larder_store::catalog::{OutboxStep, Removal};
 
 impl Replacement<'_> {
@@ -16,30 +16,35 @@ impl Replacement<'_> {
     pub(super) fn resolve_rename(&mut self, step: &OutboxStep, remote: &mut ServerState) -> Result<()> {
         let OutboxStep::Rename { node, from, to, over } = step else { return Ok(()) };
         let node = *node;
-        let there = remote.named(to);
-        if remote.named(from) != Some(node) || there == Some(node) || !remote.is_alive(node) {
+        let occupant = remote.lookup(to);
+        if remote.lookup(from) != Some(node) || occupant == Some(node) || !remote.exists(node) {
             return Ok(());
         }
-        let renamed = |to| OutboxStep::Rename { node, from: from.clone(), to, over: None };
-        let is_expected = |(id, was): &(NodeId, Option<Head>)| {
-            there == Some(*id) && was.as_ref().is_none_or(|was| remote.holds(*id, was))
+        let rename_to = |to| OutboxStep::Rename { node, from: from.clone(), to, over: None };
+        let is_expected = |(id, expected_content): &(NodeId, Option<ManifestRoot>)| {
+            occupant == Some(*id)
+                && expected_content
+                    .as_ref()
+                    .is_none_or(|expected_content| remote.has_content(*id, expected_content))
         };
-        let is_there = remote.is_alive(to.0);
+        let parent_exists = remote.exists(to.0);
         match over {
-            None if there.is_none() && is_there => {
-                // The name is free, so the move itself is impossible, such as that of a folder below itself.
+            None if occupant.is_none() && parent_exists => {
+                // The name is free, so the move itself must be impossible, such as moving a folder into
+                // itself.
             }
             Some(over) if is_expected(over) && remote.nodes.get(&over.0).is_some_and(is_file) => {}
-            Some(_) if there.is_none() && is_there => self.steps.push(renamed(to.clone())),
-            // The server's file stays, as it does if a new file of that name is refused.
-            _ if same::is_same_renamed(self.store, step, remote)? => {
-                let was = remote.nodes.get(&node).and_then(Option::as_ref).and_then(Node::head).cloned();
+            Some(_) if occupant.is_none() && parent_exists => self.steps.push(rename_to(to.clone())),
+            // Keep the server's identical file, just as when a create of that name is rejected.
+            _ if equivalent::is_rename_onto_identical(self.store, step, remote)? => {
+                let expected_content =
+                    remote.nodes.get(&node).and_then(Option::as_ref).and_then(Node::manifest_root).cloned();
                 let at = from.clone();
-                self.steps.push(OutboxStep::Unlink { at, node, was, what: Removal::File });
+                self.steps.push(OutboxStep::Unlink { at, node, was: expected_content, what: Removal::File });
             }
             _ => {
-                let to = self.place(node, to.clone(), remote)?;
-                self.steps.extend(to.map(renamed));
+                let to = self.find_location(node, to.clone(), remote)?;
+                self.steps.extend(to.map(rename_to));
             }
         }
         Ok(())

@@ -1,108 +1,114 @@
-//! Claimed → rewritten. Resolves conflicts: finds the replacement of an entry that the server refuses because
-//! another client was first.
+//! Rewrites an entry that the server rejected because another client got there first. Outbox stage: claimed →
+//! rewritten.
 //!
-//! Nothing that was written is lost. Content that both sides changed is kept beside the server's under
-//! another name, or in the history, as the [`ConflictPolicy`] says. If both sides used the same name, the
-//! local node gets another one. A node that was deleted at the server is restored with its folders if it got
-//! new content or a further name here. A node that was only deleted, moved or given attributes here keeps the
-//! server's state. All other changes go into a recovery folder at the top ([`Mirror::recover`]), so that no
-//! entry is refused forever.
+//! No written data is lost:
+//!
+//! - If both sides changed a file, the losing content is kept as a conflict copy or in the history, depending
+//!   on the [`ConflictPolicy`].
+//! - If both sides used the same name, the local node is renamed.
+//! - A node deleted on the server is restored, along with its folders, if it got new content or another hard
+//!   link locally.
+//! - If the local change was only a deletion, a move or an attribute change, the server's state wins.
+//! - Everything else goes to a top-level recovery folder ([`Mirror::recover`]), so that no entry is rejected
+//!   forever.
 
 use super::server_state::ServerState;
-use super::{local, same};
+use super::{equivalent, local};
 use crate::mirror::Mirror;
 use crate::outbox::{MirrorStore, Redirect, Rewrite};
 use larder_core::{
-    Error, ErrorKind, Head, Node, NodeContent, NodeId, NodeWithXattrs, QueuedEntry, Result, Timestamp,
+    Error, ErrorKind, ManifestRoot, Node, NodeContent, NodeId, NodeWithXattrs, QueuedEntry, Result, Timestamp,
 };
+use larder_device_proto::{MAX_PUSH_ENTRIES, RemoteChange};
 use larder_drive::conflict::{Conflict, ConflictSubject};
 use larder_policy::conflict::{ConflictPolicy, Side};
 use larder_policy::push::DeferredEntries;
-use larder_protocol::{PUSHED_MAX, RemoteChange};
 use larder_store::catalog::{Location, OutboxStep};
 use std::collections::HashSet;
 
-/// Options for resolving a refused entry.
+/// Options for resolving a rejected entry.
 #[derive(Clone, Copy, Debug)]
 pub struct ResolveOptions<'a> {
     /// The label in the names of conflict copies.
     pub label: &'a str,
-    /// The name of the recovery folder at the top, such as "Recovered from laptop, 2026-11-21".
-    pub recovered: &'a str,
+    /// The name of the top-level recovery folder, such as "Recovered from laptop, 2026-11-21".
+    pub recovery_folder: &'a str,
     /// The policy that chooses a file's content if both sides changed it.
     pub policy: ConflictPolicy,
-    /// The treatment of an entry for which no replacement is known.
+    /// What to do with an entry for which no rewrite is found.
     pub stage: RetryStage,
-    /// The time of the conflict records.
+    /// The timestamp for conflict records.
     pub at: Timestamp,
 }
 
-/// The stage in the retries of a refused entry.
+/// How far the retries of a rejected entry have escalated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RetryStage {
     /// Keep retrying: the server may accept it later.
-    Some,
+    Retry,
     /// Stop retrying: drop the steps that write no content, and put the others into the recovery folder.
-    None,
-    /// The entry was refused repeatedly, even after replacements: put it into the recovery folder as well.
-    Over,
+    GiveUp,
+    /// The entry keeps being rejected even after rewrites. Move it to the recovery folder, whether or not
+    /// another rewrite is possible.
+    Recover,
 }
 
-/// The replacement of a refused entry.
+/// The rewrite being built for a rejected entry.
 pub(super) struct Replacement<'a> {
     pub(super) store: &'a MirrorStore,
     /// The number of the entry.
-    refused: u64,
-    pub(super) how: &'a ResolveOptions<'a>,
+    entry_number: u64,
+    pub(super) options: &'a ResolveOptions<'a>,
     pub(super) steps: Vec<OutboxStep>,
     pub(super) moved: Option<(NodeId, Location, Location)>,
     redirected: Option<Redirect>,
     merged: Option<(NodeId, Box<NodeWithXattrs>)>,
     /// The server's node, the local one, and the subject of the conflict.
     pub(super) conflict: Option<(NodeId, NodeId, ConflictSubject)>,
-    /// No place for it is known at the server.
-    is_lost: bool,
+    /// Set if no valid location was found on the server.
+    needs_recovery: bool,
 }
 
 /// Content that was written on this device.
-struct Written {
+struct LocalContent {
     node: NodeId,
-    was: Option<Head>,
-    head: Head,
+    expected_content: Option<ManifestRoot>,
+    root: ManifestRoot,
     mtime: Timestamp,
 }
 
-impl From<Written> for OutboxStep {
-    fn from(Written { node, was, head, mtime }: Written) -> OutboxStep {
-        OutboxStep::Content { node, was, head, mtime }
+impl From<LocalContent> for OutboxStep {
+    fn from(LocalContent { node, expected_content, root, mtime }: LocalContent) -> OutboxStep {
+        OutboxStep::Content { node, was: expected_content, head: root, mtime }
     }
 }
 
 impl Mirror {
-    /// Returns the replacement of a refused entry, for [`Mirror::rewrite`]; `None` if the unchanged entry
-    /// may succeed later.
+    /// Returns the rewrite of a rejected entry, to be passed to [`Mirror::rewrite`]. Returns `None` if the
+    /// entry may succeed later as it is.
     pub fn resolve(
         &self,
         entry: &QueuedEntry,
-        why: &Error,
-        news: &[RemoteChange],
-        how: &ResolveOptions<'_>,
+        error: &Error,
+        changes: &[RemoteChange],
+        options: &ResolveOptions<'_>,
     ) -> Result<Option<Rewrite>> {
         if self.is_blocked(entry)? {
             return Ok(None);
         }
         let mut steps = entry.steps.clone();
-        self.create_or_undelete(&mut steps, why.kind(), &ServerState::from_news(news))?;
-        let replacement = self.resolve_steps(entry.number, steps, ServerState::from_news(news), how)?;
-        if how.stage == RetryStage::Over
-            && let Some(recovered) = self.recover(entry, &ServerState::from_news(news), how)?
+        self.create_or_undelete(&mut steps, error.kind(), &ServerState::from_changes(changes))?;
+        let replacement =
+            self.resolve_steps(entry.number, steps, ServerState::from_changes(changes), options)?;
+        if options.stage == RetryStage::Recover
+            && let Some(recovered) = self.recover(entry, &ServerState::from_changes(changes), options)?
         {
             return Ok(Some(recovered));
         }
-        let Replacement { mut steps, moved, redirected, merged, conflict, is_lost, .. } = replacement;
-        let is_same =
+        let Replacement { mut steps, moved, redirected, merged, conflict, needs_recovery, .. } = replacement;
+        let is_unchanged =
             |steps: &Vec<OutboxStep>| *steps == entry.steps && moved.is_none() && redirected.is_none();
-        if how.stage != RetryStage::Some && is_same(&steps) {
+        if options.stage != RetryStage::Retry && is_unchanged(&steps) {
             steps.retain(|step| {
                 matches!(
                     step,
@@ -110,39 +116,40 @@ impl Mirror {
                 )
             });
         }
-        if is_lost || (how.stage != RetryStage::Some && is_same(&steps)) {
-            return self.recover(entry, &ServerState::from_news(news), how);
+        if needs_recovery || (options.stage != RetryStage::Retry && is_unchanged(&steps)) {
+            return self.recover(entry, &ServerState::from_changes(changes), options);
         }
-        if is_same(&steps) {
+        if is_unchanged(&steps) {
             return Ok(None);
         }
         let redirected = redirected.into_iter().collect();
         let merged = merged.into_iter().collect();
         let records = match conflict {
             Some((theirs, ours, over)) => {
-                self.note(&Conflict { theirs, ours, over, at: how.at, old: None })?
+                self.record_conflict_ops(&Conflict { theirs, ours, over, at: options.at, old: None })?
             }
             None => Vec::new(),
         };
         Ok(Some(Rewrite { number: entry.number, steps, moved, redirected, merged, records }))
     }
 
-    /// Returns the replacement of an entry if neither side has one of its chunks: it no longer restores the
-    /// server's content that was to win over the local one. Returns `None` if the entry does not restore any.
+    /// Rewrites an entry that refers to a chunk that neither side has, by dropping the steps that restore the
+    /// server's winning content. Returns `None` if the entry has no such steps.
     pub fn without_server_content(&self, entry: &QueuedEntry) -> Option<Rewrite> {
-        let was_there = |id: NodeId, content: &Head| {
+        let was_on_server = |id: NodeId, content: &ManifestRoot| {
             entry.steps.iter().any(|step| match step {
                 OutboxStep::Content { node, was: Some(was), .. } => *node == id && was == content,
                 _ => false,
             })
         };
-        let is_theirs = |step: &OutboxStep| match step {
-            OutboxStep::Content { node, was: None, head, .. } => was_there(*node, head),
+        let restores_server_content = |step: &OutboxStep| match step {
+            OutboxStep::Content { node, was: None, head: root, .. } => was_on_server(*node, root),
             _ => false,
         };
-        let steps: Vec<OutboxStep> = entry.steps.iter().filter(|step| !is_theirs(step)).cloned().collect();
-        let is_less = steps.len() < entry.steps.len();
-        is_less.then(|| Rewrite::new(entry, steps))
+        let steps: Vec<OutboxStep> =
+            entry.steps.iter().filter(|step| !restores_server_content(step)).cloned().collect();
+        let has_dropped_steps = steps.len() < entry.steps.len();
+        has_dropped_steps.then(|| Rewrite::new(entry, steps))
     }
 
     /// Returns true if the entry depends on an earlier change of this device that the server has not
@@ -154,7 +161,7 @@ impl Mirror {
         let mut limit = 1;
         loop {
             let page = self.store.queued(number, limit)?;
-            limit = (2 * limit).min(PUSHED_MAX);
+            limit = (2 * limit).min(MAX_PUSH_ENTRIES);
             page.iter()
                 .filter(|earlier| earlier.number < entry.number)
                 .for_each(|earlier| waiting.add(earlier));
@@ -165,36 +172,38 @@ impl Mirror {
         }
     }
 
-    /// Rewrites the step that failed because the server has purged the node that it restores: it now creates
-    /// the node. This handles one node at a time, the deepest first, because that is purged first.
-    /// Conversely, a step that failed because it creates a node that the server still has now restores it.
+    /// Converts between undelete and create steps after a failure.
+    ///
+    /// An undelete that failed because the server has purged the node becomes a create. Nodes are converted
+    /// one at a time, deepest first, because the deepest are purged first. Conversely, a create that failed
+    /// because the server still has the deleted node becomes an undelete.
     fn create_or_undelete(
         &self,
         steps: &mut Vec<OutboxStep>,
-        why: ErrorKind,
+        error: ErrorKind,
         remote: &ServerState,
     ) -> Result<()> {
-        let is_gone = |step: &OutboxStep| match step {
-            OutboxStep::Undelete { node, .. } => why == ErrorKind::NotFound && !remote.is_alive(*node),
+        let needs_conversion = |step: &OutboxStep| match step {
+            OutboxStep::Undelete { node, .. } => error == ErrorKind::NotFound && !remote.exists(*node),
             OutboxStep::Create { node, .. } => {
                 let id = node.node.id;
-                let came_back = node.node.is_folder()
+                let was_restored = node.node.is_folder()
                     || steps.iter().any(|s| matches!(s, OutboxStep::Content { node, .. } if *node == id));
-                why == ErrorKind::Invalid && came_back && !remote.is_alive(id)
+                error == ErrorKind::Invalid && was_restored && !remote.exists(id)
             }
             _ => false,
         };
-        let Some(place) = steps.iter().rposition(is_gone) else { return Ok(()) };
-        match steps[place].clone() {
-            OutboxStep::Undelete { node, to } => match local::kept_node(self.local(), node)? {
+        let Some(index) = steps.iter().rposition(needs_conversion) else { return Ok(()) };
+        match steps[index].clone() {
+            OutboxStep::Undelete { node, to } => match local::local_node(self.local(), node)? {
                 Some(node) => {
-                    let node = Box::new(local::with_xattrs(self.local(), node.created_again())?);
-                    steps[place] = OutboxStep::Create { at: to, node };
+                    let node = Box::new(local::with_xattrs(self.local(), node.with_purge_marker())?);
+                    steps[index] = OutboxStep::Create { at: to, node };
                 }
-                None => drop(steps.remove(place)),
+                None => drop(steps.remove(index)),
             },
             OutboxStep::Create { at, node } => {
-                steps[place] = OutboxStep::Undelete { node: node.node.id, to: at }
+                steps[index] = OutboxStep::Undelete { node: node.node.id, to: at }
             }
             _ => {}
         }
@@ -203,25 +212,26 @@ impl Mirror {
 
     fn resolve_steps<'a>(
         &'a self,
-        refused: u64,
+        entry_number: u64,
         steps: Vec<OutboxStep>,
         mut remote: ServerState,
-        how: &'a ResolveOptions<'a>,
+        options: &'a ResolveOptions<'a>,
     ) -> Result<Replacement<'a>> {
         let mut replacement = Replacement {
             store: &self.store,
-            refused,
-            how,
+            entry_number,
+            options,
             steps: Vec::new(),
             moved: None,
             redirected: None,
             merged: None,
             conflict: None,
-            is_lost: false,
+            needs_recovery: false,
         };
         let mut written = HashSet::new();
         for mut step in steps {
-            // A second content of a file is the server's, from an earlier resolution, and may be outdated.
+            // A second content step for the same file was added by an earlier resolution, to restore the
+            // server's content. Skip it, because that content may be stale by now.
             if matches!(&step, OutboxStep::Content { node, .. } if !written.insert(*node)) {
                 continue;
             }
@@ -231,8 +241,9 @@ impl Mirror {
                 continue;
             }
             if let Some((from, to)) = &replacement.merged {
-                let inside = step.locations_mut().into_iter().filter(|spot| spot.0 == *from);
-                inside.for_each(|spot| spot.0 = to.node.id);
+                let locations_in_folder =
+                    step.locations_mut().into_iter().filter(|location| location.0 == *from);
+                locations_in_folder.for_each(|location| location.0 = to.node.id);
             }
             self.resolve_step(step, &mut remote, &mut replacement)?;
             match replacement.steps.last() {
@@ -242,9 +253,9 @@ impl Mirror {
                 }
                 Some(OutboxStep::Undelete { node, to }) => {
                     remote.names.insert(to.clone(), Some(*node));
-                    remote
-                        .nodes
-                        .extend(local::kept_node(self.local(), *node)?.map(|kept| (*node, Some(kept))));
+                    remote.nodes.extend(
+                        local::local_node(self.local(), *node)?.map(|local_node| (*node, Some(local_node))),
+                    );
                 }
                 _ => {}
             }
@@ -259,119 +270,139 @@ impl Mirror {
         replacement: &mut Replacement<'_>,
     ) -> Result<()> {
         match step {
-            OutboxStep::Create { at, node } if !remote.is_alive(node.node.id) => {
-                if let Some(folder) = same::same_folder(&self.store, &at, &node, remote)? {
+            OutboxStep::Create { at, node } if !remote.exists(node.node.id) => {
+                if let Some(folder) = equivalent::mergeable_folder(&self.store, &at, &node, remote)? {
                     replacement.merged = Some((node.node.id, Box::new(folder)));
                     return Ok(());
                 }
-                if same::is_same_file(&self.store, &at, &node, remote)? {
+                if equivalent::is_same_file(&self.store, &at, &node, remote)? {
                     return Ok(());
                 }
-                match replacement.place(node.node.id, at, remote)? {
+                match replacement.find_location(node.node.id, at, remote)? {
                     Some(at) => replacement.steps.push(OutboxStep::Create { at, node }),
-                    None => replacement.is_lost = true,
+                    None => replacement.needs_recovery = true,
                 }
             }
             // The server has another node with this id.
-            OutboxStep::Create { node, .. } if !remote.is_same(&node.node) => replacement.is_lost = true,
-            OutboxStep::Content { node, was, head, mtime } => {
-                self.resolve_content(Written { node, was, head, mtime }, remote, replacement)?;
+            OutboxStep::Create { node, .. } if !remote.is_same_node(&node.node) => {
+                replacement.needs_recovery = true
             }
-            OutboxStep::Attrs { node, .. } | OutboxStep::Xattr { node, .. } if remote.is_alive(node) => {
+            OutboxStep::Content { node, was: expected_content, head: root, mtime } => {
+                self.resolve_content(
+                    LocalContent { node, expected_content, root, mtime },
+                    remote,
+                    replacement,
+                )?;
+            }
+            OutboxStep::Attrs { node, .. } | OutboxStep::Xattr { node, .. } if remote.exists(node) => {
                 replacement.steps.push(step);
             }
-            OutboxStep::Link { node, at } if remote.is_alive(node) && remote.named(&at) != Some(node) => {
-                let at = replacement.place(node, at, remote)?;
+            OutboxStep::Link { node, at } if remote.exists(node) && remote.lookup(&at) != Some(node) => {
+                let at = replacement.find_location(node, at, remote)?;
                 replacement.steps.extend(at.map(|at| OutboxStep::Link { node, at }));
             }
-            // Another client removed the file without knowing this name, so the file stays under it.
-            OutboxStep::Link { node, at } if !remote.is_alive(node) => {
+            // Another client deleted the file without knowing about this link, so restore the file under this
+            // name.
+            OutboxStep::Link { node, at } if !remote.exists(node) => {
                 self.resolve_step(OutboxStep::Undelete { node, to: at }, remote, replacement)?;
             }
             OutboxStep::Rename { .. } => replacement.resolve_rename(&step, remote)?,
-            OutboxStep::Undelete { node, to } if !remote.is_alive(node) => {
-                let to = replacement.place(node, to, remote)?;
+            OutboxStep::Undelete { node, to } if !remote.exists(node) => {
+                let to = replacement.find_location(node, to, remote)?;
                 match to {
-                    Some(at) if same::is_created_later(&self.store, node, replacement.refused)? => {
-                        let made = local::kept_node(self.local(), node)?
-                            .map(|kept| local::with_xattrs(self.local(), kept))
+                    Some(at)
+                        if equivalent::is_created_later(&self.store, node, replacement.entry_number)? =>
+                    {
+                        let created = local::local_node(self.local(), node)?
+                            .map(|local_node| local::with_xattrs(self.local(), local_node))
                             .transpose()?;
-                        replacement
-                            .steps
-                            .extend(made.map(|made| OutboxStep::Create { at, node: Box::new(made) }));
+                        replacement.steps.extend(
+                            created.map(|created| OutboxStep::Create { at, node: Box::new(created) }),
+                        );
                     }
                     Some(to) => replacement.steps.push(OutboxStep::Undelete { node, to }),
-                    None => replacement.is_lost = true,
+                    None => replacement.needs_recovery = true,
                 }
             }
-            // Already done, or the server has something else by now, which stays.
+            // The step is already applied, or the server has since changed and its state wins.
             _ => {}
         }
         Ok(())
     }
 
-    /// Resolves a change of content: the file is restored, or already has this content, or one side wins and
-    /// the other becomes a version, or a conflict copy is created.
+    /// Resolves a content change. Depending on the server's state, this restores the file, does nothing
+    /// because the content is identical, picks a winner and keeps the loser as a version, or creates a
+    /// conflict copy.
     fn resolve_content(
         &self,
-        written: Written,
+        written: LocalContent,
         remote: &ServerState,
         replacement: &mut Replacement<'_>,
     ) -> Result<()> {
         let node = written.node;
-        let Some(there) = remote.nodes.get(&node).and_then(Option::as_ref) else {
-            let Some(kept) = local::kept_node(self.local(), node)? else {
-                replacement.is_lost = true;
+        let Some(server_node) = remote.nodes.get(&node).and_then(Option::as_ref) else {
+            let Some(local_node) = local::local_node(self.local(), node)? else {
+                replacement.needs_recovery = true;
                 return Ok(());
             };
-            let to = local::location_of(self.local(), &kept)?;
+            let to = local::location_of(self.local(), &local_node)?;
             if !replacement.steps.contains(&OutboxStep::Undelete { node, to: to.clone() }) {
                 replacement.steps.push(OutboxStep::Undelete { node, to });
             }
-            replacement.steps.push(Written { was: None, ..written }.into());
+            replacement.steps.push(LocalContent { expected_content: None, ..written }.into());
             return Ok(());
         };
-        if written.was.as_ref().is_none_or(|was| remote.holds(node, was)) {
+        if written.expected_content.as_ref().is_none_or(|was| remote.has_content(node, was)) {
             replacement.steps.push(written.into());
             return Ok(());
         }
-        if remote.holds(node, &written.head) {
+        if remote.has_content(node, &written.root) {
             return Ok(());
         }
-        match replacement.how.policy.choose(written.mtime, there.mtime) {
-            None => self.keep_beside(written, there, replacement)?,
+        match replacement.options.policy.choose(written.mtime, server_node.mtime) {
+            None => self.create_conflict_copy(written, server_node, replacement)?,
             Some(side) => {
-                // The content that does not win becomes a version.
-                let was = there.head().cloned();
-                replacement.steps.push(Written { was: was.clone(), ..written }.into());
-                if let Some(head) = was.filter(|_| side == Side::Remote) {
-                    replacement.steps.push(Written { node, was: None, head, mtime: there.mtime }.into());
+                // The losing content becomes a version in the history.
+                let was = server_node.manifest_root().cloned();
+                replacement.steps.push(LocalContent { expected_content: was.clone(), ..written }.into());
+                if let Some(root) = was.filter(|_| side == Side::Remote) {
+                    replacement.steps.push(
+                        LocalContent { node, expected_content: None, root, mtime: server_node.mtime }.into(),
+                    );
                 }
             }
         }
         Ok(())
     }
 
-    /// Creates a conflict copy beside the server's file, in the server's folder: the server may not have the
-    /// local folder yet.
-    fn keep_beside(&self, written: Written, there: &Node, replacement: &mut Replacement<'_>) -> Result<()> {
-        let Written { node, head, mtime, .. } = written;
-        let id = self.id_for_new()?;
-        let at =
-            local::beside(self.local(), &local::location_of(self.local(), there)?, replacement.how.label)?;
-        let kept = local::kept_node(self.local(), node)?.unwrap_or_else(|| there.clone());
-        let mut copy = local::with_xattrs(self.local(), kept)?;
+    /// Creates a conflict copy next to the server's file. The copy goes into the folder that contains the
+    /// file on the server, because the server may not have the file's local parent folder yet.
+    fn create_conflict_copy(
+        &self,
+        written: LocalContent,
+        server_node: &Node,
+        replacement: &mut Replacement<'_>,
+    ) -> Result<()> {
+        let LocalContent { node, root, mtime, .. } = written;
+        let id = self.allocate_id()?;
+        let at = local::unused_sibling_name(
+            self.local(),
+            &local::location_of(self.local(), server_node)?,
+            replacement.options.label,
+        )?;
+        let local_node = local::local_node(self.local(), node)?.unwrap_or_else(|| server_node.clone());
+        let mut copy = local::with_xattrs(self.local(), local_node)?;
         copy.node = Node {
             id,
             nlink: 1,
             parent: at.0,
             name: Some(at.1.clone()),
-            content: NodeContent::File(head),
+            content: NodeContent::File(root),
             mtime,
             ..copy.node
         };
-        let content = there.head().map(|head| (head.clone(), there.mtime));
-        replacement.redirected = Some(Redirect { from: node, to: id, there: content });
+        let content = server_node.manifest_root().map(|root| (root.clone(), server_node.mtime));
+        replacement.redirected = Some(Redirect { from: node, to: id, server_content: content });
         replacement.conflict = Some((node, id, ConflictSubject::Content));
         replacement.steps.push(OutboxStep::Create { at, node: Box::new(copy) });
         Ok(())

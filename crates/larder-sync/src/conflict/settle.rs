@@ -1,7 +1,7 @@
-//! Start → open, after a conflict: resolves a conflict as the user decides. `larder conflicts` calls this.
-//! The result is an ordinary local change, which the outbox sends to the server.
+//! Applies the user's decision to a conflict, on behalf of `larder conflicts`. The result is an ordinary
+//! local change, which the outbox sends to the server. Outbox stage: start → open.
 
-use super::records::recorded;
+use super::records::recorded_conflicts;
 use larder_core::{DrivePath, Error, ErrorKind, NodeContent, NodeId, Result};
 use larder_drive::conflict::Conflict;
 use larder_drive::{Actor, Drive};
@@ -9,7 +9,7 @@ use larder_store::catalog::{Expect, Unlink};
 use larder_store::{Durability, Op};
 use serde::{Deserialize, Serialize};
 
-/// The files that stay when a conflict is resolved.
+/// Which files to keep when resolving a conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Keep {
@@ -21,19 +21,20 @@ pub enum Keep {
     Both,
 }
 
-/// A conflict, with the present paths of both sides.
+/// A conflict, with the current paths of both sides.
 #[derive(Clone, Debug)]
 pub struct ConflictPaths {
     /// The conflict.
     pub conflict: Conflict,
     /// Path of the server's node.
     pub theirs: DrivePath,
-    /// Path of the node that was created here beside it.
+    /// Path of the local node that was created next to the server's node.
     pub ours: DrivePath,
 }
 
 impl ConflictPaths {
-    /// Returns `None` if one side has been deleted since.
+    /// Looks up the paths of both sides of `conflict`. Returns `None` if one side has been deleted since the
+    /// conflict was recorded.
     fn find(drive: &Drive, conflict: Conflict) -> Option<Self> {
         let path = |id: NodeId| drive.path_of(id).ok();
         let theirs = path(conflict.theirs)?;
@@ -42,66 +43,72 @@ impl ConflictPaths {
     }
 }
 
-/// Returns the conflicts of which a side is at or below `path`.
+/// Returns the conflicts that have a side at or below `path`.
 pub fn conflicts_below(drive: &Drive, path: &DrivePath) -> Result<Vec<ConflictPaths>> {
-    let is_below = |inner: &DrivePath| inner.names().starts_with(path.names());
-    let all =
-        recorded(drive.catalog())?.into_iter().filter_map(|conflict| ConflictPaths::find(drive, conflict));
-    Ok(all.filter(|paths| is_below(&paths.theirs) || is_below(&paths.ours)).collect())
+    let is_below = |side: &DrivePath| side.names().starts_with(path.names());
+    let conflicts = recorded_conflicts(drive.catalog())?
+        .into_iter()
+        .filter_map(|conflict| ConflictPaths::find(drive, conflict));
+    Ok(conflicts.filter(|paths| is_below(&paths.theirs) || is_below(&paths.ours)).collect())
 }
 
 /// Resolves the conflict that has `path` as one of its sides, on behalf of `actor`.
 ///
 /// # Errors
-/// `NotFound` if there is none; `Unsupported` if a side is not a file, unless both are kept; errors of
-/// the commit.
+/// `NotFound` if there is no such conflict. `Invalid` if `path` has several conflict copies. `Unsupported` if
+/// a side is not a file, unless both are kept. Errors from the commit are passed through.
 pub fn resolve_conflict(drive: &Drive, actor: &Actor, path: &DrivePath, keep: Keep) -> Result<ConflictPaths> {
     let node = drive.resolve(path)?.id;
-    let mut all = recorded(drive.catalog())?.into_iter();
+    let mut conflicts = recorded_conflicts(drive.catalog())?.into_iter();
     let is_theirs = |conflict: &Conflict| conflict.old.is_none() && conflict.theirs == node;
-    let mut own = all.by_ref().filter(|conflict| conflict.ours == node || is_theirs(conflict));
+    let mut matching = conflicts.by_ref().filter(|conflict| conflict.ours == node || is_theirs(conflict));
     let conflict =
-        own.next().ok_or_else(|| Error::not_found(format!("no conflict is recorded for {path}")))?;
-    if own.next().is_some() {
+        matching.next().ok_or_else(|| Error::not_found(format!("no conflict is recorded for {path}")))?;
+    if matching.next().is_some() {
         return Err(Error::invalid(format!("{path} has several conflict copies: name one of them")));
     }
-    let gone = || Error::not_found(format!("the other file in the conflict of {path} no longer exists"));
-    let paths = ConflictPaths::find(drive, conflict).ok_or_else(gone)?;
-    let (expect, ops) = settled(drive, &paths, keep)?;
+    let other_side_gone_error =
+        || Error::not_found(format!("the other file in the conflict of {path} no longer exists"));
+    let paths = ConflictPaths::find(drive, conflict).ok_or_else(other_side_gone_error)?;
+    let (expect, ops) = resolution_commit(drive, &paths, keep)?;
     drive.commit(actor, expect, ops, Durability::Power)?;
     Ok(paths)
 }
 
-/// Returns the commit that resolves a conflict. The side that is dropped stays in the history, as a version
-/// or as a deleted file, and `larder restore` brings it back.
-fn settled(drive: &Drive, paths: &ConflictPaths, keep: Keep) -> Result<(Vec<Expect>, Vec<Op>)> {
+/// Builds the commit that resolves a conflict. The discarded side remains in the history, as a version or a
+/// deleted file, so `larder restore` can recover it.
+fn resolution_commit(drive: &Drive, paths: &ConflictPaths, keep: Keep) -> Result<(Vec<Expect>, Vec<Op>)> {
     let conflict = &paths.conflict;
-    let forgotten = conflict.forgotten();
+    let delete_record = conflict.delete_op();
     if keep == Keep::Both {
-        return Ok((Vec::new(), vec![forgotten]));
+        return Ok((Vec::new(), vec![delete_record]));
     }
     let catalog = drive.catalog();
     let ours = catalog.node(conflict.ours)?;
     let theirs = catalog.node(conflict.theirs)?;
-    let (NodeContent::File(head), Some(was)) = (&ours.content, theirs.head().cloned()) else {
-        let what = format!("{} and {} are not both files", paths.theirs, paths.ours);
-        return Err(Error::new(ErrorKind::Unsupported, format!("{what}: move or remove one, or keep both")));
+    let (NodeContent::File(root), Some(was)) = (&ours.content, theirs.manifest_root().cloned()) else {
+        let problem = format!("{} and {} are not both files", paths.theirs, paths.ours);
+        return Err(Error::new(
+            ErrorKind::Unsupported,
+            format!("{problem}: move or remove one, or keep both"),
+        ));
     };
-    let (Some(name), [above @ .., _]) = (paths.ours.names().last().cloned(), paths.ours.names()) else {
+    let (Some(name), [parent_names @ .., _]) = (paths.ours.names().last().cloned(), paths.ours.names())
+    else {
         return Err(Error::invalid("the top folder cannot be in conflict"));
     };
-    let parent = drive.resolve(&DrivePath::from(above.to_vec()))?.id;
+    let parent = drive.resolve(&DrivePath::from(parent_names.to_vec()))?.id;
     let expect = vec![
         Expect::Name(parent, name.clone(), Some(ours.id)),
-        Expect::Content(ours.id, head.clone()),
+        Expect::Content(ours.id, root.clone()),
         Expect::Content(theirs.id, was.clone()),
     ];
-    let mut ops = vec![forgotten];
+    let mut ops = vec![delete_record];
     if keep == Keep::Local {
-        let head = head.clone();
+        let root = root.clone();
         let mtime = ours.mtime;
-        ops.push(Op::SetContent { node: theirs.id, head, mtime, interim: None, base: Some(was) });
+        ops.push(Op::SetContent { node: theirs.id, root, mtime, interim: None, base: Some(was) });
     }
-    ops.push(Op::Unlink { parent, name, what: Unlink::File });
+    ops.push(Op::Unlink { parent, name, mode: Unlink::File });
     Ok((expect, ops))
 }

@@ -1,16 +1,18 @@
-//! Keeps both contents of a conflict, and remembers it in a small file until the user has dealt with it.
-//! `larder_policy::folder_sync` decides which content keeps the path. The other one becomes a copy beside it,
-//! a file in the trash, or a version at the server.
+//! Preserves both versions of a conflicting file, and records the conflict in a small file until the user
+//! resolves it.
+//!
+//! `larder_policy::folder_sync` decides which version keeps the path. The other version becomes a conflict
+//! copy, a file in the trash, or a version in the server's history.
 
 use super::journal::JournalRecord;
-use super::root::{MARK, Root, TRASH};
+use super::root::{LocalRoot, MARKER_FILE, TRASH};
 use super::round::Round;
-use larder_core::name::NAME_MAX_BYTES;
+use larder_core::name::MAX_NAME_BYTES;
 use larder_core::{ChunkId, DAY_NS, Error, ErrorKind, Result, Timestamp};
+use larder_device_proto::{escape_bytes, unescape_bytes};
 use larder_policy::conflict::Side;
-use larder_policy::folder_sync::path::{below, is_below, joined, name, parent};
+use larder_policy::folder_sync::path::{below, is_below, join, name, parent};
 use larder_policy::folder_sync::{ItemContent, Row, SideState, TreePath};
-use larder_protocol::{bytes_of, text_of};
 use larder_store::log::Disk;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -20,88 +22,90 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Maximum number of conflict copies of a folder.
-const COPIES_MAX: u32 = 100;
+const MAX_COPIES: u32 = 100;
 
-/// The folder with a file for each conflict, in the data folder of a pair.
-pub(super) const FOLDER: &str = "conflicts";
-/// The end of the names of these files.
+/// The subdirectory of a synced folder's data directory that holds one file per conflict.
+pub(super) const CONFLICTS_DIR: &str = "conflicts";
+/// The file name suffix of conflict records.
 const SUFFIX: &str = ".json";
-/// How long a conflict is listed if its other content is a version at the server.
-const LISTED_NS: i64 = 30 * DAY_NS;
+/// How long a conflict stays listed if the losing content is in the server's history.
+const LISTING_TTL_NS: i64 = 30 * DAY_NS;
 
 /// A file that was changed on both sides. Both contents were kept.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FolderConflict {
-    /// Path of the file, in which `%` and all bytes that are not UTF-8 are written as `%XX`.
+    /// The path of the file, with `%` and any byte that is not valid UTF-8 escaped as `%XX`.
     pub path: String,
-    /// Path of the other content in the folder, written in the same way. Empty if it is a version of the file
-    /// at the server.
+    /// The path of the losing content within the folder, escaped in the same way. Empty if that content is in
+    /// the server's history.
     pub copy: String,
     /// When the conflict was found.
-    pub at: Timestamp,
+    #[serde(rename = "at")]
+    pub found_at: Timestamp,
 }
 
 impl FolderConflict {
-    pub(super) fn new(path: &[u8], copy: &[u8], at: Timestamp) -> Self {
-        Self { path: text_of(path), copy: text_of(copy), at }
+    pub(super) fn new(path: &[u8], copy: &[u8], found_at: Timestamp) -> Self {
+        Self { path: escape_bytes(path), copy: escape_bytes(copy), found_at }
     }
 
-    /// Returns the paths of the file and of the other content in `folder`.
-    pub fn places(&self, folder: &Path) -> [PathBuf; 2] {
+    /// Returns the paths of the file and its conflict copy, joined to `folder`.
+    pub fn local_paths(&self, folder: &Path) -> [PathBuf; 2] {
         self.paths().map(|path| folder.join(OsStr::from_bytes(&path)))
     }
 
-    /// Returns the same paths below the folder.
+    /// Returns the paths of the file and its conflict copy, relative to the synced folder.
     fn paths(&self) -> [TreePath; 2] {
-        [&self.path, &self.copy].map(|text| bytes_of(text).unwrap_or_default())
+        [&self.path, &self.copy].map(|text| unescape_bytes(text).unwrap_or_default())
     }
 
-    /// Gives the file in `folder` the other content. What it had goes to the trash, where `run` names the
-    /// folder for it. Where the disk can exchange names, the file is there at any time.
+    /// Replaces the file in `folder` with its conflict copy. The previous content moves to the trash
+    /// subfolder named `run`. The replacement is atomic if the file system can exchange names.
     ///
     /// # Errors
-    /// `NotFound` if one of them is gone or was changed at the same time; errors of the disk.
-    pub fn take_copy(&self, folder: &Path, run: String) -> Result<()> {
-        let root = Root::open(folder, run, Arc::default())?;
+    /// `NotFound` if either file is missing or was modified concurrently, or any local I/O error.
+    pub fn replace_with_copy(&self, folder: &Path, run: String) -> Result<()> {
+        let root = LocalRoot::open(folder, run, Arc::default())?;
         let [path, copy] = self.paths();
         let replace = || {
-            let place = root.entry(&path)?;
+            let target = root.entry(&path)?;
             let copy = root.entry(&copy)?;
-            let expected = place.find()?.stamp;
-            // The copy may be in the trash under the name that the file would usually get there.
-            let old = root.place_in_trash(&path)?;
-            copy.replace(&place, &old, &expected).inspect_err(|_| {
-                // After a change at the same time, it has the name in the trash.
-                if copy.find().is_err() {
+            let expected = target.stat()?.change_token;
+            // The copy may itself be in the trash, under the name that the file would normally get there.
+            let old = root.trash_entry(&path)?;
+            copy.replace(&target, &old, &expected).inspect_err(|_| {
+                // After a concurrent change, the copy is left under the trash name, so move it back.
+                if copy.stat().is_err() {
                     let _ = old.rename(&copy);
                 }
             })
         };
-        replace().map_err(|e| Root::failed(&path, e))
+        replace().map_err(|e| LocalRoot::io_error(&path, e))
     }
 
-    /// Moves the other content to the trash, unless it is there. `run` names the folder for it.
+    /// Moves the conflict copy to the trash subfolder named `run`, unless it is already in the trash.
     pub fn discard_copy(&self, folder: &Path, run: String) -> Result<()> {
         let [_, copy] = self.paths();
         if is_below(&copy, TRASH.as_bytes()) {
             return Ok(());
         }
-        let root = Root::open(folder, run, Arc::default())?;
+        let root = LocalRoot::open(folder, run, Arc::default())?;
         let discarded = root.entry(&copy).and_then(|entry| root.discard(&copy, &entry));
-        discarded.map_err(|e| Root::failed(&copy, e))
+        discarded.map_err(|e| LocalRoot::io_error(&copy, e))
     }
 
-    /// Saves the conflict in `folder`, which is [`FOLDER`] of the pair. After a power cut, it is there.
+    /// Durably saves the conflict record in `folder`, which is the [`CONFLICTS_DIR`] in the synced folder's
+    /// data directory.
     pub(super) fn save(&self, folder: &Path) -> Result<()> {
         let json = serde_json::to_vec(self).expect("plain values always serialize");
         let disk = Disk::new(folder.to_owned(), None);
-        let saved = disk.make_root().and_then(|()| disk.replace(&self.file_name(), &json));
-        saved.map_err(|error| error.about(folder.display()))
+        let saved = disk.create_root().and_then(|()| disk.replace(&self.file_name(), &json));
+        saved.map_err(|error| error.context(folder.display()))
     }
 
-    /// Forgets the conflict. `data` is the data folder of the pair.
-    pub fn forget(&self, data: &Path) -> Result<()> {
-        let file = data.join(FOLDER).join(self.file_name());
+    /// Deletes the conflict record. `data` is the synced folder's data directory.
+    pub fn delete_record(&self, data: &Path) -> Result<()> {
+        let file = data.join(CONFLICTS_DIR).join(self.file_name());
         std::fs::remove_file(&file).map_err(|e| Error::io(file.display().to_string(), e))
     }
 
@@ -111,53 +115,55 @@ impl FolderConflict {
     }
 }
 
-/// Returns the conflicts of the local folder `folder`, whose state is in `data`, in the order of their paths.
-/// Those of which a content was removed are forgotten. While the folder is not there, none is.
+/// Returns the conflicts of the local `folder`, sorted by path. `data` is the data directory that holds the
+/// folder's sync state.
+///
+/// Records are deleted once either version has been removed, except while the folder itself is unavailable.
 pub fn folder_conflicts(data: &Path, folder: &Path, now: Timestamp) -> Vec<FolderConflict> {
-    // If its disk is not mounted, no content is found.
-    let has_mark = folder.join(MARK).exists();
-    let mut all = Vec::new();
-    for file in std::fs::read_dir(data.join(FOLDER)).into_iter().flatten().flatten() {
-        // An interrupted run may have left another one.
+    // If the disk is not mounted, every file appears to be missing.
+    let has_marker = folder.join(MARKER_FILE).exists();
+    let mut conflicts = Vec::new();
+    for file in std::fs::read_dir(data.join(CONFLICTS_DIR)).into_iter().flatten().flatten() {
+        // Skip temporary files left by an interrupted run.
         if !file.file_name().as_bytes().ends_with(SUFFIX.as_bytes()) {
             continue;
         }
         let json = std::fs::read(file.path()).unwrap_or_default();
         let Ok(conflict) = serde_json::from_slice::<FolderConflict>(&json) else { continue };
-        let is_there = if conflict.copy.is_empty() {
-            now.0.saturating_sub(conflict.at.0) < LISTED_NS
+        let is_current = if conflict.copy.is_empty() {
+            now.0.saturating_sub(conflict.found_at.0) < LISTING_TTL_NS
         } else {
-            conflict.places(folder).iter().all(|path| path.symlink_metadata().is_ok())
+            conflict.local_paths(folder).iter().all(|path| path.symlink_metadata().is_ok())
         };
-        if is_there {
-            all.push(conflict);
-        } else if has_mark {
+        if is_current {
+            conflicts.push(conflict);
+        } else if has_marker {
             // If this fails, the next call tries again.
             let _ = std::fs::remove_file(file.path());
         }
     }
-    all.sort_by(|one, other| one.path.cmp(&other.path));
-    all
+    conflicts.sort_by(|one, other| one.path.cmp(&other.path));
+    conflicts
 }
 
-/// Returns the path of a conflict copy with a number behind its name. If that is too long, the part before
-/// the label is cut.
-fn numbered(path: &[u8], number: u32) -> TreePath {
+/// Appends a number to the name of a conflict copy. If the result is too long, the part before the label is
+/// truncated.
+fn numbered_copy_path(path: &[u8], number: u32) -> TreePath {
     let name = name(path);
-    let end = format!(" {number}");
-    let label = name.windows(2).rposition(|pair| pair == b" (").unwrap_or(name.len());
-    let excess = (name.len() + end.len()).saturating_sub(NAME_MAX_BYTES);
-    let mut len = label.saturating_sub(excess);
+    let suffix = format!(" {number}");
+    let label_start = name.windows(2).rposition(|pair| pair == b" (").unwrap_or(name.len());
+    let excess = (name.len() + suffix.len()).saturating_sub(MAX_NAME_BYTES);
+    let mut len = label_start.saturating_sub(excess);
     // Cutting a character in half would make the name invalid UTF-8.
     while std::str::from_utf8(name).is_ok_and(|text| !text.is_char_boundary(len)) {
         len -= 1;
     }
-    joined(parent(path), &[&name[..len], &name[label..], end.as_bytes()].concat())
+    join(parent(path), &[&name[..len], &name[label_start..], suffix.as_bytes()].concat())
 }
 
 impl Round<'_> {
-    /// Records the conflicts of which one content replaces the other one on `side`.
-    pub(super) fn note_conflicts(
+    /// Records the conflicts in which the content on `side` is overwritten.
+    pub(super) fn record_conflicts(
         &self,
         side: Side,
         paths: &[TreePath],
@@ -165,77 +171,83 @@ impl Round<'_> {
     ) -> Result<()> {
         for path in paths.iter().filter(|path| conflicts.contains(*path)) {
             let copy = match side {
-                Side::Local => self.root.trashed(path).unwrap_or_default(),
+                Side::Local => self.root.trash_path(path).unwrap_or_default(),
                 Side::Remote => TreePath::new(),
             };
-            self.note_conflict(path, &copy)?;
+            self.record_conflict(path, &copy)?;
         }
         Ok(())
     }
 
-    fn note_conflict(&self, path: &[u8], copy: &[u8]) -> Result<()> {
-        self.tally.count(|summary| {
+    fn record_conflict(&self, path: &[u8], copy: &[u8]) -> Result<()> {
+        self.tracker.update(|summary| {
             summary.conflicts.insert(String::from_utf8_lossy(path).into_owned());
         });
-        let [path, copy] = [path, copy].map(|path| self.root.place(path));
-        FolderConflict::new(&path, &copy, (self.now)()).save(self.conflicts)
+        let [path, copy] = [path, copy].map(|path| self.root.disk_path(path));
+        FolderConflict::new(&path, &copy, (self.now)()).save(self.conflicts_dir)
     }
 
-    /// Returns the path for a conflict copy. The name of a folder does not depend on its content, so an
-    /// earlier copy may have it.
-    fn free_copy(&self, row: &Row, to: &TreePath) -> TreePath {
+    /// Returns an unused path for a conflict copy, preferring `to`. Unlike a file's conflict copy, a folder's
+    /// is not named after its content, so an earlier copy may already have that name.
+    fn unused_copy_path(&self, row: &Row, to: &TreePath) -> TreePath {
         if !row.content(Side::Local).is_some_and(ItemContent::is_folder) {
             return to.clone();
         }
-        let others = (2..COPIES_MAX).map(|number| numbered(to, number));
+        let numbered_paths = (2..MAX_COPIES).map(|number| numbered_copy_path(to, number));
         let is_taken = |path: &TreePath| {
-            let is_here = self.root.entry(path).is_ok_and(|entry| entry.find().is_ok());
-            is_here || self.rows.contains_key(path) || self.journal.lock().synced(path).is_some()
+            let exists_locally = self.root.entry(path).is_ok_and(|entry| entry.stat().is_ok());
+            exists_locally || self.rows.contains_key(path) || self.journal.lock().synced(path).is_some()
         };
-        std::iter::once(to.clone()).chain(others).find(|path| !is_taken(path)).unwrap_or_else(|| to.clone())
+        std::iter::once(to.clone())
+            .chain(numbered_paths)
+            .find(|path| !is_taken(path))
+            .unwrap_or_else(|| to.clone())
     }
 
-    /// Renames the local item, so that the server's can have the path.
+    /// Renames the local item to a conflict copy, freeing its path for the server's item.
     pub(super) fn set_aside(&self, path: &TreePath, to: &TreePath) -> Result<()> {
         let row = &self.rows[path];
-        let to = &self.free_copy(row, to);
-        self.note_conflict(path, to)?;
+        let to = &self.unused_copy_path(row, to);
+        self.record_conflict(path, to)?;
         // If the common state kept the id of the item, the new name would look like a rename.
         let record = match &row.base {
             Some(base) if row.remote == SideState::Same => {
-                JournalRecord::Synced(path.clone(), base.clone().gone_on(Side::Local))
+                JournalRecord::Synced(path.clone(), base.clone().mark_gone(Side::Local))
             }
             _ => JournalRecord::Forgotten(path.clone()),
         };
-        // An item that had the name of the copy is gone here, and this run may delete it at the server. If
-        // the run is then interrupted, the next one must not take the copy for that item and delete it, too.
+        // A previous item with the copy's name is gone locally, and this run may delete it on the server. If
+        // the run is then interrupted, the next run must not mistake the copy for that item and delete it
+        // too.
         let replaced = self.rows.range(below(to)).chain(self.rows.get_key_value(to));
-        // Once a file has the path, no scan finds that the contents of the old folder are gone.
+        // If the server's file is about to replace a local folder, forget the folder's contents now. Once a
+        // file occupies the path, no scan would notice that they are gone.
         let is_file = !row.content(Side::Remote).is_some_and(ItemContent::is_folder);
-        let inside = self.rows.range(below(path)).filter(|_| is_file);
-        let gone = replaced.chain(inside).filter(|(_, row)| row.base.is_some());
+        let descendants = self.rows.range(below(path)).filter(|_| is_file);
+        let gone = replaced.chain(descendants).filter(|(_, row)| row.base.is_some());
         let gone = gone.map(|(path, _)| JournalRecord::Forgotten(path.clone()));
-        self.note(gone.chain([record]).collect())?;
-        let failed = |e| Root::failed(path, e);
+        self.record(gone.chain([record]).collect())?;
+        let io_error = |e| LocalRoot::io_error(path, e);
         let rename = || {
-            let place = self.root.entry(path).map_err(failed)?;
-            let stamp = row.local_stamp().unwrap_or_default();
-            self.root.check(&place, &stamp)?;
-            // The folder does not keep its time: the copy is new to both sides.
-            match (self.make_new(to, |copy| place.rename(copy)), row.content(Side::Local)) {
-                // The name has the hash of the content, so an interrupted run has made the same copy.
+            let source = self.root.entry(path).map_err(io_error)?;
+            let change_token = row.local_change_token().unwrap_or_default();
+            self.root.check_unchanged(&source, &change_token)?;
+            // The parent folder's mtime is not restored, because the copy is new to both sides.
+            match (self.create_new(to, |copy| source.rename(copy)), row.content(Side::Local)) {
+                // The name contains the content hash, so an interrupted run must already have made an
+                // identical copy.
                 (Err(e), Some(ItemContent::File(_) | ItemContent::Symlink(_)))
                     if e.kind() == ErrorKind::Exists =>
                 {
-                    self.root.discard(path, &place).map_err(failed)
+                    self.root.discard(path, &source).map_err(io_error)
                 }
                 (Err(e), _) if e.kind() == ErrorKind::Exists => {
-                    Err(Error::exists("rename its earlier conflict copy, which has the name of the new one"))
+                    Err(Error::exists("rename its earlier conflict copy, whose name the new copy needs"))
                 }
-                (done, _) => done.map(|copy| self.root.note_renamed(&stamp, &copy)),
+                (done, _) => done.map(|copy| self.root.record_rename(&change_token, &copy)),
             }
         };
-        rename().or_else(|error| self.tally.failed(path, error))
+        rename().or_else(|error| self.tracker.record_failure(path, error))
     }
 }
 
@@ -244,16 +256,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_settled_conflict_loses_no_content() {
-        let place = tempfile::tempdir().expect("the temporary folder is created");
+    fn resolving_a_conflict_loses_no_content() {
+        let dir = tempfile::tempdir().expect("the temporary folder is created");
         let write = |path: &str, text: &str| {
-            let path = place.path().join(path);
+            let path = dir.path().join(path);
             let folder = path.parent().expect("there is a parent");
             std::fs::create_dir_all(folder)
                 .and_then(|()| std::fs::write(&path, text))
                 .expect("the file is written");
         };
-        let read = |path: &str| std::fs::read_to_string(place.path().join(path)).ok();
+        let read = |path: &str| std::fs::read_to_string(dir.path().join(path)).ok();
         let run = || "today".to_owned();
         let trashed = |path: &str| format!("{TRASH}/today{path}");
         // The second copy was put into the trash within the same second.
@@ -261,7 +273,7 @@ mod tests {
             write("a", "server");
             write(&copy, "device");
             let conflict = FolderConflict::new(b"a", copy.as_bytes(), Timestamp::default());
-            conflict.take_copy(place.path(), run()).expect("the copy is there");
+            conflict.replace_with_copy(dir.path(), run()).expect("the copy is there");
             let found = ["a", &copy, &old].map(read);
             assert_eq!(found, [Some("device".to_owned()), None, Some("server".to_owned())], "{copy}");
         }
@@ -269,21 +281,21 @@ mod tests {
         let [beside, in_trash] = ["a (copy)".to_owned(), trashed("/a (copy)")];
         for copy in [&beside, &in_trash] {
             let conflict = FolderConflict::new(b"a", copy.as_bytes(), Timestamp::default());
-            conflict.discard_copy(place.path(), run()).expect("the copy is there");
+            conflict.discard_copy(dir.path(), run()).expect("the copy is there");
             assert_eq!([&beside, &in_trash].map(|path| read(path)), [None, Some("device".to_owned())]);
         }
     }
 
     #[test]
-    fn conflicts_outlast_the_absence_of_their_disk() {
-        let place = tempfile::tempdir().expect("the temporary folder is created");
-        let [data, folder, disk] = ["data", "notes", "disk"].map(|name| place.path().join(name));
+    fn conflicts_survive_an_unmounted_disk() {
+        let dir = tempfile::tempdir().expect("the temporary folder is created");
+        let [data, folder, disk] = ["data", "notes", "disk"].map(|name| dir.path().join(name));
         std::fs::create_dir(&folder).expect("the folder is created");
-        for name in [MARK, "a", "a (copy)"] {
+        for name in [MARKER_FILE, "a", "a (copy)"] {
             std::fs::write(folder.join(name), "").expect("the file is written");
         }
         let conflict = FolderConflict::new(b"a", b"a (copy)", Timestamp(1));
-        conflict.save(&data.join(FOLDER)).expect("the conflict is saved");
+        conflict.save(&data.join(CONFLICTS_DIR)).expect("the conflict is saved");
         let listed = || folder_conflicts(&data, &folder, Timestamp(1)).len();
         std::fs::rename(&folder, &disk).expect("the folder is renamed");
         assert_eq!(listed(), 0);
@@ -292,13 +304,13 @@ mod tests {
         std::fs::remove_file(folder.join("a (copy)")).expect("the file is removed");
         assert_eq!(listed(), 0);
         std::fs::write(folder.join("a (copy)"), "").expect("the file is written");
-        assert_eq!(listed(), 0, "a settled conflict does not come back");
+        assert_eq!(listed(), 0, "a resolved conflict does not come back");
     }
 
     #[test]
-    fn a_power_cut_unlists_no_conflict() {
-        let place = tempfile::tempdir().expect("the temporary folder is created");
-        let folder = place.path().join(FOLDER);
+    fn conflict_records_survive_a_power_failure() {
+        let dir = tempfile::tempdir().expect("the temporary folder is created");
+        let folder = dir.path().join(CONFLICTS_DIR);
         let saved = |at| {
             let conflict = FolderConflict::new(b"a", b"", Timestamp(at));
             conflict.save(&folder).expect("the conflict is saved");
@@ -306,24 +318,24 @@ mod tests {
         };
         let first = saved(1);
         saved(2);
-        // A power cut during the second write leaves the first file.
+        // A power failure during the second write leaves the first file intact.
         let kept: FolderConflict = serde_json::from_reader(first).expect("it was not written again");
-        assert_eq!(kept.at, Timestamp(1));
-        // One during the third write also leaves the next file.
+        assert_eq!(kept.found_at, Timestamp(1));
+        // A power failure during the third write also leaves a temporary file.
         let json = serde_json::to_vec(&kept).expect("plain values always serialize");
         std::fs::write(folder.join("0.json.new"), json).expect("the file is written");
-        assert_eq!(folder_conflicts(place.path(), place.path(), Timestamp(2)).len(), 1);
+        assert_eq!(folder_conflicts(dir.path(), dir.path(), Timestamp(2)).len(), 1);
     }
 
     #[test]
-    fn the_name_of_a_numbered_conflict_copy_is_not_too_long() {
+    fn numbered_copy_names_fit_the_length_limit() {
         // The longest name that a copy can have.
         let longest = format!("in/{} (conflict from laptop)", "ä".repeat(116));
-        assert_eq!(longest.len(), "in/".len() + NAME_MAX_BYTES);
-        for (number, letters) in [(2, 115), (10, 114)] {
-            let expected = format!("in/{} (conflict from laptop) {number}", "ä".repeat(letters));
-            assert_eq!(numbered(longest.as_bytes(), number), expected.as_bytes());
+        assert_eq!(longest.len(), "in/".len() + MAX_NAME_BYTES);
+        for (number, characters) in [(2, 115), (10, 114)] {
+            let expected = format!("in/{} (conflict from laptop) {number}", "ä".repeat(characters));
+            assert_eq!(numbered_copy_path(longest.as_bytes(), number), expected.as_bytes());
         }
-        assert_eq!(numbered(b"a (conflict from laptop)", 2), b"a (conflict from laptop) 2");
+        assert_eq!(numbered_copy_path(b"a (conflict from laptop)", 2), b"a (conflict from laptop) 2");
     }
 }

@@ -1,157 +1,169 @@
-//! Reads local files, compares them with the server's files, and sends their chunks. A file that changes
-//! while it is read is not sent: a later round reads it again. `send` commits the files whose chunks are at
-//! the server.
+//! Reads local files, compares them with the server's versions, and uploads their chunks. A file that changes
+//! while being read is skipped and read again in a later round. Once the chunks are on the server, `send`
+//! commits the files.
 
 use super::entry::EntryStat;
-use super::root::Root;
-use super::summary::concerns_server;
+use super::root::LocalRoot;
+use super::summary::is_server_failure;
 use crate::chunks::fetch_manifest;
-use crate::cutter::KnownChunks;
+use crate::parallel_chunker::KnownChunks;
 use bytes::Bytes;
-use larder_core::{ChunkId, Error, Head, HeadBuilder, NodeId, Result};
-use larder_policy::folder_sync::{Item, ItemContent, Stamp};
-use larder_protocol::{ASKED_MAX, Origin, SENT_MAX_BYTES};
+use larder_core::{ChunkId, Error, ManifestBuilder, ManifestRoot, NodeId, Result};
+use larder_device_proto::{MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, Origin};
+use larder_policy::folder_sync::{ChangeToken, Item, ItemContent};
 use std::collections::HashSet;
 use std::os::unix::fs::MetadataExt;
 
 /// The unit of `st_blocks`. Source: stat(3type).
 const BLOCK_BYTES: u64 = 512;
 
-/// A local file in the state in which it was compared.
+/// A local file, together with its change token at the time it was compared.
 pub(super) struct ComparedFile<'a> {
-    pub(super) root: &'a Root,
+    pub(super) root: &'a LocalRoot,
     pub(super) path: &'a [u8],
-    pub(super) stamp: Stamp,
+    pub(super) change_token: ChangeToken,
 }
 
 impl ComparedFile<'_> {
-    /// Returns the bytes that the file takes on the disk: its length, or less if it has holes.
+    /// Returns the file's disk usage in bytes, which is less than its length if it has holes.
     fn stored_bytes(&self) -> Result<u64> {
         let file = self.root.entry(self.path).and_then(|entry| entry.open());
-        let found = file.and_then(|file| file.metadata()).map_err(|e| Root::failed(self.path, e))?;
-        Ok(self.stamp.size_bytes.min(found.blocks().saturating_mul(BLOCK_BYTES)))
+        let found = file.and_then(|file| file.metadata()).map_err(|e| LocalRoot::io_error(self.path, e))?;
+        Ok(self.change_token.size_bytes.min(found.blocks().saturating_mul(BLOCK_BYTES)))
     }
 
-    /// Reads the file, and passes its chunks and the pages of its manifest to `keep`. Returns the head of the
-    /// manifest. It equals that of `known` if the bytes are the same, also if the server cut them elsewhere.
+    /// Chunks the file, passes its chunks and manifest pages to `keep`, and returns the manifest root. If the
+    /// file's content is identical to the version that `known_chunks` describes, the root is identical too,
+    /// even if the server chose different chunk boundaries.
     ///
     /// # Errors
-    /// `Conflict` if the file has changed, also while it is read; errors from `keep` and of the disk.
+    /// `Conflict` if the file changed before or during the read, or any error from `keep` or local I/O.
     pub(super) fn read(
         &self,
-        known: &KnownChunks,
+        known_chunks: &KnownChunks,
         mut keep: impl FnMut(ChunkId, &[u8]) -> Result<()>,
-    ) -> Result<Head> {
-        let failed = |e| Root::failed(self.path, e);
-        let file = self.root.entry(self.path).and_then(|entry| entry.open()).map_err(failed)?;
-        let check = || match EntryStat::read(&file) {
-            Ok(found) if found.stamp == self.stamp => Ok(()),
-            _ => Err(Error::conflict("it was changed while it was read")),
+    ) -> Result<ManifestRoot> {
+        let io_error = |e| LocalRoot::io_error(self.path, e);
+        let file = self.root.entry(self.path).and_then(|entry| entry.open()).map_err(io_error)?;
+        let check_unchanged = || match EntryStat::read(&file) {
+            Ok(found) if found.change_token == self.change_token => Ok(()),
+            _ => Err(Error::conflict("it changed while it was being read")),
         };
-        check()?;
-        let mut head = HeadBuilder::default();
-        known.cut_file(&file, self.stamp.size_bytes, failed, |id, body| {
-            head.push(id, body.len() as u64, &mut keep)?;
+        check_unchanged()?;
+        let mut manifest_root = ManifestBuilder::default();
+        known_chunks.chunk_file(&file, self.change_token.size_bytes, io_error, |id, body| {
+            manifest_root.push(id, body.len() as u64, &mut keep)?;
             if id.is_hole() { Ok(()) } else { keep(id, body) }
         })?;
-        let head = head.finish(keep)?;
-        check().map(|()| head)
+        let manifest_root = manifest_root.finish(keep)?;
+        check_unchanged().map(|()| manifest_root)
     }
 }
 
-/// Returns the chunks of a file at the server. The result is empty if it is not a file, or if the server does
-/// not have the list any more.
+/// Returns the chunks of the server's version of a file. The result is empty if the item is not a file, or if
+/// the server no longer has its manifest.
 pub(super) fn known_chunks(origin: &dyn Origin, remote: Option<&Item>) -> Result<KnownChunks> {
-    let Some(Item { id, content: ItemContent::File(head), .. }) = remote else {
+    let Some(Item { id, content: ItemContent::File(manifest_root), .. }) = remote else {
         return Ok(KnownChunks::default());
     };
-    match fetch_manifest(origin, NodeId(id.number), head) {
-        Err(error) if concerns_server(&error) => Err(error),
+    match fetch_manifest(origin, NodeId(id.number), manifest_root) {
+        Err(error) if is_server_failure(&error) => Err(error),
         manifest => Ok(manifest.map(KnownChunks::new).unwrap_or_default()),
     }
 }
 
-/// Chunks that wait to be sent together. The server says which of them it lacks.
+/// A batch of chunks waiting to be uploaded. Only the chunks that the server reports as missing are sent.
 pub(super) struct ChunkBatch<'a> {
     origin: &'a dyn Origin,
-    waiting: Vec<(ChunkId, Bytes)>,
-    bytes: usize,
+    pending: Vec<(ChunkId, Bytes)>,
+    pending_bytes: usize,
     /// Bytes that were sent so far.
     pub(super) sent_bytes: u64,
-    /// Gets the bytes of the files as they are read.
+    /// A progress callback that receives byte counts as files are read.
     report: &'a dyn Fn(u64),
 }
 
 impl<'a> ChunkBatch<'a> {
     /// Returns an empty batch.
     pub(super) fn new(origin: &'a dyn Origin, report: &'a dyn Fn(u64)) -> Self {
-        Self { origin, waiting: Vec::new(), bytes: 0, sent_bytes: 0, report }
+        Self { origin, pending: Vec::new(), pending_bytes: 0, sent_bytes: 0, report }
     }
 
-    /// Reads a file, and adds the chunks that the server may lack. `remote` is the file there. Returns the
-    /// head of the manifest.
+    /// Reads a file, queues the chunks that the server may be missing, and returns the manifest root.
+    /// `remote` is the server's version of the file.
     ///
     /// # Errors
-    /// As for [`ComparedFile::read`]; `NoSpace` if a quota has no room for a large file; errors from the
-    /// server.
-    pub(super) fn add_file(&mut self, file: &ComparedFile<'_>, remote: Option<&Item>) -> Result<Head> {
+    /// As for [`ComparedFile::read`]. Also `NoSpace` if a large file would exceed a quota, or any error from
+    /// the server.
+    pub(super) fn add_file(
+        &mut self,
+        file: &ComparedFile<'_>,
+        remote: Option<&Item>,
+    ) -> Result<ManifestRoot> {
         let known = known_chunks(self.origin, remote)?;
-        // Smaller files share their requests with others. The server may lack what another device holds.
-        let is_large = file.stamp.size_bytes > SENT_MAX_BYTES as u64;
+        // Only large files get requests of their own, while small files share requests with other files. Even
+        // the chunks of the server's version have to be checked, because they may be hosted on another device
+        // rather than stored on the server.
+        let is_large = file.change_token.size_bytes > MAX_UPLOAD_BYTES as u64;
         if is_large {
-            self.check_room(file, remote)?;
+            self.check_quota(file, remote)?;
         }
-        let is_there = is_large && self.are_stored(known.ids())?;
+        let server_has_known_chunks = is_large && self.server_has_all(known.ids())?;
         file.read(&known, |id, body| {
             (self.report)(body.len() as u64);
-            if is_there && known.has(&id) { Ok(()) } else { self.add(id, Bytes::copy_from_slice(body)) }
+            if server_has_known_chunks && known.contains(&id) {
+                Ok(())
+            } else {
+                self.add(id, Bytes::copy_from_slice(body))
+            }
         })
     }
 
-    /// Checks that a quota has room for a large file, before it is read and sent.
-    fn check_room(&self, file: &ComparedFile<'_>, remote: Option<&Item>) -> Result<()> {
-        let growth_bytes = least_growth_bytes(file.stored_bytes()?, remote.map(|remote| &remote.content));
-        if growth_bytes > SENT_MAX_BYTES as u64 { self.origin.check_room(growth_bytes) } else { Ok(()) }
+    /// Checks that a large file fits the quota before reading and uploading it.
+    fn check_quota(&self, file: &ComparedFile<'_>, remote: Option<&Item>) -> Result<()> {
+        let growth_bytes = min_growth_bytes(file.stored_bytes()?, remote.map(|remote| &remote.content));
+        if growth_bytes > MAX_UPLOAD_BYTES as u64 { self.origin.check_quota(growth_bytes) } else { Ok(()) }
     }
 
-    /// Adds a chunk, and sends the others first if there are enough of them.
+    /// Adds a chunk, flushing the batch first if it is full.
     fn add(&mut self, id: ChunkId, body: Bytes) -> Result<()> {
-        if self.bytes + body.len() > SENT_MAX_BYTES || self.waiting.len() == ASKED_MAX {
-            self.send()?;
+        if self.pending_bytes + body.len() > MAX_UPLOAD_BYTES || self.pending.len() == MAX_MISSING_QUERY_IDS {
+            self.flush()?;
         }
-        self.bytes += body.len();
-        self.waiting.push((id, body));
+        self.pending_bytes += body.len();
+        self.pending.push((id, body));
         Ok(())
     }
 
     /// Sends the chunks that the server lacks.
-    pub(super) fn send(&mut self) -> Result<()> {
-        let waiting = std::mem::take(&mut self.waiting);
-        self.bytes = 0;
-        let mut missing = self.missing(waiting.iter().map(|(id, _)| *id).collect())?;
-        let bodies = waiting.into_iter().filter(|(id, _)| missing.remove(id));
+    pub(super) fn flush(&mut self) -> Result<()> {
+        let pending = std::mem::take(&mut self.pending);
+        self.pending_bytes = 0;
+        let mut missing = self.missing(pending.iter().map(|(id, _)| *id).collect())?;
+        let bodies = pending.into_iter().filter(|(id, _)| missing.remove(id));
         let bodies: Vec<Bytes> = bodies.map(|(_, body)| body).collect();
         if !bodies.is_empty() {
-            self.origin.send(&bodies)?;
+            self.origin.upload(&bodies)?;
             self.sent_bytes += bodies.iter().map(|body| body.len() as u64).sum::<u64>();
         }
         Ok(())
     }
 
     /// Returns true if the server has all these chunks.
-    fn are_stored(&self, mut ids: impl Iterator<Item = ChunkId>) -> Result<bool> {
+    fn server_has_all(&self, mut ids: impl Iterator<Item = ChunkId>) -> Result<bool> {
         loop {
-            let some: Vec<ChunkId> = ids.by_ref().take(ASKED_MAX).collect();
-            if some.is_empty() {
+            let batch: Vec<ChunkId> = ids.by_ref().take(MAX_MISSING_QUERY_IDS).collect();
+            if batch.is_empty() {
                 return Ok(true);
             }
-            if !self.missing(some)?.is_empty() {
+            if !self.missing(batch)?.is_empty() {
                 return Ok(false);
             }
         }
     }
 
-    /// Returns those of up to [`ASKED_MAX`] chunks that the server lacks.
+    /// Returns the chunks in `ids` that the server is missing. `ids` may contain at most
+    /// [`MAX_MISSING_QUERY_IDS`] chunks.
     fn missing(&self, mut ids: Vec<ChunkId>) -> Result<HashSet<ChunkId>> {
         ids.sort_unstable();
         ids.dedup();
@@ -160,10 +172,10 @@ impl<'a> ChunkBatch<'a> {
     }
 }
 
-/// Returns by how many bytes the file at the server grows at least. The local one takes `stored_bytes` on its
-/// disk. It may have zeros where the other has holes, and these remain holes.
-fn least_growth_bytes(stored_bytes: u64, there: Option<&ItemContent>) -> u64 {
-    stored_bytes.saturating_sub(there.map_or(0, ItemContent::size_bytes))
+/// Returns a lower bound on how much the server's file will grow. `stored_bytes` is the local file's disk
+/// usage. The local file may store zeros where the server's has holes, and those remain holes.
+fn min_growth_bytes(stored_bytes: u64, remote: Option<&ItemContent>) -> u64 {
+    stored_bytes.saturating_sub(remote.map_or(0, ItemContent::size_bytes))
 }
 
 #[cfg(test)]
@@ -171,11 +183,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn holes_at_the_server_need_no_room() {
-        let there = Head { size_bytes: 100, allocated_bytes: 10, ..Head::default() };
-        let there = ItemContent::File(there);
-        assert_eq!(least_growth_bytes(100, Some(&there)), 0);
-        assert_eq!(least_growth_bytes(130, Some(&there)), 30);
-        assert_eq!(least_growth_bytes(100, None), 100);
+    fn holes_on_the_server_need_no_space() {
+        let remote = ManifestRoot { size_bytes: 100, allocated_bytes: 10, ..ManifestRoot::default() };
+        let remote = ItemContent::File(remote);
+        assert_eq!(min_growth_bytes(100, Some(&remote)), 0);
+        assert_eq!(min_growth_bytes(130, Some(&remote)), 30);
+        assert_eq!(min_growth_bytes(100, None), 100);
     }
 }

@@ -1,9 +1,8 @@
-//! Entries of local folders, and what can be done with them. A symlink is an entry like any other: none is
-//! followed.
+//! File system operations on the entries of a local folder. Symlinks are never followed.
 
 use crate::part_file::{lacks_rename_flags, rename_new};
 use larder_core::Timestamp;
-use larder_policy::folder_sync::{Attributes, Item, ItemContent, ItemId, Stamp};
+use larder_policy::folder_sync::{Attributes, ChangeToken, Item, ItemContent, ItemId};
 use rustix::fd::{AsFd, OwnedFd};
 use rustix::fs::{
     self, AtFlags, FileType, Mode, OFlags, RenameFlags, Statx, StatxFlags, StatxTimestamp, Timestamps,
@@ -15,14 +14,15 @@ use std::io::{ErrorKind, Result};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 
-/// The attributes that are needed of an item.
-const WANTED: StatxFlags = StatxFlags::BASIC_STATS.union(StatxFlags::BTIME).union(StatxFlags::MNT_ID);
-/// The command of fcntl(2) that sets the signal for an open file. Source: fcntl.h.
+/// The `statx` fields to request.
+const STATX_MASK: StatxFlags = StatxFlags::BASIC_STATS.union(StatxFlags::BTIME).union(StatxFlags::MNT_ID);
+/// The fcntl(2) command that selects the signal that the kernel sends for events on an open file. From
+/// `fcntl.h`.
 const F_SETSIG: libc::c_int = 10;
-/// The prefix of the extended attributes that users set.
+/// The prefix of the user namespace for extended attributes.
 const USER_XATTRS: &[u8] = b"user.";
-/// Maximum length of the names, and of a value, of extended attributes. Source: xattr(7).
-const XATTR_MAX_BYTES: usize = 64 << 10;
+/// Maximum size of the list of extended attribute names, and of a single value. See xattr(7).
+const MAX_XATTR_BYTES: usize = 64 << 10;
 
 /// A name in an open folder.
 pub(super) struct LocalEntry {
@@ -31,65 +31,66 @@ pub(super) struct LocalEntry {
     pub(super) name: Vec<u8>,
 }
 
-/// The item that a name leads to.
+/// The metadata of a directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct EntryStat {
     pub(super) kind: FileType,
-    pub(super) stamp: Stamp,
-    /// The last change of the content, also of a folder: the stamp of one has no time.
+    pub(super) change_token: ChangeToken,
+    /// The modification time. Unlike the one in `change_token`, this is also set for folders.
     pub(super) mtime: Timestamp,
-    /// True for a file with several names.
+    /// Whether the file has multiple hard links.
     pub(super) is_linked: bool,
-    /// The number of its file system.
-    pub(super) disk: [u32; 2],
-    /// The number of its mount; 0 from old kernels.
-    pub(super) mount: u64,
+    /// The major and minor device numbers of the file system.
+    pub(super) device: [u32; 2],
+    /// The mount id, or 0 on older kernels.
+    pub(super) mount_id: u64,
 }
 
 impl EntryStat {
     fn new(stat: &Statx) -> Self {
         let kind = FileType::from_raw_mode(u32::from(stat.stx_mode));
         let time = |time: StatxTimestamp| Timestamp::new(time.tv_sec, time.tv_nsec);
-        let mut stamp = Stamp { mode: stat.stx_mode & 0o777, ..Stamp::default() };
+        let mut change_token = ChangeToken { mode: stat.stx_mode & 0o777, ..ChangeToken::default() };
         if stat.stx_mask & StatxFlags::BTIME.bits() != 0 {
-            stamp.id = ItemId { number: stat.stx_ino, born: time(stat.stx_btime) };
+            change_token.id = ItemId { number: stat.stx_ino, birth_time: time(stat.stx_btime) };
         }
         let mtime = time(stat.stx_mtime);
         if kind != FileType::Directory {
-            stamp.size_bytes = stat.stx_size;
-            stamp.mtime = mtime;
-            stamp.ctime = time(stat.stx_ctime);
+            change_token.size_bytes = stat.stx_size;
+            change_token.mtime = mtime;
+            change_token.ctime = time(stat.stx_ctime);
         }
         let is_linked = kind == FileType::RegularFile && stat.stx_nlink > 1;
-        let disk = [stat.stx_dev_major, stat.stx_dev_minor];
-        let mount = if stat.stx_mask & StatxFlags::MNT_ID.bits() == 0 { 0 } else { stat.stx_mnt_id };
-        Self { kind, stamp, mtime, is_linked, disk, mount }
+        let device = [stat.stx_dev_major, stat.stx_dev_minor];
+        let mount_id = if stat.stx_mask & StatxFlags::MNT_ID.bits() == 0 { 0 } else { stat.stx_mnt_id };
+        Self { kind, change_token, mtime, is_linked, device, mount_id }
     }
 
-    /// Returns the state of an open file or folder.
+    /// Returns the metadata of an open file or folder.
     pub(super) fn read(file: impl AsFd) -> Result<Self> {
-        Ok(Self::new(&fs::statx(file, c"", AtFlags::EMPTY_PATH, WANTED)?))
+        Ok(Self::new(&fs::statx(file, c"", AtFlags::EMPTY_PATH, STATX_MASK)?))
     }
 
-    /// Returns the state of the entry `name` in `folder`.
-    pub(super) fn at(folder: impl AsFd, name: &[u8]) -> Result<Self> {
-        Ok(Self::new(&fs::statx(folder, name, AtFlags::SYMLINK_NOFOLLOW, WANTED)?))
+    /// Returns the metadata of the entry `name` in `folder`.
+    pub(super) fn read_at(folder: impl AsFd, name: &[u8]) -> Result<Self> {
+        Ok(Self::new(&fs::statx(folder, name, AtFlags::SYMLINK_NOFOLLOW, STATX_MASK)?))
     }
 }
 
 impl LocalEntry {
-    /// Returns the item that the name leads to.
-    pub(super) fn find(&self) -> Result<EntryStat> {
-        EntryStat::at(&self.folder, &self.name)
+    /// Returns the entry's metadata.
+    pub(super) fn stat(&self) -> Result<EntryStat> {
+        EntryStat::read_at(&self.folder, &self.name)
     }
 
-    /// Returns the item that was found here. The content of a file is not read. `None` for special files.
-    pub(super) fn item(&self, found: &EntryStat, with_xattrs: bool) -> Result<Option<Item>> {
-        let EntryStat { kind, stamp, is_linked, .. } = *found;
+    /// Builds an item from the entry's metadata, without reading file content. Returns `None` for special
+    /// files.
+    pub(super) fn item(&self, stat: &EntryStat, with_xattrs: bool) -> Result<Option<Item>> {
+        let EntryStat { kind, change_token, is_linked: has_hard_links, .. } = *stat;
         let content = match kind {
             FileType::Directory => ItemContent::Folder,
-            FileType::RegularFile if stamp.size_bytes == 0 => ItemContent::File(Default::default()),
-            FileType::RegularFile => ItemContent::Unread(stamp.size_bytes),
+            FileType::RegularFile if change_token.size_bytes == 0 => ItemContent::File(Default::default()),
+            FileType::RegularFile => ItemContent::Unread(change_token.size_bytes),
             FileType::Symlink => {
                 ItemContent::Symlink(fs::readlinkat(&self.folder, &self.name[..], Vec::new())?.into_bytes())
             }
@@ -97,8 +98,8 @@ impl LocalEntry {
         };
         let is_file = kind == FileType::RegularFile;
         let xattrs = if is_file && with_xattrs { xattrs(&self.open()?)? } else { Vec::new() };
-        let attributes = Attributes { mode: stamp.mode, mtime: stamp.mtime, xattrs };
-        Ok(Some(Item { id: stamp.id, content, attributes, is_linked }))
+        let attributes = Attributes { mode: change_token.mode, mtime: change_token.mtime, xattrs };
+        Ok(Some(Item { id: change_token.id, content, attributes, has_hard_links }))
     }
 
     /// Opens the file for reading.
@@ -108,14 +109,17 @@ impl LocalEntry {
         Ok(fs::openat(&self.folder, &self.name[..], flags, Mode::empty())?.into())
     }
 
-    /// Returns true if a program has the file open for writing. Only the owner of a file can find that out,
-    /// and not on each file system.
+    /// Returns true if any process has the file open for writing. Detection works only for the file's owner,
+    /// and not on every file system.
     pub(super) fn has_writer(&self) -> bool {
         let Ok(file) = self.open() else { return false };
-        // The kernel grants no lease for reading while there is a writer. It ends with `file`.
-        // SAFETY: both calls get plain numbers, and the file is open until then.
+        // The kernel refuses a read lease while there is a writer. The lease is released when `file` is
+        // dropped.
+        //
+        // SAFETY: both calls take only integers, and the file stays open for their duration.
         let has_failed = unsafe {
-            // If a program opens the file in between, a signal says so. The usual one would end this process.
+            // If another process opens the file meanwhile, the kernel sends a signal. The default signal
+            // would kill this process.
             libc::fcntl(file.as_raw_fd(), F_SETSIG, libc::SIGURG);
             libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_RDLCK) != 0
         };
@@ -128,7 +132,7 @@ impl LocalEntry {
         Ok(fs::openat(&self.folder, &self.name[..], flags, Mode::RUSR | Mode::WUSR)?.into())
     }
 
-    /// Creates a folder with at most these permission bits, and those of its owner.
+    /// Creates a folder with at most the permissions in `mode`, plus full access for the owner.
     pub(super) fn make_folder(&self, mode: u16) -> Result<()> {
         Ok(fs::mkdirat(&self.folder, &self.name[..], Mode::from_raw_mode(mode.into()) | Mode::RWXU)?)
     }
@@ -138,7 +142,7 @@ impl LocalEntry {
         Ok(fs::symlinkat(target, &self.folder, &self.name[..])?)
     }
 
-    /// Gives the file another name, `to`, which must be free.
+    /// Creates a hard link at `to`, which must not exist.
     pub(super) fn link(&self, to: &LocalEntry) -> Result<()> {
         Ok(fs::linkat(&self.folder, &self.name[..], &to.folder, &to.name[..], AtFlags::empty())?)
     }
@@ -158,41 +162,43 @@ impl LocalEntry {
         rename_new(&self.folder, OsStr::from_bytes(&self.name), &to.folder, OsStr::from_bytes(&to.name))
     }
 
-    /// Renames the item to `to`, a spelling that the file system treats as its present name. In between, it
-    /// has a third name, under which the next run finds it after an interruption.
+    /// Renames the item to `to`, a spelling that the file system considers equal to its current name, such as
+    /// one that differs only in case. The rename goes through an intermediate name. If it is interrupted, the
+    /// next run finds the item under that name.
     pub(super) fn respell(&self, to: &LocalEntry) -> Result<()> {
         let name = [&to.name[..], b" (renamed)"].concat();
-        let between = LocalEntry { folder: to.folder.try_clone()?, name };
-        self.rename(&between)?;
-        between.rename(to).or_else(|error| between.rename(self).and(Err(error)))
+        let temporary = LocalEntry { folder: to.folder.try_clone()?, name };
+        self.rename(&temporary)?;
+        temporary.rename(to).or_else(|error| temporary.rename(self).and(Err(error)))
     }
 
-    /// Renames the item to `to` if it is as `expected`. Otherwise, it keeps its name, and this fails with
-    /// `NotFound`. That is checked afterwards, because a program may save another file here at any moment.
-    pub(super) fn rename_expected(&self, to: &LocalEntry, expected: &Stamp) -> Result<()> {
+    /// Renames the item to `to` if it matches `expected`. Otherwise the rename is undone and this fails with
+    /// `NotFound`. The check happens after the rename, because an application may save a different file here
+    /// at any moment.
+    pub(super) fn rename_if_unchanged(&self, to: &LocalEntry, expected: &ChangeToken) -> Result<()> {
         self.rename(to)?;
-        if to.is_moved(expected) {
+        if to.matches_after_move(expected) {
             return Ok(());
         }
         to.rename(self)?;
         Err(ErrorKind::NotFound.into())
     }
 
-    /// Atomically puts the item in the place of `to`, if that is as `expected`. The item that was there gets
-    /// the free name `old`. Otherwise, this fails as [`LocalEntry::rename_expected`] does, and `old` leads to
-    /// the new item.
-    pub(super) fn replace(&self, to: &LocalEntry, old: &LocalEntry, expected: &Stamp) -> Result<()> {
+    /// Atomically replaces `to` with this item, provided that `to` matches `expected`. The replaced item
+    /// moves to the unused name `old`. On a mismatch, this fails like [`LocalEntry::rename_if_unchanged`] and
+    /// leaves the new item at `old`.
+    pub(super) fn replace(&self, to: &LocalEntry, old: &LocalEntry, expected: &ChangeToken) -> Result<()> {
         self.rename(old)?;
         match old.rename_with(to, RenameFlags::EXCHANGE) {
-            Ok(()) if old.is_moved(expected) => Ok(()),
+            Ok(()) if old.matches_after_move(expected) => Ok(()),
             Ok(()) => {
                 old.rename_with(to, RenameFlags::EXCHANGE)?;
                 Err(ErrorKind::NotFound.into())
             }
-            // Without an exchange, there is a moment in which the name leads to nothing.
+            // Without an atomic exchange, the name is briefly missing.
             Err(error) if lacks_rename_flags(error) => {
                 old.rename(self)?;
-                to.rename_expected(old, expected)?;
+                to.rename_if_unchanged(old, expected)?;
                 self.rename(to)
             }
             Err(error) => {
@@ -202,36 +208,37 @@ impl LocalEntry {
         }
     }
 
-    /// Returns true if this is the item that was as `expected` under another name. On some disks, a new name
-    /// changes all other attributes.
-    fn is_moved(&self, expected: &Stamp) -> bool {
+    /// Returns true if this entry matches `expected`, which was recorded under another name. Only size and
+    /// mtime are compared, because on some file systems a rename changes all other attributes.
+    fn matches_after_move(&self, expected: &ChangeToken) -> bool {
         let expected = (expected.size_bytes, expected.mtime);
-        self.find().is_ok_and(|found| (found.stamp.size_bytes, found.stamp.mtime) == expected)
+        self.stat().is_ok_and(|found| (found.change_token.size_bytes, found.change_token.mtime) == expected)
     }
 
     fn rename_with(&self, to: &LocalEntry, flags: RenameFlags) -> rustix::io::Result<()> {
         fs::renameat_with(&self.folder, &self.name[..], &to.folder, &to.name[..], flags)
     }
 
-    /// Sets the time of a symlink, or the permission bits of a folder, except those of its owner.
-    pub(super) fn set(&self, attributes: &Attributes) -> Result<()> {
-        if self.find()?.kind == FileType::Directory {
+    /// Sets the mtime of a symlink, or the permissions of a folder. A folder's owner always keeps full
+    /// access.
+    pub(super) fn set_attributes(&self, attributes: &Attributes) -> Result<()> {
+        if self.stat()?.kind == FileType::Directory {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             let folder = fs::openat(&self.folder, &self.name[..], flags, Mode::empty())?;
-            // Its owner has to receive files in it.
+            // The owner must be able to write downloaded files into the folder.
             return Ok(fs::fchmod(folder, mode(attributes) | Mode::RWXU)?);
         }
         self.set_mtime(attributes.mtime)
     }
 
-    /// Sets the time of the last change of the content.
+    /// Sets the modification time.
     pub(super) fn set_mtime(&self, mtime: Timestamp) -> Result<()> {
         Ok(fs::utimensat(&self.folder, &self.name[..], &times(mtime), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 }
 
 /// Sets the attributes of an open file.
-pub(super) fn set(file: &File, attributes: &Attributes, with_xattrs: bool) -> Result<()> {
+pub(super) fn set_file_attributes(file: &File, attributes: &Attributes, with_xattrs: bool) -> Result<()> {
     if with_xattrs {
         for (name, _) in xattrs(file)? {
             if !attributes.xattrs.iter().any(|(kept, _)| *kept == name) {
@@ -246,11 +253,11 @@ pub(super) fn set(file: &File, attributes: &Attributes, with_xattrs: bool) -> Re
     Ok(fs::futimens(file, &times(attributes.mtime))?)
 }
 
-/// Returns the extended attributes that users have set, in the order of their names.
+/// Returns the extended attributes in the user namespace, sorted by name.
 fn xattrs(file: &File) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
-    let mut buffer = vec![0; XATTR_MAX_BYTES];
+    let mut buffer = vec![0; MAX_XATTR_BYTES];
     let length = match fs::flistxattr(file, &mut buffer[..]) {
-        // The file system has none.
+        // The file system does not support extended attributes.
         Err(Errno::NOTSUP) => 0,
         listed => listed?,
     };
@@ -286,35 +293,37 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_just_saved_keeps_its_name() {
-        let place = tempfile::tempdir().expect("the temporary folder is created");
-        let entry = |name: &str| entry_in(place.path(), name);
+    fn concurrently_saved_file_is_not_moved_or_replaced() {
+        let dir = tempfile::tempdir().expect("the temporary folder is created");
+        let entry = |name: &str| entry_in(dir.path(), name);
         let write = |name: &str, text: &str| {
-            std::fs::write(place.path().join(name), text).expect("the file is written");
-            entry(name).find().expect("the file exists").stamp
+            std::fs::write(dir.path().join(name), text).expect("the file is written");
+            entry(name).stat().expect("the file exists").change_token
         };
-        let read = |name: &str| std::fs::read_to_string(place.path().join(name)).expect("the file is read");
+        let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).expect("the file is read");
         write("received", "new");
         let compared = write("file", "old");
         let saved = write("file", "just saved");
-        entry("file").rename_expected(&entry("trash"), &compared).expect_err("it is another one");
-        entry("received").replace(&entry("file"), &entry("trash"), &compared).expect_err("it is another one");
+        entry("file").rename_if_unchanged(&entry("trash"), &compared).expect_err("the file has changed");
+        entry("received")
+            .replace(&entry("file"), &entry("trash"), &compared)
+            .expect_err("the file has changed");
         assert_eq!(["file", "trash"].map(read), ["just saved", "new"]);
 
         entry("trash").replace(&entry("file"), &entry("old"), &saved).expect("the file is replaced");
-        entry("old").rename_expected(&entry("older"), &saved).expect("the file is renamed");
+        entry("old").rename_if_unchanged(&entry("older"), &saved).expect("the file is renamed");
         assert_eq!(["file", "older"].map(read), ["new", "just saved"]);
     }
 
     #[test]
-    fn a_name_is_respelled_unless_it_is_taken() {
-        let place = tempfile::tempdir().expect("the temporary folder is created");
-        let entry = |name: &str| entry_in(place.path(), name);
+    fn respell_fails_if_the_name_is_taken() {
+        let dir = tempfile::tempdir().expect("the temporary folder is created");
+        let entry = |name: &str| entry_in(dir.path(), name);
         for text in ["1", "2"] {
-            std::fs::write(place.path().join("a"), text).expect("the file is written");
+            std::fs::write(dir.path().join("a"), text).expect("the file is written");
             assert_eq!(entry("a").respell(&entry("A")).is_ok(), text == "1");
         }
-        let read = |name: &str| std::fs::read_to_string(place.path().join(name)).expect("the file is read");
+        let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).expect("the file is read");
         assert_eq!(["A", "a"].map(read), ["1", "2"]);
     }
 }

@@ -1,17 +1,18 @@
-//! Folder sync: keeps an ordinary folder of this device and a folder of a server's project equal.
+//! Two-way sync between an ordinary local folder and a folder in a project on the server.
 //!
-//! - `run` compares both with the last common state, lets [`larder_policy::folder_sync`] decide, and repeats
-//!   that until nothing is left. `preview` only shows it. `pair` makes sure that they are still the same two
-//!   folders.
-//! - `scan` compares the local folder, `remote` that of the server, and `filter` says what is left out.
-//! - `round` is one comparison. `steps`, `send` and `receive` carry out what was decided, and `summary`
-//!   counts it. `writer` changes the server's folder, `root` and `entry` the local one, and `content` reads
-//!   files. `times` keeps the times of folders equal, and `trash` removes old copies.
-//! - `journal` has the last common state, and `conflicts` what both sides had changed. `names` is for disks
-//!   that take two names for the same one.
+//! - `run` compares both folders with the last common state, lets [`larder_policy::folder_sync`] plan the
+//!   actions, and repeats until none are left. `preview` is a dry run. `pair` verifies that the two folders
+//!   are the same ones as last time.
+//! - `scan` finds local changes, `remote` finds server changes, and `filter` applies exclude patterns.
+//! - `round` holds the state of one comparison. `steps`, `send` and `receive` execute the plan, and `summary`
+//!   collects statistics.
+//! - `writer` modifies the server's folder, `root` and `entry` modify the local folder, and `content` reads
+//!   files. `times` syncs folder mtimes, and `trash` removes old trashed files.
+//! - `journal` stores the last common state, and `conflicts` records files changed on both sides. `names`
+//!   handles name collisions on case-insensitive or normalizing file systems.
 //! - `tree` lists published folders.
 //!
-//! See `docs/design/folder-sync.md` and `docs/decisions/0290-folder-sync-repeats-a-comparison.md`.
+//! See `docs/design/folder-sync.md` and `docs/decisions/0290-folder-sync-runs-in-rounds.md`.
 
 mod conflicts;
 mod content;
@@ -36,9 +37,9 @@ pub(crate) mod tree;
 mod writer;
 
 pub use conflicts::{FolderConflict, folder_conflicts};
-pub use journal::is_synchronising;
-pub use pair::{FolderParts, FolderSettings};
+pub use journal::is_syncing;
+pub use pair::{FolderDeps, FolderSettings};
 pub use root::TRASH;
 pub use run::FolderSync;
-pub use summary::Summary;
+pub use summary::SyncSummary;
 pub use times::TIMES_DELAY;

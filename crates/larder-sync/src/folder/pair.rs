@@ -1,79 +1,80 @@
-//! Makes sure that a run compares the same two folders as the last one. A disk that is not mounted, and a
-//! server that was replaced or restored, must not look like deletions.
+//! Verifies that a run compares the same two folders as the previous run. An unmounted disk, or a server that
+//! was replaced or restored, must not look like a mass deletion.
 
 use super::journal::{Journal, Pair};
-use super::root::{MARK, Root};
+use super::root::{LocalRoot, MARKER_FILE};
 use crate::shared_ids::SharedIds;
 use larder_core::{DrivePath, Error, ErrorKind, Name, Node, Result, Timestamp};
+use larder_device_proto::Origin;
 use larder_drive::Clock;
 use larder_policy::folder_sync::{ItemId, MaxDelete, Options};
-use larder_protocol::Origin;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The two folders of a pair, and what connects them.
-pub struct FolderParts {
-    /// The server's project.
+/// A local folder and the server's folder that it is synced with (together called a pair), and the
+/// dependencies needed to sync them.
+pub struct FolderDeps {
+    /// The connection to the project on the server.
     pub origin: Arc<dyn Origin>,
-    /// The id of the project, which stays the same.
+    /// The stable id of the project.
     pub project: String,
     /// The folder in the project.
     pub remote: DrivePath,
     /// The local folder.
     pub local: PathBuf,
-    /// The folder for the state of the pair.
-    pub data: PathBuf,
-    /// The ids that all folders of this device use which are synchronised with the project.
+    /// The data directory for the pair's state.
+    pub data_dir: PathBuf,
+    /// The node id allocator shared by all folders that this device syncs with the project.
     pub ids: SharedIds,
     /// The source of time.
     pub clock: Clock,
-    /// Names the folder in the trash for items that a run at this time removes.
-    pub dated: fn(Timestamp) -> String,
+    /// Returns the name of the trash subfolder for a run at the given time.
+    pub trash_folder_name: fn(Timestamp) -> String,
     /// Fills a slice with random bytes.
     pub random: fn(&mut [u8]),
 }
 
-/// Settings of the synchronisation of two folders.
+/// Settings for syncing a pair of folders.
 #[derive(Clone, Debug, Default)]
 pub struct FolderSettings {
-    /// The treatment of conflicts and deletions.
+    /// How conflicts and deletions are handled.
     pub options: Options,
     /// The limit above which a run holds deletions back.
     pub max_delete: MaxDelete,
-    /// Further patterns of paths that are left out, one on each line.
+    /// Additional exclude patterns, one per line.
     pub excluded: String,
-    /// Synchronise the extended attributes of users, too.
+    /// Whether to sync extended attributes in the user namespace.
     pub with_xattrs: bool,
-    /// Begin without a common state, once.
-    pub starts_over: bool,
-    /// Leave out files that were changed within this time: they may not be complete yet.
-    pub quiet: Duration,
+    /// Whether to discard the common state once and start from scratch.
+    pub start_over: bool,
+    /// Files modified more recently than this are skipped, because they may still be incomplete.
+    pub quiet_period: Duration,
 }
 
-/// The advice in the errors of this module.
-pub(super) const START_OVER: &str =
+/// The hint attached to this module's errors.
+pub(super) const START_OVER_HINT: &str =
     "if that is right, add --start-over: it copies what either side lacks, and deletes nothing";
 
-impl FolderParts {
-    /// Returns the server's folder. `make` creates a missing folder in another one; if it returns `None`, so
-    /// does this.
+impl FolderDeps {
+    /// Resolves the server's folder, calling `create_folder` with the parent and name of each missing
+    /// component. Returns `None` if `create_folder` returns `None`.
     ///
     /// # Errors
-    /// `NotADirectory` if something else has the path; errors of `make` and from the server.
+    /// `NotADirectory` if a component is not a folder, or any error from `create_folder` or the server.
     pub(super) fn remote_folder(
         &self,
-        make: impl Fn(&Node, &Name) -> Result<Option<Node>>,
+        create_folder: impl Fn(&Node, &Name) -> Result<Option<Node>>,
     ) -> Result<Option<Node>> {
         let mut folder = self.origin.project()?.root.node;
         for name in self.remote.names() {
-            let found = match self.origin.find(folder.id, name)? {
+            let found = match self.origin.lookup(folder.id, name)? {
                 Some(found) if !found.node.is_folder() => {
-                    let what = format!("{} is not a folder at the server", self.remote);
-                    return Err(Error::new(ErrorKind::NotADirectory, what));
+                    let message = format!("{} is not a folder on the server", self.remote);
+                    return Err(Error::new(ErrorKind::NotADirectory, message));
                 }
                 Some(found) => Some(found.node),
-                None => make(&folder, name)?,
+                None => create_folder(&folder, name)?,
             };
             let Some(found) = found else { return Ok(None) };
             folder = found;
@@ -81,72 +82,88 @@ impl FolderParts {
         Ok(Some(folder))
     }
 
-    /// Returns the error for a folder of the server that was there in the last run.
-    pub(super) fn lost_remote(&self) -> Error {
-        Error::not_found(format!("the server has no folder {} any more", self.remote)).advise(START_OVER)
+    /// Returns the error for a server folder that has disappeared since the last run.
+    pub(super) fn remote_missing_error(&self) -> Error {
+        Error::not_found(format!("the server no longer has the folder {}", self.remote))
+            .with_hint(START_OVER_HINT)
     }
 
-    /// Describes the pair with this folder of the server, except for the mark. `patterns` is the hash of the
-    /// patterns that leave out paths.
-    pub(super) fn pair(&self, folder: &Node, patterns: u64, with_xattrs: bool) -> Pair {
+    /// Builds the pair identity for the given server folder, leaving the marker empty. `patterns_hash` is the
+    /// hash of the exclude patterns.
+    pub(super) fn pair(&self, folder: &Node, patterns_hash: u64, with_xattrs: bool) -> Pair {
         let project = self.project.clone();
-        let folder = ItemId { number: folder.id.0, born: folder.btime };
-        Pair { mark: String::new(), project, folder, with_xattrs, patterns }
+        let folder = ItemId { number: folder.id.0, birth_time: folder.btime };
+        Pair { marker: String::new(), project, folder, with_xattrs, patterns_hash }
     }
 
     /// Checks that the local folder is the same as in the last run. Returns true if this is the first run.
     ///
     /// # Errors
-    /// `Conflict` if it is another one; errors of the disk.
-    pub(super) fn check_local(&self, journal: &Journal, root: &Root) -> Result<bool> {
-        let mark = root.mark()?;
-        let known = journal.pair();
+    /// `Conflict` if it is a different folder, or any local I/O error.
+    pub(super) fn check_local(&self, journal: &Journal, root: &LocalRoot) -> Result<bool> {
+        let marker = root.read_marker()?;
+        let recorded_pair = journal.pair();
         let local = self.local.display();
-        if known.mark.is_empty() || (mark.is_none() && journal.known().items == 0) {
-            return match mark {
+        if recorded_pair.marker.is_empty() || (marker.is_none() && journal.counts().items == 0) {
+            return match marker {
                 None => Ok(true),
-                Some(_) => {
-                    wrong(format!("{local} is synchronised with another folder already, or by another user"))
-                }
+                Some(_) => mismatch_error(format!(
+                    "{local} is already synced with another folder, or by another user"
+                )),
             };
         }
-        if mark.as_ref() != Some(&known.mark) {
-            return wrong(format!("{local} has lost its mark, the file {MARK}: is its disk mounted?"));
+        if marker.as_ref() != Some(&recorded_pair.marker) {
+            return mismatch_error(format!(
+                "{local} has lost its marker file {MARKER_FILE}: is its disk mounted?"
+            ));
         }
         Ok(false)
     }
 
-    /// Checks that both folders are the same as in the last run. `found` describes them, except for the mark.
-    /// Returns true if this is the first run.
+    /// Checks that both folders are the same as in the last run. `current_pair` is their current identity,
+    /// without the marker. Returns true if this is the first run.
     ///
     /// # Errors
-    /// `Conflict` if one of them is another one; errors of the disk.
-    pub(super) fn check(&self, journal: &Journal, root: &Root, found: &Pair) -> Result<bool> {
+    /// `Conflict` if either folder is different, or any local I/O error.
+    pub(super) fn check_pair(
+        &self,
+        journal: &Journal,
+        root: &LocalRoot,
+        current_pair: &Pair,
+    ) -> Result<bool> {
         if self.check_local(journal, root)? {
             return Ok(true);
         }
-        let known = journal.pair();
-        if known.project != found.project || known.folder != found.folder {
-            return wrong(format!("the server has another folder {} than before", self.remote));
+        let recorded_pair = journal.pair();
+        if recorded_pair.project != current_pair.project || recorded_pair.folder != current_pair.folder {
+            return mismatch_error(format!(
+                "the server's folder {} is not the same folder as before",
+                self.remote
+            ));
         }
-        if known.with_xattrs != found.with_xattrs {
-            return wrong("the last run treated extended attributes differently".to_owned());
+        if recorded_pair.with_xattrs != current_pair.with_xattrs {
+            return mismatch_error("the last run treated extended attributes differently".to_owned());
         }
         Ok(false)
     }
 
-    /// Begins without a common state, and marks the local folder.
-    pub(super) fn begin(&self, journal: &mut Journal, root: &Root, found: Pair) -> Result<()> {
+    /// Resets the common state and writes a new marker file to the local folder.
+    pub(super) fn initialize(
+        &self,
+        journal: &mut Journal,
+        root: &LocalRoot,
+        current_pair: Pair,
+    ) -> Result<()> {
         let mut random = [0; 16];
         (self.random)(&mut random);
-        let mark = format!("{:032x}\n", u128::from_be_bytes(random));
-        // If the mark cannot be written, the next run begins again.
-        journal.start_over(Pair { mark: mark.clone(), ..found })?;
-        root.set_mark(&mark)
+        let marker = format!("{:032x}\n", u128::from_be_bytes(random));
+        // If writing the marker fails, the next run starts over.
+        journal.reset(Pair { marker: marker.clone(), ..current_pair })?;
+        root.write_marker(&marker)
     }
 }
 
-/// Returns the error for a folder that is another one than before.
-fn wrong(what: String) -> Result<bool> {
-    Err(Error::conflict(what).advise(START_OVER))
+/// Returns the error for a folder that differs from the one in the last run.
+fn mismatch_error(message: String) -> Result<bool> {
+    Err(Error::conflict(message).with_hint(START_OVER_HINT))
 }

@@ -1,46 +1,46 @@
-//! Shows what a run would do.
+//! A dry run of folder sync.
 
 use super::filter::Filter;
 use super::run::FolderSync;
-use super::summary::Tally;
+use super::summary::RunTracker;
 use larder_core::Result;
 use larder_drive::maintenance::TaskProgress;
 use larder_policy::folder_sync::path::is_below;
-use larder_policy::folder_sync::{Options, SyncAction, SyncPlan, TreePath, plan, renames};
+use larder_policy::folder_sync::{Options, SyncAction, SyncPlan, TreePath, detect_renames, plan};
 
 impl FolderSync {
-    /// Returns what [`FolderSync::run`] would do first, and changes neither folder.
+    /// Returns the plan for the first round of [`FolderSync::run`], without modifying either folder.
     ///
     /// # Errors
-    /// As for [`FolderSync::run`].
+    /// Same as [`FolderSync::run`].
     pub fn preview(&self) -> Result<SyncPlan> {
-        let root = self.root(String::new())?;
-        let filter = Filter::read(&self.parts.local, &self.settings.excluded)?;
+        let root = self.open_root(String::new())?;
+        let filter = Filter::read(&self.deps.local, &self.settings.excluded)?;
         let silent = |_: &TaskProgress| {};
-        let tally = Tally::new(&silent);
-        let folder = self.parts.remote_folder(|_, _| Ok(None))?;
-        let mut is_first = self.cursor().is_none();
-        is_first |= match &folder {
+        let tally = RunTracker::new(&silent);
+        let folder = self.deps.remote_folder(|_, _| Ok(None))?;
+        let mut is_first_sync = self.cursor().is_none();
+        is_first_sync |= match &folder {
             Some(folder) => {
-                let pair = self.parts.pair(folder, filter.hash, self.settings.with_xattrs);
-                self.parts.check(&self.journal.lock(), &root, &pair)?
+                let pair = self.deps.pair(folder, filter.hash, self.settings.with_xattrs);
+                self.deps.check_pair(&self.journal.lock(), &root, &pair)?
             }
-            None if is_first => self.parts.check_local(&self.journal.lock(), &root)?,
-            None => return Err(self.parts.lost_remote()),
+            None if is_first_sync => self.deps.check_local(&self.journal.lock(), &root)?,
+            None => return Err(self.deps.remote_missing_error()),
         };
-        let mut rest = self.compare(&root, &filter, folder.as_ref(), &tally)?.rows;
-        rest.retain(|path, _| !filter.leaves_out(path, false));
-        let renamed = renames(&rest);
+        let mut rows = self.compare(&root, &filter, folder.as_ref(), &tally)?.rows;
+        rows.retain(|path, _| !filter.excludes_with_ancestors(path, false));
+        let renamed = detect_renames(&rows);
         for action in &renamed {
-            if let SyncAction::Rename { was, from, to, .. } = action {
-                let is_other = |path: &TreePath| {
-                    [was, from, to].iter().all(|renamed| path != *renamed && !is_below(path, renamed))
+            if let SyncAction::Rename { base_path, from, to, .. } = action {
+                let is_unaffected = |path: &TreePath| {
+                    [base_path, from, to].iter().all(|renamed| path != *renamed && !is_below(path, renamed))
                 };
-                rest.retain(|path, _| is_other(path));
+                rows.retain(|path, _| is_unaffected(path));
             }
         }
-        let options = Options { is_first, ..self.settings.options.clone() };
-        let mut plan = plan(&rest, &options);
+        let options = Options { is_first_sync, ..self.settings.options.clone() };
+        let mut plan = plan(&rows, &options);
         plan.actions.splice(0..0, renamed);
         Ok(plan)
     }

@@ -1,37 +1,37 @@
-//! Compares the server's folder with the last common state: by the change feed, or by listing all folders.
+//! Compares the server's folder with the last common state, using either the change feed or a full listing.
 
 use super::filter::Filter;
-use super::journal::{Journal, Position};
-use super::pair::START_OVER;
-use crate::parallel::in_levels;
+use super::journal::{FeedPosition, Journal};
+use super::pair::START_OVER_HINT;
+use crate::parallel::walk_levels;
 use larder_core::{
     Cursor, Error, ErrorKind, Name, Node, NodeContent, NodeId, NodeWithXattrs, Result, Timestamp,
 };
-use larder_policy::folder_sync::path::{ancestors, below, joined};
+use larder_device_proto::{FeedPage, Origin, RemoteChange};
+use larder_policy::folder_sync::path::{ancestors, below, join};
 use larder_policy::folder_sync::{Attributes, Item, ItemContent, ItemId, SideState, TreePath};
-use larder_protocol::{FeedPage, Origin, RemoteChange};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// The path and the node of a folder in another one.
+/// The path and node id of a subfolder.
 type Subfolder = (TreePath, NodeId);
 
-/// Changes, and entries of a folder, in one request.
-const PAGE: usize = 4096;
+/// Page size for the change feed and for folder listings.
+const PAGE_SIZE: usize = 4096;
 
 /// The differences between the server's folder and the common state.
 #[derive(Debug, Default)]
 pub(super) struct RemoteState {
     /// The paths that differ.
     pub(super) changes: BTreeMap<TreePath, SideState>,
-    /// The position of the feed that was read, or an earlier one.
+    /// A feed position at or before the state that was read.
     pub(super) cursor: Cursor,
-    /// Folders with another path than in the common state, whose content was not compared.
+    /// Folders that have moved since the common state, and whose contents have not been compared.
     pub(super) moved: Vec<Subfolder>,
-    /// The folders that were reported or listed.
+    /// The times of the folders that were reported or listed.
     pub(super) folders: HashMap<NodeId, RemoteTimes>,
 }
 
-/// The times of a folder at the server.
+/// The times of a folder on the server.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RemoteTimes {
     pub(super) mtime: Timestamp,
@@ -48,28 +48,28 @@ pub(super) struct RemoteTree<'a> {
     pub(super) origin: &'a dyn Origin,
     pub(super) journal: &'a Journal,
     pub(super) filter: &'a Filter,
-    /// The folder at the server.
+    /// The synced folder on the server.
     pub(super) folder: NodeId,
-    /// Compares extended attributes, too.
+    /// Whether to compare extended attributes.
     pub(super) with_xattrs: bool,
 }
 
-/// The paths that led to each node at the position of the journal.
-struct Places<'a>(Vec<(u64, &'a [u8])>);
+/// Maps each node to its paths as of the journal's feed position.
+struct NodePaths<'a>(Vec<(u64, &'a [u8])>);
 
-impl<'a> Places<'a> {
+impl<'a> NodePaths<'a> {
     fn new(journal: &'a Journal, folder: NodeId) -> Self {
-        let left = &journal.position().left;
-        let synced = journal.all().filter(|(path, _)| !left.contains_key(*path));
-        let mut all: Vec<(u64, &[u8])> =
+        let pending = &journal.position().unsynced_changes;
+        let synced = journal.all().filter(|(path, _)| !pending.contains_key(*path));
+        let mut node_paths: Vec<(u64, &[u8])> =
             synced.map(|(path, synced)| (synced.remote.id.number, &path[..])).collect();
-        all.extend(left.iter().filter_map(|(path, now)| match now {
+        node_paths.extend(pending.iter().filter_map(|(path, side_state)| match side_state {
             SideState::Is(item) => Some((item.id.number, &path[..])),
             _ => None,
         }));
-        all.push((folder.0, &b""[..]));
-        all.sort_unstable();
-        Self(all)
+        node_paths.push((folder.0, &b""[..]));
+        node_paths.sort_unstable();
+        Self(node_paths)
     }
 
     fn get(&self, node: NodeId) -> impl Iterator<Item = &'a [u8]> {
@@ -77,13 +77,13 @@ impl<'a> Places<'a> {
         self.0[from..].iter().take_while(move |(id, _)| *id == node.0).map(|(_, path)| *path)
     }
 
-    fn has(&self, node: NodeId) -> bool {
+    fn contains(&self, node: NodeId) -> bool {
         self.get(node).next().is_some()
     }
 }
 
 impl RemoteState {
-    fn note_times(&mut self, node: &Node) {
+    fn record_times(&mut self, node: &Node) {
         if node.is_folder() {
             self.folders.insert(node.id, RemoteTimes { mtime: node.mtime, ctime: node.ctime });
         }
@@ -96,39 +96,41 @@ impl RemoteTree<'_> {
     /// # Errors
     /// `Conflict` if the feed no longer reaches back to the position of the journal; errors from the server.
     pub(super) fn compare(&self) -> Result<RemoteState> {
-        let Position { cursor, left } = self.journal.position();
+        let FeedPosition { cursor, unsynced_changes: pending } = self.journal.position();
         let Some(cursor) = cursor else { return self.list_all() };
         let mut state = RemoteState { cursor: cursor.clone(), ..RemoteState::default() };
-        for (path, now) in left {
-            let item = if let SideState::Is(item) = now { Some(item.clone()) } else { None };
-            self.note(path, item, &mut state.changes);
+        for (path, side_state) in pending {
+            let item = if let SideState::Is(item) = side_state { Some(item.clone()) } else { None };
+            self.record_item(path, item, &mut state.changes);
         }
-        let feed = self.origin.changes(cursor, PAGE)?;
-        if !feed.news.is_empty() || feed.more {
-            self.follow(feed, &mut state)?;
+        let feed = self.origin.changes(cursor, PAGE_SIZE)?;
+        if !feed.changes.is_empty() || feed.more {
+            self.apply_feed(feed, &mut state)?;
         } else {
             state.cursor = feed.cursor;
         }
         Ok(state)
     }
 
-    /// Does the same as [`RemoteTree::compare`]. If the feed no longer reaches back, all folders are listed,
-    /// and must equal the common state. With `is_whole`, they are listed in any case.
+    /// Like [`RemoteTree::compare`], but falls back to a full listing if the feed no longer reaches back far
+    /// enough. That listing must then match the common state. If `force_listing` is set, a full listing is
+    /// always made.
     ///
     /// # Errors
-    /// `Conflict` if something differs from the common state, because the server may have been restored from
-    /// a backup; errors from the server.
-    pub(super) fn compare_safely(&self, is_whole: bool) -> Result<RemoteState> {
+    /// `Conflict` if the fallback listing differs from the common state, because the server may have been
+    /// restored from a backup. Any error from the server.
+    pub(super) fn compare_with_fallback(&self, force_listing: bool) -> Result<RemoteState> {
         match self.compare() {
             Err(error) if error.kind() == ErrorKind::Conflict => {
                 let state = self.list_all()?;
                 if state.changes.keys().any(|path| self.journal.synced(path).is_some()) {
-                    let what = "the server has lost its changes since the last run: it may be an older copy";
-                    return Err(Error::conflict(what).advise(START_OVER));
+                    let description = "the server has lost changes since the last run: it may have been restored from \
+                         an older backup";
+                    return Err(Error::conflict(description).with_hint(START_OVER_HINT));
                 }
                 Ok(state)
             }
-            Ok(_) if is_whole => self.list_all(),
+            Ok(_) if force_listing => self.list_all(),
             compared => compared,
         }
     }
@@ -137,45 +139,46 @@ impl RemoteTree<'_> {
     pub(super) fn list_all(&self) -> Result<RemoteState> {
         let cursor = self.origin.project()?.cursor;
         let mut state = RemoteState { cursor, ..RemoteState::default() };
-        self.note_gone_below(&[], &mut state.changes);
+        self.record_gone_below(&[], &mut state.changes);
         self.list(vec![(TreePath::new(), self.folder)], &mut state)?;
         Ok(state)
     }
 
-    /// Applies the change feed to `state`, from `feed` on.
-    fn follow(&self, mut feed: FeedPage, state: &mut RemoteState) -> Result<()> {
-        let places = Places::new(self.journal, self.folder);
-        // The present node of each name, and the present state of each node. The feed reports both
-        // separately, and later reports count.
+    /// Applies the change feed to `state`, starting with the page `feed`.
+    fn apply_feed(&self, mut feed: FeedPage, state: &mut RemoteState) -> Result<()> {
+        let node_paths = NodePaths::new(self.journal, self.folder);
+        // The current node for each name, and the current state of each node. The feed reports these
+        // separately, and later reports win.
         let mut names: BTreeMap<TreePath, Option<NodeId>> = BTreeMap::new();
         let mut nodes: HashMap<NodeId, Option<Item>> = HashMap::new();
         loop {
-            for change in feed.news {
+            for change in feed.changes {
                 match change {
                     RemoteChange::Name { parent, name, node } => {
                         let id = node.as_ref().map(|node| node.node.id);
-                        // A folder that was moved has its old path, too, until that is reported. Other
-                        // folders are not synchronised, or new: then they are listed.
-                        let folders = places.get(parent);
-                        names.extend(folders.map(|folder| (joined(folder, name.as_bytes()), id)));
-                        // The node may also have a known path, and the feed does not report it again.
+                        // A moved folder keeps its old path until the move is reported. Unknown folders are
+                        // either not synced or new, and new folders are listed later.
+                        let folders = node_paths.get(parent);
+                        names.extend(folders.map(|folder| (join(folder, name.as_bytes()), id)));
+                        // The node may also exist under another path that is already known. The feed does not
+                        // report the node a second time for that path, so record its state here.
                         if let Some(node) = node {
-                            let is_known = places.has(parent) || places.has(node.node.id);
+                            let is_known = node_paths.contains(parent) || node_paths.contains(node.node.id);
                             if is_known || nodes.contains_key(&node.node.id) {
-                                state.note_times(&node.node);
+                                state.record_times(&node.node);
                                 nodes.insert(node.node.id, self.item(&node));
                             }
                         }
                     }
                     RemoteChange::Node(node) => {
                         let id = node.node.id;
-                        if places.has(id) || nodes.contains_key(&id) {
-                            state.note_times(&node.node);
+                        if node_paths.contains(id) || nodes.contains_key(&id) {
+                            state.record_times(&node.node);
                             nodes.insert(id, self.item(&node));
                         }
                     }
                     RemoteChange::Gone(id) => {
-                        if places.has(id) || nodes.contains_key(&id) {
+                        if node_paths.contains(id) || nodes.contains_key(&id) {
                             nodes.insert(id, None);
                         }
                     }
@@ -185,56 +188,56 @@ impl RemoteTree<'_> {
             if !feed.more {
                 break;
             }
-            feed = self.origin.changes(&state.cursor, PAGE)?;
+            feed = self.origin.changes(&state.cursor, PAGE_SIZE)?;
         }
         let item = |id: Option<NodeId>| id.and_then(|id| nodes.get(&id).cloned().flatten());
-        let mut found: ReportedItems = names.into_iter().map(|(path, id)| (path, item(id))).collect();
+        let mut reported: ReportedItems = names.into_iter().map(|(path, id)| (path, item(id))).collect();
         for (id, item) in &nodes {
-            for path in places.get(*id).filter(|path| !path.is_empty()) {
-                found.entry(path.to_vec()).or_insert_with(|| item.clone());
+            for path in node_paths.get(*id).filter(|path| !path.is_empty()) {
+                reported.entry(path.to_vec()).or_insert_with(|| item.clone());
             }
         }
-        for (path, item) in &found {
-            self.note(path, item.clone(), &mut state.changes);
+        for (path, item) in &reported {
+            self.record_item(path, item.clone(), &mut state.changes);
         }
-        self.follow_folders(&places, &found, state)
+        self.update_replaced_folders(&node_paths, &reported, state)
     }
 
-    /// Corrects the items below the paths in `found` that lead to no folder, or to another one than at the
-    /// position of the journal. The feed does not report these items.
-    fn follow_folders(
+    /// Updates the descendants of each path in `reported` that is no longer a folder, or is a different
+    /// folder than at the journal's position. The feed does not report these descendants.
+    fn update_replaced_folders(
         &self,
-        places: &Places<'_>,
-        found: &ReportedItems,
+        node_paths: &NodePaths<'_>,
+        reported: &ReportedItems,
         state: &mut RemoteState,
     ) -> Result<()> {
         let mut corrected: HashSet<&[u8]> = HashSet::new();
-        let mut new = Vec::new();
-        for (path, item) in found {
+        let mut new_folders = Vec::new();
+        for (path, item) in reported {
             let folder = item.as_ref().filter(|item| item.content.is_folder());
-            let folder = folder.filter(|_| !self.leaves_out(path, true));
+            let folder = folder.filter(|_| !self.is_excluded(path, true));
             let id = folder.map(|folder| NodeId(folder.id.number));
             let is_same = folder.is_some_and(|folder| self.known_id(path) == Some(folder.id));
-            if is_same || ancestors(path).any(|above| corrected.contains(above)) {
+            if is_same || ancestors(path).any(|ancestor| corrected.contains(ancestor)) {
                 continue;
             }
             corrected.insert(path);
-            self.note_gone_below(path, &mut state.changes);
+            self.record_gone_below(path, &mut state.changes);
             match id {
-                Some(id) if places.has(id) => state.moved.push((path.clone(), id)),
-                Some(id) => new.push((path.clone(), id)),
+                Some(id) if node_paths.contains(id) => state.moved.push((path.clone(), id)),
+                Some(id) => new_folders.push((path.clone(), id)),
                 None => {}
             }
         }
-        self.list(new, state)
+        self.list(new_folders, state)
     }
 
-    /// Returns what identified the item at `path` at the position of the journal.
+    /// Returns the id of the item that was at `path` as of the journal's position.
     fn known_id(&self, path: &[u8]) -> Option<ItemId> {
-        match self.journal.position().left.get(path) {
+        match self.journal.position().unsynced_changes.get(path) {
             Some(SideState::Is(item)) => Some(item.id),
             Some(_) => None,
-            None => self.journal.synced(path).map(|known| known.remote.id),
+            None => self.journal.synced(path).map(|common_state| common_state.remote.id),
         }
     }
 
@@ -246,89 +249,91 @@ impl RemoteTree<'_> {
 
     /// Compares everything below `folders` by listing it.
     fn list(&self, folders: Vec<Subfolder>, state: &mut RemoteState) -> Result<()> {
-        let found = in_levels(folders, |(folder, id)| self.visit(&folder, id))?;
+        let found = walk_levels(folders, |(folder, id)| self.visit(&folder, id))?;
         for (path, node) in found.into_iter().flatten() {
-            state.note_times(&node.node);
-            self.note(&path, self.item(&node), &mut state.changes);
+            state.record_times(&node.node);
+            self.record_item(&path, self.item(&node), &mut state.changes);
         }
         Ok(())
     }
 
-    /// Returns the folders in a folder, and all its entries.
+    /// Returns the subfolders of a folder, and all of its entries.
     fn visit(&self, folder: &[u8], id: NodeId) -> Result<(Vec<Subfolder>, Vec<Entry>)> {
-        let mut deeper = Vec::new();
+        let mut subfolders = Vec::new();
         let mut found = Vec::new();
         for (name, node) in self.entries(id)? {
-            let path = joined(folder, name.as_bytes());
+            let path = join(folder, name.as_bytes());
             let is_folder = node.node.is_folder();
-            if self.leaves_out(&path, is_folder) {
+            if self.is_excluded(&path, is_folder) {
                 continue;
             }
             if is_folder {
-                deeper.push((path.clone(), node.node.id));
+                subfolders.push((path.clone(), node.node.id));
             }
             found.push((path, node));
         }
-        Ok((deeper, found))
+        Ok((subfolders, found))
     }
 
-    /// Returns true if `path` is not synchronised. The folders above it must be.
-    fn leaves_out(&self, path: &[u8], is_folder: bool) -> bool {
+    /// Returns true if `path` is excluded. Assumes that none of its ancestors is excluded.
+    fn is_excluded(&self, path: &[u8], is_folder: bool) -> bool {
         self.journal.synced(path).is_none() && self.filter.excludes(path, is_folder)
     }
 
     fn entries(&self, folder: NodeId) -> Result<Vec<(Name, NodeWithXattrs)>> {
-        let mut all = Vec::new();
+        let mut entries = Vec::new();
         let mut after = None;
         loop {
-            let page = match self.origin.entries(folder, after.as_ref(), PAGE) {
+            let page = match self.origin.entries(folder, after.as_ref(), PAGE_SIZE) {
                 Err(error) if error.kind() == ErrorKind::NotFound && folder != self.folder => {
-                    // It was deleted after its own folder was listed. A user who was removed from the project
-                    // gets the same answer, but also for the project.
+                    // The folder was deleted after its parent was listed. A user who was removed from the
+                    // project gets the same error, so check that the project is still accessible.
                     self.origin.project()?;
                     return Ok(Vec::new());
                 }
                 page => page?,
             };
-            all.extend(page.entries);
+            entries.extend(page.entries);
             after = page.next;
             if after.is_none() {
-                return Ok(all);
+                return Ok(entries);
             }
         }
     }
 
-    /// Notes what `path` leads to now, if that differs from the common state.
-    fn note(&self, path: &[u8], item: Option<Item>, changes: &mut BTreeMap<TreePath, SideState>) {
-        let known = self.journal.synced(path).map(|known| &known.remote);
-        let now = match (item, known) {
-            (Some(item), Some(known)) if item == *known => SideState::Same,
+    /// Records the current item at `path` if it differs from the common state.
+    fn record_item(&self, path: &[u8], item: Option<Item>, changes: &mut BTreeMap<TreePath, SideState>) {
+        let base = self.journal.synced(path).map(|base| &base.remote);
+        let side_state = match (item, base) {
+            (Some(item), Some(base)) if item == *base => SideState::Same,
             (Some(item), None) if self.filter.excludes(path, item.content.is_folder()) => SideState::Same,
             (Some(item), _) => SideState::Is(item),
             (None, Some(_)) => SideState::Gone,
             (None, None) => SideState::Same,
         };
-        if now == SideState::Same {
+        if side_state == SideState::Same {
             changes.remove(path);
         } else {
-            changes.insert(path.to_vec(), now);
+            changes.insert(path.to_vec(), side_state);
         }
     }
 
-    /// Notes that nothing is below `folder` any more.
-    fn note_gone_below(&self, folder: &[u8], changes: &mut BTreeMap<TreePath, SideState>) {
-        let new: Vec<TreePath> = changes.range(below(folder)).map(|(path, _)| path.clone()).collect();
-        new.iter().for_each(|path| drop(changes.remove(path)));
+    /// Records that all descendants of `folder` are gone.
+    fn record_gone_below(&self, folder: &[u8], changes: &mut BTreeMap<TreePath, SideState>) {
+        let changed_descendants: Vec<TreePath> =
+            changes.range(below(folder)).map(|(path, _)| path.clone()).collect();
+        changed_descendants.iter().for_each(|path| drop(changes.remove(path)));
         changes.extend(self.journal.below(folder).map(|path| (path.clone(), SideState::Gone)));
     }
 
-    fn item(&self, described: &NodeWithXattrs) -> Option<Item> {
-        let mut item = remote_item(described, self.with_xattrs)?;
-        if self.with_xattrs && !described.damaged.is_empty() {
-            // Otherwise, the local file would lose what only the server cannot read any more.
-            let known = self.journal.all().find(|(_, synced)| synced.remote.id == item.id);
-            let kept = known.map(|(_, synced)| &synced.remote.attributes.xattrs).into_iter().flatten();
-            let kept = kept.filter(|(name, _)| described.damaged.contains(name));
+    fn item(&self, node_with_xattrs: &NodeWithXattrs) -> Option<Item> {
+        let mut item = remote_item(node_with_xattrs, self.with_xattrs)?;
+        if self.with_xattrs && !node_with_xattrs.damaged.is_empty() {
+            // Keep the last known values of attributes that are corrupt on the server. Otherwise the local
+            // file would lose them too.
+            let base = self.journal.all().find(|(_, synced)| synced.remote.id == item.id);
+            let kept = base.map(|(_, synced)| &synced.remote.attributes.xattrs).into_iter().flatten();
+            let kept = kept.filter(|(name, _)| node_with_xattrs.damaged.contains(name));
             item.attributes.xattrs.extend(kept.cloned());
             item.attributes.xattrs.sort_unstable();
         }
@@ -336,11 +341,11 @@ impl RemoteTree<'_> {
     }
 }
 
-/// Returns the synchronised state of a node; `None` for special files.
-pub(super) fn remote_item(described: &NodeWithXattrs, with_xattrs: bool) -> Option<Item> {
-    let node = &described.node;
+/// Converts a node to a sync item. Returns `None` for special files.
+pub(super) fn remote_item(node_with_xattrs: &NodeWithXattrs, with_xattrs: bool) -> Option<Item> {
+    let node = &node_with_xattrs.node;
     let content = match &node.content {
-        NodeContent::File(head) => ItemContent::File(head.clone()),
+        NodeContent::File(manifest_root) => ItemContent::File(manifest_root.clone()),
         NodeContent::Target(target) => ItemContent::Symlink(target.clone()),
         NodeContent::None if node.is_folder() => ItemContent::Folder,
         NodeContent::None | NodeContent::Device(_) => return None,
@@ -348,12 +353,13 @@ pub(super) fn remote_item(described: &NodeWithXattrs, with_xattrs: bool) -> Opti
     let mtime = if node.is_folder() { Timestamp::default() } else { node.mtime };
     let mut xattrs = Vec::new();
     if with_xattrs && node.is_file() {
-        xattrs.extend(described.xattrs.iter().filter(|(name, _)| name.starts_with(b"user.")).cloned());
+        xattrs.extend(node_with_xattrs.xattrs.iter().filter(|(name, _)| name.starts_with(b"user.")).cloned());
         xattrs.sort_unstable();
     }
     let attributes = Attributes { mode: node.mode & 0o777, mtime, xattrs };
-    // A purge of contents of a folder changes its creation time.
-    let born = if node.is_folder() { node.btime } else { Timestamp::default() };
-    let id = ItemId { number: node.id.0, born };
-    Some(Item { id, content, attributes, is_linked: node.is_file() && node.nlink > 1 })
+    // A folder's id includes its creation time. The server advances that time when a folder reappears after a
+    // purge, so such a folder counts as a different one.
+    let birth_time = if node.is_folder() { node.btime } else { Timestamp::default() };
+    let id = ItemId { number: node.id.0, birth_time };
+    Some(Item { id, content, attributes, has_hard_links: node.is_file() && node.nlink > 1 })
 }

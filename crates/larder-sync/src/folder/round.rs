@@ -1,15 +1,15 @@
-//! One round of a run: the paths that differ, and the means to make them equal. `send`, `receive` and `steps`
-//! do the work.
+//! The context for one round of a run: the paths that differ, and everything needed to sync them. The work is
+//! done in `send`, `receive` and `steps`.
 
 use super::journal::{Journal, JournalRecord};
-use super::root::Root;
-use super::summary::Tally;
-use super::writer::Writer;
+use super::root::LocalRoot;
+use super::summary::RunTracker;
+use super::writer::ServerWriter;
 use larder_core::{NodeId, Result, Timestamp};
+use larder_device_proto::Origin;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::parent;
 use larder_policy::folder_sync::{Options, Rows, SideState, TreePath};
-use larder_protocol::Origin;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::path::Path;
@@ -17,62 +17,68 @@ use std::path::Path;
 /// The inputs and the state of a round.
 #[derive(Clone, Copy)]
 pub(super) struct Round<'a> {
-    pub(super) root: &'a Root,
+    pub(super) root: &'a LocalRoot,
     pub(super) origin: &'a dyn Origin,
     pub(super) journal: &'a Mutex<Journal>,
-    pub(super) writer: &'a Writer<'a>,
-    pub(super) tally: &'a Tally<'a>,
+    pub(super) writer: &'a ServerWriter<'a>,
+    pub(super) tracker: &'a RunTracker<'a>,
     /// The paths that differ.
     pub(super) rows: &'a Rows,
     pub(super) options: &'a Options,
-    /// The folder for records of conflicts.
-    pub(super) conflicts: &'a Path,
+    /// The directory for conflict records.
+    pub(super) conflicts_dir: &'a Path,
     pub(super) with_xattrs: bool,
-    /// Identifies the start of the machine; empty if it is unknown.
-    pub(super) boot: &'a str,
-    /// Returns the time.
+    /// The machine's boot id, or empty if unknown.
+    pub(super) boot_id: &'a str,
+    /// Returns the current time.
     pub(super) now: &'a (dyn Fn() -> Timestamp + Sync),
 }
 
 impl Round<'_> {
-    /// Returns the node of the server's folder `path`; `None` if there is none yet. `made` has the folders
-    /// that this round creates.
-    pub(super) fn remote_folder(&self, path: &[u8], made: &HashMap<TreePath, NodeId>) -> Option<NodeId> {
+    /// Returns the node id of the server's folder at `path`, or `None` if there is no such folder yet.
+    /// `created` contains the folders that this round creates.
+    pub(super) fn remote_folder(&self, path: &[u8], created: &HashMap<TreePath, NodeId>) -> Option<NodeId> {
         if path.is_empty() {
             return Some(self.writer.folder.id);
         }
-        if let Some(id) = made.get(path) {
+        if let Some(id) = created.get(path) {
             return Some(*id);
         }
         let journal = self.journal.lock();
-        let known = journal.synced(path).map(|known| &known.remote);
+        let base_item = journal.synced(path).map(|base_item| &base_item.remote);
         let found = match self.rows.get(path).filter(|row| row.remote != SideState::Same) {
-            // The server may have another folder here by now. The one of the common state may be elsewhere.
-            Some(row) if known.map(|known| known.id) == row.base.as_ref().map(|base| base.remote.id) => {
+            // The server may have a different folder here by now, and the folder from the common state may
+            // have moved.
+            Some(row)
+                if base_item.map(|base_item| base_item.id)
+                    == row.base.as_ref().map(|base| base.remote.id) =>
+            {
                 row.remote_item()
             }
-            // This round has recorded another one.
-            _ => known,
+            // The path is unchanged on the server, or this round has already recorded a new folder.
+            _ => base_item,
         };
         found.filter(|found| found.content.is_folder()).map(|found| NodeId(found.id.number))
     }
 
-    /// Returns true if this device has the folder of `path`, under exactly this name. On a disk that ignores
-    /// case, another folder may have it.
-    pub(super) fn has_folder(&self, path: &[u8]) -> bool {
+    /// Returns true if the parent folder of `path` exists locally under exactly that name. On a
+    /// case-insensitive file system, the name could otherwise resolve to a different folder.
+    pub(super) fn has_local_parent(&self, path: &[u8]) -> bool {
         let folder = parent(path);
         match self.rows.get(folder).and_then(|row| row.content(Side::Local)) {
             Some(found) => found.is_folder(),
             None => {
                 let journal = self.journal.lock();
                 folder.is_empty()
-                    || journal.synced(folder).is_some_and(|known| known.remote.content.is_folder())
+                    || journal
+                        .synced(folder)
+                        .is_some_and(|common_state| common_state.remote.content.is_folder())
             }
         }
     }
 
     /// Records the completed steps as the new common state.
-    pub(super) fn note(&self, records: Vec<JournalRecord>) -> Result<()> {
+    pub(super) fn record(&self, records: Vec<JournalRecord>) -> Result<()> {
         self.journal.lock().commit(records)
     }
 }

@@ -1,26 +1,27 @@
-//! Runs of a folder sync: rounds of comparing and of making equal, until nothing differs any more.
+//! The main loop of folder sync, which repeats rounds of comparing and syncing until nothing differs.
 
-use super::conflicts::FOLDER as CONFLICTS;
+use super::conflicts::CONFLICTS_DIR as CONFLICTS;
 use super::content::{ComparedFile, known_chunks};
-use super::filter::{Filter, begin_with_patterns};
-use super::journal::{Journal, JournalRecord, Pair, Position};
-use super::pair::{FolderParts, FolderSettings};
+use super::filter::{Filter, sync_ignore_file_first};
+use super::journal::{FeedPosition, Journal, JournalRecord, Pair};
+use super::pair::{FolderDeps, FolderSettings};
 use super::remote::{RemoteState, RemoteTree};
-use super::root::Root;
+use super::root::LocalRoot;
 use super::round::Round;
 use super::scan::{Scan, Scanner};
-use super::summary::{Summary, Tally, shown};
+use super::summary::{RunTracker, SyncSummary, display_path};
 use super::times::TimesDelay;
 use super::trash::Trash;
-use super::writer::Writer;
-use crate::parallel::in_parallel;
+use super::writer::ServerWriter;
+use crate::parallel::parallel_map;
 use crate::watcher::{ChangedFolders, FolderWatcher};
 use larder_core::{Cursor, Name, Node, Result, Timestamp};
 use larder_drive::maintenance::TaskProgress;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::parent;
 use larder_policy::folder_sync::{
-    ItemContent, Options, Row, Rows, SideState, SyncAction, SyncPlan, TreePath, plan, renames, unread,
+    ItemContent, Options, Row, Rows, SideState, SyncAction, SyncPlan, TreePath, detect_renames,
+    files_to_read, plan,
 };
 use parking_lot::Mutex;
 use std::ops::Range;
@@ -28,28 +29,28 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// Maximum number of rounds. Later changes are left to the next run.
-const ROUNDS_MAX: u32 = 20;
+const MAX_ROUNDS: u32 = 20;
 
-/// An ordinary folder of this device, and a folder of a server.
+/// Syncs an ordinary local folder with a folder on a server.
 pub struct FolderSync {
-    pub(super) parts: FolderParts,
+    pub(super) deps: FolderDeps,
     pub(super) settings: FolderSettings,
     pub(super) journal: Mutex<Journal>,
-    starts_over: AtomicBool,
-    /// Free ids for new nodes at the server.
+    start_over: AtomicBool,
+    /// Unused ids for new nodes on the server.
     ids: Mutex<Range<u64>>,
     /// Set once the local folder is watched.
     watcher: OnceLock<FolderWatcher>,
-    /// The local folders that have to be compared next. Without a watcher, these are all.
+    /// The local folders to compare next. Without a watcher, this is always all of them.
     changed: Mutex<ChangedFolders>,
     trash: Mutex<Trash>,
     times_delay: TimesDelay,
-    /// What the last run did that has failed.
-    interrupted: Mutex<Summary>,
+    /// The partial summary of the last run that failed.
+    interrupted: Mutex<SyncSummary>,
 }
 
-/// Everything that differs.
-pub(super) struct View {
+/// The result of comparing both sides.
+pub(super) struct Comparison {
     pub(super) rows: Rows,
     remote: RemoteState,
     /// The times of local folders.
@@ -57,22 +58,23 @@ pub(super) struct View {
 }
 
 impl FolderSync {
-    /// Opens the state of a pair, which is empty at first.
+    /// Opens the sync state of a local folder and its counterpart on the server. The state is empty before
+    /// the first run.
     ///
     /// # Errors
-    /// `Conflict` if another process synchronises the same pair; errors of the disk.
-    pub fn open(parts: FolderParts, settings: FolderSettings) -> Result<Self> {
-        let journal = Mutex::new(Journal::open(&parts.data)?);
-        let starts_over = AtomicBool::new(settings.starts_over);
+    /// `Conflict` if another process is syncing the same pair of folders, or any local I/O error.
+    pub fn open(deps: FolderDeps, settings: FolderSettings) -> Result<Self> {
+        let journal = Mutex::new(Journal::open(&deps.data_dir)?);
+        let start_over = AtomicBool::new(settings.start_over);
         let ids = Mutex::new(0..0);
         let changed = Mutex::new(ChangedFolders::All);
         let watcher = OnceLock::new();
-        let times_delay = TimesDelay::new(parts.clock.clone());
+        let times_delay = TimesDelay::new(deps.clock.clone());
         Ok(Self {
-            parts,
+            deps,
             settings,
             journal,
-            starts_over,
+            start_over,
             ids,
             watcher,
             changed,
@@ -82,174 +84,187 @@ impl FolderSync {
         })
     }
 
-    /// Returns the watcher of the local folder. It reports changes in the folders that later runs have read.
+    /// Returns the watcher for the local folder, starting it if necessary. It reports changes in the folders
+    /// that subsequent runs have scanned.
     pub fn watcher(&self) -> &FolderWatcher {
         self.watcher.get_or_init(|| FolderWatcher::start(&Arc::default()))
     }
 
-    /// Returns how far the server's changes were read; `None` before the first run has ended.
+    /// Returns the position reached in the server's change feed, or `None` if no run has recorded one yet.
     pub fn cursor(&self) -> Option<Cursor> {
         self.journal.lock().position().cursor.clone()
     }
 
-    /// Returns what a run did before it failed.
-    pub fn take_interrupted(&self) -> Summary {
+    /// Takes the summary of the work that the last failed run completed before it failed.
+    pub fn take_interrupted(&self) -> SyncSummary {
         std::mem::take(&mut self.interrupted.lock())
     }
 
-    /// Returns true if times of watched folders wait for other changes to be sent. After
-    /// [`TIMES_DELAY`](super::TIMES_DELAY), a run sends them alone.
-    pub fn has_late_times(&self) -> bool {
-        self.times_delay.is_running()
+    /// Returns true if mtimes of watched folders are waiting to be sent along with other changes. After
+    /// [`TIMES_DELAY`](super::TIMES_DELAY), a run sends them on their own.
+    pub fn has_pending_times(&self) -> bool {
+        self.times_delay.is_holding_back()
     }
 
-    /// Makes both folders equal. `changed` are the local folders with changes since the last run, as
-    /// [`FolderSync::watcher`] reports them; without it, all are compared. `report` gets the progress.
+    /// Brings both folders in sync.
+    ///
+    /// `changed` lists the local folders that changed since the last run, as reported by
+    /// [`FolderSync::watcher`]. Without a watcher, all folders are compared. `report` receives progress
+    /// updates.
     ///
     /// # Errors
-    /// `Conflict` if a folder is not that of the last run, or if all files were changed: then nothing was
-    /// done; `Unavailable` if the server cannot be reached, after which the next run goes on; errors of the
-    /// disk.
-    pub fn run(&self, changed: ChangedFolders, report: &(dyn Fn(&TaskProgress) + Sync)) -> Result<Summary> {
+    /// `Conflict` if either folder is not the same as in the last run, or if every file has changed; nothing
+    /// is synced in that case. `Unavailable` if the server is unreachable, in which case the next run
+    /// resumes. Any local I/O error.
+    pub fn run(
+        &self,
+        changed: ChangedFolders,
+        report: &(dyn Fn(&TaskProgress) + Sync),
+    ) -> Result<SyncSummary> {
         self.changed.lock().extend(changed);
-        let _span = tracing::debug_span!("sync", folder = %self.parts.local.display()).entered();
-        let root = self.root((self.parts.dated)(self.now()))?;
-        let starts_over = self.starts_over.load(Ordering::Relaxed);
-        let is_first = starts_over || self.cursor().is_none();
-        if starts_over {
+        let _span = tracing::debug_span!("sync", folder = %self.deps.local.display()).entered();
+        let root = self.open_root((self.deps.trash_folder_name)(self.now()))?;
+        let start_over = self.start_over.load(Ordering::Relaxed);
+        let is_first = start_over || self.cursor().is_none();
+        if start_over {
             // A restored server may not have granted the range of ids that is in use.
-            self.parts.ids.forget()?;
+            self.deps.ids.discard_range()?;
         } else if is_first {
-            // Otherwise, a refused run would leave a new folder at the server.
-            self.parts.check_local(&self.journal.lock(), &root)?;
+            // Check early, so that a rejected run does not leave a new folder on the server.
+            self.deps.check_local(&self.journal.lock(), &root)?;
         }
-        let filter = Filter::read(&self.parts.local, &self.settings.excluded)?;
-        let make = |parent: &Node, name: &Name| {
+        let filter = Filter::read(&self.deps.local, &self.settings.excluded)?;
+        let create_folder = |parent: &Node, name: &Name| {
             if is_first { self.writer(parent).make_folder(name).map(Some) } else { Ok(None) }
         };
-        let folder = self.parts.remote_folder(make)?.ok_or_else(|| self.parts.lost_remote())?;
-        let pair = self.parts.pair(&folder, filter.hash, self.settings.with_xattrs);
-        let begins = starts_over || self.parts.check(&self.journal.lock(), &root, &pair)?;
-        if begins {
-            self.parts.begin(&mut self.journal.lock(), &root, pair)?;
-            self.starts_over.store(false, Ordering::Relaxed);
+        let folder =
+            self.deps.remote_folder(create_folder)?.ok_or_else(|| self.deps.remote_missing_error())?;
+        let pair = self.deps.pair(&folder, filter.hash, self.settings.with_xattrs);
+        let is_new_pair = start_over || self.deps.check_pair(&self.journal.lock(), &root, &pair)?;
+        if is_new_pair {
+            self.deps.initialize(&mut self.journal.lock(), &root, pair)?;
+            self.start_over.store(false, Ordering::Relaxed);
             *self.changed.lock() = ChangedFolders::All;
         }
-        let tally = Tally::new(report);
-        let options = Options { is_first: is_first || begins, ..self.settings.options.clone() };
+        let tracker = RunTracker::new(report);
+        let options = Options { is_first_sync: is_first || is_new_pair, ..self.settings.options.clone() };
         let round = Round {
             root: &root,
-            origin: &*self.parts.origin,
+            origin: &*self.deps.origin,
             journal: &self.journal,
             writer: &self.writer(&folder),
-            tally: &tally,
+            tracker: &tracker,
             rows: &Rows::new(),
             options: &options,
-            conflicts: &self.parts.data.join(CONFLICTS),
+            conflicts_dir: &self.deps.data_dir.join(CONFLICTS),
             with_xattrs: self.settings.with_xattrs,
-            boot: &self.parts.clock.boot().unwrap_or_default(),
+            boot_id: &self.deps.clock.boot_id().unwrap_or_default(),
             now: &|| self.now(),
         };
-        let outcome = self.repeat(round);
-        let summary = tally.into_summary();
+        let outcome = self.run_rounds(round);
+        let summary = tracker.into_summary();
         if let Err(error) = outcome {
             *self.interrupted.lock() = summary;
             return Err(error);
         }
         if summary.received + summary.deleted > 0 {
-            self.trash.lock().clean(&root, &self.parts.data, &self.parts.clock);
+            self.trash.lock().clean(&root, &self.deps.data_dir, &self.deps.clock);
         }
         Ok(summary)
     }
 
     /// Repeats rounds until one changes nothing.
-    fn repeat(&self, round: Round<'_>) -> Result<()> {
+    fn run_rounds(&self, round: Round<'_>) -> Result<()> {
         let folder = Some(round.writer.folder);
-        // The last round has only received patterns.
-        let mut are_received = false;
-        'rounds: for _ in 0..ROUNDS_MAX {
-            round.settle_begun()?;
-            // The last round may have received other patterns.
-            let filter = &Filter::read(&self.parts.local, &self.settings.excluded)?;
-            let left_out = filter.forget_left_out(&mut self.journal.lock())?;
-            if are_received && left_out > 0 {
-                let what = format!("new patterns from the server leave out {left_out} items from now on");
-                round.tally.count(|summary| summary.warnings.push(what));
+        // Whether the previous round only downloaded the ignore file.
+        let mut patterns_received = false;
+        'rounds: for _ in 0..MAX_ROUNDS {
+            round.recover_intents()?;
+            // Reload, because the previous round may have downloaded new patterns.
+            let filter = &Filter::read(&self.deps.local, &self.settings.excluded)?;
+            let excluded = filter.forget_excluded(&mut self.journal.lock())?;
+            if patterns_received && excluded > 0 {
+                let warning = format!("new patterns from the server exclude {excluded} items from now on");
+                round.tracker.update(|summary| summary.warnings.push(warning));
             }
-            let mut view = self.compare(round.root, filter, folder, round.tally)?;
-            let before = loop {
-                let times = std::mem::take(&mut view.times);
-                let folders = std::mem::take(&mut view.remote.folders);
-                // First, because the run changes these times.
-                Round { rows: &view.rows, ..round }.note_times(times, folders)?;
-                let is_known = view.remote.moved.is_empty();
-                if is_known {
+            let mut comparison = self.compare(round.root, filter, folder, round.tracker)?;
+            let commits_before = loop {
+                let times = std::mem::take(&mut comparison.times);
+                let folders = std::mem::take(&mut comparison.remote.folders);
+                // Do this first, because the run itself changes these mtimes.
+                Round { rows: &comparison.rows, ..round }.record_times(times, folders)?;
+                let is_fully_compared = comparison.remote.moved.is_empty();
+                if is_fully_compared {
                     // From now on, the feed reports all changes.
-                    self.save(&view.remote, filter)?;
+                    self.save_position(&comparison.remote, filter)?;
                 }
-                let before = self.journal.lock().commits();
-                let actions = renames(&view.rows);
-                // Other steps have to wait: a folder that is made counts as compared from then on.
-                if is_known || actions.iter().all(|action| matches!(action, SyncAction::Rename { .. })) {
-                    Round { rows: &view.rows, ..round }
-                        .carry_out(SyncPlan { actions, ..SyncPlan::default() })?;
-                    if self.journal.lock().commits() > before {
+                let commits_before = self.journal.lock().commit_count();
+                let actions = detect_renames(&comparison.rows);
+                // Other actions have to wait, because a folder counts as compared once it is created.
+                if is_fully_compared
+                    || actions.iter().all(|action| matches!(action, SyncAction::Rename { .. }))
+                {
+                    Round { rows: &comparison.rows, ..round }
+                        .execute(SyncPlan { actions, ..SyncPlan::default() })?;
+                    if self.journal.lock().commit_count() > commits_before {
                         continue 'rounds;
                     }
                 }
-                if is_known {
-                    break before;
+                if is_fully_compared {
+                    break commits_before;
                 }
                 // The moved folders cannot be renamed here, so their contents are compared.
                 let journal = self.journal.lock();
-                self.tree(&journal, filter, round.writer.folder).list_moved(&mut view.remote)?;
-                self.add_remote(&journal, &mut view, round.tally);
+                self.remote_tree(&journal, filter, round.writer.folder).list_moved(&mut comparison.remote)?;
+                self.add_remote(&journal, &mut comparison, round.tracker);
                 drop(journal);
-                self.read_files(round.root, &mut view.rows, round.tally)?;
+                self.read_files(round.root, &mut comparison.rows, round.tracker)?;
             };
-            let mut plan = plan(&view.rows, round.options);
+            let mut plan = plan(&comparison.rows, round.options);
             let mut held_back = Vec::new();
-            if !view.rows.is_empty() {
-                let known = self.journal.lock().known();
-                held_back = self.settings.max_delete.hold_back(&view.rows, &mut plan, &known)?;
+            if !comparison.rows.is_empty() {
+                let base_counts = self.journal.lock().counts();
+                held_back = self.settings.max_delete.hold_back(&comparison.rows, &mut plan, &base_counts)?;
             }
-            are_received = begin_with_patterns(&mut plan, &view.rows, round.tally);
+            patterns_received = sync_ignore_file_first(&mut plan, &comparison.rows, round.tracker);
             let kept = plan.kept_files;
-            Round { rows: &view.rows, ..round }.carry_out(plan)?;
-            let has_changed = are_received || self.journal.lock().commits() > before;
-            if !has_changed && !round.tally.take_missed() {
-                round.tally.count(|summary| {
+            Round { rows: &comparison.rows, ..round }.execute(plan)?;
+            let has_changed = patterns_received || self.journal.lock().commit_count() > commits_before;
+            if !has_changed && !round.tracker.take_round_request() {
+                round.tracker.update(|summary| {
                     summary.kept = kept;
                     summary.warnings.extend(held_back);
                 });
-                return round.settle_times(self.watcher.get().map(|_| &self.times_delay));
+                return round.sync_times(self.watcher.get().map(|_| &self.times_delay));
             }
         }
-        let why = || "files keep changing".to_owned();
-        round.tally.count(|summary| drop(summary.waiting.insert(".".to_owned(), why())));
+        let reason = || "files keep changing".to_owned();
+        round.tracker.update(|summary| drop(summary.waiting.insert(".".to_owned(), reason())));
         Ok(())
     }
 
     /// Compares both folders with the common state.
     pub(super) fn compare(
         &self,
-        root: &Root,
+        root: &LocalRoot,
         filter: &Filter,
         folder: Option<&Node>,
-        tally: &Tally<'_>,
-    ) -> Result<View> {
+        tracker: &RunTracker<'_>,
+    ) -> Result<Comparison> {
         let mut journal = self.journal.lock();
-        // Other patterns may show items that the feed has reported long ago.
-        let is_whole = journal.pair().patterns != filter.hash;
-        let known: &Journal = &journal;
+        // New patterns may reveal items that the feed reported long ago.
+        let force_listing = journal.pair().patterns_hash != filter.hash;
+        let locked_journal: &Journal = &journal;
         let local = Mutex::new(Scan::default());
         let remote = Mutex::new(RemoteState::default());
-        // The server answers while the local folder is read.
-        in_parallel(Side::BOTH.to_vec(), |side| {
+        // Query the server while scanning the local folder.
+        parallel_map(Side::BOTH.to_vec(), |side| {
             match (side, folder) {
-                (Side::Local, _) => *local.lock() = self.scan(root, known, filter, tally)?,
+                (Side::Local, _) => *local.lock() = self.scan(root, locked_journal, filter, tracker)?,
                 (Side::Remote, Some(folder)) => {
-                    *remote.lock() = self.tree(known, filter, folder).compare_safely(is_whole)?;
+                    *remote.lock() = self
+                        .remote_tree(locked_journal, filter, folder)
+                        .compare_with_fallback(force_listing)?;
                 }
                 (Side::Remote, None) => {}
             }
@@ -257,133 +272,146 @@ impl FolderSync {
         })?;
         let scan = local.into_inner();
         scan.await_tick(self.now());
-        journal.commit(scan.freed.into_iter().map(|path| JournalRecord::SecondName(path, None)).collect())?;
-        tally.set_busy(scan.busy_files);
+        journal.commit(
+            scan.freed_aliases.into_iter().map(|path| JournalRecord::SecondName(path, None)).collect(),
+        )?;
+        tracker.set_busy(scan.busy_files);
         for (path, error) in scan.unreadable {
-            tally.failed(&path, error)?;
+            tracker.record_failure(&path, error)?;
         }
-        let mut view = View { rows: Rows::new(), remote: remote.into_inner(), times: scan.times };
-        for (path, local, stamp) in scan.changes {
+        let mut comparison = Comparison { rows: Rows::new(), remote: remote.into_inner(), times: scan.times };
+        for (path, local, change_token) in scan.changes {
             let base = journal.synced(&path).cloned();
-            view.rows.insert(path, Row { base, local, stamp, ..Row::default() });
+            comparison.rows.insert(path, Row { base, local, change_token, ..Row::default() });
         }
-        self.add_remote(&journal, &mut view, tally);
+        self.add_remote(&journal, &mut comparison, tracker);
         drop(journal);
-        self.read_files(root, &mut view.rows, tally)?;
-        Ok(view)
+        self.read_files(root, &mut comparison.rows, tracker)?;
+        Ok(comparison)
     }
 
     /// Compares the parts of the local folder that may have changed with the common state.
-    fn scan(&self, root: &Root, journal: &Journal, filter: &Filter, tally: &Tally<'_>) -> Result<Scan> {
+    fn scan(
+        &self,
+        root: &LocalRoot,
+        journal: &Journal,
+        filter: &Filter,
+        tracker: &RunTracker<'_>,
+    ) -> Result<Scan> {
         let now = self.now();
-        let quiet = self.settings.quiet;
+        let quiet_period = self.settings.quiet_period;
         let with_xattrs = self.settings.with_xattrs;
         let watcher = self.watcher.get();
         let sync_deletions = self.settings.options.sync_deletions;
-        let scanner = Scanner { root, journal, filter, with_xattrs, now, quiet, watcher, sync_deletions };
+        let scanner =
+            Scanner { root, journal, filter, with_xattrs, now, quiet_period, watcher, sync_deletions };
         let mut changed = self.changed.lock().clone();
-        // Other patterns may show files that have not changed.
-        if journal.pair().patterns != filter.hash {
+        // New patterns may reveal files that have not changed.
+        if journal.pair().patterns_hash != filter.hash {
             changed = ChangedFolders::All;
         }
-        // Items that have failed may have changed since the last report.
-        let tried = tally.tried().iter().map(|path| root.absolute(parent(path))).collect();
-        changed.extend(ChangedFolders::Some(tried));
+        // Also rescan the folders of the items that failed in this run, because those items may have changed
+        // since the watcher last reported.
+        let failed_folders = tracker.failed_paths().iter().map(|path| root.absolute(parent(path))).collect();
+        changed.extend(ChangedFolders::Some(failed_folders));
         let mut scan = scanner.run(&changed)?;
         if changed == ChangedFolders::All {
-            tally.count(|summary| {
-                summary.excluded = scan.excluded;
-                summary.mounted = scan.mounted.iter().map(|path| shown(path)).collect();
+            tracker.update(|summary| {
+                summary.excluded = scan.excluded_count;
+                summary.mounted = scan.mount_points.iter().map(|path| display_path(path)).collect();
             });
         }
         if watcher.is_some() {
-            *self.changed.lock() = ChangedFolders::Some(std::mem::take(&mut scan.unsettled));
+            *self.changed.lock() = ChangedFolders::Some(std::mem::take(&mut scan.rescan));
         }
         Ok(scan)
     }
 
-    /// Adds what differs at the server to the rows of a view.
-    fn add_remote(&self, journal: &Journal, view: &mut View, tally: &Tally<'_>) {
-        view.rows.values_mut().for_each(|row| row.remote = SideState::Same);
-        for (path, now) in &view.remote.changes {
-            let row = view
+    /// Adds the server's differences to the rows of a comparison.
+    fn add_remote(&self, journal: &Journal, comparison: &mut Comparison, tracker: &RunTracker<'_>) {
+        comparison.rows.values_mut().for_each(|row| row.remote = SideState::Same);
+        for (path, side_state) in &comparison.remote.changes {
+            let row = comparison
                 .rows
                 .entry(path.clone())
                 .or_insert_with(|| Row { base: journal.synced(path).cloned(), ..Row::default() });
-            row.remote = now.clone();
+            row.remote = side_state.clone();
         }
-        view.rows.retain(|_, row| row.local != SideState::Same || row.remote != SideState::Same);
-        for (path, row) in view.rows.iter_mut().filter(|(path, _)| tally.leaves_alone(path)) {
-            tracing::debug!(path = %String::from_utf8_lossy(path), "item left alone");
-            row.leave_alone();
+        comparison.rows.retain(|_, row| row.local != SideState::Same || row.remote != SideState::Same);
+        for (path, row) in comparison.rows.iter_mut().filter(|(path, _)| tracker.should_skip(path)) {
+            tracing::debug!(path = %String::from_utf8_lossy(path), "skipping item");
+            row.skip();
         }
     }
 
-    /// Reads the local files of which the content decides.
-    fn read_files(&self, root: &Root, rows: &mut Rows, tally: &Tally<'_>) -> Result<()> {
+    /// Reads the local files whose content is needed for planning.
+    fn read_files(&self, root: &LocalRoot, rows: &mut Rows, tracker: &RunTracker<'_>) -> Result<()> {
         let read = |path: TreePath| {
             let row = &rows[&path];
-            let file = ComparedFile { root, path: &path, stamp: row.stamp };
-            let known = known_chunks(&*self.parts.origin, row.remote_item());
-            let head = known.and_then(|known| file.read(&known, |_, _| Ok(())));
-            Ok((path, head))
+            let file = ComparedFile { root, path: &path, change_token: row.change_token };
+            let server_chunks = known_chunks(&*self.deps.origin, row.remote_item());
+            let manifest_root =
+                server_chunks.and_then(|server_chunks| file.read(&server_chunks, |_, _| Ok(())));
+            Ok((path, manifest_root))
         };
-        for (path, head) in in_parallel(unread(rows), read)? {
+        for (path, manifest_root) in parallel_map(files_to_read(rows), read)? {
             let Some(row) = rows.get_mut(&path) else { continue };
-            match (head, &mut row.local) {
-                (Ok(head), SideState::Is(item)) => item.content = ItemContent::File(head),
+            match (manifest_root, &mut row.local) {
+                (Ok(manifest_root), SideState::Is(item)) => item.content = ItemContent::File(manifest_root),
                 (Ok(_), _) => {}
                 (Err(error), local) => {
                     *local = SideState::Unknown;
-                    tally.failed(&path, error)?;
+                    tracker.record_failure(&path, error)?;
                 }
             }
         }
         Ok(())
     }
 
-    /// Records how far the server's changes were read, and what still has to be done for them.
-    fn save(&self, remote: &RemoteState, filter: &Filter) -> Result<()> {
+    /// Records the position reached in the change feed, along with the server changes that are not synced
+    /// yet.
+    fn save_position(&self, remote: &RemoteState, filter: &Filter) -> Result<()> {
         let mut journal = self.journal.lock();
         let mut records = Vec::new();
-        if journal.pair().patterns != filter.hash {
-            records.push(JournalRecord::Pair(Pair { patterns: filter.hash, ..journal.pair().clone() }));
+        if journal.pair().patterns_hash != filter.hash {
+            records.push(JournalRecord::Pair(Pair { patterns_hash: filter.hash, ..journal.pair().clone() }));
         }
-        let position = Position { cursor: Some(remote.cursor.clone()), left: remote.changes.clone() };
+        let position =
+            FeedPosition { cursor: Some(remote.cursor.clone()), unsynced_changes: remote.changes.clone() };
         if position != *journal.position() {
-            records.push(JournalRecord::Position(position));
+            records.push(JournalRecord::FeedPosition(position));
         }
         journal.commit(records)
     }
 
-    fn writer<'a>(&'a self, folder: &'a Node) -> Writer<'a> {
-        let mut run = [0; 8];
-        (self.parts.random)(&mut run);
-        Writer {
-            origin: &*self.parts.origin,
+    fn writer<'a>(&'a self, folder: &'a Node) -> ServerWriter<'a> {
+        let mut run_id_bytes = [0; 8];
+        (self.deps.random)(&mut run_id_bytes);
+        ServerWriter {
+            origin: &*self.deps.origin,
             journal: &self.journal,
             folder,
             now: self.now(),
-            run: u64::from_be_bytes(run),
-            entries: AtomicU64::new(0),
+            run_id: u64::from_be_bytes(run_id_bytes),
+            entry_counter: AtomicU64::new(0),
             has_sent: AtomicBool::new(false),
-            shared_ids: &self.parts.ids,
+            shared_ids: &self.deps.ids,
             ids: &self.ids,
-            refusal: OnceLock::new(),
+            id_denial: OnceLock::new(),
         }
     }
 
-    /// Opens the local folder. `run` names the folder in the trash for items that this run removes.
-    pub(super) fn root(&self, run: String) -> Result<Root> {
-        Root::open(&self.parts.local, run, self.journal.lock().second_names().clone())
+    /// Opens the local folder. `trash_name` is the name of the trash subfolder for this run.
+    pub(super) fn open_root(&self, trash_name: String) -> Result<LocalRoot> {
+        LocalRoot::open(&self.deps.local, trash_name, self.journal.lock().aliases().clone())
     }
 
-    fn tree<'a>(&'a self, journal: &'a Journal, filter: &'a Filter, folder: &Node) -> RemoteTree<'a> {
-        let origin = &*self.parts.origin;
+    fn remote_tree<'a>(&'a self, journal: &'a Journal, filter: &'a Filter, folder: &Node) -> RemoteTree<'a> {
+        let origin = &*self.deps.origin;
         RemoteTree { origin, journal, filter, folder: folder.id, with_xattrs: self.settings.with_xattrs }
     }
 
     fn now(&self) -> Timestamp {
-        self.parts.clock.now()
+        self.deps.clock.now()
     }
 }

@@ -1,332 +1,346 @@
-//! Compares the local folder with the last common state. Reads names and attributes, but no content.
+//! Compares the local folder with the last common state, reading only names and metadata.
 //!
-//! A folder without a reported change is as it was when it was compared last. So later scans read only the
-//! others, and those in which something differed.
+//! A folder for which the watcher reported no change is assumed to be unchanged. Later scans therefore read
+//! only the reported folders, and those that still had differences.
 
 use super::entry::{EntryStat, LocalEntry};
 use super::filter::Filter;
 use super::journal::Journal;
-use super::root::{FarChange, Root};
-use crate::parallel::in_levels;
+use super::root::{CrossFolderChange, LocalRoot};
+use crate::parallel::walk_levels;
 use crate::watcher::{ChangedFolders, FolderWatcher};
 use larder_core::{Error, NodeId, Result, Timestamp};
 use larder_policy::conflict::Side;
-use larder_policy::folder_sync::path::{joined, name, parent};
-use larder_policy::folder_sync::{ItemId, OwnNames, SideState, Stamp, Synced, TreePath};
+use larder_policy::folder_sync::path::{join, name, parent};
+use larder_policy::folder_sync::{ChangeToken, CommonState, ItemId, RealNames, SideState, TreePath};
 use rustix::fs::FileType;
 use std::collections::{BTreeSet, HashSet};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The longest tick of a kernel's clock.
-const TICK: Duration = Duration::from_millis(10);
-/// For so long after its last change, a file that a program has open for writing may not be complete.
-/// Databases and logs are open all the time.
-const OPEN_MAX: Duration = Duration::from_secs(600);
-/// The longest time that a scan takes. A file with a later change has its times from a clock that was ahead.
-const SCAN_MAX: Duration = Duration::from_secs(600);
+/// The longest possible tick of the kernel clock that file timestamps come from.
+const CLOCK_TICK: Duration = Duration::from_millis(10);
+/// A file that is open for writing is considered incomplete for this long after its last change. The limit is
+/// needed because databases and logs are always open.
+const MAX_OPEN_AGE: Duration = Duration::from_secs(600);
+/// Maximum expected duration of a scan. A file timestamp further in the future must come from a clock that
+/// was ahead.
+const MAX_SCAN_DURATION: Duration = Duration::from_secs(600);
 
 /// The differences between the local folder and the common state.
 #[derive(Default)]
 pub(super) struct Scan {
-    /// The paths that differ, in no order, with their items and the states of these.
-    pub(super) changes: Vec<(TreePath, SideState, Stamp)>,
+    /// The paths that differ, in no particular order, with their states and change tokens.
+    pub(super) changes: Vec<(TreePath, SideState, ChangeToken)>,
     /// The folders whose times differ.
     pub(super) times: Vec<(TreePath, Timestamp)>,
     /// Items that cannot be read. They count as unchanged.
     pub(super) unreadable: Vec<(TreePath, Error)>,
-    /// Places at which something else is mounted.
-    pub(super) mounted: BTreeSet<TreePath>,
-    /// The number of items that patterns leave out.
-    pub(super) excluded: u64,
+    /// Mount points of other file systems.
+    pub(super) mount_points: BTreeSet<TreePath>,
+    /// The number of items excluded by patterns.
+    pub(super) excluded_count: u64,
     /// Files that are being written, and may not be complete yet.
     pub(super) busy_files: HashSet<TreePath>,
-    /// Their ids.
-    busy: HashSet<ItemId>,
-    /// Paths of items that have lost their second names.
-    pub(super) freed: Vec<TreePath>,
-    /// The folders that differ, also by their time, are busy, or cannot be read.
-    pub(super) unsettled: BTreeSet<PathBuf>,
+    /// The ids of the busy files.
+    busy_ids: HashSet<ItemId>,
+    /// Paths that no longer need an alias.
+    pub(super) freed_aliases: Vec<TreePath>,
+    /// The folders to scan again because their contents or mtime differ, or because they are busy or
+    /// unreadable.
+    pub(super) rescan: BTreeSet<PathBuf>,
 }
 
 /// The inputs of a scan.
 pub(super) struct Scanner<'a> {
-    pub(super) root: &'a Root,
+    pub(super) root: &'a LocalRoot,
     pub(super) journal: &'a Journal,
     pub(super) filter: &'a Filter,
-    /// Reads extended attributes, too.
+    /// Whether to read extended attributes.
     pub(super) with_xattrs: bool,
     /// The time at which the scan begins.
     pub(super) now: Timestamp,
-    /// Leaves out files that were changed within this time before `now`, or since. With zero, none.
-    pub(super) quiet: Duration,
-    /// Watches each folder before it is read.
+    /// Files modified within this time before `now`, or after it, are skipped. Zero disables this.
+    pub(super) quiet_period: Duration,
+    /// If set, each folder is added to this watcher before it is read.
     pub(super) watcher: Option<&'a FolderWatcher>,
-    /// The run deletes items at the server that are missing here.
+    /// Whether the run propagates local deletions to the server.
     pub(super) sync_deletions: bool,
 }
 
 impl Scanner<'_> {
-    /// Compares the folders that have changed, and new folders in them. Compares all folders if one has a
-    /// change that may also concern others, unless an earlier scan of this run has found it.
+    /// Scans the changed folders and any new folders inside them. Falls back to a full scan on finding a
+    /// change that may affect other folders, unless an earlier scan in this run already found that change.
     pub(super) fn run(&self, changed: &ChangedFolders) -> Result<Scan> {
-        let mut found = self.visit_all(changed)?;
-        let mut far = self.far_changes(&found);
-        let is_enough = *changed == ChangedFolders::All || far.is_subset(&self.root.far_changes.lock());
-        if !is_enough {
-            let freed = std::mem::take(&mut found.freed);
-            found = self.visit_all(&ChangedFolders::All)?;
-            found.freed.extend(freed);
-            far = self.far_changes(&found);
+        let mut scan = self.visit_all(changed)?;
+        let mut cross_folder = self.cross_folder_changes(&scan);
+        let is_complete =
+            *changed == ChangedFolders::All || cross_folder.is_subset(&self.root.cross_folder_changes.lock());
+        if !is_complete {
+            let freed = std::mem::take(&mut scan.freed_aliases);
+            scan = self.visit_all(&ChangedFolders::All)?;
+            scan.freed_aliases.extend(freed);
+            cross_folder = self.cross_folder_changes(&scan);
         }
-        *self.root.far_changes.lock() = far;
-        Ok(found)
+        *self.root.cross_folder_changes.lock() = cross_folder;
+        Ok(scan)
     }
 
-    /// Returns the changes that may also concern folders for which no change was reported.
-    fn far_changes(&self, scan: &Scan) -> HashSet<FarChange> {
-        let far = scan.changes.iter().filter_map(|(path, now, _)| match now {
-            // The item may be in a folder whose change was not reported yet, and must not be deleted then.
-            SideState::Gone if self.sync_deletions => Some(FarChange::Gone(path.clone())),
-            // It has also changed in the folders of its other names.
-            SideState::Is(item) if item.is_linked => Some(FarChange::Linked(path.clone())),
+    /// Returns the changes that may also affect folders for which no change was reported.
+    fn cross_folder_changes(&self, scan: &Scan) -> HashSet<CrossFolderChange> {
+        let cross_folder = scan.changes.iter().filter_map(|(path, state, _)| match state {
+            // The item may have moved to a folder whose change has not been reported yet, and must not be
+            // deleted in that case.
+            SideState::Gone if self.sync_deletions => Some(CrossFolderChange::Gone(path.clone())),
+            // The file has also changed in the folders of its other hard links.
+            SideState::Is(item) if item.has_hard_links => Some(CrossFolderChange::Linked(path.clone())),
             _ => None,
         });
-        far.collect()
+        cross_folder.collect()
     }
 
     fn visit_all(&self, changed: &ChangedFolders) -> Result<Scan> {
-        self.root.folder(b"").map_err(|e| Root::failed(b"the folder", e))?;
-        let first = match changed {
+        self.root.folder(b"").map_err(|e| LocalRoot::io_error(b"the folder", e))?;
+        let start_folders = match changed {
             ChangedFolders::All => vec![(TreePath::new(), true)],
             ChangedFolders::Some(folders) => {
-                let paths = folders.iter().filter_map(|folder| self.root.path_of(folder));
-                // A new folder is found in the one above it, which has changed, too.
-                paths.filter(|path| self.is_known(path)).map(|path| (path, false)).collect()
+                let paths = folders.iter().filter_map(|folder| self.root.to_tree_path(folder));
+                // New folders are found through their parent, which has also changed.
+                paths.filter(|path| self.is_known_folder(path)).map(|path| (path, false)).collect()
             }
         };
-        let visit = |(folder, is_deep): (TreePath, bool)| {
-            let (deeper, mut part) = self.visit(&folder, is_deep);
-            if !part.changes.is_empty() || !part.unreadable.is_empty() || !part.busy_files.is_empty() {
-                part.unsettled.insert(self.root.absolute(&folder));
+        let visit = |(folder, recursive): (TreePath, bool)| {
+            let (subfolders, mut folder_scan) = self.visit(&folder, recursive);
+            if !folder_scan.changes.is_empty()
+                || !folder_scan.unreadable.is_empty()
+                || !folder_scan.busy_files.is_empty()
+            {
+                folder_scan.rescan.insert(self.root.absolute(&folder));
             }
-            Ok((deeper, part))
+            Ok((subfolders, folder_scan))
         };
         let mut scan = Scan::default();
-        for part in in_levels(first, visit)? {
-            scan.changes.extend(part.changes);
-            scan.times.extend(part.times);
-            scan.unreadable.extend(part.unreadable);
-            scan.mounted.extend(part.mounted);
-            scan.excluded += part.excluded;
-            scan.busy_files.extend(part.busy_files);
-            scan.busy.extend(part.busy);
-            scan.freed.extend(part.freed);
-            scan.unsettled.extend(part.unsettled);
+        for folder_scan in walk_levels(start_folders, visit)? {
+            scan.changes.extend(folder_scan.changes);
+            scan.times.extend(folder_scan.times);
+            scan.unreadable.extend(folder_scan.unreadable);
+            scan.mount_points.extend(folder_scan.mount_points);
+            scan.excluded_count += folder_scan.excluded_count;
+            scan.busy_files.extend(folder_scan.busy_files);
+            scan.busy_ids.extend(folder_scan.busy_ids);
+            scan.freed_aliases.extend(folder_scan.freed_aliases);
+            scan.rescan.extend(folder_scan.rescan);
         }
-        // A busy file may have had another path before. That one does not count as deleted.
+        // A busy file may have been moved. Its old path must not count as deleted.
         let is_busy = |path: &TreePath| {
-            self.journal.synced(path).is_some_and(|known| scan.busy.contains(&known.local.id))
+            self.journal.synced(path).is_some_and(|base| scan.busy_ids.contains(&base.local.id))
         };
-        scan.changes.retain(|(path, now, _)| *now != SideState::Gone || !is_busy(path));
-        // The time of its folder is sent with the file.
+        scan.changes.retain(|(path, state, _)| *state != SideState::Gone || !is_busy(path));
+        // The mtime of a busy file's folder is sent later, along with the file.
         let busy_folders: HashSet<&[u8]> = scan.busy_files.iter().map(|path| parent(path)).collect();
         scan.times.retain(|(path, _)| !busy_folders.contains(&path[..]));
         Ok(scan)
     }
 
-    /// Returns true if `folder` is the top, or a folder in the common state.
-    fn is_known(&self, folder: &[u8]) -> bool {
-        let known = self.journal.synced(folder);
-        folder.is_empty() || known.is_some_and(|known| known.remote.content.is_folder())
+    /// Returns true if `folder` is the root or a folder in the common state.
+    fn is_known_folder(&self, folder: &[u8]) -> bool {
+        let base = self.journal.synced(folder);
+        folder.is_empty() || base.is_some_and(|base| base.remote.content.is_folder())
     }
 
-    /// Watches a folder. Returns true if it was not watched before: then changes below may be unknown.
+    /// Watches a folder. Returns true if it was not already watched, in which case changes below it may have
+    /// been missed.
     fn watch(&self, folder: &[u8]) -> bool {
         self.watcher.is_some_and(|watcher| watcher.watch(&self.root.absolute(folder)))
     }
 
-    /// Compares the entries of a folder. Returns the folders in it that have to be visited, too: with
-    /// `is_deep` all of them, and else those of which the changes are unknown.
-    fn visit(&self, folder: &[u8], is_deep: bool) -> (Vec<(TreePath, bool)>, Scan) {
+    /// Compares the entries of a folder, and returns the subfolders to visit next: all of them if `recursive`
+    /// is set, and otherwise only those whose changes are unknown.
+    fn visit(&self, folder: &[u8], recursive: bool) -> (Vec<(TreePath, bool)>, Scan) {
         let mut scan = Scan::default();
-        // Before it is read, so that no change is missed.
-        let is_deep = self.watch(folder) || is_deep;
-        let (place, names) = match self.root.names(folder) {
+        // Watch before reading, so that no change is missed.
+        let recursive = self.watch(folder) || recursive;
+        let (dir, names) = match self.root.names(folder) {
             Ok(listed) => listed,
             Err(e) => {
-                scan.note_unreadable(folder.to_vec(), e);
+                scan.record_unreadable(folder.to_vec(), e);
                 return (Vec::new(), scan);
             }
         };
-        let Some(found) = EntryStat::read(&place).ok().filter(|found| self.root.has(found)) else {
-            // A disk was mounted there. The items that it hides are not deleted.
+        let Some(stat) = EntryStat::read(&dir).ok().filter(|stat| self.root.is_same_file_system(stat)) else {
+            // Another file system is mounted here. The items that it hides must not count as deleted.
             return (Vec::new(), scan);
         };
-        self.compare_time(&|| folder.to_vec(), self.journal.synced(folder), &found, &mut scan);
-        let OwnNames { own, freed } = self.own_names(folder, &names);
-        scan.freed = freed;
-        let before = self.journal.entries(folder);
-        let mut before: Vec<_> = before.into_iter().map(|(name, known)| (name, Some(known))).collect();
+        self.compare_time(&|| folder.to_vec(), self.journal.synced(folder), &stat, &mut scan);
+        let RealNames { by_alias, freed } = self.real_names(folder, &names);
+        scan.freed_aliases = freed;
+        let base_entries = self.journal.entries(folder);
+        let mut base_entries: Vec<_> =
+            base_entries.into_iter().map(|(name, base)| (name, Some(base))).collect();
         let mut folders = Vec::new();
-        let mut entry = LocalEntry { folder: place, name: Vec::new() };
+        let mut entry = LocalEntry { folder: dir, name: Vec::new() };
         for listed in names {
             entry.name = listed;
-            let own = own.get(&entry.name).unwrap_or(&entry.name);
-            let at = before.binary_search_by(|(name, _)| (*name).cmp(&own[..]));
-            let known = at.ok().and_then(|at| before[at].1.take());
-            let path = || joined(folder, own);
-            let Some(is_same) = self.compare(&entry, &path, known, &mut scan) else { continue };
-            if is_deep || !is_same || self.watch(&path()) {
+            let real_name = by_alias.get(&entry.name).unwrap_or(&entry.name);
+            let index = base_entries.binary_search_by(|(name, _)| (*name).cmp(&real_name[..]));
+            let base = index.ok().and_then(|index| base_entries[index].1.take());
+            let path = || join(folder, real_name);
+            let Some(is_same) = self.compare(&entry, &path, base, &mut scan) else { continue };
+            if recursive || !is_same || self.watch(&path()) {
                 folders.push((path(), true));
             }
         }
-        // A file that was replaced while its folder was listed may be missing there. It is compared later.
-        let listed_as = |own: &[u8]| name(&self.root.place(&joined(folder, own))).to_vec();
+        // A file that is replaced during the listing may be missing from that listing. Such a file must not
+        // count as deleted, and is compared by a later scan.
+        let listed_as = |real_name: &[u8]| name(&self.root.disk_path(&join(folder, real_name))).to_vec();
         let mut gone: Vec<&[u8]> =
-            before.into_iter().filter(|(_, known)| known.is_some()).map(|(name, _)| name).collect();
-        if gone.iter().any(|own| EntryStat::at(&entry.folder, &listed_as(own)).is_ok())
+            base_entries.into_iter().filter(|(_, base)| base.is_some()).map(|(name, _)| name).collect();
+        if gone.iter().any(|real_name| EntryStat::read_at(&entry.folder, &listed_as(real_name)).is_ok())
             && let Ok((_, names)) = self.root.names(folder)
         {
             let names: HashSet<Vec<u8>> = names.into_iter().collect();
-            gone.retain(|own| !names.contains(&listed_as(own)));
+            gone.retain(|real_name| !names.contains(&listed_as(real_name)));
         }
         for name in gone {
-            let path = joined(folder, name);
-            self.note_gone_below(&path, &mut scan);
-            scan.changes.push((path, SideState::Gone, Stamp::default()));
+            let path = join(folder, name);
+            self.record_gone_below(&path, &mut scan);
+            scan.changes.push((path, SideState::Gone, ChangeToken::default()));
         }
         (folders, scan)
     }
 
-    /// Returns the names at the server of the entries of `folder`, which the disk lists under `names`.
-    fn own_names(&self, folder: &[u8], names: &[Vec<u8>]) -> OwnNames {
-        let OwnNames { mut own, mut freed } = self.root.second_names.read().listed(folder, names);
-        own.retain(|second, own| {
-            let path = joined(folder, own);
-            let is_needed = self.journal.synced(&path).is_some() || names.contains(second);
+    /// Maps `names`, the on-disk listing of `folder`, to server names.
+    fn real_names(&self, folder: &[u8], names: &[Vec<u8>]) -> RealNames {
+        let RealNames { mut by_alias, mut freed } = self.root.aliases.read().resolve_listing(folder, names);
+        by_alias.retain(|alias, real_name| {
+            let path = join(folder, real_name);
+            let is_needed = self.journal.synced(&path).is_some() || names.contains(alias);
             if !is_needed {
-                // Neither side has the item. A new one that is called like this must not get its path.
+                // Neither side has the item. A new item that happens to have the alias as its name must not
+                // inherit the path.
                 freed.push(path);
             }
             is_needed
         });
         for path in &freed {
-            // Its contents are found by its own name.
-            self.root.second_names.write().set(path.clone(), None);
+            // Clear the alias now, so that the item's contents are resolved under its real name.
+            self.root.aliases.write().set(path.clone(), None);
         }
-        OwnNames { own, freed }
+        RealNames { by_alias, freed }
     }
 
-    /// Compares an entry with its last common state. Returns true for a folder that is the same as before,
-    /// false for another one, and `None` for an entry that need not or cannot be visited.
+    /// Compares an entry with its last common state. Returns `Some(true)` for an unchanged folder,
+    /// `Some(false)` for a new or changed folder, and `None` if there is nothing to descend into.
     fn compare(
         &self,
         entry: &LocalEntry,
         path: &dyn Fn() -> TreePath,
-        known: Option<&Synced>,
+        base: Option<&CommonState>,
         scan: &mut Scan,
     ) -> Option<bool> {
-        let found = match entry.find() {
-            Ok(found) if self.root.has(&found) => found,
-            Ok(found) => {
-                if self.filter.excludes(&path(), found.kind == FileType::Directory) {
-                    scan.excluded += 1;
+        let stat = match entry.stat() {
+            Ok(stat) if self.root.is_same_file_system(&stat) => stat,
+            Ok(stat) => {
+                if self.filter.excludes(&path(), stat.kind == FileType::Directory) {
+                    scan.excluded_count += 1;
                 } else {
-                    scan.mounted.insert(path());
+                    scan.mount_points.insert(path());
                 }
                 return None;
             }
             Err(e) => {
-                scan.note_unreadable(path(), e);
+                scan.record_unreadable(path(), e);
                 return None;
             }
         };
-        let is_folder = found.kind == FileType::Directory;
-        if known.is_none() && self.filter.excludes(&path(), is_folder) {
-            scan.excluded += u64::from(!Root::is_reserved(&entry.name));
+        let is_folder = stat.kind == FileType::Directory;
+        if base.is_none() && self.filter.excludes(&path(), is_folder) {
+            scan.excluded_count += u64::from(!LocalRoot::is_reserved(&entry.name));
             return None;
         }
         if is_folder {
-            self.compare_time(path, known, &found, scan);
+            self.compare_time(path, base, &stat, scan);
         }
-        let was_folder = known.is_some_and(|known| known.remote.content.is_folder());
-        if known.is_some_and(|known| known.local == found.stamp && was_folder == is_folder) {
+        let was_folder = base.is_some_and(|base| base.remote.content.is_folder());
+        if base.is_some_and(|base| base.local == stat.change_token && was_folder == is_folder) {
             return is_folder.then_some(true);
         }
-        if !is_folder && self.is_busy(entry, &found) {
+        if !is_folder && self.is_busy(entry, &stat) {
             scan.busy_files.insert(path());
-            scan.busy.extend(Some(found.stamp.id).filter(|id| id.number != 0));
+            scan.busy_ids.extend(Some(stat.change_token.id).filter(|id| id.number != 0));
             return None;
         }
-        match entry.item(&found, self.with_xattrs) {
+        match entry.item(&stat, self.with_xattrs) {
             Ok(Some(item)) => {
                 if was_folder && !is_folder {
-                    self.note_gone_below(&path(), scan);
+                    self.record_gone_below(&path(), scan);
                 }
-                scan.changes.push((path(), SideState::Is(item), found.stamp));
+                scan.changes.push((path(), SideState::Is(item), stat.change_token));
             }
-            // Sockets, devices and pipes stay where they are.
+            // Sockets, devices and FIFOs are not synced.
             Ok(None) => {}
-            Err(e) => scan.note_unreadable(path(), e),
+            Err(e) => scan.record_unreadable(path(), e),
         }
         is_folder.then_some(false)
     }
 
     /// Returns true if a file may still be being written.
-    fn is_busy(&self, entry: &LocalEntry, found: &EntryStat) -> bool {
-        let stamp = &found.stamp;
-        let is_recent = u128::from(stamp.ctime.0.abs_diff(self.now.0)) < OPEN_MAX.as_nanos();
-        if found.kind == FileType::RegularFile && is_recent && entry.has_writer() {
+    fn is_busy(&self, entry: &LocalEntry, stat: &EntryStat) -> bool {
+        let change_token = &stat.change_token;
+        let is_recent = u128::from(change_token.ctime.0.abs_diff(self.now.0)) < MAX_OPEN_AGE.as_nanos();
+        if stat.kind == FileType::RegularFile && is_recent && entry.has_writer() {
             return true;
         }
-        // A rename changes only the ctime, and a program may set any mtime.
-        let changed = stamp.ctime.min(stamp.mtime);
-        let limit = if changed > self.now { SCAN_MAX } else { self.quiet };
-        !self.quiet.is_zero() && u128::from(changed.0.abs_diff(self.now.0)) < limit.as_nanos()
+        // Use the older of the two timestamps, because neither alone shows that the content has changed: a
+        // rename updates the ctime, and a program may set any mtime.
+        let changed_at = change_token.ctime.min(change_token.mtime);
+        let limit = if changed_at > self.now { MAX_SCAN_DURATION } else { self.quiet_period };
+        !self.quiet_period.is_zero() && u128::from(changed_at.0.abs_diff(self.now.0)) < limit.as_nanos()
     }
 
-    /// Compares the time of a folder with the one that it had last.
+    /// Compares a folder's mtime with the last recorded value.
     fn compare_time(
         &self,
         path: &dyn Fn() -> TreePath,
-        known: Option<&Synced>,
-        found: &EntryStat,
+        base: Option<&CommonState>,
+        stat: &EntryStat,
         scan: &mut Scan,
     ) {
-        let before = known.and_then(|known| self.journal.times(NodeId(known.remote.id.number)));
-        if before.is_none_or(|before| before.times.seen(Side::Local) != found.mtime) {
+        let recorded = base.and_then(|base| self.journal.times(NodeId(base.remote.id.number)));
+        if recorded.is_none_or(|recorded| recorded.times.seen(Side::Local) != stat.mtime) {
             let path = path();
-            if before.is_some() {
-                // The server may not answer this run.
-                scan.unsettled.insert(self.root.absolute(&path));
+            if recorded.is_some() {
+                // Scan the folder again next time, in case this run cannot reach the server.
+                scan.rescan.insert(self.root.absolute(&path));
             }
-            scan.times.push((path, found.mtime));
+            scan.times.push((path, stat.mtime));
         }
     }
 
-    fn note_gone_below(&self, folder: &[u8], scan: &mut Scan) {
-        let gone = self.journal.below(folder).map(|path| (path.clone(), SideState::Gone, Stamp::default()));
+    fn record_gone_below(&self, folder: &[u8], scan: &mut Scan) {
+        let gone =
+            self.journal.below(folder).map(|path| (path.clone(), SideState::Gone, ChangeToken::default()));
         scan.changes.extend(gone);
     }
 }
 
 impl Scan {
-    /// Waits until every later change of these files changes their times, too. Within a tick of the kernel's
-    /// clock, they stay the same.
+    /// Waits until any further change to these files is guaranteed to change their timestamps. Changes within
+    /// one kernel clock tick get the same timestamp.
     #[expect(clippy::disallowed_methods, reason = "the kernel sends no event when its clock ticks")]
     pub(super) fn await_tick(&self, now: Timestamp) {
-        let last = self.changes.iter().map(|(_, _, stamp)| stamp.ctime).max().unwrap_or_default();
-        if u128::from(last.0.abs_diff(now.0)) < TICK.as_nanos() {
-            std::thread::sleep(TICK);
+        let last =
+            self.changes.iter().map(|(_, _, change_token)| change_token.ctime).max().unwrap_or_default();
+        if u128::from(last.0.abs_diff(now.0)) < CLOCK_TICK.as_nanos() {
+            std::thread::sleep(CLOCK_TICK);
         }
     }
 
-    fn note_unreadable(&mut self, path: TreePath, e: std::io::Error) {
-        // An item that was deleted or replaced meanwhile is a change of the folder above.
+    fn record_unreadable(&mut self, path: TreePath, e: std::io::Error) {
+        // An item deleted or replaced during the scan shows up as a change of its parent folder.
         if !matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) {
-            let error = Root::failed(&path, e);
+            let error = LocalRoot::io_error(&path, e);
             self.unreadable.push((path, error));
         }
     }
@@ -337,16 +351,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deleted_item_gives_its_second_name_back() {
+    fn deleted_item_frees_its_alias() {
         let [local, data] = [(); 2].map(|()| tempfile::tempdir().expect("the temporary folder is created"));
-        let second = |name: &str| format!("{name} (name conflict)");
-        std::fs::write(local.path().join(second("there")), "").expect("the file is written");
+        let alias = |name: &str| format!("{name} (name conflict)");
+        std::fs::write(local.path().join(alias("there")), "").expect("the file is written");
         let journal = Journal::open(data.path()).expect("the journal opens");
-        let second_names = journal.second_names();
+        let aliases = journal.aliases();
         for name in ["gone", "there"] {
-            second_names.write().set(name.into(), Some(second(name).into_bytes()));
+            aliases.write().set(name.into(), Some(alias(name).into_bytes()));
         }
-        let root = Root::open(local.path(), String::new(), second_names.clone()).expect("the folder opens");
+        let root = LocalRoot::open(local.path(), String::new(), aliases.clone()).expect("the folder opens");
         let filter = Filter::read(local.path(), "").expect("no patterns");
         let scanner = Scanner {
             root: &root,
@@ -354,13 +368,13 @@ mod tests {
             filter: &filter,
             with_xattrs: false,
             now: Timestamp::default(),
-            quiet: Duration::ZERO,
+            quiet_period: Duration::ZERO,
             watcher: None,
             sync_deletions: true,
         };
         let scan = scanner.run(&ChangedFolders::All).expect("the folder is readable");
         let found: Vec<TreePath> = scan.changes.into_iter().map(|(path, ..)| path).collect();
         assert_eq!(found, [b"there"]);
-        assert_eq!(scan.freed, [b"gone"]);
+        assert_eq!(scan.freed_aliases, [b"gone"]);
     }
 }

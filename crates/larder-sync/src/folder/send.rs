@@ -1,163 +1,174 @@
-//! Sends local files to the server: reads each once, sends the chunks that the server lacks, and commits many
-//! files in one request.
+//! Uploads local files. Each file is read once, only missing chunks are sent, and many files are committed
+//! per request.
 
 use super::content::{ChunkBatch, ComparedFile};
 use super::journal::JournalRecord;
 use super::round::Round;
-use super::steps::Change;
+use super::steps::ServerChange;
 use super::writer::node_name;
-use crate::parallel::{grouped, in_parallel};
+use crate::parallel::{group_by_size, parallel_map};
 use larder_core::{Attrs, Error, Location, NodeId, OutboxStep, Removal, Result};
+use larder_device_proto::MAX_PUSH_ENTRIES;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::parent;
-use larder_policy::folder_sync::{Item, ItemContent, ItemId, Row, SideState, Synced, TreePath};
-use larder_protocol::PUSHED_MAX;
+use larder_policy::folder_sync::{CommonState, Item, ItemContent, ItemId, Row, SideState, TreePath};
 use std::collections::{HashMap, HashSet};
 
 impl Round<'_> {
     /// Copies the items at `paths` from this device to the server: files, symlinks, and the attributes of
     /// folders.
     pub(super) fn send(&self, mut paths: Vec<TreePath>) -> Result<()> {
-        // An item whose folder is not at the server yet follows in a later round.
+        // An item whose parent folder is not on the server yet is sent in a later round.
         paths.retain(|path| self.remote_folder(parent(path), &HashMap::new()).is_some());
-        // The other names of a file follow in the next round, when they can be linked to it. Those that the
-        // server has come first.
+        // Upload only one link per hard-linked file, preferring a path that the server already has. The other
+        // links are created in the next round.
         paths.sort_by_key(|path| self.rows[path].remote_item().is_none());
         let mut linked = HashSet::new();
         paths.retain(|path| match &self.rows[path].local {
-            SideState::Is(item) if item.is_linked && item.id.number != 0 => {
-                self.twin_of(path).is_some() || linked.insert(item.id)
+            SideState::Is(item) if item.has_hard_links && item.id.number != 0 => {
+                self.synced_hard_link(path).is_some() || linked.insert(item.id)
             }
             _ => true,
         });
         let size = |path: &TreePath| self.rows[path].content(Side::Local).map_or(0, ItemContent::size_bytes);
-        // A name that leads to another file by now is removed at the server before its old file is changed.
+        // If a hard link now refers to a different file, unlink it on the server before modifying the old
+        // file.
         let (replaced, others): (Vec<_>, Vec<_>) =
-            paths.into_iter().partition(|path| Self::is_shared(&self.rows[path]));
+            paths.into_iter().partition(|path| Self::would_affect_other_links(&self.rows[path]));
         for paths in [replaced, others] {
-            in_parallel(grouped(paths, size, PUSHED_MAX), |group| self.send_group(group))?;
+            parallel_map(group_by_size(paths, size, MAX_PUSH_ENTRIES), |group| self.send_group(group))?;
         }
         Ok(())
     }
 
     fn send_group(&self, paths: Vec<TreePath>) -> Result<()> {
-        let advance = |bytes| self.tally.advance(bytes);
+        let advance = |bytes| self.tracker.advance(bytes);
         let mut chunks = ChunkBatch::new(self.origin, &advance);
         let mut changes = Vec::new();
-        let mut equal = Vec::new();
+        let mut already_synced = Vec::new();
         for path in paths {
             match self.prepare(&path, &mut chunks) {
                 Ok(Some((steps, synced))) => {
-                    let then = JournalRecord::Synced(path.clone(), synced);
+                    let on_success = JournalRecord::Synced(path.clone(), synced);
                     if steps.is_empty() {
-                        equal.push(then);
+                        already_synced.push(on_success);
                     } else {
-                        changes.push(Change { path, entry: self.writer.entry(steps), then: vec![then] });
+                        changes.push(ServerChange {
+                            path,
+                            entry: self.writer.entry(steps),
+                            on_success: vec![on_success],
+                        });
                     }
                 }
                 Ok(None) => {}
-                Err(error) => self.tally.failed(&path, error)?,
+                Err(error) => self.tracker.record_failure(&path, error)?,
             }
         }
-        let stored = chunks.send();
-        self.tally.count(|summary| summary.sent_bytes += chunks.sent_bytes);
+        let stored = chunks.flush();
+        self.tracker.update(|summary| summary.sent_bytes += chunks.sent_bytes);
         match stored.and_then(|()| self.commit(&changes)) {
             Ok(outcomes) => {
                 changes
                     .iter()
                     .zip(outcomes)
-                    .try_for_each(|(sent, outcome)| self.note_sent(&sent.path, outcome))?;
+                    .try_for_each(|(sent, outcome)| self.record_sent(&sent.path, outcome))?;
             }
-            // It concerns all of them, such as a quota.
+            // The error applies to the whole batch, for example an exceeded quota.
             Err(error) => changes.iter().try_for_each(|file| {
-                self.tally.failed(&file.path, Error::new(error.kind(), error.to_string()))
+                self.tracker.record_failure(&file.path, Error::new(error.kind(), error.to_string()))
             })?,
         }
-        self.note(equal)
+        self.record(already_synced)
     }
 
-    fn note_sent(&self, path: &TreePath, outcome: Result<()>) -> Result<()> {
+    fn record_sent(&self, path: &TreePath, outcome: Result<()>) -> Result<()> {
         let row = &self.rows[path];
         let Err(error) = outcome else {
-            self.tally.copied(Side::Remote);
+            self.tracker.record_copy(Side::Remote);
             return Ok(());
         };
-        if matches!(&row.local, SideState::Is(item) if item.is_linked) && row.remote_item().is_none() {
-            // Other names of the file have waited for this one.
-            self.tally.look_again();
+        if matches!(&row.local, SideState::Is(item) if item.has_hard_links) && row.remote_item().is_none() {
+            // Other hard links were waiting for this file.
+            self.tracker.request_another_round();
         }
-        self.tally.failed(path, error)
+        self.tracker.record_failure(path, error)
     }
 
-    /// Reads an item and sends its content. Returns the steps that remain, which may be none, and the common
-    /// state after them; `None` if its folder is not at the server yet.
+    /// Reads an item and queues its content for upload. Returns the steps to commit, which may be empty, and
+    /// the resulting common state. Returns `None` if the parent folder is not on the server yet.
     fn prepare(
         &self,
         path: &TreePath,
         chunks: &mut ChunkBatch<'_>,
-    ) -> Result<Option<(Vec<OutboxStep>, Synced)>> {
+    ) -> Result<Option<(Vec<OutboxStep>, CommonState)>> {
         let row = &self.rows[path];
         let SideState::Is(local) = &row.local else { return Ok(None) };
         let Some(folder) = self.remote_folder(parent(path), &HashMap::new()) else { return Ok(None) };
         let at = (folder, node_name(path)?);
         let mut local = Item { attributes: row.wanted_attributes(Side::Remote), ..local.clone() };
-        let stamp = row.stamp;
+        let change_token = row.change_token;
         let remote = row.remote_item();
         if remote.is_none() {
-            // Without the permission, reading all files would be useless.
+            // Fail early without write access, instead of reading every file for nothing.
             self.writer.reserve_id()?;
         }
-        let synced = |remote: Item| row.synced_after_copy(Side::Remote, stamp, remote);
+        let synced = |remote: Item| row.synced_after_copy(Side::Remote, change_token, remote);
         if let ItemContent::Unread(_) | ItemContent::File(_) = local.content {
-            match (self.twin_of(path), remote) {
-                (Some(twin), Some(remote)) if twin.id == remote.id => local.content = twin.content,
-                (Some(twin), remote) => {
-                    let node = NodeId(twin.id.number);
-                    // A link may take the place of another file.
-                    let gone = remote.map(|old| {
-                        let was = if let ItemContent::File(head) = &old.content {
-                            Some(head.clone())
+            match (self.synced_hard_link(path), remote) {
+                (Some(link), Some(remote)) if link.id == remote.id => local.content = link.content,
+                (Some(link), remote) => {
+                    let node = NodeId(link.id.number);
+                    // The new link may replace another file on the server, which must be unlinked first.
+                    let unlink = remote.map(|old| {
+                        let expected_content = if let ItemContent::File(manifest_root) = &old.content {
+                            Some(manifest_root.clone())
                         } else {
                             None
                         };
                         let node = NodeId(old.id.number);
-                        OutboxStep::Unlink { at: at.clone(), node, was, what: Removal::File }
+                        OutboxStep::Unlink {
+                            at: at.clone(),
+                            node,
+                            was: expected_content,
+                            what: Removal::File,
+                        }
                     });
-                    let steps = gone.into_iter().chain([OutboxStep::Link { node, at }]).collect();
-                    return Ok(Some((steps, synced(Item { is_linked: true, ..twin }))));
+                    let steps = unlink.into_iter().chain([OutboxStep::Link { node, at }]).collect();
+                    return Ok(Some((steps, synced(Item { has_hard_links: true, ..link }))));
                 }
                 (None, _) => {
-                    let file = ComparedFile { root: self.root, path, stamp };
+                    let file = ComparedFile { root: self.root, path, change_token };
                     local.content = ItemContent::File(chunks.add_file(&file, remote)?);
                 }
             }
         }
-        let (node, steps) = self.steps(at, remote, &local, Self::is_shared(row))?;
-        let new = ItemId { number: node.0, ..ItemId::default() };
-        let (id, is_linked) = match remote {
-            Some(remote) if remote.id.number == node.0 => (remote.id, remote.is_linked),
-            _ => (new, false),
+        let (node, steps) = self.steps(at, remote, &local, Self::would_affect_other_links(row))?;
+        let new_id = ItemId { number: node.0, ..ItemId::default() };
+        let (id, has_hard_links) = match remote {
+            Some(remote) if remote.id.number == node.0 => (remote.id, remote.has_hard_links),
+            _ => (new_id, false),
         };
-        Ok(Some((steps, synced(Item { id, is_linked, ..local }))))
+        Ok(Some((steps, synced(Item { id, has_hard_links, ..local }))))
     }
 
-    /// Returns true if a change of the server's item would also change items under other names that stay the
-    /// same here: a program has replaced one of several names of a file.
-    fn is_shared(row: &Row) -> bool {
-        let is_linked = row.remote_item().is_some_and(|remote| remote.is_linked);
-        let is_same =
-            |item: &Item| item.is_linked && row.base.as_ref().is_some_and(|base| base.local.id == item.id);
-        is_linked && !matches!(&row.local, SideState::Is(item) if is_same(item))
+    /// Returns true if modifying the server's item would also affect hard links that are unchanged locally.
+    /// This happens when an application has replaced one link of a hard-linked file.
+    fn would_affect_other_links(row: &Row) -> bool {
+        let is_linked = row.remote_item().is_some_and(|remote| remote.has_hard_links);
+        let is_same_linked_file = |item: &Item| {
+            item.has_hard_links && row.base.as_ref().is_some_and(|base| base.local.id == item.id)
+        };
+        is_linked && !matches!(&row.local, SideState::Is(item) if is_same_linked_file(item))
     }
 
-    /// Returns the steps that replace the server's item by the local one, and the node that has it then. With
-    /// `is_shared`, that is a new one.
+    /// Returns the resulting node id and the steps that replace the server's item with the local one. If
+    /// `needs_new_node` is set, a new node is created.
     fn steps(
         &self,
         at: Location,
         remote: Option<&Item>,
         local: &Item,
-        is_shared: bool,
+        needs_new_node: bool,
     ) -> Result<(NodeId, Vec<OutboxStep>)> {
         let Some(remote) = remote else {
             return self.writer.create(at, local).map(|(node, step)| (node, vec![step]));
@@ -166,36 +177,47 @@ impl Round<'_> {
             return Ok((NodeId(remote.id.number), Vec::new()));
         }
         let node = NodeId(remote.id.number);
-        let mut steps = self.writer.attributes(node, &remote.attributes, &local.attributes);
+        let mut steps = self.writer.attribute_steps(node, &remote.attributes, &local.attributes);
         let mtime = local.attributes.mtime;
         match (&remote.content, &local.content) {
-            (ItemContent::File(was), ItemContent::File(head)) if !is_shared => {
-                // Also if only the attributes differ: they belong to this content.
-                let was = Some(was.clone());
-                steps.insert(0, OutboxStep::Content { node, was, head: head.clone(), mtime });
+            (ItemContent::File(expected_content), ItemContent::File(manifest_root)) if !needs_new_node => {
+                // Include the content step even if only the attributes differ. Its precondition ensures that
+                // the attributes are applied only to the content that they belong to.
+                let expected_content = Some(expected_content.clone());
+                steps.insert(
+                    0,
+                    OutboxStep::Content { node, was: expected_content, head: manifest_root.clone(), mtime },
+                );
             }
             (ItemContent::Folder, ItemContent::Folder) => {}
-            (before, now) if before == now && !is_shared => {
+            (old_content, new_content) if old_content == new_content && !needs_new_node => {
                 let attrs = Attrs { mtime: Some(mtime), ..Attrs::default() };
                 steps.push(OutboxStep::Attrs { node, attrs });
             }
-            (before, _) => {
-                // A symlink can neither become a file nor lead elsewhere, and other names keep their file.
-                let was = if let ItemContent::File(head) = before { Some(head.clone()) } else { None };
-                let gone = OutboxStep::Unlink { at: at.clone(), node, was, what: Removal::File };
-                let (node, made) = self.writer.create(at, local)?;
-                return Ok((node, vec![gone, made]));
+            (old_content, _) => {
+                // Replace the node. A symlink cannot change its type or target, and other hard links must
+                // keep the old file.
+                let expected_content = if let ItemContent::File(manifest_root) = old_content {
+                    Some(manifest_root.clone())
+                } else {
+                    None
+                };
+                let unlink =
+                    OutboxStep::Unlink { at: at.clone(), node, was: expected_content, what: Removal::File };
+                let (node, create) = self.writer.create(at, local)?;
+                return Ok((node, vec![unlink, create]));
             }
         }
         Ok((node, steps))
     }
 
-    /// Returns the server's item under another name of the same local file, if that is up to date.
-    fn twin_of(&self, path: &[u8]) -> Option<Item> {
+    /// Returns the server's item for another hard link to the same local file, if that link is already in
+    /// sync.
+    fn synced_hard_link(&self, path: &[u8]) -> Option<Item> {
         let row = &self.rows[path];
-        let SideState::Is(Item { id, is_linked: true, .. }) = &row.local else { return None };
+        let SideState::Is(Item { id, has_hard_links: true, .. }) = &row.local else { return None };
         let mut journal = self.journal.lock();
-        let (_, twin) = journal.twin(*id, path, |twin| twin.local == row.stamp)?;
-        Some(twin.remote.clone())
+        let (_, link) = journal.find_hard_link(*id, path, |link| link.local == row.change_token)?;
+        Some(link.remote.clone())
     }
 }

@@ -1,5 +1,5 @@
-//! The summary of a run, for its user. After a failure, `Tally` also decides whether the run tries the item
-//! again, leaves it, or ends.
+//! The summary of a run, as shown to the user. After a failure, `RunTracker` also decides whether to retry
+//! the item, skip it, or abort the run.
 
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::maintenance::TaskProgress;
@@ -11,36 +11,36 @@ use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 /// Maximum number of attempts in a run for an item that keeps changing.
-const TRIES: u32 = 3;
+const MAX_ATTEMPTS: u32 = 3;
 
 /// The summary of a run.
 #[derive(Debug, Default, Serialize)]
-pub struct Summary {
-    /// Files and folders that were created or changed at the server.
+pub struct SyncSummary {
+    /// Files and folders that were created or changed on the server.
     pub sent: u64,
     /// Files and folders that were created or changed on this device.
     pub received: u64,
-    /// Files and folders that got another path, on either side.
+    /// Files and folders that were moved or renamed, on either side.
     pub renamed: u64,
     /// Files and folders that were deleted, on either side.
     pub deleted: u64,
-    /// Files that one side has deleted and the other keeps, because deletions are not synchronised.
+    /// Files deleted on one side but kept on the other, because deletions are not synced.
     pub kept: u64,
     /// Paths of files that both sides had changed.
     pub conflicts: BTreeSet<String>,
-    /// The names of items on this device that its disk would have confused with others, by path.
+    /// The local aliases given to items whose names would have collided, keyed by path.
     pub second_names: BTreeMap<String, String>,
-    /// Items that could not be synchronised, by path, with the reason.
+    /// Items that could not be synced, keyed by path, with the reason.
     pub failed: BTreeMap<String, String>,
-    /// Files that are being changed, are locked, or are only on a device that is offline, by path, with the
-    /// reason. A later run synchronises them.
+    /// Files left for a later run because they are being modified, are locked, or are hosted on an offline
+    /// device. Keyed by path, with the reason.
     pub waiting: BTreeMap<String, String>,
-    /// What needs the user: deletions that were held back, and new patterns of others that leave out what was
-    /// synchronised.
+    /// Issues that need the user's attention: deletions that were held back, and new patterns from other
+    /// clients that exclude previously synced items.
     pub warnings: Vec<String>,
-    /// Items on this device that patterns leave out. A folder counts as one.
+    /// Local items excluded by patterns. A folder counts as one item.
     pub excluded: u64,
-    /// Places on this device at which something else is mounted, which is not synchronised.
+    /// Local mount points, which are not synced.
     pub mounted: BTreeSet<String>,
     /// Bytes of content that were sent.
     pub sent_bytes: u64,
@@ -48,62 +48,62 @@ pub struct Summary {
     pub received_bytes: u64,
 }
 
-impl Summary {
+impl SyncSummary {
     /// Returns true if nothing had to be done.
-    pub fn is_quiet(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         let done = self.sent + self.received + self.renamed + self.deleted;
         done == 0 && self.conflicts.is_empty() && self.failed.is_empty()
     }
 
-    /// Returns true if a later run alone will not help.
+    /// Returns true if there is a problem that another run will not fix without the user.
     pub fn needs_user(&self) -> bool {
         !self.failed.is_empty() || !self.warnings.is_empty() || !self.mounted.is_empty()
     }
 }
 
 /// Collects the summary of a run that works on several threads.
-pub(super) struct Tally<'a> {
-    state: Mutex<TallyState>,
+pub(super) struct RunTracker<'a> {
+    state: Mutex<TrackerState>,
     report: &'a (dyn Fn(&TaskProgress) + Sync),
 }
 
 #[derive(Default)]
-struct TallyState {
-    summary: Summary,
+struct TrackerState {
+    summary: SyncSummary,
     /// The number of failed attempts for each item.
-    tries: BTreeMap<TreePath, u32>,
-    /// Some items have to be compared again.
-    missed: bool,
+    attempts: BTreeMap<TreePath, u32>,
+    /// Whether some items have to be compared again.
+    needs_another_round: bool,
     /// Files that are being written.
     busy_files: HashSet<TreePath>,
-    /// Items that this run leaves alone.
+    /// Items that this run has given up on.
     given_up: BTreeSet<TreePath>,
-    /// Bytes that were compared, sent or received, and those that are planned.
+    /// Progress in bytes compared, sent or received. `total_bytes` is the planned total.
     done_bytes: u64,
     total_bytes: u64,
 }
 
-impl<'a> Tally<'a> {
-    /// Starts with nothing done. `report` gets the progress.
+impl<'a> RunTracker<'a> {
+    /// Creates a tracker with an empty summary. `report` receives progress updates.
     pub(super) fn new(report: &'a (dyn Fn(&TaskProgress) + Sync)) -> Self {
         report(&TaskProgress { what: "Comparing".to_owned(), done: 0, total: 0, bytes: false });
         Self { state: Mutex::default(), report }
     }
 
-    /// Counts an item that was created or changed on `on`.
-    pub(super) fn copied(&self, on: Side) {
-        self.count(|summary| match on {
+    /// Counts an item that was created or changed on the given side.
+    pub(super) fn record_copy(&self, side: Side) {
+        self.update(|summary| match side {
             Side::Local => summary.received += 1,
             Side::Remote => summary.sent += 1,
         });
     }
 
-    /// Reports that bytes of a file were read to be sent, or received.
+    /// Adds `size_bytes`, which were read for upload or downloaded, to the progress and reports it.
     pub(super) fn advance(&self, size_bytes: u64) {
         let mut state = self.state.lock();
         state.done_bytes = state.done_bytes.saturating_add(size_bytes);
         let progress = TaskProgress {
-            what: "Synchronising".to_owned(),
+            what: "Syncing".to_owned(),
             done: state.done_bytes,
             total: state.total_bytes.max(state.done_bytes),
             bytes: true,
@@ -112,8 +112,8 @@ impl<'a> Tally<'a> {
         (self.report)(&progress);
     }
 
-    /// Adds bytes that are planned.
-    pub(super) fn plan_bytes(&self, bytes: u64) {
+    /// Adds to the planned total.
+    pub(super) fn add_planned_bytes(&self, bytes: u64) {
         let mut state = self.state.lock();
         state.total_bytes = state.total_bytes.saturating_add(bytes);
     }
@@ -124,83 +124,83 @@ impl<'a> Tally<'a> {
     }
 
     /// Changes the summary.
-    pub(super) fn count(&self, change: impl FnOnce(&mut Summary)) {
+    pub(super) fn update(&self, change: impl FnOnce(&mut SyncSummary)) {
         change(&mut self.state.lock().summary);
     }
 
-    /// Records that an item could not be synchronised. One that has changed since it was compared is tried
-    /// again.
+    /// Records that an item could not be synced. An item that has changed since it was compared is retried.
     ///
     /// # Errors
-    /// `error` itself if it concerns the server, and thus all items.
-    pub(super) fn failed(&self, path: &[u8], error: Error) -> Result<()> {
+    /// Returns `error` itself if it is a server failure, which affects all items.
+    pub(super) fn record_failure(&self, path: &[u8], error: Error) -> Result<()> {
         use ErrorKind::{Conflict, Exists, Invalid, Locked, NotEmpty, NotFound};
-        if concerns_server(&error) {
+        if is_server_failure(&error) {
             return Err(error);
         }
         let mut state = self.state.lock();
-        let tries = state.tries.entry(path.to_vec()).or_default();
-        *tries += 1;
-        // A device that has the content may be offline for days.
-        let is_last = *tries >= TRIES || error.is_elsewhere();
-        let is_changing = matches!(error.kind(), Conflict | Locked | NotFound) || error.is_elsewhere();
-        if !is_last && (is_changing || matches!(error.kind(), Exists | Invalid | NotEmpty)) {
-            state.missed = true;
+        let attempts = state.attempts.entry(path.to_vec()).or_default();
+        *attempts += 1;
+        // Do not retry content that is hosted on another device, because that device may be offline for days.
+        let is_last_attempt = *attempts >= MAX_ATTEMPTS || error.is_hosted_elsewhere();
+        let is_changing = matches!(error.kind(), Conflict | Locked | NotFound) || error.is_hosted_elsewhere();
+        if !is_last_attempt && (is_changing || matches!(error.kind(), Exists | Invalid | NotEmpty)) {
+            state.needs_another_round = true;
             return Ok(());
         }
         state.given_up.insert(path.to_vec());
-        let Summary { waiting, failed, .. } = &mut state.summary;
+        let SyncSummary { waiting, failed, .. } = &mut state.summary;
         let reasons = if is_changing { waiting } else { failed };
-        reasons.insert(shown(path), reason(&error));
+        reasons.insert(display_path(path), reason(&error));
         Ok(())
     }
 
-    /// Returns the items that could not be synchronised at some point of this run.
-    pub(super) fn tried(&self) -> Vec<TreePath> {
-        self.state.lock().tries.keys().cloned().collect()
+    /// Returns the items that have failed at least once in this run.
+    pub(super) fn failed_paths(&self) -> Vec<TreePath> {
+        self.state.lock().attempts.keys().cloned().collect()
     }
 
-    /// Returns true if this round leaves an item alone: after failures, or because a file is being written
-    /// there, or in the place of a folder above it.
-    pub(super) fn leaves_alone(&self, path: &[u8]) -> bool {
+    /// Returns true if this round should skip an item, either because it failed or because a file is being
+    /// written at its path or at the path of an ancestor.
+    pub(super) fn should_skip(&self, path: &[u8]) -> bool {
         let state = self.state.lock();
         let is_busy = |path: &[u8]| state.busy_files.contains(path);
         state.given_up.contains(path) || is_busy(path) || ancestors(path).any(is_busy)
     }
 
-    /// Requests another round, also if this one changes nothing.
-    pub(super) fn look_again(&self) {
-        self.state.lock().missed = true;
+    /// Requests another round, even if this round changes nothing.
+    pub(super) fn request_another_round(&self) {
+        self.state.lock().needs_another_round = true;
     }
 
-    /// Returns true if items have to be compared again since the last call.
-    pub(super) fn take_missed(&self) -> bool {
-        std::mem::take(&mut self.state.lock().missed)
+    /// Returns and clears the flag that requests another round.
+    pub(super) fn take_round_request(&self) -> bool {
+        std::mem::take(&mut self.state.lock().needs_another_round)
     }
 
     /// Returns the summary.
-    pub(super) fn into_summary(self) -> Summary {
-        let TallyState { mut summary, busy_files, .. } = self.state.into_inner();
-        let busy = busy_files.iter().map(|path| (shown(path), "a program is writing it".to_owned()));
+    pub(super) fn into_summary(self) -> SyncSummary {
+        let TrackerState { mut summary, busy_files, .. } = self.state.into_inner();
+        let busy =
+            busy_files.iter().map(|path| (display_path(path), "an application is writing to it".to_owned()));
         summary.waiting.extend(busy);
         summary
     }
 }
 
-/// Returns true for errors that concern the server, and thus all items. Content that is on a device concerns
-/// only its own file.
-pub(super) fn concerns_server(error: &Error) -> bool {
-    error.is_passing() && !error.is_elsewhere()
+/// Returns true for transient server errors, which affect all items. An unreachable host device affects only
+/// its own files.
+pub(super) fn is_server_failure(error: &Error) -> bool {
+    error.is_transient() && !error.is_hosted_elsewhere()
 }
 
-/// Returns a path as the summary has it.
-pub(super) fn shown(path: &[u8]) -> String {
+/// Formats a path for the summary.
+pub(super) fn display_path(path: &[u8]) -> String {
     String::from_utf8_lossy(path).into_owned()
 }
 
 /// Returns why something failed, without its path.
 fn reason(error: &Error) -> String {
-    std::error::Error::source(error).map_or_else(|| error.what().to_owned(), ToString::to_string)
+    std::error::Error::source(error).map_or_else(|| error.message().to_owned(), ToString::to_string)
 }
 
 #[cfg(test)]
@@ -208,14 +208,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_on_an_offline_device_is_tried_once() {
+    fn file_on_an_offline_host_is_tried_only_once() {
         let silent = |_: &TaskProgress| {};
-        let tally = Tally::new(&silent);
+        let tracker = RunTracker::new(&silent);
         let offline = || Error::unavailable("the device is offline");
-        tally.failed(b"a", offline().elsewhere()).expect("it concerns a single file");
-        assert!(tally.leaves_alone(b"a") && !tally.take_missed());
-        assert!(tally.failed(b"b", offline()).is_err(), "it concerns the server");
-        let summary = tally.into_summary();
+        tracker.record_failure(b"a", offline().hosted_elsewhere()).expect("it concerns a single file");
+        assert!(tracker.should_skip(b"a") && !tracker.take_round_request());
+        assert!(tracker.record_failure(b"b", offline()).is_err(), "it concerns the server");
+        let summary = tracker.into_summary();
         assert_eq!((summary.waiting.len(), summary.failed.len()), (1, 0));
     }
 }

@@ -1,12 +1,12 @@
-//! Lists and reads a published folder. Follows no symlinks, and leaves out other file systems, because they
-//! may be mounts of Larder itself.
+//! Lists and reads a published folder. Symlinks are not followed, and other file systems are skipped because
+//! they may be Larder's own mounts.
 
 use super::entry::{self, EntryStat};
-use super::root::Root;
-use crate::cutter::KnownChunks;
-use larder_core::{ChunkId, Error, Head, HeadBuilder, Name, Result};
-use larder_policy::folder_sync::path::joined;
-use larder_policy::folder_sync::{ItemContent, ItemId, Stamp};
+use super::root::LocalRoot;
+use crate::parallel_chunker::KnownChunks;
+use larder_core::{ChunkId, Error, ManifestBuilder, ManifestRoot, Name, Result};
+use larder_policy::folder_sync::path::join;
+use larder_policy::folder_sync::{ChangeToken, ItemContent, ItemId};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::ErrorKind;
@@ -14,7 +14,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The kind of item that a name in a published folder leads to.
+/// The type of an entry in a published folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LocalKind {
     File,
@@ -28,113 +28,117 @@ pub(crate) enum LocalKind {
 pub(crate) struct PublishedEntry {
     pub(crate) name: Name,
     pub(crate) kind: LocalKind,
-    pub(crate) stamp: Stamp,
+    pub(crate) change_token: ChangeToken,
 }
 
-/// What a published folder contains.
+/// The contents of a directory in a published folder.
 #[derive(Debug, Default)]
 pub(crate) struct FolderListing {
-    /// Those that can be published, in no order.
+    /// The entries that can be published, in no particular order.
     pub(crate) entries: Vec<PublishedEntry>,
-    /// The names of the items that are unknown: something is mounted there, or they cannot be read.
-    pub(crate) hidden: Vec<Name>,
+    /// The names of entries whose state is unknown, because they are mount points or cannot be read.
+    pub(crate) unknown: Vec<Name>,
 }
 
 impl FolderListing {
     /// Returns all names.
     pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
-        self.entries.iter().map(|entry| &entry.name).chain(&self.hidden)
+        self.entries.iter().map(|entry| &entry.name).chain(&self.unknown)
     }
 }
 
-/// A published file in the state in which it was read.
-pub(crate) struct ReadFile {
-    /// The head of its manifest.
-    pub(crate) head: Head,
+/// A published file as it was when it was read.
+pub(crate) struct ChunkedFile {
+    /// The manifest root.
+    pub(crate) manifest_root: ManifestRoot,
     /// The BLAKE3 hash of its whole content.
     pub(crate) hash: ChunkId,
-    pub(crate) stamp: Stamp,
+    pub(crate) change_token: ChangeToken,
 }
 
-/// Identifies a local folder. The mount point of a disk is another one than the folder that is mounted there.
+/// Identifies a local folder. An empty mount point has a different id from the folder mounted on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FolderId {
     item: ItemId,
-    /// The number of its disk if `item` identifies nothing. Otherwise 0, because a disk may get another
-    /// number at each start of the machine.
-    disk: [u32; 2],
+    /// The device number if `item` is unavailable. Otherwise 0, because device numbers may change across
+    /// reboots.
+    #[serde(rename = "disk")]
+    device: [u32; 2],
 }
 
-/// A published folder. The paths of its methods are relative to it.
+/// A published folder. Paths passed to its methods are relative to its root.
 pub(crate) struct LocalTree {
-    root: Root,
-    left_out: Vec<PathBuf>,
+    root: LocalRoot,
+    excluded: Vec<PathBuf>,
 }
 
 impl LocalTree {
     /// Opens the folder at `path`.
     ///
     /// # Errors
-    /// `NotFound`, `NotADirectory`, and other errors of the disk.
+    /// `NotFound`, `NotADirectory`, or any other local I/O error.
     pub(crate) fn open(path: &Path) -> Result<Self> {
-        let root = Root::open(path, String::new(), Arc::default())?;
-        Ok(Self { root, left_out: Vec::new() })
+        let root = LocalRoot::open(path, String::new(), Arc::default())?;
+        Ok(Self { root, excluded: Vec::new() })
     }
 
-    /// Leaves out the items at `paths`, too.
-    pub(crate) fn without(self, paths: &[PathBuf]) -> Self {
-        Self { left_out: paths.to_vec(), ..self }
+    /// Also excludes the items at `paths`.
+    pub(crate) fn excluding(self, paths: &[PathBuf]) -> Self {
+        Self { excluded: paths.to_vec(), ..self }
     }
 
-    /// Returns true if the item `name` at `path` is not published. That includes the trash of a synchronised
-    /// folder, which has what its user has deleted.
-    fn leaves_out(&self, name: &[u8], path: &[u8]) -> bool {
-        Root::is_reserved(name)
-            || self.left_out.iter().any(|left_out| left_out.as_os_str().as_bytes() == path)
+    /// Returns true if the item `name` at `path` is not published. This includes the trash of a synced
+    /// folder, which holds files that the user deleted.
+    fn is_excluded(&self, name: &[u8], path: &[u8]) -> bool {
+        LocalRoot::is_reserved(name)
+            || self.excluded.iter().any(|excluded| excluded.as_os_str().as_bytes() == path)
     }
 
-    /// Returns what identifies the folder.
+    /// Returns the folder's id.
     pub(crate) fn id(&self) -> Result<FolderId> {
         let found = self.root.folder(b"").and_then(|top| EntryStat::read(&top));
-        let EntryStat { stamp, disk, .. } = found.map_err(|e| Root::failed(b".", e))?;
-        Ok(FolderId { item: stamp.id, disk: if stamp.id.number == 0 { disk } else { [0; 2] } })
+        let EntryStat { change_token, device, .. } = found.map_err(|e| LocalRoot::io_error(b".", e))?;
+        Ok(FolderId {
+            item: change_token.id,
+            device: if change_token.id.number == 0 { device } else { [0; 2] },
+        })
     }
 
-    /// Returns the entries of a folder. Devices, pipes and sockets are left out, names that no drive can
-    /// have, and what `larder sync` keeps in a folder for itself.
+    /// Lists a folder. Skips devices, FIFOs, sockets, names that are invalid in a drive, the internal files
+    /// of `larder sync`, and entries that disappear during the listing.
     ///
     /// # Errors
-    /// `Unsupported` if something is mounted over the folder; errors from reading it. An entry that
-    /// disappears meanwhile is left out.
+    /// `Unsupported` if something is mounted over the folder, or any error from reading it.
     pub(crate) fn entries(&self, folder: &[u8]) -> Result<FolderListing> {
-        let (place, names) = self.root.names(folder).map_err(|e| Root::failed(folder, e))?;
-        let is_own = EntryStat::read(&place).is_ok_and(|found| self.root.has(&found));
-        if !is_own {
+        let (dir, names) = self.root.names(folder).map_err(|e| LocalRoot::io_error(folder, e))?;
+        let is_same_file_system =
+            EntryStat::read(&dir).is_ok_and(|found| self.root.is_same_file_system(&found));
+        if !is_same_file_system {
             let folder = String::from_utf8_lossy(folder);
             return Err(Error::unsupported(format!("{folder}: something is mounted there")));
         }
-        let mut entry = entry::LocalEntry { folder: place, name: Vec::new() };
+        let mut entry = entry::LocalEntry { folder: dir, name: Vec::new() };
         let mut listing = FolderListing::default();
-        for text in names {
-            let path = joined(folder, &text);
-            if self.leaves_out(&text, &path) {
+        for raw_name in names {
+            let path = join(folder, &raw_name);
+            if self.is_excluded(&raw_name, &path) {
                 continue;
             }
-            let Ok(name) = Name::new(&text) else {
+            let Ok(name) = Name::new(&raw_name) else {
                 let path = String::from_utf8_lossy(&path);
-                tracing::warn!(%path, "name left out: no drive can have it");
+                tracing::warn!(%path, "skipping a name that is invalid in a drive");
                 continue;
             };
-            entry.name = text;
-            let (state, item) = match entry.find().and_then(|found| Ok((found, entry.item(&found, false)?))) {
-                Ok((state, item)) if self.root.has(&state) => (state, item),
+            entry.name = raw_name;
+            let (stat, item) = match entry.stat().and_then(|found| Ok((found, entry.item(&found, false)?))) {
+                Ok((stat, item)) if self.root.is_same_file_system(&stat) => (stat, item),
                 Err(e) if e.kind() == ErrorKind::NotFound => continue,
                 found => {
                     if let Err(e) = found {
-                        let error = Root::failed(&path, e);
+                        let error = LocalRoot::io_error(&path, e);
                         tracing::warn!(%error, "file cannot be read");
                     }
-                    listing.hidden.push(name);
+                    listing.unknown.push(name);
                     continue;
                 }
             };
@@ -144,46 +148,47 @@ impl LocalTree {
                 Some(ItemContent::Symlink(target)) => LocalKind::Symlink(target),
                 Some(ItemContent::File(_) | ItemContent::Unread(_)) => LocalKind::File,
             };
-            listing.entries.push(PublishedEntry { name, kind, stamp: state.stamp });
+            listing.entries.push(PublishedEntry { name, kind, change_token: stat.change_token });
         }
         Ok(listing)
     }
 
-    /// Returns true if there is anything at `path`. A disk that ignores case also finds other spellings.
-    pub(crate) fn has(&self, path: &[u8]) -> bool {
-        self.root.entry(path).and_then(|entry| entry.find()).is_ok()
+    /// Returns true if anything exists at `path`. On a case-insensitive file system, other spellings also
+    /// match.
+    pub(crate) fn exists(&self, path: &[u8]) -> bool {
+        self.root.entry(path).and_then(|entry| entry.stat()).is_ok()
     }
 
     /// Opens a file for reading.
-    pub(crate) fn file(&self, path: &[u8]) -> Result<File> {
-        self.root.entry(path).and_then(|entry| entry.open()).map_err(|e| Root::failed(path, e))
+    pub(crate) fn open_file(&self, path: &[u8]) -> Result<File> {
+        self.root.entry(path).and_then(|entry| entry.open()).map_err(|e| LocalRoot::io_error(path, e))
     }
 
-    /// Reads a file, which probably has most of the `known` chunks. Returns `None` if it changes meanwhile.
-    /// The pages of its manifest go to `keep`.
+    /// Chunks a file that probably contains most of the `known` chunks, and passes its manifest pages to
+    /// `keep`. Returns `None` if the file changes during the read.
     pub(crate) fn read(
         &self,
         path: &[u8],
         known: &KnownChunks,
         mut keep: impl FnMut(ChunkId, &[u8]) -> Result<()>,
-    ) -> Result<Option<ReadFile>> {
-        let failed = |e| Root::failed(path, e);
-        let file = self.file(path)?;
-        let stamp = EntryStat::read(&file).map_err(failed)?.stamp;
-        let mut head = HeadBuilder::default();
+    ) -> Result<Option<ChunkedFile>> {
+        let io_error = |e| LocalRoot::io_error(path, e);
+        let file = self.open_file(path)?;
+        let change_token = EntryStat::read(&file).map_err(io_error)?.change_token;
+        let mut manifest_root = ManifestBuilder::default();
         let mut hasher = blake3::Hasher::new();
-        let cut = known.cut_file(&file, stamp.size_bytes, failed, |id, body| {
+        let chunked = known.chunk_file(&file, change_token.size_bytes, io_error, |id, body| {
             hasher.update(body);
-            head.push(id, body.len() as u64, &mut keep)
+            manifest_root.push(id, body.len() as u64, &mut keep)
         });
-        if cut.as_ref().is_err_and(|error| error.kind() == larder_core::ErrorKind::Conflict) {
+        if chunked.as_ref().is_err_and(|error| error.kind() == larder_core::ErrorKind::Conflict) {
             return Ok(None);
         }
-        cut?;
-        let head = head.finish(keep)?;
+        chunked?;
+        let manifest_root = manifest_root.finish(keep)?;
         let hash = ChunkId(*hasher.finalize().as_bytes());
-        let is_same = EntryStat::read(&file).map_err(failed)?.stamp == stamp;
-        Ok(is_same.then_some(ReadFile { head, hash, stamp }))
+        let is_same = EntryStat::read(&file).map_err(io_error)?.change_token == change_token;
+        Ok(is_same.then_some(ChunkedFile { manifest_root, hash, change_token }))
     }
 }
 
@@ -192,37 +197,38 @@ mod tests {
     use super::*;
     use larder_testkit::Random;
 
-    /// Long enough for a manifest page, which is kept after the whole file was read.
-    const FILM_BYTES: usize = 32 << 20;
+    /// Large enough that the manifest needs a page, which is passed to the `keep` callback after the whole
+    /// file has been read.
+    const VIDEO_BYTES: usize = 32 << 20;
 
     #[test]
-    fn folders_are_listed_without_what_cannot_be_published() {
-        let place = tempfile::tempdir().expect("the temporary folder is created");
-        std::fs::write(place.path().join("file"), "abc").expect("the file is written");
-        std::fs::create_dir(place.path().join("folder")).expect("the folder is created");
-        std::os::unix::fs::symlink("folder", place.path().join("link")).expect("the link is made");
-        let socket = std::os::unix::net::UnixListener::bind(place.path().join("socket"));
-        let tree = LocalTree::open(place.path()).expect("the folder opens");
+    fn listing_skips_special_files_and_symlink_targets() {
+        let dir = tempfile::tempdir().expect("the temporary folder is created");
+        std::fs::write(dir.path().join("file"), "abc").expect("the file is written");
+        std::fs::create_dir(dir.path().join("folder")).expect("the folder is created");
+        std::os::unix::fs::symlink("folder", dir.path().join("link")).expect("the link is created");
+        let socket = std::os::unix::net::UnixListener::bind(dir.path().join("socket"));
+        let tree = LocalTree::open(dir.path()).expect("the folder opens");
         let mut found = tree.entries(b"").expect("the folder is listed").entries;
         drop(socket);
         found.sort_by(|a, b| a.name.cmp(&b.name));
         let kinds: Vec<LocalKind> = found.iter().map(|entry| entry.kind.clone()).collect();
         assert_eq!(kinds, [LocalKind::File, LocalKind::Folder, LocalKind::Symlink(b"folder".to_vec())]);
-        assert_eq!(found[0].stamp.size_bytes, 3);
-        assert!(tree.entries(b"link").is_err(), "what a symlink leads to is not published");
-        assert_eq!([&b"link"[..], b"socket", b"gone"].map(|path| tree.has(path)), [true, true, false]);
+        assert_eq!(found[0].change_token.size_bytes, 3);
+        assert!(tree.entries(b"link").is_err(), "symlinks are not followed");
+        assert_eq!([&b"link"[..], b"socket", b"gone"].map(|path| tree.exists(path)), [true, true, false]);
     }
 
     #[test]
-    fn private_folders_and_files_of_larder_are_not_listed() {
-        let place = tempfile::tempdir().expect("the temporary folder is created");
+    fn listing_skips_excluded_and_internal_files() {
+        let dir = tempfile::tempdir().expect("the temporary folder is created");
         for folder in ["in/private", "in/shown", "in/.larder-trash/today", "private"] {
-            std::fs::create_dir_all(place.path().join(folder)).expect("the folder is created");
+            std::fs::create_dir_all(dir.path().join(folder)).expect("the folder is created");
         }
         for file in ["in/.larder-sync", "in/.film.mkv.larder-part"] {
-            std::fs::write(place.path().join(file), "").expect("the file is written");
+            std::fs::write(dir.path().join(file), "").expect("the file is written");
         }
-        let tree = LocalTree::open(place.path()).expect("the folder opens").without(&["in/private".into()]);
+        let tree = LocalTree::open(dir.path()).expect("the folder opens").excluding(&["in/private".into()]);
         let names = |folder: &[u8]| {
             let listing = tree.entries(folder).expect("the folder is listed");
             let mut names: Vec<String> = listing.names().map(ToString::to_string).collect();
@@ -234,27 +240,30 @@ mod tests {
     }
 
     #[test]
-    fn what_a_mount_hides_is_not_missing() {
+    fn mount_points_are_unknown_rather_than_missing() {
         let tree = LocalTree::open(Path::new("/")).expect("the folder opens");
         let listing = tree.entries(b"").expect("the folder is listed");
         let is_proc = |name: &Name| name.as_bytes() == b"proc";
-        assert!(listing.hidden.iter().any(is_proc));
+        assert!(listing.unknown.iter().any(is_proc));
         assert!(!listing.entries.iter().any(|entry| is_proc(&entry.name)));
-        assert!(tree.entries(b"proc").is_err(), "its entries are those of another disk");
+        assert!(tree.entries(b"proc").is_err(), "its entries are on another file system");
     }
 
     #[test]
     fn a_file_that_changes_while_it_is_read_has_no_manifest() {
-        let place = tempfile::tempdir().expect("the temporary folder is created");
-        let path = place.path().join("film");
-        let film = Random::seeded().bytes(FILM_BYTES);
-        std::fs::write(&path, &film).expect("the file is written");
-        let tree = LocalTree::open(place.path()).expect("the folder opens");
-        let new = KnownChunks::default();
-        let read = tree.read(b"film", &new, |_, _| Ok(())).expect("the file is read");
+        let dir = tempfile::tempdir().expect("the temporary folder is created");
+        let path = dir.path().join("film");
+        let video = Random::seeded().bytes(VIDEO_BYTES);
+        std::fs::write(&path, &video).expect("the file is written");
+        let tree = LocalTree::open(dir.path()).expect("the folder opens");
+        let no_known_chunks = KnownChunks::default();
+        let read = tree.read(b"film", &no_known_chunks, |_, _| Ok(())).expect("the file is read");
         let read = read.expect("it did not change");
-        assert_eq!((read.head.size_bytes, read.hash), (FILM_BYTES as u64, ChunkId::from_body(&film)));
+        assert_eq!(
+            (read.manifest_root.size_bytes, read.hash),
+            (VIDEO_BYTES as u64, ChunkId::from_body(&video))
+        );
         let edit = |_: ChunkId, _: &[u8]| std::fs::write(&path, "edited").map_err(|e| Error::io("film", e));
-        assert!(tree.read(b"film", &new, edit).expect("the file is read").is_none());
+        assert!(tree.read(b"film", &no_known_chunks, edit).expect("the file is read").is_none());
     }
 }

@@ -1,49 +1,49 @@
-//! Changes the server's folder. Each change has preconditions, so that it replaces only the state that was
+//! Modifies the server's folder. Every change has preconditions, so it only replaces the state that was
 //! compared.
 
-use super::journal::{Journal, TimedFolder};
+use super::journal::{FolderTimeRecord, Journal};
 use crate::shared_ids::SharedIds;
 use larder_core::{
     Attrs, Error, ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeKind, NodeTimes, NodeWithXattrs,
     OpId, OutboxEntry, OutboxStep, Result, Timestamp,
 };
+use larder_device_proto::{MAX_PUSH_ENTRIES, Origin, PushOutcome, PushRejection};
 use larder_policy::folder_sync::{Attributes, Item, ItemContent, ItemId};
-use larder_protocol::{Origin, PUSHED_MAX, Pushed, Refused};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The permission bits of a folder that is created for a first run.
+/// The permission bits of the server's folder if the first run has to create it.
 const FOLDER_MODE: u16 = 0o755;
 
-/// Commits entries at the server.
-pub(super) struct Writer<'a> {
+/// Commits entries on the server.
+pub(super) struct ServerWriter<'a> {
     pub(super) origin: &'a dyn Origin,
     pub(super) journal: &'a Mutex<Journal>,
-    /// The server's folder. New items get its owner.
+    /// The server's folder. New items inherit its owner.
     pub(super) folder: &'a Node,
-    /// The time of birth of new items, and of all changes.
+    /// The timestamp used for new items and for all changes.
     pub(super) now: Timestamp,
-    /// A number that no other run has.
-    pub(super) run: u64,
-    pub(super) entries: AtomicU64,
+    /// A unique id for this run.
+    pub(super) run_id: u64,
+    pub(super) entry_counter: AtomicU64,
     /// Set once the server has applied an entry.
     pub(super) has_sent: AtomicBool,
     /// The source of ids for new nodes.
     pub(super) shared_ids: &'a SharedIds,
-    /// Free ones that this process has taken.
+    /// Unused ids that this process has reserved.
     pub(super) ids: &'a Mutex<Range<u64>>,
-    /// Why this device may create nothing, if the server has refused that.
-    pub(super) refusal: OnceLock<String>,
+    /// The server's reason for denying this device new ids, if it has done so.
+    pub(super) id_denial: OnceLock<String>,
 }
 
-impl Writer<'_> {
-    /// Makes sure that there is an id for a new node, before anything is read for it.
+impl ServerWriter<'_> {
+    /// Makes sure that an id is available for a new node. Call this before reading the node's content.
     ///
     /// # Errors
-    /// `Denied` if this device may not write; errors from the server and of the journal.
+    /// `Denied` if this device does not have write access, or any error from the server or local I/O.
     pub(super) fn reserve_id(&self) -> Result<()> {
         self.with_ids(|_| ())
     }
@@ -51,7 +51,7 @@ impl Writer<'_> {
     /// Returns an id for a new node.
     ///
     /// # Errors
-    /// Same as [`Writer::reserve_id`].
+    /// Same as [`ServerWriter::reserve_id`].
     fn new_id(&self) -> Result<NodeId> {
         self.with_ids(|ids| {
             ids.start += 1;
@@ -62,51 +62,52 @@ impl Writer<'_> {
     fn with_ids<T>(&self, take: impl FnOnce(&mut Range<u64>) -> T) -> Result<T> {
         let mut ids = self.ids.lock();
         if ids.is_empty() {
-            *ids = self.shared_ids.take(self.run, || self.new_range())?;
+            *ids = self.shared_ids.reserve(self.run_id, || self.new_range())?;
         }
         Ok(take(&mut ids))
     }
 
-    /// Requests a range of ids. After a refusal, no other item requests one.
+    /// Requests a range of ids. A denial is cached, so that other items do not repeat the request.
     fn new_range(&self) -> Result<u32> {
-        if let Some(why) = self.refusal.get() {
-            return Err(Error::denied(why.clone()));
+        if let Some(reason) = self.id_denial.get() {
+            return Err(Error::denied(reason.clone()));
         }
-        self.origin.range().inspect_err(|error| {
+        self.origin.reserve_id_range().inspect_err(|error| {
             if matches!(error.kind(), ErrorKind::Denied | ErrorKind::ReadOnly) {
-                self.refusal.get_or_init(|| error.to_string());
+                self.id_denial.get_or_init(|| error.to_string());
             }
         })
     }
 
-    /// Takes no more ids from the present range: they are in use.
+    /// Discards the current range of ids, because they are already in use.
     fn drop_ids(&self) -> Result<()> {
         *self.ids.lock() = 0..0;
-        self.shared_ids.forget()
+        self.shared_ids.discard_range()
     }
 
-    /// Returns an entry with `steps`. The folders that it changes get the times that they should have, unless
-    /// another client has changed them since they were compared.
+    /// Builds an entry from `steps`. The entry also sets the target mtimes of the folders that it modifies,
+    /// unless another client has changed them since the comparison.
     pub(super) fn entry(&self, steps: Vec<OutboxStep>) -> OutboxEntry {
-        let number = self.entries.fetch_add(1, Ordering::Relaxed);
-        let op_id = OpId((u128::from(self.run) << 64) | u128::from(number));
+        let number = self.entry_counter.fetch_add(1, Ordering::Relaxed);
+        let op_id = OpId((u128::from(self.run_id) << 64) | u128::from(number));
         let nodes: BTreeSet<NodeId> = steps.iter().flat_map(changed_nodes).collect();
         let journal = self.journal.lock();
         let times = |node: NodeId| {
-            let TimedFolder { times, ctime } = journal.times(node)?;
-            Some(NodeTimes { node, seen: Some(ctime), mtime: Some(times.wanted()), ctime: self.now })
+            let FolderTimeRecord { times, ctime } = journal.times(node)?;
+            Some(NodeTimes { node, base_ctime: Some(ctime), mtime: Some(times.wanted()), ctime: self.now })
         };
         OutboxEntry { op_id, steps, times: nodes.into_iter().filter_map(times).collect() }
     }
 
-    /// Returns the step that creates `item`, and the id that its node gets. A new folder also has an mtime.
+    /// Returns the id of a new node for `item`, and the step that creates it. For a folder, `item` must
+    /// include the mtime, which the comparison leaves out.
     ///
     /// # Errors
-    /// Errors from [`Writer::reserve_id`].
+    /// Errors from [`ServerWriter::reserve_id`].
     pub(super) fn create(&self, at: Location, item: &Item) -> Result<(NodeId, OutboxStep)> {
         let id = self.new_id()?;
         let (kind, content) = match &item.content {
-            ItemContent::File(head) => (NodeKind::File, NodeContent::File(head.clone())),
+            ItemContent::File(manifest_root) => (NodeKind::File, NodeContent::File(manifest_root.clone())),
             ItemContent::Symlink(target) => (NodeKind::Symlink, NodeContent::Target(target.clone())),
             ItemContent::Folder | ItemContent::Unread(_) => (NodeKind::Folder, NodeContent::None),
         };
@@ -131,21 +132,24 @@ impl Writer<'_> {
         Ok((id, OutboxStep::Create { at, node: Box::new(NodeWithXattrs::new(node, xattrs)) }))
     }
 
-    /// Creates a folder in that of this writer, for a first run.
+    /// Creates a subfolder of this writer's folder, during a first run.
     ///
     /// # Errors
-    /// Errors from [`Writer::commit`]; `NotFound` if it was deleted again.
+    /// Any error from [`ServerWriter::commit`], or `NotFound` if the new folder was immediately deleted.
     pub(super) fn make_folder(&self, name: &Name) -> Result<Node> {
         let attributes = Attributes { mode: FOLDER_MODE, mtime: self.now, ..Attributes::default() };
-        let item = Item { id: ItemId::default(), content: ItemContent::Folder, attributes, is_linked: false };
+        let item =
+            Item { id: ItemId::default(), content: ItemContent::Folder, attributes, has_hard_links: false };
         let (_, step) = self.create((self.folder.id, name.clone()), &item)?;
         self.commit(&[self.entry(vec![step])])?.into_iter().collect::<Result<Vec<()>>>()?;
-        let made = self.origin.find(self.folder.id, name)?;
-        made.map(|made| made.node).ok_or_else(|| Error::not_found("the new folder was deleted again"))
+        let created = self.origin.lookup(self.folder.id, name)?;
+        created
+            .map(|created| created.node)
+            .ok_or_else(|| Error::not_found("the new folder was deleted immediately"))
     }
 
     /// Returns the steps that change the attributes of a node from `before` to `after`, except its mtime.
-    pub(super) fn attributes(
+    pub(super) fn attribute_steps(
         &self,
         node: NodeId,
         before: &Attributes,
@@ -158,40 +162,49 @@ impl Writer<'_> {
                 attrs: Attrs { mode: Some(after.mode), ..Attrs::default() },
             });
         }
-        let is_gone = |name: &Vec<u8>| !after.xattrs.iter().any(|(kept, _)| kept == name);
-        let gone = before.xattrs.iter().filter(|(name, _)| is_gone(name));
-        let gone = gone.map(|(name, _)| (name.clone(), None));
-        let new = after.xattrs.iter().filter(|xattr| !before.xattrs.contains(xattr));
-        let new = new.map(|(name, value)| (name.clone(), Some(value.clone())));
-        steps.extend(gone.chain(new).map(|(name, value)| OutboxStep::Xattr { node, name, value }));
+        let is_removed = |name: &Vec<u8>| !after.xattrs.iter().any(|(kept, _)| kept == name);
+        let removed = before.xattrs.iter().filter(|(name, _)| is_removed(name));
+        let removed = removed.map(|(name, _)| (name.clone(), None));
+        let added = after.xattrs.iter().filter(|xattr| !before.xattrs.contains(xattr));
+        let added = added.map(|(name, value)| (name.clone(), Some(value.clone())));
+        steps.extend(removed.chain(added).map(|(name, value)| OutboxStep::Xattr { node, name, value }));
         steps
     }
 
-    /// Commits entries in order. One that is refused does not hold up the others. Returns the result of each.
+    /// Commits entries in order, and returns one result per entry. A rejected entry does not block the
+    /// others.
     ///
     /// # Errors
-    /// Errors from the server. Then it is unknown which entries took effect.
+    /// Any error from the server, after which it is unknown which entries took effect.
     pub(super) fn commit(&self, entries: &[OutboxEntry]) -> Result<Vec<Result<()>>> {
         let mut outcomes = Vec::new();
         while outcomes.len() < entries.len() {
             let rest = &entries[outcomes.len()..];
-            let Pushed { done, refused, .. } = self.origin.push(&rest[..rest.len().min(PUSHED_MAX)])?;
-            self.has_sent.fetch_or(done > 0, Ordering::Relaxed);
-            outcomes.extend((0..done).map(|_| Ok(())));
-            outcomes.extend(match refused {
-                // The answer was full: the rest follows.
-                Some(Refused::Failed(error)) if error.kind() == ErrorKind::Unavailable && done > 0 => None,
-                Some(Refused::Failed(error)) => {
+            let PushOutcome { applied, rejected, .. } =
+                self.origin.push(&rest[..rest.len().min(MAX_PUSH_ENTRIES)])?;
+            self.has_sent.fetch_or(applied > 0, Ordering::Relaxed);
+            outcomes.extend((0..applied).map(|_| Ok(())));
+            outcomes.extend(match rejected {
+                // The response reached its size limit. Send the rest in another request.
+                Some(PushRejection::Failed(error))
+                    if error.kind() == ErrorKind::Unavailable && applied > 0 =>
+                {
+                    None
+                }
+                Some(PushRejection::Failed(error)) => {
                     if error.kind() == ErrorKind::Invalid {
                         self.drop_ids()?;
                     }
                     Some(Err(match error.kind() {
-                        // The server answers, so this concerns the entry alone: something is locked.
+                        // The server is responding, so it is not unavailable as a whole. Something that this
+                        // entry touches is locked, which affects only this entry.
                         ErrorKind::Unavailable => Error::new(ErrorKind::Locked, error.to_string()),
                         _ => error,
                     }))
                 }
-                Some(Refused::Lacks(_)) => Some(Err(Error::conflict("the server lacks chunks of it again"))),
+                Some(PushRejection::MissingChunks(_)) => {
+                    Some(Err(Error::conflict("the server is missing some of its chunks again")))
+                }
                 None => None,
             });
         }
@@ -201,17 +214,17 @@ impl Writer<'_> {
 
 /// Returns the nodes that a step changes, except for one that it removes.
 fn changed_nodes(step: &OutboxStep) -> Vec<NodeId> {
-    let mut nodes = step.touches().nodes;
+    let mut nodes = step.touched().nodes;
     if let OutboxStep::Unlink { node: removed, .. } = step {
         nodes.retain(|node| node != removed);
     }
     nodes
 }
 
-/// Returns the last name of a path, as a node at the server has it.
+/// Converts the last component of a path to a node name.
 ///
 /// # Errors
-/// `NameTooLong`, `Invalid`.
+/// `NameTooLong` or `Invalid` if it is not a valid name.
 pub(super) fn node_name(path: &[u8]) -> Result<Name> {
     Name::new(larder_policy::folder_sync::path::name(path))
 }

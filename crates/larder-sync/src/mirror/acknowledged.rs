@@ -1,10 +1,11 @@
-//! Notices that a server has lost changes that it had acknowledged, because it was restored from a backup.
+//! Detects that a server has lost acknowledged changes because it was restored from a backup.
 //!
-//! The cursor of the feed does not always show that: after a start of the server, changes can be sent before
-//! the feed is read again, and the cursor is then older than the backup. So the position behind the newest
-//! acknowledged changes is recorded, too, until the feed was read up to there.
+//! The feed cursor does not always reveal this. After a server restart, the device can push changes before it
+//! reads the feed again. If the server is then restored, the device's cursor may predate the backup and still
+//! be valid, although the pushed changes are lost. The feed position after the newest acknowledged changes is
+//! therefore recorded too, until the feed has been read up to that point.
 //!
-//! See `docs/decisions/0403-a-device-remembers-what-was-acknowledged.md`.
+//! See `docs/decisions/0403-remember-the-acknowledged-cursor.md`.
 
 use super::catalog::Mirror;
 use crate::outbox::keys;
@@ -12,46 +13,50 @@ use larder_core::{Cursor, ErrorKind, Result};
 use larder_store::Op;
 use larder_store::catalog::RawTable;
 
-/// The length of the part of a cursor that identifies the start of the server, in bytes. Source:
-/// crates/larder-protocol/PROTOCOL.md § Conventions.
-const START_BYTES: usize = 8;
+/// Length in bytes of the cursor prefix that changes with each server start. See
+/// `crates/larder-device-proto/PROTOCOL.md` § Conventions.
+const SESSION_PREFIX_BYTES: usize = 8;
 
-/// Returns the operation that records the position behind the newest acknowledged changes, or `None` once the
-/// feed was read up to there.
+/// Returns the operation that records the feed position after the newest acknowledged changes. Pass `None` to
+/// clear the record once the feed has been read up to there.
 pub(super) fn acknowledged_record(cursor: Option<&Cursor>) -> Op {
     let value = cursor.map(|cursor| cursor.0.clone());
-    Op::SetRecord { table: RawTable::Pushing, key: keys::ACKNOWLEDGED.to_vec(), value }
+    Op::SetRecord { table: RawTable::PushState, key: keys::ACKNOWLEDGED.to_vec(), value }
 }
 
 impl Mirror {
-    /// Returns the position behind the newest acknowledged changes, unless the feed was read up to there.
-    pub(super) fn acknowledged(&self) -> Result<Option<Cursor>> {
-        Ok(self.local().record(RawTable::Pushing, keys::ACKNOWLEDGED)?.map(Cursor))
+    /// Returns the feed position after the newest acknowledged changes, unless the feed has been read up to
+    /// there.
+    pub(super) fn acknowledged_cursor(&self) -> Result<Option<Cursor>> {
+        Ok(self.local().record(RawTable::PushState, keys::ACKNOWLEDGED)?.map(Cursor))
     }
 
-    /// Checks that the server still has the changes before `last`. `now` is a cursor that it has just issued:
-    /// since the same start, it has lost nothing, and need not be asked.
+    /// Checks that the server still has the changes before `acknowledged`. `current` is a freshly issued
+    /// cursor. If the server has not restarted between the two, it cannot have lost anything and no request
+    /// is made.
     ///
     /// # Errors
-    /// `Conflict` if it has lost some; errors from the server.
-    pub(super) fn check_acknowledged(&self, last: &Cursor, now: &Cursor) -> Result<()> {
-        if last.0.get(..START_BYTES) != now.0.get(..START_BYTES) {
-            self.origin.changes(last, 1)?;
+    /// `Conflict` if the server has lost changes, or any error from the server.
+    pub(super) fn check_acknowledged(&self, acknowledged: &Cursor, current: &Cursor) -> Result<()> {
+        if acknowledged.0.get(..SESSION_PREFIX_BYTES) != current.0.get(..SESSION_PREFIX_BYTES) {
+            self.origin.changes(acknowledged, 1)?;
         }
         Ok(())
     }
 
-    /// Returns the operation that records `cursor`, the position behind changes that the server has just
-    /// acknowledged. Returns `None` if the server refuses the position behind earlier ones. That one then
-    /// stays, and the next call of [`Mirror::follow`] handles the cause.
+    /// Returns the operation that records `cursor`, the position after changes that the server has just
+    /// acknowledged.
+    ///
+    /// Returns `None` if the server rejects the previously recorded position. That position is then kept, so
+    /// that the next call to [`Mirror::follow`] can handle the cause.
     ///
     /// # Errors
-    /// `Unavailable` if the server does not respond; errors from the index.
+    /// `Unavailable` if the server does not respond, or any error from the index.
     pub(super) fn acknowledge(&self, cursor: &Cursor) -> Result<Option<Op>> {
-        if let Some(last) = self.acknowledged()? {
-            match self.check_acknowledged(&last, cursor) {
+        if let Some(acknowledged) = self.acknowledged_cursor()? {
+            match self.check_acknowledged(&acknowledged, cursor) {
                 Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
-                // The changes were applied. With an error, the device would send them again and again.
+                // The changes were applied, so returning an error would make the device resend them forever.
                 Err(_) => return Ok(None),
                 Ok(()) => {}
             }
@@ -70,33 +75,36 @@ mod tests {
     use larder_testkit::Server;
     use std::sync::Arc;
 
-    /// Returns a new mirror that has recorded `last` as the position behind acknowledged changes.
-    fn mirror_with(last: Cursor) -> Mirror {
-        let kept = KvCatalog::open(MemoryKv::default(), Timestamp(1), (0, 0)).expect("the catalog opens");
-        let mirror = Mirror::open(Arc::new(kept), Server::new(), || Timestamp(1), 1);
+    /// Returns a new mirror that has recorded `acknowledged` as the position after its acknowledged changes.
+    fn mirror_with(acknowledged: Cursor) -> Mirror {
+        let catalog = KvCatalog::open(MemoryKv::default(), Timestamp(1), (0, 0)).expect("the catalog opens");
+        let mirror = Mirror::open(Arc::new(catalog), Server::new(), || Timestamp(1), 1);
         let mirror = mirror.expect("the server responds");
-        let recorded = mirror
-            .store
-            .edit(Timestamp(1), Durability::Process, |txn| txn.apply(acknowledged_record(Some(&last))));
+        let recorded = mirror.store.edit(Timestamp(1), Durability::Process, |txn| {
+            txn.apply(acknowledged_record(Some(&acknowledged)))
+        });
         recorded.expect("the position is recorded");
         mirror
     }
 
     #[test]
-    fn a_refused_position_keeps_no_applied_change_in_the_outbox() {
-        // A server refuses the first as malformed, and the second because it lies behind its newest change.
-        for refused in [vec![1], vec![7; 8]] {
-            let mirror = mirror_with(Cursor(refused.clone()));
-            let recorded = mirror.acknowledge(&Cursor(vec![9; 8])).expect("the answer is accepted");
+    fn rejected_cursor_does_not_block_acknowledgment() {
+        // The server rejects the first cursor as malformed, and the second because it is past its newest
+        // change.
+        for rejected in [vec![1], vec![7; 8]] {
+            let mirror = mirror_with(Cursor(rejected.clone()));
+            let recorded = mirror.acknowledge(&Cursor(vec![9; 8])).expect("the response is accepted");
             assert!(recorded.is_none());
-            assert_eq!(mirror.acknowledged().expect("the index is readable"), Some(Cursor(refused)));
+            assert_eq!(mirror.acknowledged_cursor().expect("the index is readable"), Some(Cursor(rejected)));
         }
     }
 
     #[test]
-    fn a_server_that_lost_acknowledged_changes_is_noticed() {
-        let kind = |last: Vec<u8>| mirror_with(Cursor(last)).verify_acknowledged().err().map(|e| e.kind());
-        assert_eq!(kind(vec![0; 8]), None, "the server still has them");
-        assert_eq!(kind(vec![7; 8]), Some(ErrorKind::Conflict));
+    fn detects_a_server_that_lost_acknowledged_changes() {
+        let error_kind = |acknowledged: Vec<u8>| {
+            mirror_with(Cursor(acknowledged)).verify_acknowledged().err().map(|e| e.kind())
+        };
+        assert_eq!(error_kind(vec![0; 8]), None, "the server still has them");
+        assert_eq!(error_kind(vec![7; 8]), Some(ErrorKind::Conflict));
     }
 }

@@ -3,14 +3,14 @@
 //! Folders are loaded page by page when they are first listed; from then on the change feed keeps them
 //! current. Known names and nodes are served without the network.
 
-use super::adoption::{Update, cursor_record};
-use super::ids::Ids;
-use super::round::PendingFolders;
-use super::single_flight::{SingleFlight, Turn};
+use super::ids::IdAllocator;
+use super::reconcile_progress::PendingFolders;
+use super::single_flight::{FlightGuard, SingleFlight};
+use super::update::{ServerUpdate, cursor_record};
 use crate::outbox::{self, KnownEntries, MirrorStore};
 use larder_core::{Error, ErrorKind, Name, Node, NodeId, Result, Timestamp, existing};
+use larder_device_proto::{Origin, QuotaSpace, RemoteChange};
 use larder_drive::Drive;
-use larder_protocol::{Origin, QuotaSpace, RemoteChange};
 use larder_store::catalog::record_keys::mirror::CURSOR;
 use larder_store::catalog::{
     Arrival, Catalog, CatalogChange, CatalogFeed, CatalogHistory, CatalogOverview, CatalogRecords, Commit,
@@ -26,86 +26,88 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 
 /// Entries per request.
-const PAGE: usize = 1024;
+const PAGE_SIZE: usize = 1024;
 
 /// A catalog that combines a local catalog with the server that it mirrors.
 pub struct Mirror {
     /// The local catalog and the outbox.
     pub store: MirrorStore,
-    /// The drive whose catalog this is, once [`crate::SyncParts`] has joined them.
+    /// The drive that uses this catalog. Set when [`crate::SyncDeps`] connects the two.
     pub(crate) drive: OnceLock<Weak<Drive>>,
     pub(super) origin: Arc<dyn Origin>,
     pub(super) now: fn() -> Timestamp,
     pub(super) single_flight: SingleFlight,
-    /// Serialises pushing changes and reading the feed.
-    pub(super) exchange: Mutex<()>,
-    /// The last claim of entries may not survive power loss.
+    /// Serializes pushing changes and reading the feed.
+    pub(super) server_request_lock: Mutex<()>,
+    /// Set while the last claim of outbox entries is not yet durable. Entries are claimed, and thus frozen,
+    /// just before they are sent.
     pub(super) is_claim_volatile: AtomicBool,
-    /// The folders that a comparison with the server still has to cover.
-    pub(super) comparing: Mutex<PendingFolders>,
+    /// The folders that reconciliation still has to cover.
+    pub(super) reconcile_queue: Mutex<PendingFolders>,
     /// The number of conflict records, once counted, plus the conflicts that were over the limit.
-    pub(crate) noted: Mutex<Option<usize>>,
-    /// Files and folders that went into the recovery folder since the opening.
-    pub(crate) recovered: AtomicU64,
-    /// Serialises storing the server's state.
-    pub(super) keeping: Mutex<()>,
-    ids: Option<Ids>,
-    /// A random number that identifies this opening.
-    pub(super) run: u64,
+    pub(crate) conflict_count: Mutex<Option<usize>>,
+    /// The number of files and folders moved to the recovery folder since the mirror was opened.
+    pub(crate) recovered_total: AtomicU64,
+    /// Serializes storing the server's state.
+    pub(super) store_lock: Mutex<()>,
+    ids: Option<IdAllocator>,
+    /// A random id for this session of the mirror.
+    pub(super) session_id: u64,
     pub(super) on_queued: OnceLock<Box<dyn Fn() + Send + Sync>>,
-    /// The space of the server's project, as the last page of the feed said.
+    /// The project's quota usage, as of the last feed page.
     pub(super) space: Mutex<Option<QuotaSpace>>,
 }
 
 impl Mirror {
-    /// Opens the mirror of the project of `origin` in `kept`; `run` is a random number.
+    /// Opens the mirror of `origin`'s project, stored in `catalog`. `session_id` must be a random number.
     ///
     /// # Errors
-    /// Errors from the index. The first opening also asks the server for the top folder, and may fail.
+    /// Any error from the index. The first time a mirror is opened, it also fetches the root folder from the
+    /// server, which may fail.
     pub fn open(
-        kept: Arc<dyn Transactional>,
+        catalog: Arc<dyn Transactional>,
         origin: Arc<dyn Origin>,
         now: fn() -> Timestamp,
-        run: u64,
+        session_id: u64,
     ) -> Result<Self> {
         let mut mirror = Self {
-            store: MirrorStore::new(kept),
+            store: MirrorStore::new(catalog),
             drive: OnceLock::new(),
             origin,
             now,
             single_flight: SingleFlight::default(),
-            exchange: Mutex::new(()),
+            server_request_lock: Mutex::new(()),
             is_claim_volatile: AtomicBool::new(false),
-            comparing: Mutex::default(),
-            noted: Mutex::default(),
-            recovered: AtomicU64::new(0),
-            keeping: Mutex::new(()),
+            reconcile_queue: Mutex::default(),
+            conflict_count: Mutex::default(),
+            recovered_total: AtomicU64::new(0),
+            store_lock: Mutex::new(()),
             ids: None,
-            run,
+            session_id,
             on_queued: OnceLock::new(),
             space: Mutex::default(),
         };
         if mirror.local().record(RawTable::Mirror, CURSOR)?.is_none() {
             let project = mirror.origin.project()?;
             if project.root.node.id != NodeId::ROOT {
-                return Err(Error::corrupt("the root folder of the server's project has a wrong id"));
+                return Err(Error::corrupt("the root folder of the server's project has the wrong id"));
             }
-            let news = vec![RemoteChange::Node(Box::new(project.root))];
+            let remote_changes = vec![RemoteChange::Node(Box::new(project.root))];
             let records = vec![cursor_record(project.cursor)];
-            mirror.store_server_state(Update { news, records }, None, |_| Ok(()))?;
+            mirror.store_server_state(ServerUpdate { changes: remote_changes, records }, None, |_| Ok(()))?;
         }
-        // From now on, the present entries can be sent without another claim.
-        mirror.store.edit(now(), Durability::Power, |txn| outbox::start_session(txn, run))?;
-        mirror.ids = mirror.take_ids()?;
+        // From here on, the existing entries can be sent without claiming them again.
+        mirror.store.edit(now(), Durability::Power, |txn| outbox::start_session(txn, session_id))?;
+        mirror.ids = mirror.reserve_ids()?;
         Ok(mirror)
     }
 
-    /// Returns the local catalog, which never asks the server.
+    /// Returns the local catalog, which never contacts the server.
     pub fn local(&self) -> &dyn Catalog {
         self.store.catalog()
     }
 
-    pub(super) fn ids(&self) -> Option<&Ids> {
+    pub(super) fn ids(&self) -> Option<&IdAllocator> {
         self.ids.as_ref()
     }
 
@@ -122,29 +124,31 @@ impl Mirror {
         Ok(Cursor(self.local().record(RawTable::Mirror, CURSOR)?.unwrap_or_default()))
     }
 
-    /// Stores the server's state, after `first` in the same commit. This is the only way in which it gets
-    /// into the mirror. Callers hold `keeping`. Returns the changes that readers may notice.
+    /// Stores server state in the mirror, and returns the changes visible to readers. `prepare` runs in the
+    /// same commit, before the state is applied. This is the only way for server state to enter the mirror.
+    /// Callers must hold `store_lock`.
     ///
-    /// `request` is the lookup or listing that has asked. Without one, this returns when all mounts show the
-    /// changes. A mount may be waiting for a request, so that must not wait for the mount.
+    /// `request` is the lookup or listing that fetched the state, if any. Without a request, this waits until
+    /// all mounts show the changes. With a request it must not wait, because a mount may itself be blocked on
+    /// that request.
     pub(super) fn store_server_state(
         &self,
-        update: Update,
-        request: Option<&Turn<'_>>,
-        first: impl FnOnce(&mut Txn<'_>) -> Result<()>,
+        update: ServerUpdate,
+        request: Option<&FlightGuard<'_>>,
+        prepare: impl FnOnce(&mut Txn<'_>) -> Result<()>,
     ) -> Result<Vec<CatalogChange>> {
-        let Update { mut news, records } = update;
+        let ServerUpdate { changes: mut remote_changes, records } = update;
         match request {
-            Some(turn) => turn.drop_overtaken(&mut news),
-            None => self.single_flight.note_news(&news),
+            Some(flight) => flight.drop_superseded(&mut remote_changes),
+            None => self.single_flight.record_feed_changes(&remote_changes),
         }
         let commit = |at| {
             let Committed { changes, .. } = self.store.edit(at, Durability::Process, |txn| {
-                first(txn)?;
-                news.into_iter().try_for_each(|change| outbox::adopt(txn, change))?;
+                prepare(txn)?;
+                remote_changes.into_iter().try_for_each(|change| outbox::apply_remote(txn, change))?;
                 records.into_iter().try_for_each(|record| txn.apply(record))
             })?;
-            Ok(if request.is_some() { self.single_flight.visible_before(changes) } else { changes })
+            Ok(if request.is_some() { self.single_flight.filter_observed(changes) } else { changes })
         };
         match self.drive.get().and_then(Weak::upgrade) {
             Some(drive) if request.is_some() => drive.commits().store_server_state(commit),
@@ -153,39 +157,44 @@ impl Mirror {
         }
     }
 
-    /// Lets one caller at a time ask the server about `folder` (single-flight). The others wait and then find
-    /// the answer stored. Names that the feed reported meanwhile are not taken from the response, because the
-    /// feed is at least as new. Returns `None` if the answer is still unknown.
+    /// Queries the server about `folder`, one caller at a time (single-flight). Other callers wait and then
+    /// find the result already stored. Returns `None` if the result is still unknown.
     ///
-    /// If the feed reported a newer state of a node, the response is requested again while the feed waits.
-    fn ask<R>(
+    /// Names that the feed reported in the meantime are ignored in the response, because the feed is at least
+    /// as recent. If the feed reported a newer state of a node, the request is repeated while the feed is
+    /// blocked.
+    fn query<R>(
         &self,
         folder: NodeId,
-        is_known: impl Fn() -> Result<Option<R>>,
-        ask: impl Fn() -> Result<(Vec<RemoteChange>, KnownEntries)>,
+        find_locally: impl Fn() -> Result<Option<R>>,
+        query: impl Fn() -> Result<(Vec<RemoteChange>, KnownEntries)>,
     ) -> Result<Option<R>> {
-        let turn = self.single_flight.turn(folder)?;
-        if let Some(known) = is_known()? {
+        let flight = self.single_flight.acquire(folder)?;
+        if let Some(known) = find_locally()? {
             return Ok(Some(known));
         }
-        let (mut news, mut known) = ask()?;
-        let _exchange;
-        let mut keeping = self.keeping.lock();
-        if turn.is_overtaken(&news) {
-            drop(keeping);
-            _exchange = self.exchange.lock();
-            (news, known) = ask()?;
-            keeping = self.keeping.lock();
+        let (mut remote_changes, mut known) = query()?;
+        let _request_guard;
+        let mut store_guard = self.store_lock.lock();
+        if flight.is_superseded(&remote_changes) {
+            drop(store_guard);
+            _request_guard = self.server_request_lock.lock();
+            (remote_changes, known) = query()?;
+            store_guard = self.store_lock.lock();
         }
         let records = vec![known.record(folder)];
-        self.store_server_state(Update { news, records }, Some(&turn), |_| Ok(()))?;
-        let found = is_known();
-        drop(keeping);
+        self.store_server_state(
+            ServerUpdate { changes: remote_changes, records },
+            Some(&flight),
+            |_| Ok(()),
+        )?;
+        let found = find_locally();
+        drop(store_guard);
         found
     }
 
-    /// Returns true if `error` says that the server does not respond, and all names of the folder were known
-    /// when it last did.
+    /// Returns true if `error` means that the server is unreachable, and the folder was fully known when the
+    /// server was last reachable.
     fn is_known_offline(&self, folder: NodeId, error: &Error) -> Result<bool> {
         Ok(error.kind() == ErrorKind::Unavailable
             && self.store.known_entries(folder)? == KnownEntries::Outdated)
@@ -193,63 +202,69 @@ impl Mirror {
 
     /// Returns the known state of a name: a node, `Some(None)` if the name is free, or `None` if it is
     /// unknown.
-    fn kept_name(&self, parent: NodeId, name: &Name) -> Result<Option<Option<Node>>> {
-        // Read the mark first: writers that change both never change the name after the mark.
+    fn known_name(&self, parent: NodeId, name: &Name) -> Result<Option<Option<Node>>> {
+        // Read the coverage marker, which says how much of the folder is known, before the name. Writers that
+        // update both always update the name before the marker.
         let is_covered = self.store.known_entries(parent)?.covers(name);
         let found = existing(self.local().lookup(parent, name))?;
         Ok((found.is_some() || is_covered).then_some(found))
     }
 
-    /// Asks the server for the names after those known. Returns them, with the stored names that the server
-    /// does not have, and what is known after them.
-    pub(super) fn more_entries(
+    /// Fetches the next page of names after the `coverage` part of a folder. Returns those names, deletions
+    /// for stored names that the server does not have, and the new coverage.
+    pub(super) fn fetch_next_page(
         &self,
         folder: NodeId,
-        known: &KnownEntries,
+        coverage: &KnownEntries,
     ) -> Result<(Vec<RemoteChange>, KnownEntries)> {
-        let after = match known {
+        let after = match coverage {
             KnownEntries::UpTo(last) => Some(last),
             KnownEntries::Nothing | KnownEntries::All | KnownEntries::Outdated => None,
         };
-        let page = self.origin.entries(folder, after, PAGE)?;
-        let known = page.next.map_or(KnownEntries::All, KnownEntries::UpTo);
+        let page = self.origin.entries(folder, after, PAGE_SIZE)?;
+        let coverage = page.next.map_or(KnownEntries::All, KnownEntries::UpTo);
         let mut gone: BTreeSet<Name> = BTreeSet::new();
-        let mut at = after.cloned();
+        let mut last_listed = after.cloned();
         loop {
-            let kept = self.local().list(folder, at.as_ref(), PAGE)?;
-            at = kept.last().map(|entry| entry.name.clone());
-            gone.extend(kept.into_iter().map(|entry| entry.name).filter(|name| known.covers(name)));
-            if !at.as_ref().is_some_and(|last| known.covers(last)) {
+            let local_page = self.local().list(folder, last_listed.as_ref(), PAGE_SIZE)?;
+            last_listed = local_page.last().map(|entry| entry.name.clone());
+            gone.extend(local_page.into_iter().map(|entry| entry.name).filter(|name| coverage.covers(name)));
+            if !last_listed.as_ref().is_some_and(|last| coverage.covers(last)) {
                 break;
             }
         }
-        let mut news = Vec::with_capacity(page.entries.len());
+        let mut remote_changes = Vec::with_capacity(page.entries.len());
         for (name, node) in page.entries {
             gone.remove(&name);
-            news.push(RemoteChange::Name { parent: folder, name, node: Some(Box::new(node)) });
+            remote_changes.push(RemoteChange::Name { parent: folder, name, node: Some(Box::new(node)) });
         }
-        news.extend(gone.into_iter().map(|name| RemoteChange::Name { parent: folder, name, node: None }));
-        Ok((news, known))
+        remote_changes.extend(gone.into_iter().map(|name| RemoteChange::Name {
+            parent: folder,
+            name,
+            node: None,
+        }));
+        Ok((remote_changes, coverage))
     }
 }
 
 impl Catalog for Mirror {
     fn lookup(&self, parent: NodeId, name: &Name) -> Result<Node> {
-        let missing = || Error::not_found(format!("{name} not found"));
-        if let Some(known) = self.kept_name(parent, name)? {
-            return known.ok_or_else(missing);
+        let not_found_error = || Error::not_found(format!("{name} not found"));
+        if let Some(known) = self.known_name(parent, name)? {
+            return known.ok_or_else(not_found_error);
         }
-        // Before the response: if the name appears from now on, callers must be notified.
-        self.single_flight.missed(parent, name);
-        let found = self.ask(
+        // Register the miss before the response arrives, so that callers are notified if the name appears
+        // later.
+        self.single_flight.record_miss(parent, name);
+        let found = self.query(
             parent,
-            || self.kept_name(parent, name),
+            || self.known_name(parent, name),
             || {
-                let node = self.origin.find(parent, name)?.map(Box::new);
+                let node = self.origin.lookup(parent, name)?.map(Box::new);
                 if node.is_some() {
-                    self.single_flight.found(parent, name);
+                    self.single_flight.clear_miss(parent, name);
                 }
-                // Without a mark, a comparison with the server would skip the folder.
+                // Without a coverage marker, reconciliation would skip the folder.
                 Ok((
                     vec![RemoteChange::Name { parent, name: name.clone(), node }],
                     self.store.known_entries(parent)?,
@@ -257,45 +272,47 @@ impl Catalog for Mirror {
             },
         );
         match found {
-            Err(error) if self.is_known_offline(parent, &error)? => Err(missing()),
-            found => found?.flatten().ok_or_else(missing),
+            Err(error) if self.is_known_offline(parent, &error)? => Err(not_found_error()),
+            found => found?.flatten().ok_or_else(not_found_error),
         }
     }
 
-    fn lookup_here(&self, parent: NodeId, name: &Name) -> Result<Node> {
+    fn lookup_local(&self, parent: NodeId, name: &Name) -> Result<Node> {
         self.local().lookup(parent, name)
     }
 
     fn list(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>> {
         loop {
-            let known = self.store.known_entries(parent)?;
+            let coverage = self.store.known_entries(parent)?;
             let listed = self.local().list(parent, after, limit)?;
             // Names after the known part of the folder may be missing.
-            let is_sure = listed.len() == limit && listed.last().is_none_or(|last| known.covers(&last.name));
-            if known == KnownEntries::All || is_sure {
+            let is_complete =
+                listed.len() == limit && listed.last().is_none_or(|last| coverage.covers(&last.name));
+            if coverage == KnownEntries::All || is_complete {
                 return Ok(listed);
             }
-            let asked = self.ask(
+            let fetched = self.query(
                 parent,
-                || Ok((self.store.known_entries(parent)? != known).then_some(())),
-                || self.more_entries(parent, &known),
+                || Ok((self.store.known_entries(parent)? != coverage).then_some(())),
+                || self.fetch_next_page(parent, &coverage),
             );
-            if let Err(error) = &asked
+            if let Err(error) = &fetched
                 && self.is_known_offline(parent, error)?
             {
                 return Ok(listed);
             }
-            asked?.ok_or_else(|| Error::corrupt("the listing of a folder was not stored"))?;
+            fetched?.ok_or_else(|| Error::corrupt("the listing of a folder was not stored"))?;
         }
     }
 
     fn new_id(&self) -> Result<NodeId> {
-        self.id_for_new()
+        self.allocate_id()
     }
 
     fn prepare(&self, ops: &[Op]) -> Result<()> {
-        // Not in `commit`: the bytes in open files would be lost with their mount.
-        if !ops.iter().all(is_own) {
+        // Check for write access here rather than in `commit`. If it failed only there, data already written
+        // to open files could never be committed, and would be lost on unmount.
+        if !ops.iter().all(is_local_only) {
             self.check_writable()?;
         }
         self.load_required(ops)?;
@@ -306,7 +323,7 @@ impl Catalog for Mirror {
         if commit.ops.is_empty() {
             return Ok(Committed::default());
         }
-        if commit.ops.iter().all(is_own) {
+        if commit.ops.iter().all(is_local_only) {
             return self.store.commit(commit);
         }
         self.check_ids(&commit.ops)?;
@@ -325,17 +342,17 @@ impl Catalog for Mirror {
 }
 
 impl CatalogRecords for Mirror {
-    larder_store::forward_catalog!(this => this.local(); record, records_page, stored, stored_page);
+    larder_store::forward_catalog!(this => this.local(); record, records_page, versioned_record, versioned_records_page);
 }
 
 impl CatalogHistory for Mirror {
     larder_store::forward_catalog!(this => this.local();
-        versions_page, deleted_page, deleted_as, moved_away, arrivals
+        versions_page, deleted_page, deletions_at, former_names, arrivals
     );
 }
 
 impl CatalogFeed for Mirror {
-    larder_store::forward_catalog!(this => this.local(); changes, now);
+    larder_store::forward_catalog!(this => this.local(); changes, latest_cursor);
 }
 
 impl CatalogOverview for Mirror {
@@ -344,8 +361,8 @@ impl CatalogOverview for Mirror {
     );
 }
 
-/// Returns true if `op` concerns only this device, and is not sent.
-fn is_own(op: &Op) -> bool {
+/// Returns true if `op` is local to this device and is never sent to the server.
+fn is_local_only(op: &Op) -> bool {
     matches!(
         op,
         Op::SetRecord { .. } | Op::Lock(_) | Op::Put(_) | Op::Remove { .. } | Op::PurgeHistory { .. }

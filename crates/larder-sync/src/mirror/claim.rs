@@ -1,67 +1,71 @@
-//! Tracks which outbox entries the server may have applied.
+//! Tracks which outbox entries the server may already have applied.
 //!
-//! An entry is open until the device claims it, right before sending it. Later changes are coalesced into
-//! open entries, and the removal of a file cancels them. A claimed entry does not change until the server has
-//! answered.
+//! An entry is *open* until the device *claims* it, just before sending it. Later changes are coalesced into
+//! open entries, and deleting a file cancels its open entries. A claimed entry is immutable until the server
+//! has responded.
 //!
-//! When a mirror is opened, all entries count as claimed. If this device was restored from a backup, it has
-//! no record of what it has sent since then.
+//! When a mirror is opened, all entries count as claimed, because a device restored from a backup has no
+//! record of what it sent after that backup.
 //!
-//! See `docs/decisions/0409-entries-count-as-sent-after-a-start.md`.
+//! See `docs/decisions/0409-treat-outbox-as-sent-on-startup.md`.
 
 use super::catalog::Mirror;
-use crate::outbox::note_sent;
+use crate::outbox::record_sent;
 use larder_core::{QueuedEntry, Result};
 use larder_store::Durability;
 use larder_store::kv_catalog::Txn;
 use std::sync::atomic::Ordering;
 
-/// The most entries that stay open before a claimed one. Any others count as claimed, which costs bytes and
-/// loses nothing.
-const OPEN_MAX: usize = 1024;
+/// Maximum number of entries that can stay open although a later entry has been claimed. Any further ones
+/// count as claimed, which wastes some bandwidth but loses no data.
+const MAX_SKIPPED_OPEN: usize = 1024;
 
 impl Mirror {
-    /// Claims up to `limit` outbox entries from `number` on, and all entries before them.
-    pub fn take(&self, number: u64, limit: usize) -> Result<Vec<QueuedEntry>> {
+    /// Claims up to `limit` outbox entries starting at `number`, along with all earlier entries.
+    pub fn claim_from(&self, number: u64, limit: usize) -> Result<Vec<QueuedEntry>> {
         self.claim(&self.store.queued(number, limit)?, &[])
     }
 
-    /// Claims `entries`, which must be in the order of the outbox. Returns their present state, without those
-    /// that are gone. The entries `passed`, which lie before the last of them, stay open if they are open.
-    pub fn claim(&self, entries: &[QueuedEntry], passed: &[u64]) -> Result<Vec<QueuedEntry>> {
+    /// Claims `entries`, which must be in outbox order, and returns the current state of those that still
+    /// exist. `skipped` lists the numbers of the entries that precede the last of `entries` but are not being
+    /// sent. Those remain open if they were open.
+    pub fn claim(&self, entries: &[QueuedEntry], skipped: &[u64]) -> Result<Vec<QueuedEntry>> {
         let Some(last) = entries.last() else { return Ok(Vec::new()) };
-        self.claim_before(last.number + 1, passed)?;
-        // Read them again: they may have changed until they were claimed.
+        self.claim_before(last.number + 1, skipped)?;
+        // Reread the entries, since they may have changed before they were claimed.
         let mut claimed = Vec::with_capacity(entries.len());
         for entry in entries {
-            claimed.extend(self.entry_now(entry.number)?);
+            claimed.extend(self.current_entry(entry.number)?);
         }
         Ok(claimed)
     }
 
-    /// Claims all entries at one moment, except those in `passed` that are open.
-    pub(crate) fn claim_all(&self, passed: &[u64]) -> Result<()> {
-        self.claim_before(u64::MAX, passed)
+    /// Atomically claims all entries, except for the open entries in `skipped`.
+    pub(crate) fn claim_all(&self, skipped: &[u64]) -> Result<()> {
+        self.claim_before(u64::MAX, skipped)
     }
 
-    fn claim_before(&self, before: u64, passed: &[u64]) -> Result<()> {
-        let was = self.open_entries()?;
-        let stay = passed.iter().filter(|number| **number < before && was.contain(**number));
-        let behind = was.others.iter().filter(|number| **number >= before);
-        let open: Vec<u64> = stay.chain(behind).copied().take(OPEN_MAX).collect();
-        if was.from < before || open != was.others {
-            self.store_claim(|txn| note_sent(txn, before, open))?;
+    fn claim_before(&self, before: u64, skipped: &[u64]) -> Result<()> {
+        let previous = self.open_entries()?;
+        let still_open = skipped.iter().filter(|number| **number < before && previous.contains(**number));
+        let later = previous.earlier.iter().filter(|number| **number >= before);
+        let open: Vec<u64> = still_open.chain(later).copied().take(MAX_SKIPPED_OPEN).collect();
+        if previous.all_from < before || open != previous.earlier {
+            self.store_claim(|txn| record_sent(txn, before, open))?;
         }
         Ok(())
     }
 
-    /// Returns which entries are open.
+    /// Returns the set of open entries.
     pub(crate) fn open_entries(&self) -> Result<OpenEntries> {
-        Ok(OpenEntries { from: self.store.queue_state()?.sent, others: self.store.open_numbers()? })
+        Ok(OpenEntries {
+            all_from: self.store.queue_state()?.sealed_below,
+            earlier: self.store.open_numbers()?,
+        })
     }
 
-    /// Makes the claims durable, with the entries. If power loss took back a change that the server has
-    /// applied, the next change of the same file would conflict with it.
+    /// Durably stores the claims, together with their entries. If a power failure rolled back a change that
+    /// the server has applied, the next change to the same file would conflict with it.
     fn store_claim(&self, claim: impl FnOnce(&mut Txn<'_>) -> Result<()>) -> Result<()> {
         self.is_claim_volatile.store(true, Ordering::Relaxed);
         self.store.edit((self.now)(), Durability::Power, claim)?;
@@ -69,47 +73,47 @@ impl Mirror {
         Ok(())
     }
 
-    /// Checks that the claims are durable. After a failed sync, they are not.
-    pub(super) fn check_claims(&self) -> Result<()> {
+    /// Makes sure that the claims are durable. They may not be if an earlier `fsync` failed.
+    pub(super) fn ensure_claims_durable(&self) -> Result<()> {
         if self.is_claim_volatile.load(Ordering::Relaxed) { self.store_claim(|_| Ok(())) } else { Ok(()) }
     }
 
-    fn entry_now(&self, number: u64) -> Result<Option<QueuedEntry>> {
+    fn current_entry(&self, number: u64) -> Result<Option<QueuedEntry>> {
         let next = self.store.queued(number, 1)?.into_iter().next();
         Ok(next.filter(|next| next.number == number))
     }
 
-    /// Opens entries again that the server refused or did not receive. They take later changes of their
-    /// files, also those that were made while they were claimed.
+    /// Reopens entries that the server rejected or never received. Later changes to their files can then be
+    /// coalesced into them, including changes made while they were claimed.
     pub fn reopen(&self, entries: &[QueuedEntry]) -> Result<()> {
-        let OpenEntries { from, mut others } = self.open_entries()?;
-        let count = others.len();
-        others.extend(entries.iter().map(|entry| entry.number).filter(|number| *number < from));
-        others.sort_unstable();
-        others.dedup();
-        if others.len() > count && others.len() <= OPEN_MAX {
-            self.store.edit((self.now)(), Durability::Process, |txn| note_sent(txn, from, others))?;
+        let OpenEntries { all_from, mut earlier } = self.open_entries()?;
+        let count = earlier.len();
+        earlier.extend(entries.iter().map(|entry| entry.number).filter(|number| *number < all_from));
+        earlier.sort_unstable();
+        earlier.dedup();
+        if earlier.len() > count && earlier.len() <= MAX_SKIPPED_OPEN {
+            self.store.edit((self.now)(), Durability::Process, |txn| record_sent(txn, all_from, earlier))?;
         }
         Ok(())
     }
 
-    /// Returns the present state of an entry if it is claimed.
+    /// Returns the current state of an entry if it is claimed.
     pub fn claimed(&self, number: u64) -> Result<Option<QueuedEntry>> {
-        if self.open_entries()?.contain(number) { Ok(None) } else { self.entry_now(number) }
+        if self.open_entries()?.contains(number) { Ok(None) } else { self.current_entry(number) }
     }
 }
 
-/// The entries that the server cannot have.
+/// The set of open entries, which the server cannot have received.
 pub(crate) struct OpenEntries {
-    /// All from this number on.
-    from: u64,
-    /// Those before it, in their order.
-    others: Vec<u64>,
+    /// All entries from this number onward are open.
+    all_from: u64,
+    /// The open entries before `all_from`, in ascending order.
+    earlier: Vec<u64>,
 }
 
 impl OpenEntries {
-    /// Returns true if the entry with this number is one of them.
-    pub(crate) fn contain(&self, number: u64) -> bool {
-        number >= self.from || self.others.binary_search(&number).is_ok()
+    /// Returns true if the entry with this number is open.
+    pub(crate) fn contains(&self, number: u64) -> bool {
+        number >= self.all_from || self.earlier.binary_search(&number).is_ok()
     }
 }

@@ -1,58 +1,60 @@
-//! The exchange between a mirror and its server: the change feed, ids for new nodes, and the outbox.
+//! A mirror's communication with its server: following the change feed, allocating node ids, and pushing the
+//! outbox.
 
 use super::acknowledged::acknowledged_record;
-use super::adoption::{Update, cursor_record};
 use super::catalog::Mirror;
-use super::ids::{Ids, UsedBlocks, none_left, none_yet};
-use super::own_times::OwnTimes;
+use super::ids::{IdAllocator, UsedBlocks, ids_exhausted_error, no_ids_yet_error};
+use super::sent_times::SentTimes;
+use super::update::{ServerUpdate, cursor_record};
 use crate::outbox::{self, QueueState, Rewrite, keys};
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, QueuedEntry, Result};
-use larder_protocol::{FeedPage, Pushed, QuotaSpace, Refused, RemoteChange};
+use larder_device_proto::{FeedPage, PushOutcome, PushRejection, QuotaSpace, RemoteChange};
 use larder_store::catalog::{
-    CatalogChange, Durability, HeldContent, Op, Outbox, OutboxStep, RawTable, Replace, Unlink,
+    CatalogChange, Durability, HostedContent, Op, Outbox, OutboxStep, RawTable, Replace, Unlink,
 };
 use std::ops::Range;
 
 /// The result of a push.
 #[derive(Debug)]
-pub struct PushOutcome {
+pub struct MirrorPush {
     /// The number of entries that the server applied.
-    pub done: usize,
-    /// Why the next entry was refused, and the server's present state of everything that was touched.
-    pub refused: Option<(Refused, Vec<RemoteChange>)>,
+    pub applied: usize,
+    /// Why the next entry was rejected, along with the server's current state of everything that was touched.
+    pub rejected: Option<(PushRejection, Vec<RemoteChange>)>,
 }
 
 impl Mirror {
-    /// Returns the space of the server's project if a quota limits it and [`Mirror::follow`] has learnt of
-    /// it.
+    /// Returns the project's quota usage, if it has a quota and [`Mirror::follow`] has received it.
     pub fn space(&self) -> Option<QuotaSpace> {
         *self.space.lock()
     }
 
-    /// Applies up to `limit` changes of the server. Returns what they have changed here, and true if there
-    /// are more.
+    /// Applies up to `limit` changes from the server. Returns the resulting local changes, and whether more
+    /// are pending.
     ///
     /// # Errors
-    /// `Conflict` if the feed no longer reaches back that far, or the server has lost changes of this device,
-    /// and [`Mirror::compare`] is needed.
+    /// `Conflict` if the feed no longer reaches back far enough, or if the server has lost changes from this
+    /// device. Call [`Mirror::reconcile`] to recover.
     pub fn follow(&self, limit: usize) -> Result<(Vec<CatalogChange>, bool)> {
-        let turn = self.exchange.lock();
-        let FeedPage { news, cursor, more, space } = self.origin.changes(&self.cursor()?, limit)?;
-        let acknowledged = self.acknowledged()?;
+        let request_guard = self.server_request_lock.lock();
+        let FeedPage { changes: remote_changes, cursor, more, space } =
+            self.origin.changes(&self.cursor()?, limit)?;
+        let acknowledged = self.acknowledged_cursor()?;
         if let Some(last) = &acknowledged {
             self.check_acknowledged(last, &cursor)?;
         }
         *self.space.lock() = space;
-        let keeping = self.keeping.lock();
+        let store_guard = self.store_lock.lock();
         let mut records = vec![cursor_record(cursor)];
         if acknowledged.is_some() && !more {
             records.push(acknowledged_record(None));
         }
-        let changes = self.store_server_state(Update { news, records }, None, |_| Ok(()))?;
-        drop((keeping, turn));
-        // If this fails, the old ids remain in use, and the next call tries again. `require_ids` requests the
-        // first ones.
-        if !self.awaits_ids()
+        let changes =
+            self.store_server_state(ServerUpdate { changes: remote_changes, records }, None, |_| Ok(()))?;
+        drop((store_guard, request_guard));
+        // If this fails, the old ids remain in use and the next call retries. The initial ids are requested
+        // by `require_ids`.
+        if !self.is_awaiting_ids()
             && let Err(error) = self.renew_ids()
         {
             tracing::debug!(%error, "cannot renew the id range");
@@ -60,63 +62,66 @@ impl Mirror {
         Ok((changes, more))
     }
 
-    /// Takes a block of ids; `None` if the user may only read. If the server grants none for another reason,
-    /// the mirror gets them later.
-    pub(super) fn take_ids(&self) -> Result<Option<Ids>> {
-        let record = self.local().record(RawTable::Pushing, keys::RANGE)?;
-        if let Some(taken) = record.as_deref().map(UsedBlocks::decode) {
-            let mut taken = taken.ok_or_else(|| Error::corrupt("invalid record of the id range"))?;
-            if let Some(ids) = self.take_block(&mut taken, self.run)? {
-                return Ok(Some(Ids::new(ids, false)));
+    /// Reserves a block of ids, or returns `None` if the user is read-only. If the server temporarily cannot
+    /// grant ids, the mirror obtains them later.
+    pub(super) fn reserve_ids(&self) -> Result<Option<IdAllocator>> {
+        let record = self.local().record(RawTable::PushState, keys::ID_RANGE)?;
+        if let Some(used) = record.as_deref().map(UsedBlocks::decode) {
+            let mut used = used.ok_or_else(|| Error::corrupt("invalid record of the id range"))?;
+            if let Some(ids) = self.reserve_block(&mut used, self.session_id)? {
+                return Ok(Some(IdAllocator::new(ids, false)));
             }
         }
         match self.new_block() {
-            Ok(ids) => Ok(Some(Ids::new(ids, true))),
-            Err(error) if error.kind() == ErrorKind::Denied && self.may_only_read() => Ok(None),
-            Err(error) if passes(error.kind()) => {
-                tracing::warn!(%error, "no ids from the server yet; changes are refused");
-                Ok(Some(Ids::awaited()))
+            Ok(ids) => Ok(Some(IdAllocator::new(ids, true))),
+            Err(error) if error.kind() == ErrorKind::Denied && self.probe_read_only() => Ok(None),
+            Err(error) if is_temporary(error.kind()) => {
+                tracing::warn!(%error, "the server has not granted ids yet; changes are rejected");
+                Ok(Some(IdAllocator::pending()))
             }
             Err(error) => Err(error),
         }
     }
 
-    /// Returns true if the server has granted no ids since the opening. Until then, the mirror refuses all
-    /// changes: the server has not said that its user may write.
-    fn awaits_ids(&self) -> bool {
-        self.ids().is_some_and(|ids| ids.may_write() && ids.are_awaited())
+    /// Returns true if the mirror is still waiting for its first ids. Until they arrive it rejects all
+    /// changes, because the server has not confirmed that the user has write access.
+    fn is_awaiting_ids(&self) -> bool {
+        self.ids().is_some_and(|ids| ids.may_write() && ids.is_pending())
     }
 
-    /// Returns true if the server has granted no ids since the opening, also while the user may only read.
+    /// Returns true if the server has granted no ids in this session, even if the user is currently
+    /// read-only.
     pub(crate) fn lacks_ids(&self) -> bool {
-        self.ids().is_some_and(Ids::are_awaited)
+        self.ids().is_some_and(IdAllocator::is_pending)
     }
 
-    /// Requests ids if the server has granted none since the opening.
+    /// Requests ids if the server has granted none in this session.
     ///
     /// # Errors
-    /// Errors from the server, except if it has turned out that the user may only read.
+    /// Any error from the server, unless the user turns out to be read-only.
     pub fn require_ids(&self) -> Result<()> {
-        if !self.awaits_ids() {
+        if !self.is_awaiting_ids() {
             return Ok(());
         }
         let renewed = self.renew_ids();
-        if self.awaits_ids() { renewed } else { Ok(()) }
+        if self.is_awaiting_ids() { renewed } else { Ok(()) }
     }
 
-    /// Makes new nodes use a range of ids that no device had before. If this device's directory was restored
-    /// from a backup, its own range has been used further than it knows. If the user may only read now, the
-    /// mirror refuses changes until the server permits them again.
+    /// Switches to a range of ids that no device has used before. This matters if the device's directory was
+    /// restored from a backup, because the device then does not know about all the ids that it has used from
+    /// its old range. If the user has become read-only, the mirror rejects changes until the server allows
+    /// them again.
     fn renew_ids(&self) -> Result<()> {
         let Some(ids) = self.ids() else { return Ok(()) };
-        let Some(_turn) = ids.begin_renewal() else { return Ok(()) };
+        let Some(_guard) = ids.begin_renewal() else { return Ok(()) };
         if !ids.may_write() {
-            self.ask_permission()?;
-            ids.permit(true);
+            self.probe_write_access()?;
+            ids.set_writable(true);
         }
         if !ids.is_fresh() {
             let block = self.new_block().inspect_err(|error| {
-                // Earlier servers return the same error while their disk is read-only.
+                // The user may have become read-only. A device that was removed gets the same error, so find
+                // out which it is.
                 if error.kind() == ErrorKind::Denied {
                     self.check_permission();
                 }
@@ -126,59 +131,60 @@ impl Mirror {
         Ok(())
     }
 
-    /// Finds out whether the user may only read now, after the server has refused a change. A device that was
-    /// removed may not read, either. It still takes changes, and sends them after a new log-in.
+    /// Checks whether the user has become read-only, after the server has rejected a change. A device that
+    /// was removed is not treated as read-only, because it has lost read access too. It keeps accepting
+    /// changes, and sends them after the next login.
     pub fn check_permission(&self) {
         let Some(ids) = self.ids().filter(|ids| ids.may_write()) else { return };
-        if self.may_only_read() {
-            ids.permit(false);
+        if self.probe_read_only() {
+            ids.set_writable(false);
         }
     }
 
-    /// Asks the server whether the user may read, but not write.
-    fn may_only_read(&self) -> bool {
+    /// Queries the server, and returns true if the user has read access but not write access.
+    fn probe_read_only(&self) -> bool {
         self.origin.project().is_ok()
-            && self.ask_permission().is_err_and(|error| error.kind() == ErrorKind::Denied)
+            && self.probe_write_access().is_err_and(|error| error.kind() == ErrorKind::Denied)
     }
 
-    /// Makes a request that the server answers only to users who may write, and without a change on its disk.
-    fn ask_permission(&self) -> Result<()> {
+    /// Probes for write access with a request that requires it but writes nothing on the server.
+    fn probe_write_access(&self) -> Result<()> {
         self.origin.missing(&[ChunkId::from_body(b"")]).map(drop)
     }
 
-    /// Takes a block of a new range.
+    /// Reserves a block from a new range.
     fn new_block(&self) -> Result<Range<u64>> {
-        let range = self.origin.range()?;
-        // The server returns a range again if it has seen no id of it. Nodes with ids from it may still be in
-        // the outbox, so its blocks stay taken.
-        let kept =
-            self.local().record(RawTable::Pushing, keys::RANGE)?.as_deref().and_then(UsedBlocks::decode);
-        let mut taken = kept.filter(|taken| taken.range == range).unwrap_or_else(|| UsedBlocks::new(range));
+        let range = self.origin.reserve_id_range()?;
+        // The server hands out the same range again if it has seen none of the ids in it. Nodes with such ids
+        // may still be in the outbox, so the used blocks stay reserved.
+        let stored =
+            self.local().record(RawTable::PushState, keys::ID_RANGE)?.as_deref().and_then(UsedBlocks::decode);
+        let mut used = stored.filter(|used| used.range == range).unwrap_or_else(|| UsedBlocks::new(range));
         // A server restored from a backup may assign a range twice; with random blocks, two devices are
         // unlikely to collide in it.
-        let ids = self.take_block(&mut taken, self.run)?;
+        let ids = self.reserve_block(&mut used, self.session_id)?;
         ids.ok_or_else(|| Error::corrupt("a new id range has no free block"))
     }
 
-    fn take_block(&self, taken: &mut UsedBlocks, random: u64) -> Result<Option<Range<u64>>> {
-        let Some(ids) = taken.take(random) else { return Ok(None) };
+    fn reserve_block(&self, used: &mut UsedBlocks, random: u64) -> Result<Option<Range<u64>>> {
+        let Some(ids) = used.reserve(random) else { return Ok(None) };
         self.store.edit((self.now)(), Durability::Power, |txn| {
-            txn.set_record(RawTable::Pushing, keys::RANGE, Some(taken.encode()))
+            txn.set_record(RawTable::PushState, keys::ID_RANGE, Some(used.encode()))
         })?;
         Ok(Some(ids))
     }
 
-    /// Returns true unless the server lets the user of this device only read.
+    /// Returns true unless the server has made this device's user read-only.
     pub fn is_writable(&self) -> bool {
-        self.ids().is_some_and(Ids::may_write)
+        self.ids().is_some_and(IdAllocator::may_write)
     }
 
-    /// Returns the id of a new node.
+    /// Allocates an id for a new node.
     ///
     /// # Errors
-    /// `ReadOnly` if the user may only read; errors from [`Ids::next`].
-    pub(crate) fn id_for_new(&self) -> Result<NodeId> {
-        self.ids().ok_or_else(read_only)?.next()
+    /// `ReadOnly` if the user is read-only, or any error from [`IdAllocator::next`].
+    pub(crate) fn allocate_id(&self) -> Result<NodeId> {
+        self.ids().ok_or_else(read_only_error)?.next()
     }
 
     /// Registers `listener`, which is called whenever a change was queued, on the thread that queued it.
@@ -191,7 +197,7 @@ impl Mirror {
     pub(super) fn load_required(&self, ops: &[Op]) -> Result<()> {
         for op in ops {
             match op {
-                Op::Unlink { parent, name, what: Unlink::EmptyFolder } => self.load_folder(*parent, name)?,
+                Op::Unlink { parent, name, mode: Unlink::EmptyFolder } => self.load_folder(*parent, name)?,
                 Op::Rename { to, replace: Replace::Posix, .. } => self.load_folder(to.0, &to.1)?,
                 _ => {}
             }
@@ -199,108 +205,113 @@ impl Mirror {
         Ok(())
     }
 
-    /// Checks that the user may make changes, and that new nodes have ids of this opening.
+    /// Checks that the user has write access, and that new nodes use ids from this session.
     pub(super) fn check_ids(&self, ops: &[Op]) -> Result<()> {
-        let Some(ids) = self.ids() else { return Err(read_only()) };
-        if ops.iter().any(|op| matches!(op, Op::Create { node, .. } if !ids.has(node.id))) {
-            return Err(none_left());
+        let Some(ids) = self.ids() else { return Err(read_only_error()) };
+        if ops.iter().any(|op| matches!(op, Op::Create { node, .. } if !ids.contains(node.id))) {
+            return Err(ids_exhausted_error());
         }
         Ok(())
     }
 
     /// Returns the state of the outbox.
-    pub fn queue_len(&self) -> Result<QueueState> {
+    pub fn queue_state(&self) -> Result<QueueState> {
         self.store.queue_state()
     }
 
-    /// Pushes entries from [`Mirror::claim`] to the server and removes those that it applied. None of them
-    /// may depend on an earlier entry that is left out ([`larder_policy::push::DeferredEntries`]).
+    /// Pushes entries returned by [`Mirror::claim`], and removes those that the server applied from the
+    /// outbox. No entry may depend on an earlier entry that was skipped (see
+    /// [`larder_policy::push::DeferredEntries`]).
     ///
     /// # Errors
-    /// Errors from the server, after which it is unknown how many entries were applied; pushing them again is
-    /// idempotent.
-    pub fn push(&self, entries: &[QueuedEntry]) -> Result<PushOutcome> {
-        let mut is_held = false;
-        for head in entries.iter().flat_map(|entry| &entry.steps).filter_map(OutboxStep::head) {
-            is_held |= HeldContent::read(self.local(), head)?.is_some();
+    /// Any error from the server, after which the number of applied entries is unknown. Pushing them again is
+    /// safe, because entries are idempotent.
+    pub fn push(&self, entries: &[QueuedEntry]) -> Result<MirrorPush> {
+        let mut is_hosted = false;
+        for manifest_root in
+            entries.iter().flat_map(|entry| &entry.steps).filter_map(OutboxStep::manifest_root)
+        {
+            is_hosted |= HostedContent::read(self.local(), manifest_root)?.is_some();
         }
-        self.push_as(entries, is_held.then_some(&[]))
+        self.push_entries(entries, is_hosted.then_some(&[]))
     }
 
-    /// Does the same as [`Mirror::push`], also for contents with chunks that neither this device nor the
-    /// server has: another device may hold them, as parts of the files that the entries change, or of
-    /// `sources`.
+    /// Like [`Mirror::push`], but allows content with chunks that neither this device nor the server has.
+    /// Another device may host those chunks as part of the files being changed, or of `sources`.
     ///
     /// # Errors
     /// Same as [`Mirror::push`].
-    pub fn push_held(&self, entries: &[QueuedEntry], sources: &[NodeId]) -> Result<PushOutcome> {
-        self.push_as(entries, Some(sources))
+    pub fn push_hosted(&self, entries: &[QueuedEntry], sources: &[NodeId]) -> Result<MirrorPush> {
+        self.push_entries(entries, Some(sources))
     }
 
-    fn push_as(&self, entries: &[QueuedEntry], sources: Option<&[NodeId]>) -> Result<PushOutcome> {
+    fn push_entries(&self, entries: &[QueuedEntry], sources: Option<&[NodeId]>) -> Result<MirrorPush> {
         if entries.is_empty() {
-            return Ok(PushOutcome { done: 0, refused: None });
+            return Ok(MirrorPush { applied: 0, rejected: None });
         }
-        self.check_claims()?;
-        // The feed must not be read meanwhile: changes requested before this response would be older than it.
-        let _turn = self.exchange.lock();
-        let mut times = OwnTimes::default();
+        self.ensure_claims_durable()?;
+        // Block the feed during the push. A page requested before this response would be older than the
+        // response.
+        let _guard = self.server_request_lock.lock();
+        let mut times = SentTimes::default();
         let sent =
             entries.iter().map(|queued| times.entry(queued, &self.store)).collect::<Result<Vec<_>>>()?;
         let pushed = match sources {
-            Some(sources) => self.origin.push_held(&sent, sources),
+            Some(sources) => self.origin.push_hosted(&sent, sources),
             None => self.origin.push(&sent),
         };
-        let Pushed { done, refused, news, cursor } = pushed?;
+        let PushOutcome { applied, rejected, changes: remote_changes, cursor } = pushed?;
         let acknowledged = cursor.map(|cursor| self.acknowledge(&cursor)).transpose()?.flatten();
-        let _keeping = self.keeping.lock();
-        let update = Update { news: news.clone(), records: Vec::from_iter(acknowledged) };
+        let _store_guard = self.store_lock.lock();
+        let update = ServerUpdate { changes: remote_changes.clone(), records: Vec::from_iter(acknowledged) };
         self.store_server_state(update, None, |txn| {
-            entries.iter().take(done).try_for_each(|entry| outbox::acknowledge(txn, entry.number))?;
-            times.record_accepted(txn, &news)
+            entries.iter().take(applied).try_for_each(|entry| outbox::acknowledge(txn, entry.number))?;
+            times.record_accepted(txn, &remote_changes)
         })?;
-        Ok(PushOutcome { done, refused: refused.map(|why| (why, news)) })
+        Ok(MirrorPush { applied, rejected: rejected.map(|rejection| (rejection, remote_changes)) })
     }
 
     /// Replaces an entry as decided by [`Mirror::resolve`], and applies the server's state of the names and
     /// nodes that the entry no longer touches.
-    pub fn rewrite(&self, rewrite: Rewrite, news: Vec<RemoteChange>) -> Result<()> {
-        let _turn = self.exchange.lock();
-        let _keeping = self.keeping.lock();
-        self.store_server_state(Update { news, records: Vec::new() }, None, |txn| rewrite.apply(txn))
-            .map(drop)
+    pub fn rewrite(&self, rewrite: Rewrite, remote_changes: Vec<RemoteChange>) -> Result<()> {
+        let _guard = self.server_request_lock.lock();
+        let _store_guard = self.store_lock.lock();
+        self.store_server_state(ServerUpdate { changes: remote_changes, records: Vec::new() }, None, |txn| {
+            rewrite.apply(txn)
+        })
+        .map(drop)
     }
 }
 
-/// Returns true for errors with which a server refuses ids only for a time: it cannot be reached, has granted
-/// too many, or its disk is full or read-only.
-fn passes(kind: ErrorKind) -> bool {
+/// Returns true if an id request failed only temporarily, because the server is unreachable, has granted too
+/// many ranges, or has a full or read-only disk.
+fn is_temporary(kind: ErrorKind) -> bool {
     kind.is_full() || matches!(kind, ErrorKind::Unavailable | ErrorKind::Denied | ErrorKind::ReadOnly)
 }
 
-/// Returns the error for a change by a user who may only read.
-fn read_only() -> Error {
+/// Returns the error for a change by a read-only user.
+fn read_only_error() -> Error {
     Error::io("this mount", std::io::Error::from(rustix::io::Errno::ROFS))
 }
 
 impl Outbox for Mirror {
     fn check_writable(&self) -> Result<()> {
         if !self.is_writable() {
-            return Err(read_only());
+            return Err(read_only_error());
         }
-        if self.awaits_ids() { Err(none_yet()) } else { Ok(()) }
+        if self.is_awaiting_ids() { Err(no_ids_yet_error()) } else { Ok(()) }
     }
 
     fn verify_acknowledged(&self) -> Result<()> {
-        let now = self.origin.changes(&self.cursor()?, 1)?.cursor;
-        self.acknowledged()?.map_or(Ok(()), |last| self.check_acknowledged(&last, &now))
+        let current = self.origin.changes(&self.cursor()?, 1)?.cursor;
+        self.acknowledged_cursor()?.map_or(Ok(()), |last| self.check_acknowledged(&last, &current))
     }
 
     fn is_queued(&self, node: NodeId) -> Result<bool> {
-        Ok(self.store.queued_times(node, None)? > 0)
+        Ok(self.store.pending_step_count(node, None)? > 0)
     }
 
-    fn is_removed_at_server(&self, node: NodeId) -> Result<bool> {
-        self.store.is_removed_at_server(node)
+    fn was_removed_on_server(&self, node: NodeId) -> Result<bool> {
+        self.store.is_removed_on_server(node)
     }
 }

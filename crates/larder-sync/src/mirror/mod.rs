@@ -1,28 +1,28 @@
-//! A device's local catalog of a server's project, which is kept in agreement with the server. The server's
-//! state never replaces what was changed here and is not acknowledged yet.
+//! A device's local replica of a project's catalog. Server state never overwrites local changes that have not
+//! been acknowledged yet.
 //!
-//! - `catalog` is the [`Mirror`], with the one function that stores the server's state, an `Update` of
-//!   `adoption`. `single_flight` lets one caller at a time ask the server about a folder.
-//! - `exchange` applies the change feed and sends outbox entries, which `claim` keeps from changing
-//!   meanwhile. `ids` has the ids of new nodes, and `own_times` the times that a device sends.
-//! - `reconcile` compares everything that the mirror knows with the server; `round` is the progress of that.
-//!   `acknowledged` notices that a restored server needs it.
+//! - `catalog` defines [`Mirror`], including the single function that stores server state (a `ServerUpdate`,
+//!   from `update`). `single_flight` deduplicates concurrent requests about a folder.
+//! - `exchange` applies the change feed and pushes outbox entries, which `claim` freezes while they are in
+//!   flight. `ids` allocates node ids, and `sent_times` supplies the timestamps that a device sends.
+//! - `reconcile` compares the entire mirror with the server, and `reconcile_progress` tracks its progress.
+//!   `acknowledged` detects when a restored server makes that necessary.
 //!
-//! [`crate::outbox`] has what happens within a commit. [`crate::Pusher`] decides when changes are sent, and
-//! [`crate::conflict`] what follows a refusal.
+//! [`crate::outbox`] implements what happens inside a commit. [`crate::Pusher`] decides when changes are
+//! sent, and [`crate::conflict`] handles rejections.
 //!
 //! See `docs/design/devices.md` and `docs/design/sync.md`.
 
 mod acknowledged;
-mod adoption;
 mod catalog;
 mod claim;
 mod exchange;
 pub(crate) mod ids;
-mod own_times;
 mod reconcile;
-mod round;
+mod reconcile_progress;
+mod sent_times;
 mod single_flight;
+mod update;
 
 pub use catalog::Mirror;
-pub use exchange::PushOutcome;
+pub use exchange::MirrorPush;

@@ -1,4 +1,4 @@
-//! The progress of a comparison between a mirror and its server.
+//! The persisted progress of reconciling a mirror with its server.
 
 use crate::outbox::{ReconcileMarker, keys};
 use larder_core::{NodeId, Result};
@@ -7,37 +7,41 @@ use larder_store::catalog::{Catalog, RawTable};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
-/// The progress of a comparison. Its record is JSON.
+/// The progress of a reconciliation, stored as JSON.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(super) struct ComparisonProgress {
-    /// The doubt that ends with this comparison; `None` if the server had not received all changes that it
-    /// depends on.
-    pub(super) doubt: Option<ReconcileMarker>,
-    /// The position of the feed at the start, if the feed is to be followed from there.
+pub(super) struct ReconcileProgress {
+    /// The reconciliation request that this comparison satisfies. `None` if the server had not yet received
+    /// all the changes that the request depends on.
+    #[serde(rename = "doubt")]
+    pub(super) marker: Option<ReconcileMarker>,
+    /// The server's feed position when the comparison started, if the mirror should continue following the
+    /// feed from there.
     pub(super) cursor: Option<Vec<u8>>,
-    /// The position behind the newest acknowledged changes at the start, with `cursor`.
+    /// The feed position after the newest changes that had been acknowledged when the comparison started.
+    /// Only set along with `cursor`.
     pub(super) acknowledged: Option<Vec<u8>>,
     /// The folder that was compared last.
     pub(super) folder: Option<u64>,
-    /// The last name in it that was compared; `None` if the folder is complete.
-    pub(super) after: Option<Vec<u8>>,
+    /// The last name compared in that folder, or `None` if the folder is complete.
+    #[serde(rename = "after")]
+    pub(super) last_name: Option<Vec<u8>>,
 }
 
-/// The folders that the present comparison still has to cover; `None` until they are looked up.
+/// The folders that the current comparison still has to cover, or `None` until they are loaded.
 pub(super) type PendingFolders = Option<VecDeque<NodeId>>;
 
-impl ComparisonProgress {
-    /// Returns the comparison that was not finished.
-    pub(super) fn unfinished(catalog: &dyn Catalog) -> Result<Option<Self>> {
-        keys::from_json(catalog.record(RawTable::Pushing, keys::COMPARISON)?)
+impl ReconcileProgress {
+    /// Loads the unfinished comparison, if there is one.
+    pub(super) fn load(catalog: &dyn Catalog) -> Result<Option<Self>> {
+        keys::from_json(catalog.record(RawTable::PushState, keys::RECONCILE_PROGRESS)?)
     }
 
     /// Returns the operation that records the progress; `None` ends the comparison.
-    pub(super) fn record(round: Option<&Self>) -> Op {
+    pub(super) fn record(progress: Option<&Self>) -> Op {
         Op::SetRecord {
-            table: RawTable::Pushing,
-            key: keys::COMPARISON.to_vec(),
-            value: round.map(keys::to_json),
+            table: RawTable::PushState,
+            key: keys::RECONCILE_PROGRESS.to_vec(),
+            value: progress.map(keys::to_json),
         }
     }
 }

@@ -1,35 +1,35 @@
-//! Single-flight requests for the contents of folders. Finds the parts of a response that the change feed has
-//! overtaken.
+//! Single-flight requests for the contents of folders. Also detects the parts of a response that the change
+//! feed has superseded.
 
 use larder_core::{Error, Name, Node, NodeId, Result};
-use larder_protocol::RemoteChange;
+use larder_device_proto::RemoteChange;
 use larder_store::CatalogChange;
 use parking_lot::{Condvar, Mutex};
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-/// Time limit for a caller that waits for other requests about the same folder.
-const WAIT: Duration = Duration::from_secs(30);
-/// The most missing names that are remembered. Beyond that, callers are notified of every new name.
-const MISSED_MAX: usize = 65_536;
-/// The most names and nodes that are remembered for a request. If the feed reports more, its response counts
-/// as overtaken.
-const REPORTED_MAX: usize = 16_384;
+/// How long a caller waits for other requests about the same folder.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of negative lookups tracked. Beyond this, callers are notified of every new name.
+const MAX_MISSES: usize = 65_536;
+/// Maximum number of names and nodes tracked per request. If the feed reports more, the response counts as
+/// superseded.
+const MAX_REPORTED: usize = 16_384;
 
 /// What the feed has reported since a request about a folder began.
 #[derive(Default)]
-struct Reported {
+struct FeedReports {
     /// Names in the folder.
     names: HashSet<Name>,
     /// The last versions of nodes that may have a name in the folder.
     versions: HashMap<NodeId, u64>,
-    /// True if there were more than [`REPORTED_MAX`], of which the first were forgotten.
+    /// Whether the feed reported more than [`MAX_REPORTED`] items, so that the earliest were dropped.
     is_incomplete: bool,
 }
 
-impl Reported {
-    fn limit(&mut self) {
-        if self.names.len() + self.versions.len() > REPORTED_MAX {
+impl FeedReports {
+    fn enforce_limit(&mut self) {
+        if self.names.len() + self.versions.len() > MAX_REPORTED {
             *self = Self { is_incomplete: true, ..Self::default() };
         }
     }
@@ -38,21 +38,21 @@ impl Reported {
 #[derive(Default)]
 struct FlightState {
     /// Folders with a request in progress.
-    folders: HashMap<NodeId, Reported>,
+    folders: HashMap<NodeId, FeedReports>,
     /// Names that were reported missing to callers, in folders that are not fully known.
-    missed: HashSet<(NodeId, Name)>,
-    missed_all: bool,
+    misses: HashSet<(NodeId, Name)>,
+    misses_overflowed: bool,
 }
 
 impl FlightState {
     /// Records the version of a node for each folder that may contain it.
-    fn note_version(&mut self, node: &Node) {
-        // Of several names, the node has only the newest.
-        let has_others = !node.is_folder() && (node.nlink > 1 || node.name.is_none());
+    fn record_version(&mut self, node: &Node) {
+        // A node with several hard links records only its newest name, so it may also be in any other folder.
+        let may_have_other_names = !node.is_folder() && (node.nlink > 1 || node.name.is_none());
         for (folder, reported) in &mut self.folders {
-            if has_others || *folder == node.parent {
+            if may_have_other_names || *folder == node.parent {
                 reported.versions.insert(node.id, node.version);
-                reported.limit();
+                reported.enforce_limit();
             }
         }
     }
@@ -62,77 +62,79 @@ impl FlightState {
 #[derive(Default)]
 pub(super) struct SingleFlight {
     state: Mutex<FlightState>,
-    answered: Condvar,
+    finished: Condvar,
 }
 
-/// The exclusive right to ask about a folder; dropping it admits the next caller.
-pub(super) struct Turn<'a> {
+/// The exclusive right to query a folder. Dropping it admits the next caller.
+pub(super) struct FlightGuard<'a> {
     single_flight: &'a SingleFlight,
     folder: NodeId,
 }
 
 impl SingleFlight {
-    /// Waits until no other caller asks about `folder`.
+    /// Waits until no other caller is querying `folder`.
     ///
     /// # Errors
     /// `Unavailable` if the other requests take too long.
-    pub(super) fn turn(&self, folder: NodeId) -> Result<Turn<'_>> {
+    pub(super) fn acquire(&self, folder: NodeId) -> Result<FlightGuard<'_>> {
         let mut state = self.state.lock();
-        let others = |state: &mut FlightState| state.folders.contains_key(&folder);
-        if self.answered.wait_while_for(&mut state, others, WAIT).timed_out() {
-            return Err(Error::unavailable("the server did not answer in time"));
+        let is_in_flight = |state: &mut FlightState| state.folders.contains_key(&folder);
+        if self.finished.wait_while_for(&mut state, is_in_flight, WAIT_TIMEOUT).timed_out() {
+            return Err(Error::unavailable("the server did not respond in time"));
         }
-        state.folders.insert(folder, Reported::default());
-        Ok(Turn { single_flight: self, folder })
+        state.folders.insert(folder, FeedReports::default());
+        Ok(FlightGuard { single_flight: self, folder })
     }
 
     /// Records names and nodes that the feed reported, for callers whose response may be older.
-    pub(super) fn note_news(&self, news: &[RemoteChange]) {
+    pub(super) fn record_feed_changes(&self, changes: &[RemoteChange]) {
         let mut state = self.state.lock();
-        for change in news {
+        for change in changes {
             if let RemoteChange::Name { parent, name, .. } = change
                 && let Some(reported) = state.folders.get_mut(parent)
             {
                 reported.names.insert(name.clone());
-                reported.limit();
+                reported.enforce_limit();
             }
             if let RemoteChange::Node(remote) | RemoteChange::Name { node: Some(remote), .. } = change {
-                state.note_version(&remote.node);
+                state.record_version(&remote.node);
             }
         }
     }
 
-    /// Records that a name is asked for and may be missing, which the caller may cache.
-    pub(super) fn missed(&self, folder: NodeId, name: &Name) {
+    /// Records a lookup that may find nothing, since the caller may cache that result.
+    pub(super) fn record_miss(&self, folder: NodeId, name: &Name) {
         let mut state = self.state.lock();
-        if state.missed.len() >= MISSED_MAX {
-            state.missed = HashSet::new();
-            state.missed_all = true;
+        if state.misses.len() >= MAX_MISSES {
+            state.misses = HashSet::new();
+            state.misses_overflowed = true;
         }
-        if !state.missed_all {
-            state.missed.insert((folder, name.clone()));
+        if !state.misses_overflowed {
+            state.misses.insert((folder, name.clone()));
         }
     }
 
     /// Records that the name exists.
-    pub(super) fn found(&self, folder: NodeId, name: &Name) {
-        self.state.lock().missed.remove(&(folder, name.clone()));
+    pub(super) fn clear_miss(&self, folder: NodeId, name: &Name) {
+        self.state.lock().misses.remove(&(folder, name.clone()));
     }
 
-    /// Returns the changes to nodes that were visible before. A new name is one of them only if it was asked
-    /// for, or replaces another node.
-    pub(super) fn visible_before(&self, changes: Vec<CatalogChange>) -> Vec<CatalogChange> {
+    /// Keeps only the changes that affect something callers have already seen. A new name counts only if it
+    /// was looked up before or replaces another node.
+    pub(super) fn filter_observed(&self, changes: Vec<CatalogChange>) -> Vec<CatalogChange> {
         let mut state = self.state.lock();
-        let mut renamed = HashSet::new();
+        let mut unlinked_names = HashSet::new();
         for change in &changes {
-            if let CatalogChange::Unnamed { parent, name, .. } = change {
-                renamed.insert((*parent, name.clone()));
+            if let CatalogChange::Unlinked { parent, name, .. } = change {
+                unlinked_names.insert((*parent, name.clone()));
             }
         }
         let was_seen = |change: &CatalogChange| match change {
-            CatalogChange::Named { parent, name, .. } => {
-                let place = (*parent, name.clone());
-                state.missed.remove(&place) || state.missed_all || renamed.contains(&place)
+            CatalogChange::Linked { parent, name, .. } => {
+                let location = (*parent, name.clone());
+                state.misses.remove(&location)
+                    || state.misses_overflowed
+                    || unlinked_names.contains(&location)
             }
             _ => true,
         };
@@ -140,12 +142,14 @@ impl SingleFlight {
     }
 }
 
-impl Turn<'_> {
-    /// Returns true if the feed has reported a newer state of a node than `news`, which come from a
-    /// response, or so much that this is unknown. The mirror ignores the feed's state of a node that it does
-    /// not know yet. It would then take the older state from the response, as it would for a node that was
-    /// marked as stale since.
-    pub(super) fn is_overtaken(&self, news: &[RemoteChange]) -> bool {
+impl FlightGuard<'_> {
+    /// Returns true if the feed has reported a newer state of a node than the response `changes`, or
+    /// has reported too much to tell.
+    ///
+    /// This check is needed because the mirror ignores feed updates for nodes that it does not know yet, and
+    /// would then store the older state from the response. The same applies to a node that has since been
+    /// marked stale.
+    pub(super) fn is_superseded(&self, changes: &[RemoteChange]) -> bool {
         let state = self.single_flight.state.lock();
         let Some(reported) = state.folders.get(&self.folder) else { return false };
         let is_old = |change: &RemoteChange| match change {
@@ -154,14 +158,15 @@ impl Turn<'_> {
             }
             _ => false,
         };
-        reported.is_incomplete || news.iter().any(is_old)
+        reported.is_incomplete || changes.iter().any(is_old)
     }
 
-    /// Removes the names from a response that the feed has reported since: the feed is at least as new.
-    pub(super) fn drop_overtaken(&self, news: &mut Vec<RemoteChange>) {
+    /// Removes from a response the names that the feed has since reported, because the feed is at least as
+    /// recent.
+    pub(super) fn drop_superseded(&self, changes: &mut Vec<RemoteChange>) {
         let reported = self.single_flight.state.lock().folders.get_mut(&self.folder).map(std::mem::take);
         let reported = reported.unwrap_or_default();
-        news.retain(|change| match change {
+        changes.retain(|change| match change {
             RemoteChange::Name { parent, name, .. } => {
                 *parent != self.folder || !reported.names.contains(name)
             }
@@ -170,10 +175,10 @@ impl Turn<'_> {
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for FlightGuard<'_> {
     fn drop(&mut self) {
         self.single_flight.state.lock().folders.remove(&self.folder);
-        self.single_flight.answered.notify_all();
+        self.single_flight.finished.notify_all();
     }
 }
 
@@ -182,23 +187,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_response_counts_as_overtaken_after_too_many_changes() {
+    fn response_is_superseded_after_too_many_changes() {
         let folder = NodeId::ROOT;
         let single_flight = SingleFlight::default();
-        let turn = single_flight.turn(folder).expect("no other caller has the turn");
+        let flight = single_flight.acquire(folder).expect("no other caller is querying the folder");
         let change = |number: usize| {
             let name = Name::new(number.to_string()).expect("the name is valid");
             RemoteChange::Name { parent: folder, name, node: None }
         };
-        let changes: Vec<RemoteChange> = (0..=REPORTED_MAX).map(change).collect();
+        let changes: Vec<RemoteChange> = (0..=MAX_REPORTED).map(change).collect();
         let (last, others) = changes.split_last().expect("there are some");
-        single_flight.note_news(others);
-        assert!(!turn.is_overtaken(&[]));
-        single_flight.note_news(std::slice::from_ref(last));
-        assert!(turn.is_overtaken(&[]));
+        single_flight.record_feed_changes(others);
+        assert!(!flight.is_superseded(&[]));
+        single_flight.record_feed_changes(std::slice::from_ref(last));
+        assert!(flight.is_superseded(&[]));
         assert!(single_flight.state.lock().folders[&folder].names.is_empty(), "they are forgotten");
-        drop(turn);
-        let next = single_flight.turn(folder).expect("no other caller has the turn");
-        assert!(!next.is_overtaken(&[]));
+        drop(flight);
+        let next = single_flight.acquire(folder).expect("no other caller is querying the folder");
+        assert!(!next.is_superseded(&[]));
     }
 }

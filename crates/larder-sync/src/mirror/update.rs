@@ -1,13 +1,13 @@
-//! What a mirror stores of an answer of its server.
+//! The data that a mirror stores from a server response.
 
-use larder_protocol::RemoteChange;
+use larder_device_proto::RemoteChange;
 use larder_store::Op;
 use larder_store::catalog::record_keys::mirror::CURSOR;
 use larder_store::catalog::{Cursor, RawTable};
 
 /// The server's state of some names and nodes, and the records that are stored with it.
-pub(super) struct Update {
-    pub(super) news: Vec<RemoteChange>,
+pub(super) struct ServerUpdate {
+    pub(super) changes: Vec<RemoteChange>,
     pub(super) records: Vec<Op>,
 }
 

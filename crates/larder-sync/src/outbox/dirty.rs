@@ -1,29 +1,32 @@
-//! Marks names and nodes that outbox entries touch. While one is marked, the server's state of it is ignored.
+//! Dirty flags for the names and nodes that outbox entries touch. While a name or node is dirty, the server's
+//! state for it is ignored.
 
 use super::{keys, known_entries};
 use larder_core::{Location, Name, Node, NodeId, OutboxStep, Result};
 use larder_store::kv_catalog::{Txn, encode};
 use serde::{Deserialize, Serialize};
 
-/// The outbox steps that touch a name or a node.
+/// The dirty flag of a name or node, which counts the outbox steps that touch it.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct PendingMark {
-    /// Their number. A draft counts as one step of its name.
+pub(super) struct DirtyFlag {
+    /// The number of steps. A draft counts as one step on its name.
     pub(super) count: u32,
-    /// The number of the last entry among them.
-    pub(super) last: u64,
-    /// The server sent a state that was ignored because of this mark.
-    missed_remote: bool,
+    /// The number of the last entry that contains one of these steps.
+    #[serde(rename = "last")]
+    pub(super) last_entry: u64,
+    /// Whether an update from the server was ignored because of this flag.
+    #[serde(rename = "missed_remote")]
+    ignored_server_update: bool,
 }
 
 pub(super) fn mark_all(txn: &mut Txn<'_>, steps: &[OutboxStep], number: u64) -> Result<()> {
     for step in steps {
-        let touched = step.touches();
-        for spot in &touched.names {
-            add_step(txn, keys::mark_name(spot.0, &spot.1), number)?;
+        let touched = step.touched();
+        for location in &touched.names {
+            add_step(txn, keys::dirty_name(location.0, &location.1), number)?;
         }
         for id in touched.nodes {
-            add_step(txn, keys::mark_node(id), number)?;
+            add_step(txn, keys::dirty_node(id), number)?;
         }
     }
     Ok(())
@@ -31,9 +34,9 @@ pub(super) fn mark_all(txn: &mut Txn<'_>, steps: &[OutboxStep], number: u64) -> 
 
 pub(super) fn unmark_all(txn: &mut Txn<'_>, steps: &[OutboxStep]) -> Result<()> {
     for step in steps {
-        let touched = step.touches();
-        for spot in &touched.names {
-            unmark(txn, keys::mark_name(spot.0, &spot.1))?;
+        let touched = step.touched();
+        for location in &touched.names {
+            unmark(txn, keys::dirty_name(location.0, &location.1))?;
         }
         for id in touched.nodes {
             unmark_node(txn, id)?;
@@ -42,80 +45,82 @@ pub(super) fn unmark_all(txn: &mut Txn<'_>, steps: &[OutboxStep]) -> Result<()> 
     Ok(())
 }
 
-pub(super) fn of_node(txn: &Txn<'_>, id: NodeId) -> Result<Option<PendingMark>> {
-    mark_of(txn, &keys::mark_node(id))
+pub(super) fn node_flag(txn: &Txn<'_>, id: NodeId) -> Result<Option<DirtyFlag>> {
+    read_flag(txn, &keys::dirty_node(id))
 }
 
-pub(super) fn of_name(txn: &Txn<'_>, at: &Location) -> Result<Option<PendingMark>> {
-    mark_of(txn, &keys::mark_name(at.0, &at.1))
+pub(super) fn name_flag(txn: &Txn<'_>, at: &Location) -> Result<Option<DirtyFlag>> {
+    read_flag(txn, &keys::dirty_name(at.0, &at.1))
 }
 
-fn mark_of(txn: &Txn<'_>, key: &[u8]) -> Result<Option<PendingMark>> {
-    keys::decoded(txn.read(key)?)
+fn read_flag(txn: &Txn<'_>, key: &[u8]) -> Result<Option<DirtyFlag>> {
+    keys::decode_optional(txn.read(key)?)
 }
 
-/// Marks a name without an entry, as that of a draft.
+/// Marks a name as dirty without an outbox entry, as is done for drafts.
 pub(super) fn mark_draft(txn: &mut Txn<'_>, at: &Location) -> Result<()> {
-    add_step(txn, keys::mark_name(at.0, &at.1), 0)
+    add_step(txn, keys::dirty_name(at.0, &at.1), 0)
 }
 
-fn add_step(txn: &mut Txn<'_>, key: Vec<u8>, last: u64) -> Result<()> {
-    let mut mark = mark_of(txn, &key)?.unwrap_or_default();
-    mark.count += 1;
-    mark.last = mark.last.max(last);
-    txn.write(key, Some(encode(&mark)));
+fn add_step(txn: &mut Txn<'_>, key: Vec<u8>, last_entry: u64) -> Result<()> {
+    let mut flag = read_flag(txn, &key)?.unwrap_or_default();
+    flag.count += 1;
+    flag.last_entry = flag.last_entry.max(last_entry);
+    txn.write(key, Some(encode(&flag)));
     Ok(())
 }
 
-/// Records that entry `last` is the last one that touches a node: the later ones were coalesced into it.
-pub(super) fn set_last_entry(txn: &mut Txn<'_>, id: NodeId, last: u64) -> Result<()> {
-    let key = keys::mark_node(id);
-    if let Some(mark) = mark_of(txn, &key)?.filter(|mark| mark.last != last) {
-        txn.write(key, Some(encode(&PendingMark { last, ..mark })));
+/// Records that `last_entry` is now the last entry that touches a node, because later entries were coalesced
+/// into it.
+pub(super) fn set_last_entry(txn: &mut Txn<'_>, id: NodeId, last_entry: u64) -> Result<()> {
+    let key = keys::dirty_node(id);
+    if let Some(flag) = read_flag(txn, &key)?.filter(|flag| flag.last_entry != last_entry) {
+        txn.write(key, Some(encode(&DirtyFlag { last_entry, ..flag })));
     }
     Ok(())
 }
 
-/// Returns true if the name has pending changes, and then notes that a remote state was ignored.
-pub(super) fn is_name_marked(txn: &mut Txn<'_>, parent: NodeId, name: &Name) -> Result<bool> {
-    is_marked(txn, keys::mark_name(parent, name))
+/// Returns true if the name has pending changes. In that case the caller is expected to ignore the server's
+/// update, so this also records in the flag that an update was ignored.
+pub(super) fn is_name_dirty(txn: &mut Txn<'_>, parent: NodeId, name: &Name) -> Result<bool> {
+    is_dirty(txn, keys::dirty_name(parent, name))
 }
 
-/// Does the same as [`is_name_marked`] for a node.
-pub(super) fn is_node_marked(txn: &mut Txn<'_>, id: NodeId) -> Result<bool> {
-    is_marked(txn, keys::mark_node(id))
+/// Like [`is_name_dirty`], but for a node.
+pub(super) fn is_node_dirty(txn: &mut Txn<'_>, id: NodeId) -> Result<bool> {
+    is_dirty(txn, keys::dirty_node(id))
 }
 
-fn is_marked(txn: &mut Txn<'_>, key: Vec<u8>) -> Result<bool> {
-    let Some(mut mark) = mark_of(txn, &key)? else { return Ok(false) };
-    if !mark.missed_remote {
-        mark.missed_remote = true;
-        txn.write(key, Some(encode(&mark)));
+fn is_dirty(txn: &mut Txn<'_>, key: Vec<u8>) -> Result<bool> {
+    let Some(mut flag) = read_flag(txn, &key)? else { return Ok(false) };
+    if !flag.ignored_server_update {
+        flag.ignored_server_update = true;
+        txn.write(key, Some(encode(&flag)));
     }
     Ok(true)
 }
 
-/// Unmarks the name of a deleted draft, or of a file that was removed before it was sent. If a state from
-/// the server was ignored meanwhile, the folder will be listed again.
-pub(super) fn unmark_name(txn: &mut Txn<'_>, spot: &Location) -> Result<()> {
-    if unmark(txn, keys::mark_name(spot.0, &spot.1))? {
-        known_entries::outdate_names(txn, spot.0)
+/// Unmarks the name of a deleted draft, or of a file that was removed before it was sent. If an update from
+/// the server was ignored while the name was dirty, the folder will be listed again.
+pub(super) fn unmark_name(txn: &mut Txn<'_>, location: &Location) -> Result<()> {
+    if unmark(txn, keys::dirty_name(location.0, &location.1))? {
+        known_entries::mark_outdated(txn, location.0)
     } else {
         Ok(())
     }
 }
 
-/// Does the same for a name of an entry that the server will not get, and leaves the mark: the marks of
-/// an entry are removed together.
-pub(super) fn release_name(txn: &mut Txn<'_>, spot: &Location) -> Result<()> {
-    unmark_name(txn, spot)?;
-    mark_draft(txn, spot)
+/// Like `unmark_name`, for a name in an entry that will never be sent. The name stays dirty for now, because
+/// all of an entry's flags are cleared together.
+pub(super) fn release_name(txn: &mut Txn<'_>, location: &Location) -> Result<()> {
+    unmark_name(txn, location)?;
+    mark_draft(txn, location)
 }
 
 /// Resets the stored version of a node, so that any state from the server counts as newer.
 pub(crate) fn mark_stale(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
-    if let Some(node) = txn.node_if(id)?
-        && !is_node_marked(txn, id)?
+    if let Some(node) = txn.find_node(id)?
+        && !is_node_dirty(txn, id)?
     {
         txn.save(&Node { version: 0, ..node });
     }
@@ -123,24 +128,24 @@ pub(crate) fn mark_stale(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
 }
 
 fn unmark_node(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
-    unmark(txn, keys::mark_node(id))?;
-    if of_node(txn, id)?.is_none()
-        && let Some(node) = txn.node_if(id)?
+    unmark(txn, keys::dirty_node(id))?;
+    if node_flag(txn, id)?.is_none()
+        && let Some(node) = txn.find_node(id)?
     {
-        // The version was raised locally; the server's next state must count as newer.
+        // Local changes have raised the version. Reset it, so that the server's next state counts as newer.
         txn.save(&Node { version: 0, ..node });
     }
     Ok(())
 }
 
-/// Removes one step from a mark. Returns true if it was the last and a remote state was ignored.
+/// Decrements a dirty flag. Returns true if that cleared the flag and a server update had been ignored.
 pub(super) fn unmark(txn: &mut Txn<'_>, key: Vec<u8>) -> Result<bool> {
-    let Some(mut mark) = mark_of(txn, &key)? else { return Ok(false) };
-    mark.count = mark.count.saturating_sub(1);
-    if mark.count > 0 {
-        txn.write(key, Some(encode(&mark)));
+    let Some(mut flag) = read_flag(txn, &key)? else { return Ok(false) };
+    flag.count = flag.count.saturating_sub(1);
+    if flag.count > 0 {
+        txn.write(key, Some(encode(&flag)));
         return Ok(false);
     }
     txn.write(key, None);
-    Ok(mark.missed_remote)
+    Ok(flag.ignored_server_update)
 }

@@ -1,48 +1,49 @@
-//! Follows the changes that the catalog of a device makes by itself, in the middle of an operation.
+//! Hooks that let a device react to changes that the catalog makes internally, in the middle of an operation.
 
-use super::{file_removal, keys, link_counts, marks, queue, times};
+use super::{dirty, file_removal, keys, link_counts, queue, times};
 use larder_core::{Location, Node, NodeId, Result};
 use larder_store::catalog::RawTable;
 use larder_store::kv_catalog::{Txn, TxnHooks};
 use std::collections::HashSet;
 
-/// The hooks of each commit of a device.
+/// The hooks that run in every commit on a device.
 pub(super) struct DeviceHooks;
 
 impl TxnHooks for DeviceHooks {
     fn before_local_change(&self, txn: &mut Txn<'_>, node: &Node) -> Result<()> {
-        times::keep_server_ctime(txn, node)
+        times::remember_server_ctime(txn, node)
     }
 
     fn draft_removed(&self, txn: &mut Txn<'_>, at: &Location) -> Result<()> {
-        marks::unmark_name(txn, at)
+        dirty::unmark_name(txn, at)
     }
 
     fn needed_folders(&self, txn: &Txn<'_>) -> Result<HashSet<NodeId>> {
-        // A program may still be writing a new file in a folder that the server has removed.
+        // An application may still be writing a new file in a folder that the server has deleted.
         let mut folders = HashSet::new();
         for draft in txn.drafts()? {
             let mut next = Some(draft.parent);
             while let Some(folder) = next.filter(|folder| folders.insert(*folder)) {
-                next = txn.node_if(folder)?.map(|folder| folder.parent);
+                next = txn.find_node(folder)?.map(|folder| folder.parent);
             }
         }
         Ok(folders)
     }
 
     fn is_needed(&self, txn: &Txn<'_>, node: &Node) -> Result<bool> {
-        // It may have to be restored, with unsent content.
-        Ok(queue::queue_state(txn)?.len > 0 && (node.is_folder() || marks::of_node(txn, node.id)?.is_some()))
+        // The node may have to be restored, along with its unsent content.
+        Ok(queue::queue_state(txn)?.len > 0
+            && (node.is_folder() || dirty::node_flag(txn, node.id)?.is_some()))
     }
 
     fn with_all_names(&self, txn: &mut Txn<'_>, node: Node) -> Result<Node> {
-        link_counts::link_names(txn, node)
+        link_counts::raise_link_count(txn, node)
     }
 
     fn forget(&self, txn: &mut Txn<'_>, node: &Node) -> Result<()> {
         if node.is_folder() {
             // If the server sends the folder again, its contents count as unknown.
-            txn.set_record(RawTable::Mirror, &keys::of_id(node.id), None)?;
+            txn.set_record(RawTable::Mirror, &keys::node_record(node.id), None)?;
         }
         let excess = keys::excess_names(node.id);
         if txn.read(&excess)?.is_some() {

@@ -1,59 +1,62 @@
-//! The keys under which a device stores its outbox and the state of its mirror.
+//! The keys under which a device stores its outbox and mirror state.
 //!
-//! The catalog leaves these prefixes to it. Numbers are big endian, and values are encoded as the catalog's.
+//! The catalog reserves these prefixes for this module. Numbers are big-endian, and values use the catalog's
+//! encoding.
 //!
 //! | key | value |
 //! |---|---|
-//! | `p` number:8 | operation id and steps of an outbox entry |
+//! | `p`, entry number (8 bytes) | operation id and steps of an outbox entry |
 //! | `e` | `QueueState` |
-//! | `k` id:8 | `PendingMark` of a node |
-//! | `l` parent:8 name | `PendingMark` of a name |
-//! | `u` id:8 | the server's ctime of a node with local changes |
-//! | `s` id:8 | names of a file minus its link count |
+//! | `k`, node id (8 bytes) | `DirtyFlag` of a node |
+//! | `l`, parent id (8 bytes), name | `DirtyFlag` of a name |
+//! | `u`, node id (8 bytes) | the server's ctime of a node with local changes |
+//! | `s`, node id (8 bytes) | a file's number of local names minus its link count |
 //!
-//! The rest is in raw records: by the id of a node in `Mirror` and `Removals`, and by name in `Pushing`.
+//! Everything else is stored in raw records, keyed by node id in `Mirror` and `Removals`, and by name in
+//! `PushState`.
 
 use larder_core::{Error, Name, NodeId, Result};
 use larder_store::kv_catalog::{OUTBOX_PREFIX, decode};
 use serde::{Serialize, de::DeserializeOwned};
 
 pub(super) const QUEUE_STATE: &[u8] = b"e";
-pub(super) const MARKED_NODES: &[u8] = b"k";
-const MARKED_NAMES: &[u8] = b"l";
+pub(super) const DIRTY_NODES: &[u8] = b"k";
+const DIRTY_NAMES: &[u8] = b"l";
 const SERVER_CTIMES: &[u8] = b"u";
 const EXCESS_NAMES: &[u8] = b"s";
 
-/// The record of the range of ids for new nodes.
-pub(crate) const RANGE: &[u8] = b"range";
-/// The record of the position in the server's feed behind the newest changes that it acknowledged, until the
-/// feed was read up to there.
+/// Record key for the id range of new nodes.
+pub(crate) const ID_RANGE: &[u8] = b"range";
+/// Record key for the feed position after the newest acknowledged changes. The record is kept until the feed
+/// has been read up to there.
 pub(crate) const ACKNOWLEDGED: &[u8] = b"acknowledged";
-/// The record of the progress of a comparison with the server, in JSON.
-pub(crate) const COMPARISON: &[u8] = b"comparing";
-/// The record of the newest `ReconcileMarker`, in JSON.
+/// Record key for the progress of reconciliation, in JSON.
+pub(crate) const RECONCILE_PROGRESS: &[u8] = b"comparing";
+/// Record key for the newest `ReconcileMarker`, in JSON.
 pub(super) const RECONCILE_MARKER: &[u8] = b"doubt";
-/// The record of the numbers of entries that stayed open while later ones were claimed, in JSON.
+/// Record key for the numbers of the entries that were skipped when later ones were claimed for sending, and
+/// can therefore still be modified. Stored in JSON.
 pub(super) const OPEN_NUMBERS: &[u8] = b"kept-back";
 
 /// Returns the key of a raw record about a node.
-pub(crate) fn of_id(id: NodeId) -> Vec<u8> {
+pub(crate) fn node_record(id: NodeId) -> Vec<u8> {
     id.0.to_be_bytes().to_vec()
 }
 
-pub(super) fn queued(number: u64) -> Vec<u8> {
+pub(super) fn entry(number: u64) -> Vec<u8> {
     [OUTBOX_PREFIX, &number.to_be_bytes()].concat()
 }
 
-pub(super) fn mark_node(id: NodeId) -> Vec<u8> {
-    [MARKED_NODES, &id.0.to_be_bytes()].concat()
+pub(super) fn dirty_node(id: NodeId) -> Vec<u8> {
+    [DIRTY_NODES, &id.0.to_be_bytes()].concat()
 }
 
-pub(super) fn mark_name(parent: NodeId, name: &Name) -> Vec<u8> {
-    [MARKED_NAMES, &parent.0.to_be_bytes(), name.as_bytes()].concat()
+pub(super) fn dirty_name(parent: NodeId, name: &Name) -> Vec<u8> {
+    [DIRTY_NAMES, &parent.0.to_be_bytes(), name.as_bytes()].concat()
 }
 
-pub(super) fn marks_in(parent: NodeId) -> Vec<u8> {
-    [MARKED_NAMES, &parent.0.to_be_bytes()].concat()
+pub(super) fn dirty_names_in(parent: NodeId) -> Vec<u8> {
+    [DIRTY_NAMES, &parent.0.to_be_bytes()].concat()
 }
 
 pub(super) fn server_ctime(id: NodeId) -> Vec<u8> {
@@ -65,13 +68,13 @@ pub(super) fn excess_names(id: NodeId) -> Vec<u8> {
 }
 
 /// Returns the number or id that follows the prefix of a key.
-pub(super) fn number_in(key: &[u8]) -> Result<u64> {
+pub(super) fn parse_number(key: &[u8]) -> Result<u64> {
     let number = key[1..].try_into().map_err(|_| Error::corrupt("outbox key without a number"))?;
     Ok(u64::from_be_bytes(number))
 }
 
 /// Decodes the value of a key, if it has one.
-pub(super) fn decoded<T: DeserializeOwned>(value: Option<Vec<u8>>) -> Result<Option<T>> {
+pub(super) fn decode_optional<T: DeserializeOwned>(value: Option<Vec<u8>>) -> Result<Option<T>> {
     value.map(|bytes| decode(&bytes)).transpose()
 }
 
@@ -82,7 +85,7 @@ pub(crate) fn to_json(value: &impl Serialize) -> Vec<u8> {
 /// Decodes a record in JSON. If it is missing, returns the default.
 pub(crate) fn from_json<T: Default + DeserializeOwned>(record: Option<Vec<u8>>) -> Result<T> {
     let Some(json) = record else { return Ok(T::default()) };
-    serde_json::from_slice(&json).map_err(|e| Error::corrupt("invalid record of a mirror").with_source(e))
+    serde_json::from_slice(&json).map_err(|e| Error::corrupt("invalid mirror record").with_source(e))
 }
 
 #[cfg(test)]
@@ -90,12 +93,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_golden() {
+    fn key_layout_is_stable() {
         let id = NodeId(0x0102);
         let name = Name::new("ab").expect("the name is valid");
-        assert_eq!(queued(7), b"p\0\0\0\0\0\0\0\x07");
-        assert_eq!(mark_node(id), b"k\0\0\0\0\0\0\x01\x02");
-        assert_eq!(mark_name(id, &name), b"l\0\0\0\0\0\0\x01\x02ab");
+        assert_eq!(entry(7), b"p\0\0\0\0\0\0\0\x07");
+        assert_eq!(dirty_node(id), b"k\0\0\0\0\0\0\x01\x02");
+        assert_eq!(dirty_name(id, &name), b"l\0\0\0\0\0\0\x01\x02ab");
         assert_eq!(server_ctime(id), b"u\0\0\0\0\0\0\x01\x02");
         assert_eq!(excess_names(id), b"s\0\0\0\0\0\0\x01\x02");
     }

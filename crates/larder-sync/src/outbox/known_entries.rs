@@ -1,4 +1,5 @@
-//! The part of a folder's contents that a mirror knows, stored as the folder's mark in the catalog.
+//! Tracks how much of a folder's contents the mirror knows. This is stored in the catalog as the folder's
+//! coverage marker.
 
 use super::keys;
 use larder_core::{Error, Name, NodeId, Result};
@@ -18,7 +19,7 @@ pub(crate) enum KnownEntries {
     UpTo(Name),
     /// Every name.
     All,
-    /// Every name, but the server may have changed one of them since. Counts only while it cannot be asked.
+    /// Every name, but the server may have changed some since. Trusted only while the server is unreachable.
     Outdated,
 }
 
@@ -31,9 +32,9 @@ impl KnownEntries {
         }
     }
 
-    /// Returns the operation that stores this for `folder`.
+    /// Returns the operation that stores this value for `folder`.
     pub(crate) fn record(&self, folder: NodeId) -> Op {
-        Op::SetRecord { table: RawTable::Mirror, key: keys::of_id(folder), value: Some(self.encode()) }
+        Op::SetRecord { table: RawTable::Mirror, key: keys::node_record(folder), value: Some(self.encode()) }
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -51,15 +52,15 @@ impl KnownEntries {
             Some(ALL_NAMES) => KnownEntries::All,
             Some(OUTDATED_NAMES) => KnownEntries::Outdated,
             Some([b'u', name @ ..]) => KnownEntries::UpTo(Name::new(name)?),
-            Some(_) => return Err(Error::corrupt("invalid listing mark of a folder")),
+            Some(_) => return Err(Error::corrupt("invalid folder coverage marker")),
         })
     }
 }
 
-/// Records that the server may have changed the names in a folder. Without the server, they still count as
-/// known.
-pub(super) fn outdate_names(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
-    match txn.record(RawTable::Mirror, &keys::of_id(folder))?.as_deref() {
+/// Records that the server may have changed the names in a folder. A fully listed folder still counts as
+/// known while the server is unreachable.
+pub(super) fn mark_outdated(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
+    match txn.record(RawTable::Mirror, &keys::node_record(folder))?.as_deref() {
         Some(ALL_NAMES | OUTDATED_NAMES) => txn.apply(KnownEntries::Outdated.record(folder)),
         Some(_) => txn.apply(KnownEntries::Nothing.record(folder)),
         None => Ok(()),
@@ -67,6 +68,6 @@ pub(super) fn outdate_names(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
 }
 
 /// Records that all names in a folder are known, because this device has just created it.
-pub(super) fn know_all_names(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
+pub(super) fn mark_fully_known(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
     txn.apply(KnownEntries::All.record(folder))
 }

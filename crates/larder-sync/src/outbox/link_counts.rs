@@ -1,8 +1,8 @@
-//! Tracks how many names a mirrored file has on this device.
+//! Tracks how many hard links a mirrored file has on this device.
 //!
-//! That differs from the server's link count, because names arrive before or after it, lie in folders that
-//! were never listed, or were changed locally. The difference is stored, so that a file that loses its last
-//! link has no name left.
+//! This can differ from the server's link count, because names may arrive before or after the count, be in
+//! folders that were never listed, or have been changed locally. The difference is stored, so that a file has
+//! no names left once it loses its last link.
 
 use super::keys;
 use larder_core::{Location, Name, Node, NodeId, Result};
@@ -11,7 +11,7 @@ use larder_store::kv_catalog::{Txn, encode};
 
 /// Returns the number of a file's names minus its link count; negative if some names are unknown here.
 fn excess_names(txn: &Txn<'_>, id: NodeId) -> Result<i64> {
-    Ok(keys::decoded(txn.read(&keys::excess_names(id))?)?.unwrap_or(0))
+    Ok(keys::decode_optional(txn.read(&keys::excess_names(id))?)?.unwrap_or(0))
 }
 
 fn add_excess_names(txn: &mut Txn<'_>, node: &Node, count: i64) -> Result<()> {
@@ -23,59 +23,60 @@ fn add_excess_names(txn: &mut Txn<'_>, node: &Node, count: i64) -> Result<()> {
     Ok(())
 }
 
-/// Stores a name that the server has. If `is_new`, the node has no other name here.
-pub(super) fn put_name(txn: &mut Txn<'_>, at: Location, node: &Node, is_new: bool) -> Result<()> {
-    txn.note_link(at.0, &at.1, node, true);
+/// Stores a name that the server has. `is_new` means that the node has no other local name.
+pub(super) fn add_name(txn: &mut Txn<'_>, at: Location, node: &Node, is_new: bool) -> Result<()> {
+    txn.record_link(at.0, &at.1, node, true);
     txn.put_entry(at.0, at.1, node.id);
     add_excess_names(txn, node, if is_new { 1 - i64::from(node.nlink) } else { 1 })
 }
 
 /// Removes a name that the server does not have.
-pub(super) fn take_name(txn: &mut Txn<'_>, parent: NodeId, name: Name, node: &Node) -> Result<()> {
-    txn.note_link(parent, &name, node, false);
+pub(super) fn remove_name(txn: &mut Txn<'_>, parent: NodeId, name: Name, node: &Node) -> Result<()> {
+    txn.record_link(parent, &name, node, false);
     txn.remove_entry(parent, name, node.id);
     add_excess_names(txn, node, -1)
 }
 
-/// Records that a node's link count becomes `links` while its names stay; returns `links`.
-pub(super) fn relink(txn: &mut Txn<'_>, node: &Node, links: u32) -> Result<u32> {
-    add_excess_names(txn, node, i64::from(node.nlink) - i64::from(links))?;
-    Ok(links)
+/// Records that a node's link count is changing to `link_count` while its local names stay the same. Returns
+/// `link_count`.
+pub(super) fn adjust_link_count(txn: &mut Txn<'_>, node: &Node, link_count: u32) -> Result<u32> {
+    add_excess_names(txn, node, i64::from(node.nlink) - i64::from(link_count))?;
+    Ok(link_count)
 }
 
-/// Returns true if a file has more than one name, here or at the server.
+/// Returns true if a file has more than one name, locally or on the server.
 pub(super) fn has_other_names(txn: &Txn<'_>, node: &Node) -> Result<bool> {
     Ok(!node.is_folder() && (node.nlink > 1 || i64::from(node.nlink) + excess_names(txn, node.id)? > 1))
 }
 
-/// Raises the link count of a file to the number of its names here.
-pub(super) fn link_names(txn: &mut Txn<'_>, mut node: Node) -> Result<Node> {
+/// Raises the link count of a file to its number of local names.
+pub(super) fn raise_link_count(txn: &mut Txn<'_>, mut node: Node) -> Result<Node> {
     let excess = if node.is_folder() { 0 } else { excess_names(txn, node.id)? };
     if excess > 0 {
-        let links = u32::try_from(excess).unwrap_or(u32::MAX).saturating_add(node.nlink);
-        node.nlink = relink(txn, &node, links)?;
+        let link_count = u32::try_from(excess).unwrap_or(u32::MAX).saturating_add(node.nlink);
+        node.nlink = adjust_link_count(txn, &node, link_count)?;
         txn.save(&node);
     }
     Ok(node)
 }
 
-/// Does the same for the file from which `op` takes a name, because the content of a file goes with its
-/// last link.
-pub(super) fn link_names_before(txn: &mut Txn<'_>, op: &Op) -> Result<()> {
+/// Applies `raise_link_count` to the file that `op` unlinks or overwrites. This is needed because a file's
+/// content is deleted along with its last link.
+pub(super) fn raise_link_count_before(txn: &mut Txn<'_>, op: &Op) -> Result<()> {
     let (Op::Unlink { parent, name, .. } | Op::Rename { to: (parent, name), .. }) = op else {
         return Ok(());
     };
     match txn.entry(*parent, name)? {
-        Some(id) => txn.node(id).and_then(|node| link_names(txn, node)).map(drop),
+        Some(id) => txn.node(id).and_then(|node| raise_link_count(txn, node)).map(drop),
         None => Ok(()),
     }
 }
 
-/// Lowers the link count of a file with local changes that lost a name at the server, if the count
-/// included that name.
+/// Lowers the link count of a file that has local changes and lost a name on the server, provided that the
+/// count included that name.
 pub(super) fn unlink_lost_name(txn: &mut Txn<'_>, mut node: Node) -> Result<()> {
     if node.nlink > 1 && excess_names(txn, node.id)? < 0 {
-        node.nlink = relink(txn, &node, node.nlink - 1)?;
+        node.nlink = adjust_link_count(txn, &node, node.nlink - 1)?;
         txn.save(&node);
     }
     Ok(())

@@ -1,6 +1,8 @@
-//! The entries of the outbox, and its state. An entry and its marks are added and removed together.
+//! The outbox entries and queue state. An entry and its dirty flags are always added and removed together.
+//!
+//! An entry is *open*, and can be modified, until it is *claimed* for sending.
 
-use super::{keys, marks};
+use super::{dirty, keys};
 use larder_core::{OpId, OutboxStep, QueuedEntry, Result};
 use larder_store::catalog::RawTable;
 use larder_store::kv::KeyValue;
@@ -10,32 +12,38 @@ use serde::{Deserialize, Serialize};
 /// The state of the outbox.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueState {
-    /// Entries in it.
+    /// The number of entries in the outbox.
     pub len: u64,
-    /// The number of the next entry.
-    pub next: u64,
-    /// The upper half of the ids of new entries: a random number of this session.
-    pub run: u64,
-    /// Entries below this may have reached the server and no longer change.
-    pub sent: u64,
-    /// The mirror has to be compared with the server once the present entries are sent: an entry
-    /// was refused, or a name was kept because of a local change.
-    pub in_doubt: bool,
+    /// The sequence number of the next entry.
+    #[serde(rename = "next")]
+    pub next_number: u64,
+    /// A random session id, used as the upper half of new operation ids.
+    #[serde(rename = "run")]
+    pub session_id: u64,
+    /// Entries numbered below this may have reached the server, and are no longer modified.
+    #[serde(rename = "sent")]
+    pub sealed_below: u64,
+    /// Whether the mirror must be reconciled with the server once the current entries have been sent. Set
+    /// when an entry is rejected, or when a server update to a name is skipped because a local change is
+    /// pending.
+    #[serde(rename = "in_doubt")]
+    pub needs_reconcile: bool,
 }
 
-/// Marks a moment at which the mirror may have come to differ from the server.
+/// A reconciliation request, which marks a point at which the mirror may have diverged from the server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReconcileMarker {
-    /// Grows with each new doubt.
+    /// Increases with each new request.
     count: u64,
-    /// Entries with lower numbers have to be sent before a comparison. Until then, the server's state of the
-    /// names and nodes that they touch is not adopted.
-    pub(crate) before: u64,
+    /// Entries numbered below this must be sent before reconciling. Until then, the server's state is ignored
+    /// for the names and nodes that they touch.
+    #[serde(rename = "before")]
+    pub(crate) wait_for_entries_below: u64,
 }
 
-/// Returns the entries of a scan of the outbox.
+/// Decodes the entries from a scan of the outbox.
 pub(super) fn parse_entries(pairs: &[KeyValue]) -> Result<Vec<QueuedEntry>> {
-    pairs.iter().map(|(key, value)| parse_entry(keys::number_in(key)?, value)).collect()
+    pairs.iter().map(|(key, value)| parse_entry(keys::parse_number(key)?, value)).collect()
 }
 
 fn parse_entry(number: u64, bytes: &[u8]) -> Result<QueuedEntry> {
@@ -51,17 +59,17 @@ pub(super) fn coalesce_or_append(txn: &mut Txn<'_>, step: OutboxStep) -> Result<
         | OutboxStep::Xattr { node, .. } => *node,
         _ => return append(txn, vec![step]),
     };
-    let last = marks::of_node(txn, id)?.map(|mark| mark.last);
+    let last = dirty::node_flag(txn, id)?.map(|flag| flag.last_entry);
     if let Some(last) = last
         && !is_sent(txn, last)?
-        && let Some(mut entry) = queued(txn, last)?
-        && let [only] = &mut entry.steps[..]
-        && only.subject() == Some(id)
-        && only.coalesce(&step)
+        && let Some(mut entry) = get_entry(txn, last)?
+        && let [only_step] = &mut entry.steps[..]
+        && only_step.subject() == Some(id)
+        && only_step.coalesce(&step)
     {
         if matches!(step, OutboxStep::Content { .. }) {
-            // The outbox has the order of the last writes: the content may refer to files of the entries
-            // in between. None of them concerns this file.
+            // Move the entry to the end. The outbox is ordered by last write, because the content may refer
+            // to files from the entries in between. None of those entries touches this file.
             append_as(txn, entry.op_id, entry.steps.clone())?;
             return dequeue(txn, entry);
         }
@@ -73,62 +81,62 @@ pub(super) fn coalesce_or_append(txn: &mut Txn<'_>, step: OutboxStep) -> Result<
 
 pub(super) fn append(txn: &mut Txn<'_>, steps: Vec<OutboxStep>) -> Result<()> {
     let state = queue_state(txn)?;
-    append_as(txn, OpId((u128::from(state.run) << 64) | u128::from(state.next)), steps)
+    append_as(txn, OpId((u128::from(state.session_id) << 64) | u128::from(state.next_number)), steps)
 }
 
-/// Appends an entry with an id of its own.
+/// Appends an entry with the given operation id.
 pub(super) fn append_as(txn: &mut Txn<'_>, op_id: OpId, steps: Vec<OutboxStep>) -> Result<()> {
     let mut state = queue_state(txn)?;
-    let number = state.next;
-    marks::mark_all(txn, &steps, number)?;
+    let number = state.next_number;
+    dirty::mark_all(txn, &steps, number)?;
     save_entry(txn, &QueuedEntry { number, op_id, steps });
-    state.next += 1;
+    state.next_number += 1;
     state.len += 1;
     save_queue_state(txn, state);
     Ok(())
 }
 
 pub(super) fn dequeue(txn: &mut Txn<'_>, entry: QueuedEntry) -> Result<()> {
-    marks::unmark_all(txn, &entry.steps)?;
-    txn.write(keys::queued(entry.number), None);
+    dirty::unmark_all(txn, &entry.steps)?;
+    txn.write(keys::entry(entry.number), None);
     let mut state = queue_state(txn)?;
     state.len = state.len.saturating_sub(1);
     save_queue_state(txn, state);
     Ok(())
 }
 
-/// Removes an entry that the server has applied, if it is still there. The server's state of the names and
-/// nodes that it touched is no longer ignored.
+/// Removes an entry that the server has applied, if it still exists, and releases its dirty flags so that the
+/// server's state applies again.
 pub(crate) fn acknowledge(txn: &mut Txn<'_>, number: u64) -> Result<()> {
-    queued(txn, number)?.map_or(Ok(()), |entry| dequeue(txn, entry))
+    get_entry(txn, number)?.map_or(Ok(()), |entry| dequeue(txn, entry))
 }
 
-/// Records that the mirror may differ from the server.
-pub(super) fn doubt(txn: &mut Txn<'_>) -> Result<()> {
+/// Requests reconciliation, because the mirror may have diverged from the server.
+pub(super) fn request_reconcile(txn: &mut Txn<'_>) -> Result<()> {
     let state = queue_state(txn)?;
-    let doubt = newest_doubt(txn)?;
-    let now = ReconcileMarker { count: doubt.count + 1, before: state.next };
-    txn.set_record(RawTable::Pushing, keys::RECONCILE_MARKER, Some(keys::to_json(&now)))?;
-    if !state.in_doubt {
-        save_queue_state(txn, QueueState { in_doubt: true, ..state });
+    let latest = latest_reconcile_marker(txn)?;
+    let marker = ReconcileMarker { count: latest.count + 1, wait_for_entries_below: state.next_number };
+    txn.set_record(RawTable::PushState, keys::RECONCILE_MARKER, Some(keys::to_json(&marker)))?;
+    if !state.needs_reconcile {
+        save_queue_state(txn, QueueState { needs_reconcile: true, ..state });
     }
     Ok(())
 }
 
-fn newest_doubt(txn: &Txn<'_>) -> Result<ReconcileMarker> {
-    keys::from_json(txn.record(RawTable::Pushing, keys::RECONCILE_MARKER)?)
+fn latest_reconcile_marker(txn: &Txn<'_>) -> Result<ReconcileMarker> {
+    keys::from_json(txn.record(RawTable::PushState, keys::RECONCILE_MARKER)?)
 }
 
-/// Ends a doubt, unless there is a newer one.
-pub(crate) fn end_doubt(txn: &mut Txn<'_>, doubt: ReconcileMarker) -> Result<()> {
+/// Clears a reconciliation request, unless a newer one has been made.
+pub(crate) fn finish_reconcile(txn: &mut Txn<'_>, marker: ReconcileMarker) -> Result<()> {
     let state = queue_state(txn)?;
-    if state.in_doubt && newest_doubt(txn)? == doubt {
-        save_queue_state(txn, QueueState { in_doubt: false, ..state });
+    if state.needs_reconcile && latest_reconcile_marker(txn)? == marker {
+        save_queue_state(txn, QueueState { needs_reconcile: false, ..state });
     }
     Ok(())
 }
 
-/// Puts an open entry in the place of a later one, which goes. The entry stays open there.
+/// Moves an open entry into the position of a later entry, which is removed. The moved entry stays open.
 pub(super) fn replace_later(
     txn: &mut Txn<'_>,
     entry: QueuedEntry,
@@ -147,39 +155,40 @@ pub(super) fn replace_later(
 
 /// Stores `new` in place of `old`, which has the same number.
 pub(super) fn replace(txn: &mut Txn<'_>, old: &QueuedEntry, new: &QueuedEntry) -> Result<()> {
-    // New marks are set first, so that common names and nodes stay marked.
-    marks::mark_all(txn, &new.steps, new.number)?;
-    marks::unmark_all(txn, &old.steps)?;
+    // Set the new flags first, so that names and nodes touched by both entries stay dirty.
+    dirty::mark_all(txn, &new.steps, new.number)?;
+    dirty::unmark_all(txn, &old.steps)?;
     save_entry(txn, new);
     Ok(())
 }
 
-/// Returns the numbers, in order, of the entries that stayed open while later ones were claimed.
+/// Returns the sorted numbers of the entries that were skipped when later ones were claimed for sending, and
+/// are therefore still open.
 pub(super) fn open_numbers(txn: &Txn<'_>) -> Result<Vec<u64>> {
-    keys::from_json(txn.record(RawTable::Pushing, keys::OPEN_NUMBERS)?)
+    keys::from_json(txn.record(RawTable::PushState, keys::OPEN_NUMBERS)?)
 }
 
 pub(super) fn save_open_numbers(txn: &mut Txn<'_>, open: &[u64]) -> Result<()> {
     let record = (!open.is_empty()).then(|| keys::to_json(&open));
-    txn.set_record(RawTable::Pushing, keys::OPEN_NUMBERS, record)
+    txn.set_record(RawTable::PushState, keys::OPEN_NUMBERS, record)
 }
 
-/// Returns true if an entry may have reached the server. It no longer changes then.
+/// Returns true if an entry may have reached the server, in which case it must not be modified.
 pub(super) fn is_sent(txn: &Txn<'_>, number: u64) -> Result<bool> {
-    Ok(number < queue_state(txn)?.sent && !open_numbers(txn)?.contains(&number))
+    Ok(number < queue_state(txn)?.sealed_below && !open_numbers(txn)?.contains(&number))
 }
 
-pub(super) fn queued(txn: &Txn<'_>, number: u64) -> Result<Option<QueuedEntry>> {
-    let bytes = txn.read(&keys::queued(number))?;
+pub(super) fn get_entry(txn: &Txn<'_>, number: u64) -> Result<Option<QueuedEntry>> {
+    let bytes = txn.read(&keys::entry(number))?;
     bytes.map(|bytes| parse_entry(number, &bytes)).transpose()
 }
 
 pub(super) fn save_entry(txn: &mut Txn<'_>, entry: &QueuedEntry) {
-    txn.write(keys::queued(entry.number), Some(encode(&(entry.op_id.0, &entry.steps))));
+    txn.write(keys::entry(entry.number), Some(encode(&(entry.op_id.0, &entry.steps))));
 }
 
 pub(super) fn queue_state(txn: &Txn<'_>) -> Result<QueueState> {
-    Ok(keys::decoded(txn.read(keys::QUEUE_STATE)?)?.unwrap_or_default())
+    Ok(keys::decode_optional(txn.read(keys::QUEUE_STATE)?)?.unwrap_or_default())
 }
 
 pub(super) fn save_queue_state(txn: &mut Txn<'_>, state: QueueState) {

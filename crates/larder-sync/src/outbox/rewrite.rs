@@ -1,48 +1,49 @@
-//! Rewrites outbox entries: coalesces them with later changes, and changes them after a refusal.
+//! Rewrites outbox entries, either to coalesce them with later changes or to replace them after a rejection.
 
 use super::queue::QueueState;
-use super::{adopt, file_removal, keys, known_entries, marks, queue, times};
+use super::{dirty, file_removal, keys, known_entries, queue, server_state, times};
 use larder_core::{
-    Error, Head, Location, Node, NodeId, NodeWithXattrs, OutboxStep, QueuedEntry, Result, Timestamp,
+    Error, Location, ManifestRoot, Node, NodeId, NodeWithXattrs, OutboxStep, QueuedEntry, Result, Timestamp,
 };
-use larder_store::catalog::{Op, Replace, ops_of};
+use larder_store::catalog::{Op, Replace, step_to_ops};
 use larder_store::kv_catalog::{OUTBOX_PREFIX, Txn};
 use std::collections::HashSet;
 
 /// The number of outbox entries that are read at once.
-const PAGE: usize = 64;
+const PAGE_SIZE: usize = 64;
 
-/// The replacement of an entry that the server has refused.
+/// The replacement for an entry that the server rejected.
 #[derive(Debug, Default)]
 pub struct Rewrite {
     /// The number of the entry.
     pub number: u64,
-    /// The new steps. Without steps the entry is removed.
+    /// The new steps. If empty, the entry is removed.
     pub steps: Vec<OutboxStep>,
-    /// A node, its old name and its new one, which later entries use too.
+    /// A renamed node with its old and new locations. Later entries are updated to use the new location.
     pub moved: Option<(NodeId, Location, Location)>,
     /// Files whose later queued contents go to another file, which this entry creates.
     pub redirected: Vec<Redirect>,
-    /// Folders whose contents move to another folder, which the server has or this entry creates.
+    /// Folders whose contents move to another folder, which either exists on the server or is created by this
+    /// entry.
     pub merged: Vec<(NodeId, Box<NodeWithXattrs>)>,
     /// The operations that record the conflicts.
     pub records: Vec<Op>,
 }
 
-/// A file whose queued contents go to another file: the conflict copy beside the server's content.
+/// Redirects a file's queued content to another file, the conflict copy next to the server's version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Redirect {
     /// The file that was written on this device.
     pub from: NodeId,
     /// The file that receives its contents.
     pub to: NodeId,
-    /// The server's content of `from` and its mtime, which `from` shows at once. `None` if the
-    /// server does not have the file.
-    pub there: Option<(Head, Timestamp)>,
+    /// The server's content and mtime for `from`, which are applied locally right away. `None` if the server
+    /// does not have the file.
+    pub server_content: Option<(ManifestRoot, Timestamp)>,
 }
 
 impl Rewrite {
-    /// Returns a replacement of the steps of an entry, and of nothing else.
+    /// Creates a rewrite that only replaces an entry's steps.
     pub(crate) fn new(entry: &QueuedEntry, steps: Vec<OutboxStep>) -> Self {
         Self { number: entry.number, steps, ..Self::default() }
     }
@@ -50,7 +51,7 @@ impl Rewrite {
     /// Replaces the entry. Fails with `Exists` if the new name in `moved` is taken.
     pub(crate) fn apply(self, txn: &mut Txn<'_>) -> Result<()> {
         let Self { number, steps, moved, redirected, merged, records } = self;
-        // The steps first: folders may be merged into one that they create.
+        // Rewrite the steps first, because folders may be merged into a folder that those steps create.
         rewrite(txn, number, steps)?;
         merged.into_iter().try_for_each(|(from, to)| merge_queued(txn, number, from, *to))?;
         if let Some((node, from, to)) = moved {
@@ -61,15 +62,16 @@ impl Rewrite {
     }
 }
 
-/// Records that the entries below `before` may have reached the server, except those in `except`. Entries
-/// that counted as sent until now take the changes that were made meanwhile.
-pub(crate) fn note_sent(txn: &mut Txn<'_>, before: u64, except: Vec<u64>) -> Result<()> {
+/// Records that the entries below `before` may have reached the server, apart from those in `except`. If this
+/// makes an entry modifiable again, the changes that were queued while it counted as sent are coalesced into
+/// it.
+pub(crate) fn record_sent(txn: &mut Txn<'_>, before: u64, except: Vec<u64>) -> Result<()> {
     let state = queue::queue_state(txn)?;
-    let before = before.min(state.next);
-    if before > state.sent {
-        queue::save_queue_state(txn, QueueState { sent: before, ..state });
+    let before = before.min(state.next_number);
+    if before > state.sealed_below {
+        queue::save_queue_state(txn, QueueState { sealed_below: before, ..state });
     }
-    // A start replaces a record that cannot be read.
+    // At startup, an unreadable record is simply replaced.
     let open = match queue::open_numbers(txn) {
         Err(_) if except.is_empty() => return queue::save_open_numbers(txn, &[]),
         open => open?,
@@ -77,56 +79,56 @@ pub(crate) fn note_sent(txn: &mut Txn<'_>, before: u64, except: Vec<u64>) -> Res
     if open != except {
         queue::save_open_numbers(txn, &except)?;
     }
-    let is_reopened = |number: &u64| *number < state.sent && open.binary_search(number).is_err();
+    let is_reopened = |number: &u64| *number < state.sealed_below && open.binary_search(number).is_err();
     except.into_iter().filter(is_reopened).try_for_each(|number| coalesce_later(txn, number))
 }
 
 /// Replaces the steps of an entry; without steps the entry is removed.
 fn rewrite(txn: &mut Txn<'_>, number: u64, steps: Vec<OutboxStep>) -> Result<()> {
-    let entry = queue::queued(txn, number)?
+    let entry = queue::get_entry(txn, number)?
         .ok_or_else(|| Error::not_found(format!("outbox entry {number} not found")))?;
-    queue::doubt(txn)?;
+    queue::request_reconcile(txn)?;
     // Another client changed these nodes, so from now on their times come from the server.
-    for id in entry.steps.iter().flat_map(|step| step.touches().nodes) {
+    for id in entry.steps.iter().flat_map(|step| step.touched().nodes) {
         times::forget_server_ctime(txn, id)?;
     }
     if steps.is_empty() {
         return queue::dequeue(txn, entry);
     }
-    let made = |steps: &[OutboxStep], id| {
+    let creates = |steps: &[OutboxStep], id| {
         steps.iter().any(|step| matches!(step, OutboxStep::Create { node, .. } if node.node.id == id))
     };
     queue::replace(txn, &entry, &QueuedEntry { steps: steps.clone(), ..entry })?;
     for step in steps {
         let OutboxStep::Create { at, node } = &step else { continue };
         let id = node.node.id;
-        if let Some(kept) = txn.node_if(id)? {
-            if !made(&entry.steps, id) {
+        if let Some(existing) = txn.find_node(id)? {
+            if !creates(&entry.steps, id) {
                 queue_other_xattrs(txn, id, node)?;
-                txn.save(&Node { btime: node.node.btime, ..kept });
+                txn.save(&Node { btime: node.node.btime, ..existing });
             }
         } else if txn.is_alive(at.0)? {
             if node.node.is_folder() {
-                known_entries::know_all_names(txn, id)?;
+                known_entries::mark_fully_known(txn, id)?;
             }
-            // A conflict copy appears here at once.
-            ops_of(step).1.into_iter().try_for_each(|op| txn.apply(op))?;
+            // Make the conflict copy appear locally right away.
+            step_to_ops(step).1.into_iter().try_for_each(|op| txn.apply(op))?;
         }
     }
     Ok(())
 }
 
-/// Copies those extended attributes of `from` that did not fit into the creating step, locally and in
-/// entries of their own.
-fn queue_other_xattrs(txn: &mut Txn<'_>, from: NodeId, made: &NodeWithXattrs) -> Result<()> {
-    let to = made.node.id;
-    let included: HashSet<&[u8]> = made.xattrs.iter().map(|(name, _)| &name[..]).collect();
+/// Copies the extended attributes of `from` that did not fit in the create step, both locally and as separate
+/// entries.
+fn queue_other_xattrs(txn: &mut Txn<'_>, from: NodeId, created: &NodeWithXattrs) -> Result<()> {
+    let to = created.node.id;
+    let included: HashSet<&[u8]> = created.xattrs.iter().map(|(name, _)| &name[..]).collect();
     for name in txn.xattr_names(from)? {
         if included.contains(&name[..]) {
             continue;
         }
         let value = txn.xattr(from, &name)?;
-        if txn.node_if(to)?.is_some() {
+        if txn.find_node(to)?.is_some() {
             txn.put_xattr(to, &name, value.clone());
         }
         queue::append(txn, vec![OutboxStep::Xattr { node: to, name, value }])?;
@@ -134,24 +136,27 @@ fn queue_other_xattrs(txn: &mut Txn<'_>, from: NodeId, made: &NodeWithXattrs) ->
     Ok(())
 }
 
-/// Coalesces later changes of a file into entry `number`, which could not take them while it counted as
-/// sent. Otherwise, each failed upload of a busy file would leave one more content to send, and the
-/// removal of a file for which the server has no room would wait for that room. The later entries may
-/// count as sent, too: the server applies the changes of a file in order, so it has none of them.
+/// Coalesces later changes to a file into entry `number`, which could not absorb them while it counted as
+/// sent.
 ///
-/// The entry takes the place of the last content: that may refer to files of the entries in between.
+/// Without this, every failed upload of a busy file would leave one more version to send, and deleting a file
+/// that the server has no space for would have to wait for that space. The later entries may also count as
+/// sent, but the server applies a file's changes in order, so it cannot have any of them.
+///
+/// The entry moves to the position of the last content change, because that content may refer to files from
+/// the entries in between.
 fn coalesce_later(txn: &mut Txn<'_>, number: u64) -> Result<()> {
-    let Some(mut entry) = queue::queued(txn, number)? else { return Ok(()) };
+    let Some(mut entry) = queue::get_entry(txn, number)? else { return Ok(()) };
     let Some(id) = entry.steps.first().and_then(OutboxStep::subject) else { return Ok(()) };
     if cancel_if_removed(txn, &entry)? {
         return Ok(());
     }
-    let mut later = LaterEntries::about(id, number, txn)?;
+    let mut later = LaterEntries::touching(id, number, txn)?;
     while let Some(mut next) = later.next(txn)? {
         let [step] = &mut entry.steps[..] else { return Ok(()) };
-        let [more] = &mut next.steps[..] else { return Ok(()) };
-        if more.subject() == Some(id) && step.coalesce(more) {
-            if matches!(more, OutboxStep::Content { .. }) {
+        let [later_step] = &mut next.steps[..] else { return Ok(()) };
+        if later_step.subject() == Some(id) && step.coalesce(later_step) {
+            if matches!(later_step, OutboxStep::Content { .. }) {
                 entry = queue::replace_later(txn, entry, next)?;
             } else {
                 queue::save_entry(txn, &entry);
@@ -159,73 +164,75 @@ fn coalesce_later(txn: &mut Txn<'_>, number: u64) -> Result<()> {
             }
             continue;
         }
-        // If the file was restored since, this content is needed.
-        let is_last = marks::of_node(txn, id)?.is_some_and(|mark| mark.last == next.number);
-        if let OutboxStep::Content { was, .. } = step
-            && more.removes() == Some(id)
+        // If the file has been restored since its removal, this content is still needed.
+        let is_last = dirty::node_flag(txn, id)?.is_some_and(|flag| flag.last_entry == next.number);
+        if let OutboxStep::Content { was: expected_content, .. } = step
+            && later_step.removed_file() == Some(id)
             && is_last
         {
-            more.expect_removed(was.clone());
-            file_removal::note_unsent_removal(txn, id, was.as_ref())?;
+            later_step.set_expected_removed_content(expected_content.clone());
+            file_removal::record_unsent_removal(txn, id, expected_content.as_ref())?;
             queue::save_entry(txn, &next);
             queue::dequeue(txn, entry)?;
         }
         return Ok(());
     }
-    marks::set_last_entry(txn, id, entry.number)
+    dirty::set_last_entry(txn, id, entry.number)
 }
 
-/// Cancels an entry that the server refused if it creates a file that was removed since. While the entry
-/// counted as sent, the removal could not cancel it. Returns true if the entry is gone.
+/// Cancels a rejected entry that creates a file which has since been deleted. The deletion could not cancel
+/// the entry while it counted as sent. Returns true if the entry was canceled.
 fn cancel_if_removed(txn: &mut Txn<'_>, creation: &QueuedEntry) -> Result<bool> {
     let [OutboxStep::Create { node, .. }] = &creation.steps[..] else { return Ok(false) };
     let id = node.node.id;
-    let Some(mark) = marks::of_node(txn, id)? else { return Ok(false) };
-    let Some(removal) = queue::queued(txn, mark.last)? else { return Ok(false) };
+    let Some(flag) = dirty::node_flag(txn, id)? else { return Ok(false) };
+    let Some(removal) = queue::get_entry(txn, flag.last_entry)? else { return Ok(false) };
     let [last @ OutboxStep::Unlink { .. }] = &removal.steps[..] else { return Ok(false) };
-    if last.removes() != Some(id) {
+    if last.removed_file() != Some(id) {
         return Ok(false);
     }
-    let mut own = vec![creation.clone()];
-    let mut later = LaterEntries::about(id, creation.number, txn)?;
-    while own.len() + 1 < mark.count as usize {
+    let mut own_entries = vec![creation.clone()];
+    let mut later = LaterEntries::touching(id, creation.number, txn)?;
+    while own_entries.len() + 1 < flag.count as usize {
         match later.next(txn)? {
-            Some(entry) if is_own_change(&entry, id) => own.push(entry),
+            Some(entry) if is_own_change(&entry, id) => own_entries.push(entry),
             _ => return Ok(false),
         }
     }
-    own.reverse();
+    own_entries.reverse();
     queue::dequeue(txn, removal)?;
-    file_removal::cancel_creation(txn, own)?;
+    file_removal::cancel_creation(txn, own_entries)?;
     Ok(true)
 }
 
-/// Records that `node` has the name `to` instead of `from` at the server. All following entries that
-/// refer to it by the old name are rewritten, and the node is renamed here, unless it has left the old
-/// name since. If one of them puts another node in its place, that node gets the new name instead.
+/// Records that `node` is named `to` instead of `from` on the server.
+///
+/// Later entries that use the old name are rewritten, and the node is renamed locally unless it has since
+/// left the old name. If one of those entries replaces the node with another, the other node gets the new
+/// name instead.
 fn move_queued(txn: &mut Txn<'_>, number: u64, node: NodeId, [from, to]: [Location; 2]) -> Result<()> {
-    let mut holder = Some(node);
-    let mut later = LaterEntries::about(node, number, txn)?;
+    let mut occupant = Some(node);
+    let mut later = LaterEntries::touching(node, number, txn)?;
     while let Some(QueuedEntry { number, mut steps, .. }) = later.next(txn)? {
-        let Some(mut node) = holder else { return Ok(()) };
-        let before = steps.clone();
+        let Some(mut node) = occupant else { return Ok(()) };
+        let old_steps = steps.clone();
         for step in &mut steps {
             match rename_in_step(step, node, &from, &to) {
-                NameChange::Same => {}
-                NameChange::Left => holder = None,
-                NameChange::Taken(by) => {
-                    node = by;
-                    holder = Some(by);
-                    later.turn_to(by);
+                NameChange::Unchanged => {}
+                NameChange::Freed => occupant = None,
+                NameChange::TakenBy(new_occupant) => {
+                    node = new_occupant;
+                    occupant = Some(new_occupant);
+                    later.switch_to(new_occupant);
                 }
             }
         }
-        if steps != before {
+        if steps != old_steps {
             rewrite(txn, number, steps)?;
         }
     }
-    // If the folder is deleted here, the server's changes will correct the name.
-    if let Some(node) = holder
+    // If the folder has been deleted locally, skip the rename. The server's changes will correct the name.
+    if let Some(node) = occupant
         && txn.entry(from.0, &from.1)? == Some(node)
         && txn.is_alive(from.0)?
     {
@@ -234,13 +241,13 @@ fn move_queued(txn: &mut Txn<'_>, number: u64, node: NodeId, [from, to]: [Locati
     Ok(())
 }
 
-/// Merges folder `from` into folder `to`: its contents move there, here and in later entries.
+/// Merges folder `from` into folder `to` by moving its contents, both locally and in later entries.
 fn merge_queued(txn: &mut Txn<'_>, number: u64, from: NodeId, to: NodeWithXattrs) -> Result<()> {
     let id = to.node.id;
-    adopt::adopt_node(txn, to, true)?;
-    let mut later = LaterEntries::about(from, number, txn)?;
+    server_state::apply_node(txn, to, true)?;
+    let mut later = LaterEntries::touching(from, number, txn)?;
     while let Some(QueuedEntry { number, mut steps, .. }) = later.next(txn)? {
-        let before = steps.clone();
+        let old_steps = steps.clone();
         // Drops attributes of `from`, because the server will never have that folder.
         steps.retain(|step| match step {
             OutboxStep::Attrs { node, .. } | OutboxStep::Xattr { node, .. } => *node != from,
@@ -249,39 +256,41 @@ fn merge_queued(txn: &mut Txn<'_>, number: u64, from: NodeId, to: NodeWithXattrs
         steps
             .iter_mut()
             .flat_map(OutboxStep::locations_mut)
-            .filter(|spot| spot.0 == from)
-            .for_each(|spot| spot.0 = id);
-        if steps != before {
+            .filter(|location| location.0 == from)
+            .for_each(|location| location.0 = id);
+        if steps != old_steps {
             rewrite(txn, number, steps)?;
         }
     }
     for name in txn.names_in(from, usize::MAX)? {
-        // A node that has this name in `to` keeps it; the server's changes will correct the rest.
+        // If `to` already contains this name, the existing node keeps it. The server's changes will correct
+        // the rest.
         if txn.entry(id, &name)?.is_none() {
             move_entry(txn, (from, name.clone()), (id, name))?;
         }
     }
     // The moves raised the versions of both folders, but the server's next states must count as newer.
-    marks::mark_stale(txn, from)?;
-    marks::mark_stale(txn, id)
+    dirty::mark_stale(txn, from)?;
+    dirty::mark_stale(txn, id)
 }
 
-/// Moves a node out of a folder that may be deleted here. The node keeps its version and ctime, because
-/// the server did not change it: if the folder returns there, the server's state must not count as older.
+/// Moves a node out of a folder that may have been deleted locally. The node keeps its version and ctime,
+/// because the server did not change it. If the folder is restored on the server, the server's state of the
+/// node must not count as older.
 fn move_entry(txn: &mut Txn<'_>, from: Location, to: Location) -> Result<()> {
-    if txn.named(from.0, &from.1)?.draft {
-        // No entry refers to it, so the mark of its name has to move here.
-        marks::unmark_name(txn, &from)?;
-        marks::mark_draft(txn, &to)?;
+    if txn.lookup(from.0, &from.1)?.draft {
+        // A draft has no outbox entry, so its name's dirty flag has to be moved explicitly.
+        dirty::unmark_name(txn, &from)?;
+        dirty::mark_draft(txn, &to)?;
     }
-    txn.move_unchanged(from, to)
+    txn.move_untracked(from, to)
 }
 
-/// Redirects the later contents of a file to another file, which entry `number` creates from it. On this
-/// device, that file gets the newest of these contents at once.
+/// Redirects a file's later content changes to another file, which entry `number` creates from it. Locally,
+/// that other file gets the newest content right away.
 fn redirect_queued(txn: &mut Txn<'_>, number: u64, redirect: Redirect) -> Result<()> {
-    let Redirect { from, to, there } = redirect;
-    for step in queue::queued(txn, number)?.into_iter().flat_map(|entry| entry.steps) {
+    let Redirect { from, to, server_content } = redirect;
+    for step in queue::get_entry(txn, number)?.into_iter().flat_map(|entry| entry.steps) {
         if let OutboxStep::Create { node, .. } = step
             && node.node.id == to
         {
@@ -289,61 +298,71 @@ fn redirect_queued(txn: &mut Txn<'_>, number: u64, redirect: Redirect) -> Result
         }
     }
     let mut newest = None;
-    let mut later = LaterEntries::about(from, number, txn)?;
+    let mut later = LaterEntries::touching(from, number, txn)?;
     while let Some(QueuedEntry { number, mut steps, .. }) = later.next(txn)? {
-        let before = steps.clone();
+        let old_steps = steps.clone();
         for step in &mut steps {
-            if let OutboxStep::Content { node, was, head, mtime } = step
+            if let OutboxStep::Content { node, was: expected_content, head: manifest_root, mtime } = step
                 && *node == from
             {
-                (*node, *was) = (to, None);
-                newest = Some((head.clone(), *mtime));
+                (*node, *expected_content) = (to, None);
+                newest = Some((manifest_root.clone(), *mtime));
             }
         }
-        if steps != before {
+        if steps != old_steps {
             rewrite(txn, number, steps)?;
         }
     }
-    if let Some((head, mtime)) = newest
-        && txn.node_if(to)?.is_some()
+    if let Some((manifest_root, mtime)) = newest
+        && txn.find_node(to)?.is_some()
     {
-        txn.set_content(to, head, mtime, None)?;
+        txn.set_content(to, manifest_root, mtime, None)?;
     }
-    // Other changes of the file may be queued, and until they are sent, the server's content is ignored.
-    match there {
-        Some((head, mtime)) if txn.node_if(from)?.is_some() => txn.set_content(from, head, mtime, None),
+    // Apply the server's content explicitly. Other changes to the file may be queued, and until they are
+    // sent, the mirror ignores the server's updates to the file.
+    match server_content {
+        Some((manifest_root, mtime)) if txn.find_node(from)?.is_some() => {
+            txn.set_content(from, manifest_root, mtime, None)
+        }
         _ => Ok(()),
     }
 }
 
-/// The entries after a given one that touch a node, in order. The node's mark says how many there are, so the
-/// search ends at the last of them: the outbox may be long, and most of it may be refused.
+/// Iterates in order over the entries after a given entry that touch a node. The node's dirty flag gives
+/// their count, so the search can stop at the last one. This matters because the outbox may be long and
+/// mostly rejected.
 struct LaterEntries {
     node: NodeId,
     number: u64,
     page: std::vec::IntoIter<QueuedEntry>,
     /// Steps that touch the node and are still to be found.
-    left: u32,
+    remaining: u32,
 }
 
 impl LaterEntries {
     /// Starts after entry `number`.
-    fn about(node: NodeId, number: u64, txn: &Txn<'_>) -> Result<Self> {
-        let own = queue::queued(txn, number)?.map_or(0, |entry| times(&entry, node));
-        let all = marks::of_node(txn, node)?.map_or(0, |mark| mark.count);
-        Ok(Self { node, number, page: Vec::new().into_iter(), left: all.saturating_sub(own) })
+    fn touching(node: NodeId, number: u64, txn: &Txn<'_>) -> Result<Self> {
+        let own_steps = queue::get_entry(txn, number)?.map_or(0, |entry| count_touching_steps(&entry, node));
+        let total_steps = dirty::node_flag(txn, node)?.map_or(0, |flag| flag.count);
+        Ok(Self {
+            node,
+            number,
+            page: Vec::new().into_iter(),
+            remaining: total_steps.saturating_sub(own_steps),
+        })
     }
 
     /// Continues with the entries that touch another node.
-    fn turn_to(&mut self, node: NodeId) {
-        // Some of its entries may lie before this point, so their number is unknown.
-        (self.node, self.left) = (node, u32::MAX);
+    fn switch_to(&mut self, node: NodeId) {
+        // Some of the new node's entries may come before this point, so the number of remaining steps is
+        // unknown.
+        (self.node, self.remaining) = (node, u32::MAX);
     }
 
     fn next(&mut self, txn: &Txn<'_>) -> Result<Option<QueuedEntry>> {
-        while self.left > 0 {
+        while self.remaining > 0 {
             let Some(entry) = self.page.next() else {
-                let pairs = txn.pairs_after(OUTBOX_PREFIX, &keys::queued(self.number), PAGE)?;
+                let pairs = txn.pairs_after(OUTBOX_PREFIX, &keys::entry(self.number), PAGE_SIZE)?;
                 self.page = queue::parse_entries(&pairs)?.into_iter();
                 if self.page.len() == 0 {
                     return Ok(None);
@@ -351,9 +370,9 @@ impl LaterEntries {
                 continue;
             };
             self.number = entry.number;
-            let touching = times(&entry, self.node);
-            if touching > 0 {
-                self.left = self.left.saturating_sub(touching);
+            let step_count = count_touching_steps(&entry, self.node);
+            if step_count > 0 {
+                self.remaining = self.remaining.saturating_sub(step_count);
                 return Ok(Some(entry));
             }
         }
@@ -362,11 +381,11 @@ impl LaterEntries {
 }
 
 /// Returns how many steps of an entry touch a node.
-fn times(entry: &QueuedEntry, node: NodeId) -> u32 {
-    entry.steps.iter().filter(|step| step.touches().nodes.contains(&node)).count() as u32
+fn count_touching_steps(entry: &QueuedEntry, node: NodeId) -> u32 {
+    entry.steps.iter().filter(|step| step.touched().nodes.contains(&node)).count() as u32
 }
 
-/// Returns true if an entry only changes or renames a node.
+/// Returns true if an entry does nothing but change or rename the node `id`.
 fn is_own_change(entry: &QueuedEntry, id: NodeId) -> bool {
     match &entry.steps[..] {
         [OutboxStep::Rename { node, .. }] => *node == id,
@@ -375,14 +394,14 @@ fn is_own_change(entry: &QueuedEntry, id: NodeId) -> bool {
     }
 }
 
-/// The change that a step makes to the name of a node.
+/// The effect of a step on a node's name.
 enum NameChange {
     /// The node keeps it.
-    Same,
+    Unchanged,
     /// The name becomes free.
-    Left,
+    Freed,
     /// Another node gets it.
-    Taken(NodeId),
+    TakenBy(NodeId),
 }
 
 /// Rewrites a step that refers to `id` by the name `from` to use `to`. Returns the change that the step makes
@@ -393,7 +412,7 @@ fn rename_in_step(step: &mut OutboxStep, id: NodeId, from: &Location, to: &Locat
         OutboxStep::Rename { node, from: old, .. } if *node == id && old == from => *old = to.clone(),
         OutboxStep::Rename { node, to: new, over: Some((over, _)), .. } if *over == id && new == from => {
             *new = to.clone();
-            return NameChange::Taken(*node);
+            return NameChange::TakenBy(*node);
         }
         OutboxStep::Exchange { a, b } => {
             let ends = [(&*a, &*b), (&*b, &*a)];
@@ -403,9 +422,9 @@ fn rename_in_step(step: &mut OutboxStep, id: NodeId, from: &Location, to: &Locat
                     end.0 = to.clone();
                 }
             }
-            return taken.map_or(NameChange::Same, NameChange::Taken);
+            return taken.map_or(NameChange::Unchanged, NameChange::TakenBy);
         }
-        _ => return NameChange::Same,
+        _ => return NameChange::Unchanged,
     }
-    NameChange::Left
+    NameChange::Freed
 }

@@ -1,13 +1,14 @@
-//! Keeps the times that local changes gave to nodes, and remembers the server's ctime of such nodes.
+//! Preserves the timestamps that local changes gave to nodes, and remembers the server's ctime for those
+//! nodes.
 //!
-//! See `docs/decisions/0030-changes-keep-the-times-of-their-device.md`.
+//! See `docs/decisions/0030-preserve-device-timestamps.md`.
 
 use super::keys;
-use larder_core::{AHEAD_MAX_NS, Node, NodeId, Result, Timestamp};
+use larder_core::{MAX_CLOCK_SKEW_NS, Node, NodeId, Result, Timestamp};
 use larder_store::kv_catalog::{Txn, encode};
 
-/// Stores the server's ctime of a node before its first local change.
-pub(super) fn keep_server_ctime(txn: &mut Txn<'_>, before: &Node) -> Result<()> {
+/// Stores the server's ctime of a node, just before the node's first local change.
+pub(super) fn remember_server_ctime(txn: &mut Txn<'_>, before: &Node) -> Result<()> {
     let key = keys::server_ctime(before.id);
     if txn.read(&key)?.is_none() {
         txn.write(key, Some(encode(&before.ctime)));
@@ -16,12 +17,12 @@ pub(super) fn keep_server_ctime(txn: &mut Txn<'_>, before: &Node) -> Result<()> 
 }
 
 fn server_ctime(txn: &Txn<'_>, id: NodeId) -> Result<Option<Timestamp>> {
-    keys::decoded(txn.read(&keys::server_ctime(id))?)
+    keys::decode_optional(txn.read(&keys::server_ctime(id))?)
 }
 
-/// Records the server's ctime of a node after it has applied changes of this device.
+/// Records the server's ctime for a node after the server has applied this device's changes.
 pub(crate) fn record_server_ctime(txn: &mut Txn<'_>, id: NodeId, ctime: Timestamp) -> Result<()> {
-    let Some(node) = txn.node_if(id)? else { return Ok(()) };
+    let Some(node) = txn.find_node(id)? else { return Ok(()) };
     if node.ctime == ctime {
         return forget_server_ctime(txn, id);
     }
@@ -29,7 +30,7 @@ pub(crate) fn record_server_ctime(txn: &mut Txn<'_>, id: NodeId, ctime: Timestam
     Ok(())
 }
 
-/// Deletes the server's ctime of a node: it equals the local one, or it is unknown.
+/// Deletes the recorded server ctime of a node, because it equals the local ctime or is unknown.
 pub(super) fn forget_server_ctime(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
     let key = keys::server_ctime(id);
     if txn.read(&key)?.is_some() {
@@ -38,14 +39,16 @@ pub(super) fn forget_server_ctime(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
     Ok(())
 }
 
-/// Returns the node to store for the server's state `remote`. If local changes were made on exactly that
-/// state, the local times stay while `may_differ` permits it, for example those of a folder with a new
-/// file that is still being written. A restored node gets the server's times, which may be older.
+/// Returns the node to store for the server's state `remote`.
 ///
-/// If another client changed a folder in which this device has a draft, neither has seen the result, so
-/// it gets the time of this commit. The draft's name would otherwise reach the server with the time of
-/// the other change, and programs that watch the folder's time would miss it.
-pub(super) fn with_own_times(txn: &mut Txn<'_>, before: &Node, remote: Node) -> Result<Node> {
+/// If the local changes were made on top of exactly that state, the local times are kept as long as
+/// `may_differ` allows, for example in a folder with a new file that is still being written. A restored node
+/// gets the server's times, which may be older.
+///
+/// If another client changed a folder in which this device has a draft, neither side has seen the combined
+/// result, so the folder gets the time of this commit. Otherwise the draft's name would reach the server with
+/// the time of the other change, and applications that watch the folder's mtime would miss it.
+pub(super) fn with_local_times(txn: &mut Txn<'_>, before: &Node, remote: Node) -> Result<Node> {
     let is_same_state = server_ctime(txn, remote.id)? == Some(remote.ctime) && before.ctime != remote.ctime;
     if !is_same_state || !may_differ(txn, before, &remote)? || !txn.was_alive(remote.id)? {
         if before.ctime != remote.ctime && remote.is_folder() && has_draft(txn, remote.id)? {
@@ -59,15 +62,18 @@ pub(super) fn with_own_times(txn: &mut Txn<'_>, before: &Node, remote: Node) -> 
     Ok(Node { mtime, ctime: before.ctime, ..remote })
 }
 
-/// Returns true if a node without queued changes may have other times here than at the server: a draft in
-/// the folder will send them, or the server has rejected them because its clock is too far behind. In all
-/// other cases, the server has accepted a change without effect, and no entry would ever send the times.
-/// For example, it had restored a file elsewhere before this device restored it here.
-fn may_differ(txn: &Txn<'_>, here: &Node, remote: &Node) -> Result<bool> {
-    Ok(here.ctime.0.saturating_sub(remote.ctime.0) > AHEAD_MAX_NS || has_draft(txn, remote.id)?)
+/// Returns true if a node without queued changes may keep different times than the server has. This is
+/// allowed if a draft in the folder will send them later, or if the server rejected them because its clock is
+/// too far behind.
+///
+/// In all other cases, the server accepted a change that had no effect, and no entry would ever send the
+/// times. For example, the server may have restored a file elsewhere before this device restored it here.
+fn may_differ(txn: &Txn<'_>, local: &Node, remote: &Node) -> Result<bool> {
+    Ok(local.ctime.0.saturating_sub(remote.ctime.0) > MAX_CLOCK_SKEW_NS || has_draft(txn, remote.id)?)
 }
 
-/// Returns true if a folder without queued changes has a draft, because only drafts mark names in it.
+/// Returns true if a folder has a draft. The folder must have no queued changes, so that any dirty name in it
+/// belongs to a draft.
 fn has_draft(txn: &Txn<'_>, folder: NodeId) -> Result<bool> {
-    Ok(!txn.keys_below(&keys::marks_in(folder), 1)?.is_empty())
+    Ok(!txn.keys_with_prefix(&keys::dirty_names_in(folder), 1)?.is_empty())
 }

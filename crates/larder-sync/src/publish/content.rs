@@ -1,38 +1,39 @@
-//! Finds the chunks of published files that others request. Each chunk is verified, because its file may have
-//! changed since it was published. In that case, the next scan reads the file again.
+//! Reads chunks of published files on request. Every chunk is verified, because the file may have changed
+//! since it was published. If it has, the next scan rereads the file.
 
 use super::PublishState;
-use super::records::item_of;
+use super::records::item_by_node;
 use crate::folder::tree::LocalTree;
-use larder_core::{ChunkId, Head, LazyManifest, ManifestEntry, NodeId, Result};
+use larder_core::{ChunkId, LazyManifest, ManifestEntry, ManifestRoot, NodeId, Result};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-/// The most files whose chunks are known at a time.
-const OPEN_MAX: usize = 64;
-/// The most chunks of all these files, if there are several: about 200 MB, for 1 TB.
-const KNOWN_MAX: usize = 4 << 20;
+/// Maximum number of files whose chunk lists are cached.
+const MAX_OPEN_FILES: usize = 64;
+/// Maximum total number of cached chunks, unless they belong to a single file. This takes about 200 MB and
+/// covers 1 TB.
+const MAX_CACHED_CHUNKS: usize = 4 << 20;
 
 /// Finds chunks in local files.
 #[derive(Default)]
 pub(super) struct ChunkFinder {
-    /// The files that were read last, the newest at the end.
-    open: VecDeque<OpenFile>,
+    /// The most recently used files, newest last.
+    open_files: VecDeque<OpenFile>,
 }
 
 struct OpenFile {
     node: NodeId,
-    head: Head,
+    manifest_root: ManifestRoot,
     file: File,
-    /// The chunks in the order of their ids, each with its place in the file.
+    /// The id, offset and length of each chunk, sorted by id.
     chunks: Vec<(ChunkId, u64, u32)>,
 }
 
 impl ChunkFinder {
-    /// Appends a chunk of a published file to `into`, or nothing if the file does not have it any more.
-    pub(super) fn find(&mut self, shared: &PublishState, node: NodeId, id: &ChunkId, into: &mut Vec<u8>) {
-        if let Err(error) = self.try_find(shared, node, id, into) {
+    /// Appends a chunk of a published file to `buffer`, or nothing if the file no longer contains the chunk.
+    pub(super) fn find(&mut self, shared: &PublishState, node: NodeId, id: &ChunkId, buffer: &mut Vec<u8>) {
+        if let Err(error) = self.try_find(shared, node, id, buffer) {
             tracing::debug!(%node, %error, "published file cannot be read");
         }
     }
@@ -42,56 +43,58 @@ impl ChunkFinder {
         shared: &PublishState,
         node: NodeId,
         id: &ChunkId,
-        into: &mut Vec<u8>,
+        buffer: &mut Vec<u8>,
     ) -> Result<()> {
         let Some(file) = self.file(shared, node)? else { return Ok(()) };
-        let Ok(at) = file.chunks.binary_search_by_key(id, |(id, ..)| *id) else { return Ok(()) };
-        let (_, offset, length) = file.chunks[at];
-        let start = into.len();
-        into.resize(start + length as usize, 0);
-        let is_read = file.file.read_exact_at(&mut into[start..], offset).is_ok();
-        if is_read && ChunkId::from_body(&into[start..]) == *id {
+        let Ok(index) = file.chunks.binary_search_by_key(id, |(id, ..)| *id) else { return Ok(()) };
+        let (_, offset, length) = file.chunks[index];
+        let start = buffer.len();
+        buffer.resize(start + length as usize, 0);
+        let is_read = file.file.read_exact_at(&mut buffer[start..], offset).is_ok();
+        if is_read && ChunkId::from_body(&buffer[start..]) == *id {
             return Ok(());
         }
-        into.truncate(start);
-        self.open.retain(|file| file.node != node);
-        // The next scan reads the file again, even if two changes were too close for another time.
-        shared.changed.lock().insert(node);
+        buffer.truncate(start);
+        self.open_files.retain(|file| file.node != node);
+        // Force the next scan to reread the file, even if two changes were too close together to alter its
+        // timestamp.
+        shared.stale_files.lock().insert(node);
         if let Some(path) = shared.path_of(node)? {
-            shared.changes.note(shared.local(&path).parent().unwrap_or(&shared.settings.dir));
+            shared.changes.mark_changed(shared.local_path(&path).parent().unwrap_or(&shared.settings.dir));
         }
         Ok(())
     }
 
-    /// Returns the file that became `node`, opened with the chunks of the content that was published.
+    /// Opens the local file that was published as `node`, along with the chunk list of the published content.
     fn file(&mut self, shared: &PublishState, node: NodeId) -> Result<Option<&OpenFile>> {
-        let drive = &shared.parts.drive;
-        let Some((_, item)) = item_of(drive.catalog(), node)? else { return Ok(None) };
-        let head = item.head;
-        if let Some(at) = self.open.iter().position(|file| file.node == node && file.head == head)
-            && let Some(file) = self.open.remove(at)
+        let drive = &shared.deps.drive;
+        let Some((_, item)) = item_by_node(drive.catalog(), node)? else { return Ok(None) };
+        let manifest_root = item.manifest_root;
+        if let Some(at) =
+            self.open_files.iter().position(|file| file.node == node && file.manifest_root == manifest_root)
+            && let Some(file) = self.open_files.remove(at)
         {
-            self.open.push_back(file);
-            return Ok(self.open.back());
+            self.open_files.push_back(file);
+            return Ok(self.open_files.back());
         }
         let Some(path) = shared.path_of(node)? else { return Ok(None) };
-        let file = LocalTree::open(&shared.settings.dir)?.file(&path)?;
-        let mut manifest = LazyManifest::new(&head)?;
-        for _ in 0..head.depth {
-            manifest.expand_pages(&(0..head.size_bytes), |page| {
-                drive.contents().chunk_once(node, page).map(Some)
+        let file = LocalTree::open(&shared.settings.dir)?.open_file(&path)?;
+        let mut manifest = LazyManifest::new(&manifest_root)?;
+        for _ in 0..manifest_root.depth {
+            manifest.expand_pages(&(0..manifest_root.size_bytes), |page| {
+                drive.contents().chunk_uncached(node, page).map(Some)
             })?;
         }
-        let listed = manifest.locate(0).map(ManifestEntry::located).filter(|at| !at.extent.id.is_hole());
+        let extents = manifest.locate(0).map(ManifestEntry::located).filter(|at| !at.extent.id.is_hole());
         let mut chunks: Vec<(ChunkId, u64, u32)> =
-            listed.map(|at| (at.extent.id, at.start, at.extent.len_bytes as u32)).collect();
+            extents.map(|at| (at.extent.id, at.start, at.extent.len_bytes as u32)).collect();
         chunks.sort_unstable();
-        let mut known = chunks.len() + self.open.iter().map(|file| file.chunks.len()).sum::<usize>();
-        while self.open.len() >= OPEN_MAX || known > KNOWN_MAX {
-            let Some(oldest) = self.open.pop_front() else { break };
-            known -= oldest.chunks.len();
+        let mut cached = chunks.len() + self.open_files.iter().map(|file| file.chunks.len()).sum::<usize>();
+        while self.open_files.len() >= MAX_OPEN_FILES || cached > MAX_CACHED_CHUNKS {
+            let Some(oldest) = self.open_files.pop_front() else { break };
+            cached -= oldest.chunks.len();
         }
-        self.open.push_back(OpenFile { node, head, file, chunks });
-        Ok(self.open.back())
+        self.open_files.push_back(OpenFile { node, manifest_root, file, chunks });
+        Ok(self.open_files.back())
     }
 }

@@ -1,13 +1,13 @@
-//! Publishes a local folder in a project. The server gets names, attributes and manifests; the content stays
-//! on this device, which sends chunks when others read them.
+//! Publishes a local folder in a project. The server gets names, attributes and manifests, while the content
+//! stays on this device, which serves chunks on demand.
 //!
 //! - `scan` compares the folder with the published items and commits the differences to the device's drive,
-//!   whose outbox sends them. Nothing that others change in the project comes back. `wanted_item` has the
-//!   operations for that.
-//! - `known_folder` notices if another folder has taken the place of the local one.
-//! - `content` finds the chunks that others request, and `records` stores the published items.
+//!   whose outbox sends them. `wanted_item` builds the operations. Publishing is one-way: changes that others
+//!   make in the project are never applied locally.
+//! - `known_folder` detects when the local folder has been replaced by a different one.
+//! - `content` reads the chunks that others request, and `records` stores the published items.
 //!
-//! See `docs/design/published-folders.md` and `docs/decisions/0373-publishers-report-the-hashes-of-files.md`.
+//! See `docs/design/published-folders.md` and `docs/decisions/0373-publishers-report-file-hashes.md`.
 
 mod content;
 mod known_folder;
@@ -15,22 +15,22 @@ mod records;
 mod scan;
 mod wanted_item;
 
-use crate::SyncParts;
+use crate::SyncDeps;
 use crate::watcher::{ChangedFolders, FolderChanges, FolderWatcher};
 use content::ChunkFinder;
-use larder_core::name::DEPTH_MAX;
-use larder_core::{ChunkId, DrivePath, Error, ErrorKind, KeepHeld, Name, Node, NodeId, NodeKind, Result};
-use larder_drive::{Actor, Fetch, Stoppable, Worker};
+use larder_core::name::MAX_PATH_DEPTH;
+use larder_core::{ChunkId, DrivePath, Error, ErrorKind, KeepHosted, Name, Node, NodeId, NodeKind, Result};
+use larder_device_proto::{HostedFile, MAX_HOSTED_FILES, SendingPause};
+use larder_drive::{Actor, Fetcher, Stoppable, Worker};
 use larder_policy::Retry;
-use larder_policy::folder_sync::path::joined;
-use larder_policy::folder_sync::{MaxDelete, Stamp, TreePath};
-use larder_policy::retry::SYNC_CEILING;
-use larder_protocol::{HELD_MAX, HeldFile, SendingPause};
+use larder_policy::folder_sync::path::join;
+use larder_policy::folder_sync::{ChangeToken, MaxDelete, TreePath};
+use larder_policy::retry::MAX_SYNC_DELAY;
 use larder_store::catalog::NewNode;
 use larder_store::{Catalog, Durability, Op};
 use parking_lot::Mutex;
 use records::PublishedItem;
-use scan::Scan;
+use scan::PublishScan;
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -39,30 +39,30 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// Interval at which the whole folder is compared, for changes that were not reported.
-const SCAN_PERIOD: Duration = Duration::from_secs(24 * 3600);
-/// The same if some folders cannot be watched.
-const LIMITED_PERIOD: Duration = Duration::from_secs(600);
-/// The most files of others that are remembered.
-const OTHERS_MAX: usize = 10_000;
-/// A connection that lasted this long did not fail.
-const LASTING: Duration = Duration::from_secs(60);
+/// The interval between full scans, which catch changes that the watcher missed.
+const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// The interval between full scans if some folders cannot be watched.
+const UNWATCHED_SCAN_INTERVAL: Duration = Duration::from_secs(600);
+/// Maximum number of cached comparisons with other users' files.
+const MAX_CACHED_DIFFERENCES: usize = 10_000;
+/// A connection that lasts this long counts as a success and resets the backoff.
+const STABLE_CONNECTION: Duration = Duration::from_secs(60);
 
-/// The local folder to publish, and its place in the project.
+/// The local folder to publish, and its location in the project.
 #[derive(Clone, Debug)]
 pub struct PublishSettings {
     /// The local folder, as an absolute path.
     pub dir: PathBuf,
-    /// Items in it that are not published, as paths relative to it.
-    pub left_out: Vec<PathBuf>,
+    /// Paths to exclude, relative to the local folder.
+    pub excluded: Vec<PathBuf>,
     /// The folder in the project. It is created if it does not exist.
     pub folder: DrivePath,
-    /// The setting for how much of the content that others have read the server keeps.
-    pub keep: KeepHeld,
-    /// A hash that differs after each log-in of this machine.
-    pub login: ChunkId,
-    /// The limit for published files that are missing from an empty folder, or from another one than before.
-    /// After the first comparison of the whole folder, the usual one applies.
+    /// How much of the content the server keeps after others have read it.
+    pub keep: KeepHosted,
+    /// A hash that changes each time this machine logs in.
+    pub login_hash: ChunkId,
+    /// The limit on missing published files when the folder is empty or has been replaced. After the first
+    /// full scan, the default limit applies.
     pub max_delete: MaxDelete,
 }
 
@@ -70,19 +70,22 @@ pub struct PublishSettings {
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct PublishStatus {
-    /// The whole folder was compared since the start.
+    /// Whether a full scan has completed since startup.
     #[serde(rename = "complete")]
     pub is_complete: bool,
-    /// Bytes of files that were read for their manifests since the start.
+    /// Bytes read to build manifests since startup.
     pub read_bytes: u64,
-    /// Items that were left out: the project has others of their names, has deleted their folder, or cannot
-    /// have them. The log says which ones, and why.
-    pub left_out: u64,
-    /// Why the last comparison failed.
-    pub trouble: Option<String>,
+    /// The number of items skipped because their name is taken in the project, their folder was deleted
+    /// there, or the project cannot store them. The log lists each item and the reason.
+    #[serde(rename = "left_out")]
+    pub skipped_count: u64,
+    /// The error from the last scan, if it failed.
+    #[serde(rename = "trouble")]
+    pub last_error: Option<String>,
 }
 
-/// Appends a chunk of a published file, or nothing if this device does not send it. May wait for the disk.
+/// Appends a chunk of a published file to the buffer, or nothing if this device does not serve the chunk. May
+/// block on disk I/O.
 pub(crate) type FindChunk = Box<dyn Fn(NodeId, &ChunkId, &mut Vec<u8>) + Send + Sync>;
 
 /// Publishes a folder until it is dropped.
@@ -92,45 +95,45 @@ pub struct Publication {
 }
 
 struct PublishState {
-    parts: SyncParts,
+    deps: SyncDeps,
     settings: PublishSettings,
     /// The node of the published folder, once it is known.
-    top: OnceLock<NodeId>,
+    root_node: OnceLock<NodeId>,
     changes: Arc<FolderChanges>,
     /// The files that turned out to have changed when others requested them.
-    changed: Mutex<HashSet<NodeId>>,
-    /// Finds chunks that others request without the server.
-    direct: Mutex<ChunkFinder>,
+    stale_files: Mutex<HashSet<NodeId>>,
+    /// Finds the chunks that peers request directly.
+    peer_finder: Mutex<ChunkFinder>,
     read_bytes: AtomicU64,
-    /// The number of items that were left out, by folder. Folders without such items are not listed.
-    left_out: Mutex<HashMap<NodeId, u64>>,
-    /// Files of others that differ from the local ones of their names.
-    others: Mutex<HashMap<NodeId, FileDifference>>,
-    /// True once the whole folder was compared; and the reason if the last comparison failed.
+    /// The number of skipped items per folder. Folders with none are omitted.
+    skipped: Mutex<HashMap<NodeId, u64>>,
+    /// Other users' files that differ from the local files of the same name.
+    known_differences: Mutex<HashMap<NodeId, FileDifference>>,
+    /// Whether a full scan has completed, and the error from the last scan if it failed.
     outcome: Mutex<(bool, Option<String>)>,
 }
 
-/// The states of two files that differ, so that they are compared once.
+/// The states of two files that are known to differ, cached so that they are compared only once.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct FileDifference {
-    local: Stamp,
+    local: ChangeToken,
     /// Version of the node in the project.
     version: u64,
 }
 
 impl Publication {
-    /// Starts to publish a folder in the project that `parts` mirror.
-    pub fn start(parts: SyncParts, settings: PublishSettings) -> Result<Self> {
+    /// Starts publishing a folder in the project that `deps` mirrors.
+    pub fn start(deps: SyncDeps, settings: PublishSettings) -> Result<Self> {
         let shared = Arc::new(PublishState {
-            parts,
+            deps,
             settings,
-            top: OnceLock::new(),
+            root_node: OnceLock::new(),
             changes: Arc::default(),
-            changed: Mutex::default(),
-            direct: Mutex::default(),
+            stale_files: Mutex::default(),
+            peer_finder: Mutex::default(),
             read_bytes: AtomicU64::new(0),
-            left_out: Mutex::default(),
-            others: Mutex::default(),
+            skipped: Mutex::default(),
+            known_differences: Mutex::default(),
             outcome: Mutex::default(),
         });
         let scanning = Worker::spawn("larder-publish", &shared, PublishState::scan)?;
@@ -138,31 +141,31 @@ impl Publication {
         Ok(Self { shared, _workers: [scanning, serving] })
     }
 
-    /// Returns the present state.
+    /// Returns the current status.
     pub fn status(&self) -> PublishStatus {
-        let (is_complete, trouble) = self.shared.outcome.lock().clone();
+        let (is_complete, last_error) = self.shared.outcome.lock().clone();
         PublishStatus {
             is_complete,
             read_bytes: self.shared.read_bytes.load(Ordering::Relaxed),
-            left_out: self.shared.left_out.lock().values().sum(),
-            trouble,
+            skipped_count: self.shared.skipped.lock().values().sum(),
+            last_error,
         }
     }
 
     /// Returns a function that finds chunks for peers.
     pub(crate) fn finder(&self) -> FindChunk {
         let shared = Arc::downgrade(&self.shared);
-        Box::new(move |node, id, into| {
+        Box::new(move |node, id, buffer| {
             if let Some(shared) = shared.upgrade() {
-                shared.direct.lock().find(&shared, node, id, into);
+                shared.peer_finder.lock().find(&shared, node, id, buffer);
             }
         })
     }
 
-    /// Stops publishing when the calls to the server end. The files stay in the project, and can be read
-    /// again once this device is back.
-    pub fn end(&self) {
-        self.shared.changes.end();
+    /// Signals publishing to stop, which happens once the pending calls to the server have returned. The
+    /// files remain in the project, and become readable again when this device is back online.
+    pub fn stop(&self) {
+        self.shared.changes.stop();
     }
 }
 
@@ -173,75 +176,84 @@ pub(crate) fn published_files(catalog: &dyn Catalog) -> impl Iterator<Item = Res
 
 impl Stoppable for PublishState {
     fn stop(&self) {
-        self.changes.end();
-        self.parts.origin.end();
+        self.changes.stop();
+        self.deps.origin.shut_down();
     }
 }
 
 impl PublishState {
-    /// Publishes the folder, and then its changes, until this is stopped.
+    /// Publishes the folder and then its changes, until stopped.
     fn scan(&self) {
         let watcher = FolderWatcher::start(&self.changes);
-        let mut changed = ChangedFolders::All;
-        let mut retry = Retry::new(SYNC_CEILING);
-        while !self.changes.has_ended() {
+        let mut changed_folders = ChangedFolders::All;
+        let mut retry = Retry::new(MAX_SYNC_DELAY);
+        while !self.changes.is_stopped() {
             let outcome = tracing::debug_span!("publish").in_scope(|| {
-                let outcome = self.report_files().and_then(|()| Scan::new(self, &watcher, &changed));
-                let outcome = outcome.and_then(Scan::run).and_then(|()| self.report_files());
-                self.note_outcome(&outcome, changed == ChangedFolders::All);
+                let outcome = self
+                    .register_preexisting_files()
+                    .and_then(|()| PublishScan::new(self, &watcher, &changed_folders));
+                let outcome =
+                    outcome.and_then(PublishScan::run).and_then(|()| self.register_preexisting_files());
+                self.record_outcome(&outcome, changed_folders == ChangedFolders::All);
                 outcome
             });
             if outcome.is_err() {
-                // It is unknown which folders were compared.
-                changed = ChangedFolders::All;
-                self.changes.pause(retry.next_delay(self.parts.drive.jitter()));
+                // It is unknown which folders the failed scan compared, so the next scan covers all of them.
+                changed_folders = ChangedFolders::All;
+                self.changes.pause(retry.next_delay(self.deps.drive.jitter()));
                 continue;
             }
             retry.succeeded();
-            let period = if watcher.is_limited() { LIMITED_PERIOD } else { SCAN_PERIOD };
-            changed = self.changes.wait(period).unwrap_or(ChangedFolders::All);
+            let period = if watcher.is_limited() { UNWATCHED_SCAN_INTERVAL } else { FULL_SCAN_INTERVAL };
+            changed_folders = self.changes.wait(period).unwrap_or(ChangedFolders::All);
         }
     }
 
-    /// Reports files that were in the project before this device published them. It sends no changes of them,
-    /// by which the server would learn that this device has them.
-    fn report_files(&self) -> Result<()> {
-        self.renew_reports()?;
-        let PublishState { parts, settings, .. } = self;
-        let catalog = parts.drive.catalog();
+    /// Registers this device as the host of files that were already in the project before it published them.
+    /// No change is pushed for these files, so the server would not otherwise learn that this device has
+    /// them.
+    fn register_preexisting_files(&self) -> Result<()> {
+        self.register_again_after_login()?;
+        let PublishState { deps, settings, .. } = self;
+        let catalog = deps.drive.catalog();
         loop {
-            let nodes = records::unreported(catalog, HELD_MAX)?;
+            let nodes = records::unreported(catalog, MAX_HOSTED_FILES)?;
             if nodes.is_empty() {
                 return Ok(());
             }
             let mut files = Vec::new();
             for node in &nodes {
-                // It may have been withdrawn since.
-                let found = records::item_of(catalog, *node)?;
-                files.extend(found.map(|(_, item)| HeldFile { node: *node, head: item.head, hash: None }));
+                // The file may no longer be published.
+                let found = records::item_by_node(catalog, *node)?;
+                files.extend(found.map(|(_, item)| HostedFile {
+                    node: *node,
+                    root: item.manifest_root,
+                    hash: None,
+                }));
             }
             if !files.is_empty() {
-                parts.origin.hold(&files, settings.keep)?;
+                deps.origin.register_hosted(&files, settings.keep)?;
             }
             self.commit(nodes.into_iter().map(|node| records::set_unreported(node, false)).collect())?;
         }
     }
 
-    /// Reports all published files to the server again after a log-in. This machine may be a new device then,
-    /// and the server would look for the files on the earlier one.
-    fn renew_reports(&self) -> Result<()> {
-        let PublishState { parts, settings, .. } = self;
-        let catalog = parts.drive.catalog();
-        if records::last_login(catalog)?.as_deref() == Some(&settings.login.0[..]) {
+    /// Registers all published files with the server again after a login. This machine may now count as a new
+    /// device, and the server would otherwise look for the files on the old one.
+    fn register_again_after_login(&self) -> Result<()> {
+        let PublishState { deps, settings, .. } = self;
+        let catalog = deps.drive.catalog();
+        if records::last_login(catalog)?.as_deref() == Some(&settings.login_hash.0[..]) {
             return Ok(());
         }
-        // The server already knows the hashes of the files, and still keeps the contents that it has.
-        let report = |files: &[HeldFile]| parts.origin.hold(files, KeepHeld::Never);
+        // No hashes are sent and nothing is asked to be kept, because the server already knows the hashes of
+        // the files, and continues to keep the content that it has.
+        let report = |files: &[HostedFile]| deps.origin.register_hosted(files, KeepHosted::Never);
         let mut files = Vec::new();
         for item in records::files(catalog) {
-            let PublishedItem { node, head, .. } = item?;
-            files.push(HeldFile { node, head, hash: None });
-            if files.len() == HELD_MAX {
+            let PublishedItem { node, manifest_root, .. } = item?;
+            files.push(HostedFile { node, root: manifest_root, hash: None });
+            if files.len() == MAX_HOSTED_FILES {
                 report(&files)?;
                 files.clear();
             }
@@ -249,64 +261,66 @@ impl PublishState {
         if !files.is_empty() {
             report(&files)?;
         }
-        self.commit(vec![records::set_last_login(&settings.login)])
+        self.commit(vec![records::set_last_login(&settings.login_hash)])
     }
 
-    fn note_outcome(&self, outcome: &Result<()>, was_whole: bool) {
-        let trouble = outcome.as_ref().err().map(ToString::to_string);
-        let mut noted = self.outcome.lock();
-        if let Some(error) = trouble.as_ref().filter(|_| trouble != noted.1 && !self.changes.has_ended()) {
+    fn record_outcome(&self, outcome: &Result<()>, was_full_scan: bool) {
+        let last_error = outcome.as_ref().err().map(ToString::to_string);
+        let mut last_outcome = self.outcome.lock();
+        if let Some(error) =
+            last_error.as_ref().filter(|_| last_error != last_outcome.1 && !self.changes.is_stopped())
+        {
             tracing::warn!(%error, "publishing stalled");
         }
-        noted.0 |= was_whole && trouble.is_none();
-        noted.1 = trouble;
+        last_outcome.0 |= was_full_scan && last_error.is_none();
+        last_outcome.1 = last_error;
     }
 
-    /// Sends chunks that the server requests, until this is stopped.
+    /// Serves the server's chunk requests until stopped.
     fn serve(&self) {
-        let mut retry = Retry::new(SYNC_CEILING);
-        while !self.changes.has_ended() {
-            let began = Instant::now();
+        let mut retry = Retry::new(MAX_SYNC_DELAY);
+        while !self.changes.is_stopped() {
+            let start = Instant::now();
             let mut finder = ChunkFinder::default();
-            let mut find = |node, id: &ChunkId, into: &mut Vec<u8>| finder.find(self, node, id, into);
+            let mut find = |node, id: &ChunkId, buffer: &mut Vec<u8>| finder.find(self, node, id, buffer);
             let served = tracing::debug_span!("serve")
-                .in_scope(|| self.parts.origin.serve(&mut find, &|| self.pause()));
+                .in_scope(|| self.deps.origin.serve_hosted(&mut find, &|| self.sending_pause()));
             if let Err(error) = served {
-                tracing::debug!(%error, "connection for published files lost");
+                tracing::debug!(%error, "lost the connection for serving published files");
             }
-            if began.elapsed() > LASTING {
+            if start.elapsed() > STABLE_CONNECTION {
                 retry.succeeded();
             }
-            self.changes.pause(retry.next_delay(self.parts.drive.jitter()));
+            self.changes.pause(retry.next_delay(self.deps.drive.jitter()));
         }
     }
 
-    /// Returns the present pause of sending.
-    fn pause(&self) -> Option<SendingPause> {
-        self.parts.drive.fetching().and_then(Fetch::sending_pause)
+    /// Returns the current upload pause, if any.
+    fn sending_pause(&self) -> Option<SendingPause> {
+        self.deps.drive.fetcher().and_then(Fetcher::sending_pause)
     }
 
     /// Returns the node of the published folder. Creates it if it does not exist.
-    fn top(&self) -> Result<NodeId> {
-        if let Some(top) = self.top.get() {
-            return Ok(*top);
+    fn root_node(&self) -> Result<NodeId> {
+        if let Some(root_node) = self.root_node.get() {
+            return Ok(*root_node);
         }
-        let mut at = NodeId::ROOT;
+        let mut current = NodeId::ROOT;
         for name in self.settings.folder.names() {
-            at = match self.parts.drive.catalog().lookup(at, name) {
-                Err(error) if error.kind() == ErrorKind::NotFound => self.make_folder(at, name)?,
+            current = match self.deps.drive.catalog().lookup(current, name) {
+                Err(error) if error.kind() == ErrorKind::NotFound => self.make_folder(current, name)?,
                 Ok(node) if !node.is_folder() => {
                     return Err(Error::new(ErrorKind::NotADirectory, format!("{name} is not a folder")));
                 }
                 node => node?.id,
             };
         }
-        Ok(*self.top.get_or_init(|| at))
+        Ok(*self.root_node.get_or_init(|| current))
     }
 
     fn make_folder(&self, parent: NodeId, name: &Name) -> Result<NodeId> {
-        let id = self.parts.drive.catalog().new_id()?;
-        let Actor { uid, gid, .. } = self.parts.actor;
+        let id = self.deps.drive.catalog().new_id()?;
+        let Actor { uid, gid, .. } = self.deps.actor;
         let kind = NodeKind::Folder;
         let content = larder_core::NodeContent::None;
         let node = NewNode { id, kind, mode: 0o755, uid, gid, content, mtime: None, draft: false };
@@ -315,61 +329,64 @@ impl PublishState {
         Ok(id)
     }
 
-    /// Returns true if a local file is known to differ from that of others, so that it need not be read.
-    fn differs(&self, local: Stamp, there: &Node) -> bool {
-        let now = FileDifference { local, version: there.version };
-        there.size_bytes() != local.size_bytes || self.others.lock().get(&there.id) == Some(&now)
+    /// Returns true if a local file is known to differ from another user's file, so that it need not be read.
+    fn differs(&self, change_token: ChangeToken, remote: &Node) -> bool {
+        let difference = FileDifference { local: change_token, version: remote.version };
+        remote.size_bytes() != change_token.size_bytes
+            || self.known_differences.lock().get(&remote.id) == Some(&difference)
     }
 
-    /// Remembers that a local file differs from that of others.
-    fn note_difference(&self, local: Stamp, there: &Node) {
-        let mut others = self.others.lock();
-        if others.len() >= OTHERS_MAX {
-            others.clear();
+    /// Remembers that a local file differs from another user's file.
+    fn record_difference(&self, change_token: ChangeToken, remote: &Node) {
+        let mut known_differences = self.known_differences.lock();
+        if known_differences.len() >= MAX_CACHED_DIFFERENCES {
+            known_differences.clear();
         }
-        others.insert(there.id, FileDifference { local, version: there.version });
+        known_differences.insert(remote.id, FileDifference { local: change_token, version: remote.version });
     }
 
-    fn check_end(&self) -> Result<()> {
-        if self.changes.has_ended() { Err(Error::unavailable("publishing has ended")) } else { Ok(()) }
+    fn check_stopped(&self) -> Result<()> {
+        if self.changes.is_stopped() { Err(Error::unavailable("publishing has stopped")) } else { Ok(()) }
     }
 
     /// Commits changes to the drive, which sends them to the server.
     fn commit(&self, ops: Vec<Op>) -> Result<()> {
-        self.parts.drive.commit(&self.parts.actor, Vec::new(), ops, Durability::Process).map(drop)
+        self.deps.drive.commit(&self.deps.actor, Vec::new(), ops, Durability::Process).map(drop)
     }
 
     /// Returns the absolute path of an item of the local folder.
-    fn local(&self, path: &[u8]) -> PathBuf {
+    fn local_path(&self, path: &[u8]) -> PathBuf {
         let dir = &self.settings.dir;
         if path.is_empty() { dir.clone() } else { dir.join(OsStr::from_bytes(path)) }
     }
 
-    /// Returns where a published node is in the local folder; `None` if it is not published any more.
+    /// Returns the path of a published node within the local folder, or `None` if it is no longer published.
     fn path_of(&self, node: NodeId) -> Result<Option<TreePath>> {
-        let top = self.top()?;
+        let root_node = self.root_node()?;
         let mut path = TreePath::new();
-        let mut at = node;
-        // Records of earlier versions may lead around in a circle.
-        for _ in 0..DEPTH_MAX {
-            if at == top {
+        let mut current = node;
+        // Records written by older releases may form a cycle.
+        for _ in 0..MAX_PATH_DEPTH {
+            if current == root_node {
                 return Ok(Some(path));
             }
-            let Some((folder, item)) = records::item_of(self.parts.drive.catalog(), at)? else { break };
+            let Some((folder, item)) = records::item_by_node(self.deps.drive.catalog(), current)? else {
+                break;
+            };
             let name = item.name.as_bytes();
-            path = if path.is_empty() { name.to_vec() } else { joined(name, &path) };
-            at = folder;
+            path = if path.is_empty() { name.to_vec() } else { join(name, &path) };
+            current = folder;
         }
         Ok(None)
     }
 
-    /// Returns the node of a folder in the local one; `None` if it was not published.
+    /// Returns the node for a subfolder of the local folder, or `None` if it has not been published.
     fn node_at(&self, path: &[u8]) -> Option<NodeId> {
-        let mut at = *self.top.get()?;
+        let mut current = *self.root_node.get()?;
         for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
-            let known = records::item(self.parts.drive.catalog(), at, &Name::new(name).ok()?).ok()??;
-            at = Some(known.node).filter(|_| known.is_folder)?;
+            let item = records::item(self.deps.drive.catalog(), current, &Name::new(name).ok()?).ok()??;
+            current = Some(item.node).filter(|_| item.is_folder)?;
         }
-        Some(at)
+        Some(current)
     }
 }

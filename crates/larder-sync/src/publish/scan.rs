@@ -1,17 +1,18 @@
 //! Compares the local folder with the published items, and publishes the changes.
 //!
-//! New items wait until all missing items are known. So a renamed or moved item is recognised: it keeps its
-//! node, and its content is not read again. Other new files are read last, because that may take long.
+//! New items are held back until all missing items are known, so that renames and moves can be detected. A
+//! moved item keeps its node, and its content is not read again. Files that are really new are read last,
+//! because that may take a long time.
 
 use super::PublishState;
-use super::records::{PublishedItem, item_of, items, set_unreported};
+use super::records::{PublishedItem, item_by_node, items, set_unreported};
 use super::wanted_item::WantedItem;
-use crate::cutter::KnownChunks;
-use crate::folder::tree::{LocalKind, LocalTree, PublishedEntry, ReadFile};
+use crate::folder::tree::{ChunkedFile, LocalKind, LocalTree, PublishedEntry};
+use crate::parallel_chunker::KnownChunks;
 use crate::watcher::{ChangedFolders, FolderWatcher};
-use larder_core::{Attrs, ErrorKind, Head, Name, Node, NodeContent, NodeId, Result, existing};
-use larder_policy::folder_sync::path::joined;
-use larder_policy::folder_sync::{ItemId, Stamp, TreePath};
+use larder_core::{Attrs, ErrorKind, ManifestRoot, Name, Node, NodeContent, NodeId, Result, existing};
+use larder_policy::folder_sync::path::join;
+use larder_policy::folder_sync::{ChangeToken, ItemId, TreePath};
 use larder_store::catalog::{Replace, Unlink};
 use larder_store::{Lease, Op};
 use std::collections::HashMap;
@@ -19,254 +20,266 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
-/// Maximum number of attempts to read a file that changes meanwhile. Its next change starts another scan.
-const TRIES_MAX: u32 = 3;
-/// The most new items that wait, and the most missing ones that are remembered for them.
-const WAITING_MAX: usize = 10_000;
-/// Why an item is left out if others have put or changed something under its name.
+/// Maximum attempts to read a file that keeps changing. Its next change triggers another scan.
+const MAX_READ_ATTEMPTS: u32 = 3;
+/// Maximum number of new items held back, and of missing items remembered, for rename detection.
+const MAX_HELD_BACK: usize = 10_000;
+/// The reason given for skipping an item when other clients have created or changed something under its name.
 const OTHER_FILE: &str = "the project has another file there";
-/// The same if they have moved the published folder of another local one there.
+/// The reason given for skipping a folder when other clients have moved a project folder to its name, and
+/// that folder was published from a different local folder.
 const OTHER_FOLDER: &str = "the project has a folder there that was published from elsewhere";
 
-/// One comparison.
-pub(super) struct Scan<'a> {
+/// A single scan of the published folder.
+pub(super) struct PublishScan<'a> {
     shared: &'a PublishState,
     watcher: &'a FolderWatcher,
     tree: LocalTree,
-    /// The folders to compare: the local path, the node, and true if the folders in it follow.
+    /// The folders to compare, each with its local path, its node, and whether to recurse.
     folders: Vec<(TreePath, NodeId, bool)>,
-    /// New folders that wait.
+    /// New folders that are held back.
     new_folders: Vec<FoundItem>,
-    /// New files and symlinks that wait.
+    /// New files and symlinks that are held back.
     new_files: Vec<FoundItem>,
     /// Published items that are missing from their local folders, by id.
-    gone: HashMap<ItemId, (NodeId, PublishedItem)>,
+    missing: HashMap<ItemId, (NodeId, PublishedItem)>,
 }
 
 /// An entry of the local folder.
 struct FoundItem {
     path: TreePath,
-    /// The node of its folder.
+    /// The node of the parent folder.
     folder: NodeId,
     entry: PublishedEntry,
 }
 
-impl<'a> Scan<'a> {
-    /// Prepares to compare the folders that have changed. These are all if the local folder is another one
-    /// than before.
+impl<'a> PublishScan<'a> {
+    /// Prepares to scan the changed folders, or all folders if the local folder has been replaced.
     ///
     /// # Errors
-    /// `Unavailable` if another local folder lacks too many published files; errors from reading it, and from
-    /// creating its counterpart in the project.
+    /// `Unavailable` if a replacement folder is missing too many published files. Any error from reading the
+    /// folder, or from creating its counterpart in the project.
     pub(super) fn new(
         shared: &'a PublishState,
         watcher: &'a FolderWatcher,
         changed: &ChangedFolders,
     ) -> Result<Self> {
         let dir = &shared.settings.dir;
-        let tree = LocalTree::open(dir)?.without(&shared.settings.left_out);
-        let top = shared.top()?;
-        let is_known = shared.is_known_folder(&tree, top)?;
+        let tree = LocalTree::open(dir)?.excluding(&shared.settings.excluded);
+        let root_node = shared.root_node()?;
+        let is_same_folder = shared.is_same_folder(&tree, root_node)?;
         let folders = match changed {
-            ChangedFolders::Some(changed) if is_known => {
-                let place = |path: &PathBuf| {
+            ChangedFolders::Some(changed) if is_same_folder => {
+                let resolve = |path: &PathBuf| {
                     let path = path.strip_prefix(dir).ok()?.as_os_str().as_bytes().to_vec();
                     let folder = shared.node_at(&path)?;
                     Some((path, folder, false))
                 };
-                // The last one is compared first: a folder before those in it.
-                changed.iter().rev().filter_map(place).collect()
+                // The list is processed from the end, so reversing it puts each folder before its subfolders.
+                changed.iter().rev().filter_map(resolve).collect()
             }
-            _ => vec![(TreePath::new(), top, true)],
+            _ => vec![(TreePath::new(), root_node, true)],
         };
         let [new_folders, new_files] = [Vec::new(), Vec::new()];
-        Ok(Self { shared, watcher, tree, folders, new_folders, new_files, gone: HashMap::new() })
+        Ok(Self { shared, watcher, tree, folders, new_folders, new_files, missing: HashMap::new() })
     }
 
-    /// Publishes the changes.
+    /// Publishes the changes. Items that cannot be read remain as they were published.
     ///
     /// # Errors
-    /// `Unavailable` if the local folder is empty and was not before; errors from the server and of the
-    /// store. Items that cannot be read stay as they were published.
+    /// `Unavailable` if the local folder has become empty, or any error from the server or the store.
     pub(super) fn run(mut self) -> Result<()> {
         loop {
-            if let Some((path, folder, is_deep)) = self.folders.pop() {
-                self.compare(&path, folder, is_deep)?;
+            if let Some((path, folder, recursive)) = self.folders.pop() {
+                self.compare(&path, folder, recursive)?;
             } else if let Some(item) = self.new_folders.pop() {
-                self.include(item, None, true)?;
+                self.publish_item(item, None, true)?;
             } else {
                 break;
             }
         }
-        let (renamed, new): (Vec<_>, Vec<_>) = std::mem::take(&mut self.new_files)
+        let (maybe_renamed, new_items): (Vec<_>, Vec<_>) = std::mem::take(&mut self.new_files)
             .into_iter()
-            .partition(|item| self.gone.contains_key(&item.entry.stamp.id));
-        renamed.into_iter().try_for_each(|item| self.include(item, None, true))?;
-        let gone = std::mem::take(&mut self.gone);
-        gone.into_values().try_for_each(|(folder, item)| self.withdraw(folder, &item))?;
-        new.into_iter().try_for_each(|item| self.include(item, None, true))
+            .partition(|item| self.missing.contains_key(&item.entry.change_token.id));
+        maybe_renamed.into_iter().try_for_each(|item| self.publish_item(item, None, true))?;
+        let missing = std::mem::take(&mut self.missing);
+        missing.into_values().try_for_each(|(folder, item)| self.withdraw(folder, &item))?;
+        new_items.into_iter().try_for_each(|item| self.publish_item(item, None, true))
     }
 
     /// Compares the folder at `path` with its published items.
-    fn compare(&mut self, path: &[u8], folder: NodeId, is_deep: bool) -> Result<()> {
-        self.shared.check_end()?;
-        // Before it is read, so that no change is missed.
-        self.watcher.watch(&self.shared.local(path));
-        let mut before = items(self.shared.parts.drive.catalog(), folder)?;
-        let found = match self.tree.entries(path) {
-            // Its parent has changed, too.
+    fn compare(&mut self, path: &[u8], folder: NodeId, recursive: bool) -> Result<()> {
+        self.shared.check_stopped()?;
+        // Watch before reading, so that no change is missed.
+        self.watcher.watch(&self.shared.local_path(path));
+        let mut published = items(self.shared.deps.drive.catalog(), folder)?;
+        let listing = match self.tree.entries(path) {
+            // The folder is gone, which is also a change to its parent.
             Err(error) if error.kind() == ErrorKind::NotFound && !path.is_empty() => return Ok(()),
             Err(error) if !path.is_empty() => {
                 tracing::warn!(%error, "folder cannot be read");
                 return Ok(());
             }
-            found => found?,
+            listing => listing?,
         };
-        if found.names().next().is_none() && path.is_empty() {
+        if listing.names().next().is_none() && path.is_empty() {
             self.shared.check_missing(&self.tree, folder)?;
         }
-        self.shared.left_out.lock().remove(&folder);
-        found.hidden.iter().for_each(|name| drop(before.remove(name)));
-        for entry in found.entries {
-            let known = before.remove(&entry.name);
-            let item = FoundItem { path: joined(path, entry.name.as_bytes()), folder, entry };
-            if known.is_some() || self.new_folders.len() + self.new_files.len() >= WAITING_MAX {
-                self.include(item, known, is_deep)?;
+        self.shared.skipped.lock().remove(&folder);
+        listing.unknown.iter().for_each(|name| drop(published.remove(name)));
+        for entry in listing.entries {
+            let previous = published.remove(&entry.name);
+            let item = FoundItem { path: join(path, entry.name.as_bytes()), folder, entry };
+            if previous.is_some() || self.new_folders.len() + self.new_files.len() >= MAX_HELD_BACK {
+                self.publish_item(item, previous, recursive)?;
             } else if item.entry.kind == LocalKind::Folder {
                 self.new_folders.push(item);
             } else {
                 self.new_files.push(item);
             }
         }
-        // A file that was replaced while its folder was listed may be missing there. Its change is reported.
-        if before.keys().any(|name| self.tree.has(&joined(path, name.as_bytes()))) {
-            let Ok(now) = self.tree.entries(path) else { return Ok(()) };
-            now.names().for_each(|name| drop(before.remove(name)));
+        // A file replaced during the listing may be missing from it. The watcher will report that change.
+        if published.keys().any(|name| self.tree.exists(&join(path, name.as_bytes()))) {
+            let Ok(fresh_listing) = self.tree.entries(path) else { return Ok(()) };
+            fresh_listing.names().for_each(|name| drop(published.remove(name)));
         }
-        for item in before.into_values() {
-            let id = item.stamp.id;
-            // Several names of one file have the same id.
-            if id.number == 0 || self.gone.len() >= WAITING_MAX || self.gone.contains_key(&id) {
+        for item in published.into_values() {
+            let id = item.change_token.id;
+            // Hard links to the same file share an id.
+            if id.number == 0 || self.missing.len() >= MAX_HELD_BACK || self.missing.contains_key(&id) {
                 self.withdraw(folder, &item)?;
             } else {
-                self.gone.insert(id, (folder, item));
+                self.missing.insert(id, (folder, item));
             }
         }
         Ok(())
     }
 
-    /// Publishes an item that was published as `known`. If it is a folder, it is compared next, unless it was
-    /// known and the comparison is not deep.
-    fn include(&mut self, item: FoundItem, known: Option<PublishedItem>, is_deep: bool) -> Result<()> {
-        self.shared.check_end()?;
+    /// Publishes an item, given its previous record `previous`. A folder is then queued for comparison,
+    /// unless it was already known and the scan is not recursive.
+    fn publish_item(
+        &mut self,
+        item: FoundItem,
+        previous: Option<PublishedItem>,
+        recursive: bool,
+    ) -> Result<()> {
+        self.shared.check_stopped()?;
         let FoundItem { path, folder, entry } = item;
-        let is_known = known.as_ref().is_some_and(|known| known.is_folder);
-        let known = if known.is_some() { Ok(known) } else { self.renamed(folder, &entry) };
-        let inner = match known.and_then(|known| self.publish(&path, folder, &entry, known)) {
+        let was_folder = previous.as_ref().is_some_and(|previous| previous.is_folder);
+        let previous = if previous.is_some() { Ok(previous) } else { self.try_rename(folder, &entry) };
+        let subfolder = match previous.and_then(|previous| self.publish(&path, folder, &entry, previous)) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                self.leave_out(folder, &path, "the project has deleted its folder");
+                self.skip(folder, &path, "its folder was deleted in the project");
                 None
             }
-            // It is nested too deep, or a rule of this device hides its name. Later attempts would fail, too.
+            // The item is nested too deeply, or a rule on this device hides its name. Retrying would not
+            // help.
             Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Denied) => {
-                self.leave_out(folder, &path, error.what());
+                self.skip(folder, &path, error.message());
                 None
             }
-            inner => inner?,
+            subfolder => subfolder?,
         };
-        // After a rename, a known name may lead to another folder, which is not watched.
-        let is_other = |_: &NodeId| is_deep || !is_known || self.watcher.watch(&self.shared.local(&path));
-        if let Some(inner) = inner.filter(is_other) {
-            self.folders.push((path, inner, true));
+        // After a rename, a known name may refer to a different folder that is not watched yet.
+        let needs_scan =
+            |_: &NodeId| recursive || !was_folder || self.watcher.watch(&self.shared.local_path(&path));
+        if let Some(subfolder) = subfolder.filter(needs_scan) {
+            self.folders.push((path, subfolder, true));
         }
         Ok(())
     }
 
-    /// If `entry` of `folder` is a missing published item under a new path, renames its node, too. Returns
-    /// its new record. `None` if `entry` is a new item, or if others have changed the node or use the new
+    /// If `entry` in `folder` is a missing published item at a new path, renames its node and returns the new
+    /// record. Returns `None` if `entry` is a new item, or if others have changed the node or taken the new
     /// name.
-    fn renamed(&mut self, folder: NodeId, entry: &PublishedEntry) -> Result<Option<PublishedItem>> {
-        let Some((from, item)) = self.gone.get(&entry.stamp.id) else { return Ok(None) };
+    fn try_rename(&mut self, folder: NodeId, entry: &PublishedEntry) -> Result<Option<PublishedItem>> {
+        let Some((from, item)) = self.missing.get(&entry.change_token.id) else { return Ok(None) };
         // Of these attributes, a rename changes only the ctime. A folder is compared next in any case.
-        let is_same = item.is_folder || Stamp { ctime: entry.stamp.ctime, ..item.stamp } == entry.stamp;
+        let is_same = item.is_folder
+            || ChangeToken { ctime: entry.change_token.ctime, ..item.change_token } == entry.change_token;
         if !is_same
-            || !self.there(*from, &item.name)?.is_some_and(|there| item.is(&there))
-            || self.there(folder, &entry.name)?.is_some()
+            || !self.lookup_remote(*from, &item.name)?.is_some_and(|remote| item.matches(&remote))
+            || self.lookup_remote(folder, &entry.name)?.is_some()
         {
             return Ok(None);
         }
         let to = (folder, entry.name.clone());
         let rename = Op::Rename { from: (*from, item.name.clone()), to, replace: Replace::Nothing };
-        // The permissions of a folder are compared next.
-        let stamp = Stamp { mode: item.stamp.mode, ..entry.stamp };
-        let renamed = PublishedItem { name: entry.name.clone(), stamp, ..item.clone() };
+        // Keep the old mode, because a folder's permissions are compared next.
+        let change_token = ChangeToken { mode: item.change_token.mode, ..entry.change_token };
+        let renamed = PublishedItem { name: entry.name.clone(), change_token, ..item.clone() };
         // This is one commit, so that an interruption leaves either the old name or the new one.
-        let ops = [rename].into_iter().chain(item.forget(*from)).chain(renamed.store(folder)).collect();
+        let ops =
+            [rename].into_iter().chain(item.delete_ops(*from)).chain(renamed.store_ops(folder)).collect();
         if self.shared.commit(ops).is_err() {
-            // The entry is published as a new one, which reports a lasting error.
+            // Fall back to publishing the entry as new, which will report the error if it persists.
             return Ok(None);
         }
-        self.gone.remove(&entry.stamp.id);
+        self.missing.remove(&entry.change_token.id);
         Ok(Some(renamed))
     }
 
-    /// Returns the project's node at a name in `folder`.
-    fn there(&self, folder: NodeId, name: &Name) -> Result<Option<Node>> {
-        existing(self.shared.parts.drive.catalog().lookup(folder, name))
+    /// Returns the project's node called `name` in `folder`.
+    fn lookup_remote(&self, folder: NodeId, name: &Name) -> Result<Option<Node>> {
+        existing(self.shared.deps.drive.catalog().lookup(folder, name))
     }
 
-    /// Returns true if a folder of the project belongs to another local one than that at `path`, which would
-    /// withdraw what is only in the other.
-    fn has_other_local(&self, node: NodeId, path: &[u8]) -> Result<bool> {
-        let known = self.shared.path_of(node)?.filter(|known| known != path);
-        Ok(known.is_some_and(|known| known.is_empty() || self.tree.has(&known)))
+    /// Returns true if a project folder is already published from a local folder other than `path`.
+    /// Publishing `path` into it would withdraw the items that only the other folder has.
+    fn is_published_from_elsewhere(&self, node: NodeId, path: &[u8]) -> Result<bool> {
+        let published_path = self.shared.path_of(node)?.filter(|published_path| published_path != path);
+        Ok(published_path
+            .is_some_and(|published_path| published_path.is_empty() || self.tree.exists(&published_path)))
     }
 
-    /// Notes that an item of `folder` is not published.
-    fn leave_out(&self, folder: NodeId, path: &[u8], why: &str) {
+    /// Logs and counts a skipped item in `folder`.
+    fn skip(&self, folder: NodeId, path: &[u8], why: &str) {
         let path = String::from_utf8_lossy(path);
         tracing::warn!(%path, why, "not published");
-        *self.shared.left_out.lock().entry(folder).or_default() += 1;
+        *self.shared.skipped.lock().entry(folder).or_default() += 1;
     }
 
-    /// Publishes the entry of `folder` at `path` if it has changed. Returns the node of a folder.
+    /// Publishes the entry at `path` in `folder` if it has changed. Returns its node if it is a folder.
     fn publish(
         &self,
         path: &[u8],
         folder: NodeId,
         entry: &PublishedEntry,
-        mut known: Option<PublishedItem>,
+        mut previous: Option<PublishedItem>,
     ) -> Result<Option<NodeId>> {
         let is_folder = entry.kind == LocalKind::Folder;
-        if let Some(item) = known.take_if(|item| item.is_folder != is_folder) {
+        if let Some(item) = previous.take_if(|item| item.is_folder != is_folder) {
             self.withdraw(folder, &item)?;
         }
-        if let Some(item) = known.as_ref().filter(|item| item.is_folder) {
-            self.renew(folder, item, entry.stamp)?;
+        if let Some(item) = previous.as_ref().filter(|item| item.is_folder) {
+            self.update_folder(folder, item, entry.change_token)?;
             return Ok(Some(item.node));
         }
-        let has_changed =
-            |item: &PublishedItem| item.stamp != entry.stamp || self.shared.changed.lock().remove(&item.node);
-        if known.as_ref().is_some_and(|item| !has_changed(item)) {
+        let has_changed = |item: &PublishedItem| {
+            item.change_token != entry.change_token || self.shared.stale_files.lock().remove(&item.node)
+        };
+        if previous.as_ref().is_some_and(|item| !has_changed(item)) {
             return Ok(None);
         }
         if entry.kind == LocalKind::File
-            && let Some(there) = self.there(folder, &entry.name)?
-            && !known.as_ref().is_some_and(|item| item.is(&there))
-            && self.shared.differs(entry.stamp, &there)
+            && let Some(remote) = self.lookup_remote(folder, &entry.name)?
+            && !previous.as_ref().is_some_and(|item| item.matches(&remote))
+            && self.shared.differs(entry.change_token, &remote)
         {
-            self.leave_out(folder, path, OTHER_FILE);
+            self.skip(folder, path, OTHER_FILE);
             return Ok(None);
         }
         // Protects the pages of a manifest until the outbox refers to them.
-        let lease = self.shared.parts.drive.chunks().lease();
-        let (content, hash, stamp) = match &entry.kind {
-            LocalKind::Folder => (NodeContent::None, None, entry.stamp),
-            LocalKind::Symlink(target) => (NodeContent::Target(target.clone()), None, entry.stamp),
-            LocalKind::File => match self.read(path, known.as_ref(), &lease) {
-                Ok(Some(ReadFile { head, hash, stamp })) => (NodeContent::File(head), Some(hash), stamp),
+        let lease = self.shared.deps.drive.chunks().lease();
+        let (content, hash, change_token) = match &entry.kind {
+            LocalKind::Folder => (NodeContent::None, None, entry.change_token),
+            LocalKind::Symlink(target) => (NodeContent::Target(target.clone()), None, entry.change_token),
+            LocalKind::File => match self.read(path, previous.as_ref(), &lease) {
+                Ok(Some(ChunkedFile { manifest_root, hash, change_token })) => {
+                    (NodeContent::File(manifest_root), Some(hash), change_token)
+                }
                 Ok(None) => return Ok(None),
-                // It was a temporary file, or was renamed. Then its folder is compared again.
+                // The file was temporary or has been renamed. Either way, its folder will be compared again.
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
                 Err(error) => {
                     tracing::warn!(%error, "file cannot be read");
@@ -274,65 +287,74 @@ impl<'a> Scan<'a> {
                 }
             },
         };
-        self.commit(path, &WantedItem { folder, entry, known: known.as_ref(), content, hash, stamp })
+        self.commit(
+            path,
+            &WantedItem { folder, entry, previous: previous.as_ref(), content, hash, change_token },
+        )
     }
 
-    /// Publishes the permissions of a known folder. Records its present state, by which its next rename is
-    /// recognised.
-    fn renew(&self, folder: NodeId, item: &PublishedItem, stamp: Stamp) -> Result<()> {
-        if item.stamp == stamp {
+    /// Publishes a change to the permissions of an already published folder, and records its current change
+    /// token so that its next rename can be detected.
+    fn update_folder(&self, folder: NodeId, item: &PublishedItem, change_token: ChangeToken) -> Result<()> {
+        if item.change_token == change_token {
             return Ok(());
         }
-        // The record by node may lead to another name by now.
-        let [record, _] = PublishedItem { stamp, ..item.clone() }.store(folder);
+        // Skip the by-node record, which may point to a different name by now.
+        let [record, _] = PublishedItem { change_token, ..item.clone() }.store_ops(folder);
         let mut ops = vec![record];
-        if item.stamp.mode != stamp.mode
-            && self.there(folder, &item.name)?.is_some_and(|there| item.is(&there))
+        if item.change_token.mode != change_token.mode
+            && self.lookup_remote(folder, &item.name)?.is_some_and(|remote| item.matches(&remote))
         {
-            let attrs = Attrs { mode: Some(stamp.mode), ..Attrs::default() };
+            let attrs = Attrs { mode: Some(change_token.mode), ..Attrs::default() };
             ops.push(Op::SetAttrs { node: item.node, attrs });
         }
         self.shared.commit(ops)
     }
 
-    /// Reads a file that was published as `known`. Returns `None` if it changes all the time.
-    fn read(&self, path: &[u8], known: Option<&PublishedItem>, lease: &Lease) -> Result<Option<ReadFile>> {
-        let drive = &self.shared.parts.drive;
+    /// Reads a file, given its previous record `known`. Returns `None` if the file keeps changing.
+    fn read(&self, path: &[u8], known: Option<&PublishedItem>, lease: &Lease) -> Result<Option<ChunkedFile>> {
+        let drive = &self.shared.deps.drive;
         let chunks = drive.chunks();
-        // Without the list, the whole file is cut.
-        let manifest = known.and_then(|item| drive.contents().known_manifest(&item.head).ok());
+        // Without the old manifest, the whole file is chunked from scratch.
+        let manifest = known.and_then(|item| drive.contents().local_manifest(&item.manifest_root).ok());
         let known = manifest.map(KnownChunks::new).unwrap_or_default();
-        for _ in 0..TRIES_MAX {
+        for _ in 0..MAX_READ_ATTEMPTS {
             let read = self.tree.read(path, &known, |id, page| chunks.put(lease, &id, page).map(drop))?;
-            if let Some(ReadFile { head, .. }) = &read {
-                self.shared.read_bytes.fetch_add(head.size_bytes, Ordering::Relaxed);
+            if let Some(ChunkedFile { manifest_root, .. }) = &read {
+                self.shared.read_bytes.fetch_add(manifest_root.size_bytes, Ordering::Relaxed);
                 return Ok(read);
             }
         }
         Ok(None)
     }
 
-    /// Commits an item to the drive, which sends it to the server. Returns the node of a folder.
+    /// Commits an item to the drive, which sends it to the server. Returns its node if it is a folder.
     fn commit(&self, path: &[u8], wanted: &WantedItem<'_>) -> Result<Option<NodeId>> {
-        let WantedItem { folder, entry, known, ref content, stamp, .. } = *wanted;
-        let drive = &self.shared.parts.drive;
+        let WantedItem { folder, entry, previous, ref content, change_token, .. } = *wanted;
+        let drive = &self.shared.deps.drive;
         let is_folder = *content == NodeContent::None;
-        let there = self.there(folder, &entry.name)?;
-        let is_own = |node: &Node| known.is_some_and(|known| known.is(node));
+        let remote = self.lookup_remote(folder, &entry.name)?;
+        let is_own = |node: &Node| previous.is_some_and(|previous| previous.matches(node));
         let mut ops = Vec::new();
-        let node = match there {
+        let node = match remote {
             None => {
                 let id = drive.catalog().new_id()?;
-                ops.push(wanted.creation(&self.shared.parts.actor, id));
+                ops.push(wanted.create_op(&self.shared.deps.actor, id));
                 id
             }
-            Some(node) if is_folder && node.is_folder() && self.has_other_local(node.id, path)? => {
-                self.leave_out(folder, path, OTHER_FOLDER);
+            Some(node)
+                if is_folder && node.is_folder() && self.is_published_from_elsewhere(node.id, path)? =>
+            {
+                self.skip(folder, path, OTHER_FOLDER);
                 return Ok(None);
             }
             Some(node) if node.content == *content && node.is_folder() == is_folder => {
-                let attrs = Attrs { mode: Some(stamp.mode), mtime: Some(stamp.mtime), ..Attrs::default() };
-                if is_own(&node) && node.is_file() && !attrs.are_of(&node) {
+                let attrs = Attrs {
+                    mode: Some(change_token.mode),
+                    mtime: Some(change_token.mtime),
+                    ..Attrs::default()
+                };
+                if is_own(&node) && node.is_file() && !attrs.matches(&node) {
                     ops.push(Op::SetAttrs { node: node.id, attrs });
                 }
                 if !is_own(&node) && node.is_file() && node.size_bytes() > 0 {
@@ -341,58 +363,74 @@ impl<'a> Scan<'a> {
                 node.id
             }
             Some(node) if is_own(&node) => match content {
-                NodeContent::File(head) if node.is_file() => {
-                    let head = head.clone();
-                    let mtime = stamp.mtime;
-                    // Others may change it until the server gets this.
-                    let base = node.head().cloned();
-                    ops.push(Op::SetContent { node: node.id, head, mtime, interim: None, base });
+                NodeContent::File(manifest_root) if node.is_file() => {
+                    let manifest_root = manifest_root.clone();
+                    let mtime = change_token.mtime;
+                    // Others may change the file before this reaches the server.
+                    let base = node.manifest_root().cloned();
+                    ops.push(Op::SetContent {
+                        node: node.id,
+                        root: manifest_root,
+                        mtime,
+                        interim: None,
+                        base,
+                    });
                     node.id
                 }
                 _ => {
-                    // A symlink with another target, or one in place of a file, or the reverse.
-                    ops.push(Op::Unlink { parent: folder, name: entry.name.clone(), what: Unlink::File });
+                    // The symlink's target changed, or a symlink replaced a file or vice versa.
+                    ops.push(Op::Unlink { parent: folder, name: entry.name.clone(), mode: Unlink::File });
                     let id = drive.catalog().new_id()?;
-                    ops.push(wanted.creation(&self.shared.parts.actor, id));
+                    ops.push(wanted.create_op(&self.shared.deps.actor, id));
                     id
                 }
             },
             Some(node) => {
-                self.shared.note_difference(stamp, &node);
-                self.leave_out(folder, path, OTHER_FILE);
+                self.shared.record_difference(change_token, &node);
+                self.skip(folder, path, OTHER_FILE);
                 return Ok(None);
             }
         };
-        ops.extend(wanted.holding(drive, node, self.shared.settings.keep)?);
-        let head = if let NodeContent::File(head) = content { head.clone() } else { Head::default() };
-        ops.extend(PublishedItem { name: entry.name.clone(), node, is_folder, stamp, head }.store(folder));
+        ops.extend(wanted.host_op(drive, node, self.shared.settings.keep)?);
+        let manifest_root = if let NodeContent::File(manifest_root) = content {
+            manifest_root.clone()
+        } else {
+            ManifestRoot::default()
+        };
+        ops.extend(
+            PublishedItem { name: entry.name.clone(), node, is_folder, change_token, manifest_root }
+                .store_ops(folder),
+        );
         self.shared.commit(ops)?;
         Ok(is_folder.then_some(node))
     }
 
-    /// Removes an item that is gone here from the project, but nothing that others have put there.
+    /// Removes a locally deleted item from the project, leaving anything that others have put there.
     fn withdraw(&self, folder: NodeId, item: &PublishedItem) -> Result<()> {
-        let drive = &self.shared.parts.drive;
-        // Others may have renamed its node to a name under which a scan has published it since.
-        let now = item_of(drive.catalog(), item.node)?;
-        let is_renamed = now.is_some_and(|(at, now)| at != folder || now.name != item.name);
+        let drive = &self.shared.deps.drive;
+        // Another client may have renamed the node, and a scan may since have published it under that new
+        // name.
+        let current = item_by_node(drive.catalog(), item.node)?;
+        let is_renamed =
+            current.is_some_and(|(parent, current)| parent != folder || current.name != item.name);
         if item.is_folder && !is_renamed {
-            let inner = items(drive.catalog(), item.node)?;
-            inner.into_values().try_for_each(|inner| self.withdraw(item.node, &inner))?;
-            self.shared.left_out.lock().remove(&item.node);
+            let child = items(drive.catalog(), item.node)?;
+            child.into_values().try_for_each(|child| self.withdraw(item.node, &child))?;
+            self.shared.skipped.lock().remove(&item.node);
         }
-        let is_there = self.there(folder, &item.name)?.is_some_and(|there| item.is(&there));
-        let what = if item.is_folder { Unlink::EmptyFolder } else { Unlink::File };
-        let unlink = Op::Unlink { parent: folder, name: item.name.clone(), what };
-        let mut forget = item.forget(folder).to_vec();
+        let is_unchanged =
+            self.lookup_remote(folder, &item.name)?.is_some_and(|remote| item.matches(&remote));
+        let mode = if item.is_folder { Unlink::EmptyFolder } else { Unlink::File };
+        let unlink = Op::Unlink { parent: folder, name: item.name.clone(), mode };
+        let mut delete_records = item.delete_ops(folder).to_vec();
         if is_renamed {
-            // The record by node leads to the new name.
-            forget.pop();
+            // Keep the by-node record, which now points to the new name.
+            delete_records.pop();
         }
-        let ops = is_there.then_some(unlink).into_iter().chain(forget.iter().cloned()).collect();
+        let ops = is_unchanged.then_some(unlink).into_iter().chain(delete_records.iter().cloned()).collect();
         match self.shared.commit(ops) {
             // Others have put something into the folder.
-            Err(error) if error.kind() == ErrorKind::NotEmpty => self.shared.commit(forget),
+            Err(error) if error.kind() == ErrorKind::NotEmpty => self.shared.commit(delete_records),
             outcome => outcome,
         }
     }

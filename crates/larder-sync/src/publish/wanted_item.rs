@@ -2,58 +2,58 @@
 
 use super::records::PublishedItem;
 use crate::folder::tree::PublishedEntry;
-use larder_core::{ChunkId, KeepHeld, NodeContent, NodeId, NodeKind, Result};
+use larder_core::{ChunkId, KeepHosted, NodeContent, NodeId, NodeKind, Result};
 use larder_drive::{Actor, Drive};
-use larder_policy::folder_sync::Stamp;
+use larder_policy::folder_sync::ChangeToken;
 use larder_store::Op;
-use larder_store::catalog::{HOLDERS_MAX, HeldContent, Holder, NewNode};
+use larder_store::catalog::{HostDevice, HostedContent, MAX_HOSTS, NewNode};
 
 /// The desired state of a published item.
 pub(super) struct WantedItem<'a> {
     pub(super) folder: NodeId,
     pub(super) entry: &'a PublishedEntry,
-    pub(super) known: Option<&'a PublishedItem>,
+    pub(super) previous: Option<&'a PublishedItem>,
     pub(super) content: NodeContent,
     /// The BLAKE3 hash of the content of a file.
     pub(super) hash: Option<ChunkId>,
-    pub(super) stamp: Stamp,
+    pub(super) change_token: ChangeToken,
 }
 
 impl WantedItem<'_> {
-    /// Returns the operation that creates the item as node `id` of `actor`.
-    pub(super) fn creation(&self, actor: &Actor, id: NodeId) -> Op {
+    /// Returns the operation that creates the item as node `id`, owned by `actor`.
+    pub(super) fn create_op(&self, actor: &Actor, id: NodeId) -> Op {
         let kind = match self.content {
             NodeContent::File(_) => NodeKind::File,
             NodeContent::Target(_) => NodeKind::Symlink,
             _ => NodeKind::Folder,
         };
-        let mtime = (kind != NodeKind::Folder).then_some(self.stamp.mtime);
+        let mtime = (kind != NodeKind::Folder).then_some(self.change_token.mtime);
         let Actor { uid, gid, .. } = *actor;
-        // The present mode, if the item has waited for this since it was listed.
-        let mode = self.stamp.mode;
+        // Use the current mode, which may have changed since the item was listed.
+        let mode = self.change_token.mode;
         let content = self.content.clone();
         let node = NewNode { id, kind, mode, uid, gid, content, mtime, draft: false };
         Op::Create { parent: self.folder, name: self.entry.name.clone(), node: Box::new(node) }
     }
 
-    /// Returns the operation that records that this device has the content of the item, which is `node`.
-    /// `None` for an item without chunks.
+    /// Returns the operation that records this device as a host of the item's content, where `node` is the
+    /// item's node. Returns `None` for an item without chunks.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the index.
-    pub(super) fn holding(&self, drive: &Drive, node: NodeId, keep: KeepHeld) -> Result<Option<Op>> {
-        let NodeContent::File(head) = &self.content else { return Ok(None) };
-        if head.size_bytes == 0 {
+    /// `Corrupt` if a record is corrupt, or any error from the index.
+    pub(super) fn host_op(&self, drive: &Drive, node: NodeId, keep: KeepHosted) -> Result<Option<Op>> {
+        let NodeContent::File(manifest_root) = &self.content else { return Ok(None) };
+        if manifest_root.size_bytes == 0 {
             return Ok(None);
         }
-        let known = HeldContent::read(drive.catalog(), head)?;
+        let existing = HostedContent::read(drive.catalog(), manifest_root)?;
         // Several files may have the same content.
-        let mut holders = known.map(|known| known.holders).unwrap_or_default();
-        holders.retain(|holder| holder.node != node);
-        holders.truncate(HOLDERS_MAX - 1);
-        holders.insert(0, Holder { device: String::new(), node });
-        let hash = self.hash.filter(|_| head.content_hash().is_none());
-        let held = HeldContent::new(drive.now(), keep, holders);
-        Ok(Some(HeldContent { is_committed: true, hash, ..held }.store(head)))
+        let mut hosts = existing.map(|existing| existing.hosts).unwrap_or_default();
+        hosts.retain(|host| host.node != node);
+        hosts.truncate(MAX_HOSTS - 1);
+        hosts.insert(0, HostDevice { device: String::new(), node });
+        let hash = self.hash.filter(|_| manifest_root.content_hash().is_none());
+        let hosted = HostedContent::new(drive.now(), keep, hosts);
+        Ok(Some(HostedContent { is_committed: true, hash, ..hosted }.to_op(manifest_root)))
     }
 }

@@ -1,61 +1,61 @@
-//! Before the claim: chooses the entries of the cut that go into the next request. No entry overtakes an
-//! earlier one that concerns the same name or node.
+//! Selects the entries of the current cut for the next request, before they are claimed (frozen for sending).
+//! An entry never overtakes an earlier entry that touches the same name or node.
 //!
-//! The server applies a request in one commit. If everything that waits fits into one, others see it at one
-//! moment. Otherwise the first entries go ahead as long as they only add files: the outbox has the order of
-//! the last writes, so these refer to nothing that comes later. What is left may be too much, too. Then its
-//! new files come first, then changed ones, and removals last.
+//! The server applies each request as one commit, so if all pending entries fit in one request, other clients
+//! see them atomically. Otherwise, the leading entries are sent first as long as they only add files. The
+//! outbox is ordered by last write, so those entries cannot refer to anything later. If the remainder is
+//! still too large, new files go first, then modifications, and deletions last.
 //!
-//! See `docs/decisions/0420-changes-are-sent-as-they-were-at-one-moment.md`.
+//! See `docs/decisions/0420-push-point-in-time-snapshots.md`.
 
 use crate::outbox::MirrorStore;
 use larder_core::{NodeId, QueuedEntry, Result, existing};
+use larder_device_proto::MAX_PUSH_ENTRIES;
 use larder_policy::push::{Cut, DeferredEntries, PushEvent};
 use larder_policy::{PushSchedule, Tick};
-use larder_protocol::PUSHED_MAX;
 use larder_store::catalog::OutboxStep;
 use std::collections::BTreeSet;
 
-/// Maximum content of new files that go ahead, unless a single one has more.
-const BATCH_BYTES: u64 = 64 << 20;
-/// The maximum number of entries among which the next ones are searched.
-const AHEAD_MAX: usize = 64 * PUSHED_MAX;
+/// Maximum total size of the new files sent ahead in one batch, unless a single file is larger.
+const MAX_BATCH_BYTES: u64 = 64 << 20;
+/// Maximum number of entries to search for the next batch.
+const MAX_LOOKAHEAD: usize = 64 * MAX_PUSH_ENTRIES;
 /// Maximum number of pages of the outbox that are searched for new names.
-const PAGES_MAX: usize = 16;
+const MAX_PAGES: usize = 16;
 
 /// Entries that are sent in one request.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
-    /// In the order of the outbox.
+    /// The selected entries, in outbox order.
     pub(super) entries: Vec<QueuedEntry>,
-    /// Numbers of the others that were read.
-    pub(super) passed: Vec<u64>,
-    /// Numbers of those among them that are not to be sent now, however much fits into a request.
-    pub(super) held: Vec<u64>,
-    /// No more entries can be sent after it.
+    /// The numbers of the entries that were read but skipped.
+    pub(super) skipped: Vec<u64>,
+    /// The numbers of the skipped entries that must not be sent now, regardless of the request size.
+    pub(super) blocked: Vec<u64>,
+    /// Whether this is the last batch that can be sent.
     pub(super) is_last: bool,
 }
 
 impl Batch {
-    /// Searches `outbox` from its beginning for at most `len_max` entries. If there are any, folders to
-    /// which they may refer no longer stay behind.
+    /// Selects up to `max_len` entries, searching from the start of `outbox`. If any are found, they may
+    /// refer to files in folders whose changes are being held back, so those folders are added to the cut.
     pub(super) fn next(
         outbox: &MirrorStore,
         schedule: &mut PushSchedule,
         now: Tick,
-        len_max: usize,
+        max_len: usize,
     ) -> Result<Self> {
         loop {
             let mut batch = Self::search(outbox, schedule, now)?;
-            batch.limit(len_max);
+            batch.apply_size_limits(max_len);
             if batch.entries.is_empty() {
                 return Ok(batch);
             }
-            let folders = with_changed_names(schedule.cut(), outbox)?;
+            let folders = folders_with_name_changes(schedule.cut(), outbox)?;
             if folders.is_empty() {
                 return Ok(batch);
             }
-            // Each further turn has fewer folders that stay behind.
+            // This terminates, because each iteration leaves fewer folders held back.
             schedule.handle(now, PushEvent::Referenced(&folders));
         }
     }
@@ -66,23 +66,24 @@ impl Batch {
         let mut number = 0;
         let mut seen = 0;
         let end = schedule.cut().end.unwrap_or(u64::MAX);
-        while seen < AHEAD_MAX && !batch.has_enough() && !schedule.is_full() {
-            let mut page = outbox.queued(number, PUSHED_MAX)?;
-            let is_end = page.len() < PUSHED_MAX;
-            batch.is_last = is_end || page.last().is_some_and(|last| last.number >= end);
-            schedule.handle(now, PushEvent::Listed { from: number, page: &page, is_end });
+        while seen < MAX_LOOKAHEAD && !batch.has_enough() && !schedule.is_full() {
+            let mut page = outbox.queued(number, MAX_PUSH_ENTRIES)?;
+            let is_last_page = page.len() < MAX_PUSH_ENTRIES;
+            batch.is_last = is_last_page || page.last().is_some_and(|last| last.number >= end);
+            schedule.handle(now, PushEvent::Listed { from: number, page: &page, is_last_page });
             seen += page.len();
             number = page.last().map_or(number, |last| last.number + 1);
             page.retain(|entry| entry.number < end);
-            let behind = &schedule.cut().behind;
+            let held_back = &schedule.cut().held_back;
             for entry in page {
-                if (!behind.is_empty() && folders_of(&entry, outbox)?.iter().any(|id| behind.contains(id)))
+                if (!held_back.is_empty()
+                    && changed_folders(&entry, outbox)?.iter().any(|id| held_back.contains(id)))
                     || schedule.is_deferred(&entry)
-                    || (schedule.lacks_room_for(&entry) && !is_removed(&entry, outbox))
+                    || (schedule.lacks_space_for(&entry) && !is_removed(&entry, outbox))
                     || waiting.blocks(&entry)
                 {
                     waiting.add(&entry);
-                    batch.passed.push(entry.number);
+                    batch.skipped.push(entry.number);
                 } else {
                     batch.entries.push(entry);
                 }
@@ -91,13 +92,13 @@ impl Batch {
                 break;
             }
         }
-        batch.held.clone_from(&batch.passed);
+        batch.blocked.clone_from(&batch.skipped);
         Ok(batch)
     }
 
     /// Returns true if more entries would not change which ones are sent next.
     fn has_enough(&self) -> bool {
-        self.entries.len() > PUSHED_MAX && is_addition(&self.entries[0])
+        self.entries.len() > MAX_PUSH_ENTRIES && is_addition(&self.entries[0])
     }
 
     /// Returns true if the batch replaces or removes something.
@@ -105,22 +106,22 @@ impl Batch {
         !self.entries.iter().all(is_addition)
     }
 
-    fn limit(&mut self, len_max: usize) {
+    fn apply_size_limits(&mut self, max_len: usize) {
         let mut bytes = 0;
         let fits = |entry: &&QueuedEntry| {
-            let is_first = bytes == 0;
-            bytes += entry.heads().map(|head| head.allocated_bytes).sum::<u64>();
-            is_first || bytes <= BATCH_BYTES
+            let is_first_entry = bytes == 0;
+            bytes += entry.manifest_roots().map(|manifest_root| manifest_root.allocated_bytes).sum::<u64>();
+            is_first_entry || bytes <= MAX_BATCH_BYTES
         };
-        let new = self.entries.iter().take_while(|entry| is_addition(entry)).count();
-        let ahead = self.entries[..new].iter().take(len_max).take_while(fits).count();
-        let is_whole = self.is_last && self.entries.len() <= PUSHED_MAX;
-        if new > 0 && (ahead < new || !is_whole) {
-            self.truncate(ahead);
-        } else if is_whole {
-            self.truncate(len_max);
+        let addition_count = self.entries.iter().take_while(|entry| is_addition(entry)).count();
+        let send_ahead_count = self.entries[..addition_count].iter().take(max_len).take_while(fits).count();
+        let fits_one_request = self.is_last && self.entries.len() <= MAX_PUSH_ENTRIES;
+        if addition_count > 0 && (send_ahead_count < addition_count || !fits_one_request) {
+            self.truncate(send_ahead_count);
+        } else if fits_one_request {
+            self.truncate(max_len);
         } else {
-            self.choose(len_max);
+            self.prioritize(max_len);
         }
     }
 
@@ -128,68 +129,71 @@ impl Batch {
     fn truncate(&mut self, len: usize) {
         if len < self.entries.len() {
             self.is_last = false;
-            self.passed.extend(self.entries.drain(len..).map(|entry| entry.number));
-            self.passed.sort_unstable();
+            self.skipped.extend(self.entries.drain(len..).map(|entry| entry.number));
+            self.skipped.sort_unstable();
         }
     }
 
-    /// Keeps up to `len_max` entries that only add files, or if there are none, those that remove none.
-    fn choose(&mut self, len_max: usize) {
-        let is_kept =
+    /// Keeps up to `max_len` entries, preferring those that only add files, then those that delete nothing.
+    fn prioritize(&mut self, max_len: usize) {
+        let deletes_nothing =
             |entry: &QueuedEntry| !entry.steps.iter().any(|step| matches!(step, OutboxStep::Unlink { .. }));
-        for is_first in [is_addition as fn(&QueuedEntry) -> bool, is_kept, |_| true] {
+        for is_preferred in [is_addition as fn(&QueuedEntry) -> bool, deletes_nothing, |_| true] {
             let mut waiting = DeferredEntries::default();
-            let (first, others): (Vec<_>, Vec<_>) = self.entries.drain(..).partition(|entry| {
-                let goes = is_first(entry) && !waiting.blocks(entry);
-                if !goes {
+            let (selected, others): (Vec<_>, Vec<_>) = self.entries.drain(..).partition(|entry| {
+                let is_selected = is_preferred(entry) && !waiting.blocks(entry);
+                if !is_selected {
                     waiting.add(entry);
                 }
-                goes
+                is_selected
             });
-            if first.is_empty() {
+            if selected.is_empty() {
                 self.entries = others;
                 continue;
             }
             self.is_last &= others.is_empty();
-            self.passed.extend(others.iter().map(|entry| entry.number));
-            self.entries = first;
+            self.skipped.extend(others.iter().map(|entry| entry.number));
+            self.entries = selected;
             break;
         }
-        self.truncate(len_max);
-        self.passed.sort_unstable();
+        self.truncate(max_len);
+        self.skipped.sort_unstable();
     }
 }
 
-/// Returns true if this device has deleted the file of an entry since. The deletion makes room, but waits for
-/// the answer to the entry.
+/// Returns true if the entry's file has since been deleted locally. The deletion would free up space, but has
+/// to wait for the server's response to this entry.
 fn is_removed(entry: &QueuedEntry, outbox: &MirrorStore) -> bool {
     let [step] = &entry.steps[..] else { return false };
     let node = step.subject().map(|id| existing(outbox.catalog().node(id)));
     node.is_some_and(|node| node.is_ok_and(|node| node.is_none_or(|node| node.nlink == 0)))
 }
 
-/// Returns the folders behind a cut that have new or removed names; all of them if the outbox is too long to
-/// find out. Their place in the outbox says nothing: a later write moves the entry of a new file to the end.
-fn with_changed_names(cut: &Cut, outbox: &MirrorStore) -> Result<BTreeSet<NodeId>> {
+/// Returns the held-back folders that have added or removed names, or all held-back folders if the outbox is
+/// too long to check. Outbox position cannot be used for this, because a later write moves a new file's entry
+/// to the end.
+fn folders_with_name_changes(cut: &Cut, outbox: &MirrorStore) -> Result<BTreeSet<NodeId>> {
     let end = cut.end.unwrap_or(u64::MAX);
     let mut found = BTreeSet::new();
     let mut number = 0;
-    for _ in 0..PAGES_MAX {
-        if found.len() == cut.behind.len() || number >= end {
+    for _ in 0..MAX_PAGES {
+        if found.len() == cut.held_back.len() || number >= end {
             break;
         }
-        let page = outbox.queued(number, PUSHED_MAX)?;
+        let page = outbox.queued(number, MAX_PUSH_ENTRIES)?;
         number = page.last().map_or(end, |last| last.number + 1);
         for entry in &page {
-            if entry.number < end && entry.steps.iter().any(|step| !step.touches().names.is_empty()) {
-                found.extend(folders_of(entry, outbox)?.into_iter().filter(|id| cut.behind.contains(id)));
+            if entry.number < end && entry.steps.iter().any(|step| !step.touched().names.is_empty()) {
+                found.extend(
+                    changed_folders(entry, outbox)?.into_iter().filter(|id| cut.held_back.contains(id)),
+                );
             }
         }
     }
-    Ok(if number < end { cut.behind.clone() } else { found })
+    Ok(if number < end { cut.held_back.clone() } else { found })
 }
 
-/// Returns true if an entry replaces and removes nothing.
+/// Returns true if an entry neither replaces nor removes anything.
 fn is_addition(entry: &QueuedEntry) -> bool {
     entry.steps.iter().all(|step| {
         matches!(
@@ -203,15 +207,15 @@ fn is_addition(entry: &QueuedEntry) -> bool {
 }
 
 /// Returns the folders in which an entry changes files.
-pub(super) fn folders_of(entry: &QueuedEntry, outbox: &MirrorStore) -> Result<Vec<NodeId>> {
+pub(super) fn changed_folders(entry: &QueuedEntry, outbox: &MirrorStore) -> Result<Vec<NodeId>> {
     let mut folders = Vec::new();
     for step in &entry.steps {
-        folders.extend(step.touches().names.into_iter().map(|at| at.0));
+        folders.extend(step.touched().names.into_iter().map(|at| at.0));
         if let OutboxStep::Content { node, .. }
         | OutboxStep::Attrs { node, .. }
         | OutboxStep::Xattr { node, .. } = step
         {
-            // The times of a folder change with its names.
+            // A folder's times change along with its entries, so they count as a change in that folder.
             let node = existing(outbox.catalog().node(*node))?;
             folders.extend(node.map(|node| if node.is_folder() { node.id } else { node.parent }));
         }

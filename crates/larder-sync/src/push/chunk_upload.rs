@@ -1,19 +1,22 @@
-//! Around the claim: sends the chunks that the server lacks, before the entries that refer to them. The
-//! server refuses an entry whose chunks it lacks.
+//! Uploads the chunks that the server is missing. This happens before the entries that refer to them are
+//! pushed, because the server rejects an entry with missing chunks.
 
 use bytes::Bytes;
 use larder_core::{
-    ChunkId, Error, ErrorKind, Head, KeepHeld, LazyManifest, ManifestEntry, QueuedEntry, Result, existing,
+    ChunkId, Error, ErrorKind, KeepHosted, LazyManifest, ManifestEntry, ManifestRoot, QueuedEntry, Result,
+    existing,
 };
-use larder_drive::{Drive, Fetch};
-use larder_protocol::{ASKED_MAX, HELD_MAX, HeldFile, Origin, SENT_MAX_BYTES, SendingPause};
-use larder_store::catalog::HeldContent;
+use larder_device_proto::{
+    HostedFile, MAX_HOSTED_FILES, MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, Origin, SendingPause,
+};
+use larder_drive::{Drive, Fetcher};
+use larder_store::catalog::HostedContent;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Sends chunks to the server, and counts them.
-pub(super) struct ChunkUpload {
+pub(super) struct ChunkUploader {
     pub(super) drive: Arc<Drive>,
     pub(super) origin: Arc<dyn Origin>,
     state: Mutex<UploadCounters>,
@@ -21,12 +24,12 @@ pub(super) struct ChunkUpload {
 
 #[derive(Default)]
 struct UploadCounters {
-    ended: bool,
+    stopped: bool,
     sent_bytes: u64,
     attempted_bytes: u64,
 }
 
-impl ChunkUpload {
+impl ChunkUploader {
     pub(super) fn new(drive: Arc<Drive>, origin: Arc<dyn Origin>) -> Self {
         Self { drive, origin, state: Mutex::default() }
     }
@@ -36,168 +39,179 @@ impl ChunkUpload {
         self.state.lock().sent_bytes
     }
 
-    /// Returns the bytes that were sent, including those that the server refused.
+    /// Returns the bytes that were sent, including those that the server rejected.
     pub(super) fn attempted_bytes(&self) -> u64 {
         self.state.lock().attempted_bytes
     }
 
-    /// Checks that this device may send now.
+    /// Checks that this device may upload now.
     ///
     /// # Errors
-    /// `Unavailable` during a pause, with the way to end it.
+    /// `Unavailable` while uploads are paused, with a hint on how to resume.
     pub(super) fn check_pause(&self) -> Result<()> {
-        let why = match self.drive.fetching().and_then(Fetch::sending_pause) {
+        let reason = match self.drive.fetcher().and_then(Fetcher::sending_pause) {
             None => return Ok(()),
             Some(SendingPause { until: None }) => {
                 "uploads are paused: run `larder resume --up` or `larder resume --all`"
             }
             Some(_) => {
-                "uploads are paused at this time, as `larder limit` shows: `larder limit --up off` ends that"
+                "uploads are paused at this time, as `larder limit` shows: `larder limit --up off` \
+                 removes the pause"
             }
         };
-        Err(Error::unavailable(why))
+        Err(Error::unavailable(reason))
     }
 
-    /// Makes later calls to send chunks fail.
-    pub(super) fn end(&self) {
-        self.state.lock().ended = true;
+    /// Makes all later uploads fail.
+    pub(super) fn stop(&self) {
+        self.state.lock().stopped = true;
     }
 
-    /// Checks that sending has not ended.
+    /// Checks that uploading has not been stopped.
     ///
     /// # Errors
     /// `Unavailable` if it has.
-    pub(super) fn check_ended(&self) -> Result<()> {
-        if self.state.lock().ended { Err(Error::unavailable("the mount is shutting down")) } else { Ok(()) }
+    pub(super) fn check_stopped(&self) -> Result<()> {
+        if self.state.lock().stopped { Err(Error::unavailable("the mount is shutting down")) } else { Ok(()) }
     }
 
-    /// Sends the chunks of the entries' contents that the server lacks. Of a content that this device holds,
-    /// it sends only the pages of the manifest, and reports that it has the chunks.
+    /// Uploads the chunks of these entries that the server is missing. For device-hosted content, this
+    /// uploads only the manifest pages, and registers this device as the host.
     ///
     /// # Errors
-    /// `Corrupt` if a chunk is neither here nor at the server, after all others were sent; `Unavailable` if
-    /// pushes are paused or have ended; `NoSpace` if a quota has no room for one of the entries; errors from
-    /// the server.
-    pub(super) fn send_lacking(&self, entries: &[QueuedEntry]) -> Result<()> {
-        // Each entry is committed by itself, so the largest one decides.
+    /// `Corrupt` if a chunk is neither local nor on the server, returned after all other chunks have been
+    /// sent. `Unavailable` if uploads are paused or stopped. `NoSpace` if one of the entries would exceed a
+    /// quota. Any error from the server.
+    pub(super) fn upload_missing(&self, entries: &[QueuedEntry]) -> Result<()> {
+        // Each entry is committed separately, so only the largest matters for the quota check.
         let growth_bytes = entries.iter().filter_map(QueuedEntry::growth_bytes).max().unwrap_or(0);
-        let mut asked: Vec<ChunkId> = Vec::new();
-        let mut held: BTreeMap<KeepHeld, Vec<HeldFile>> = BTreeMap::new();
-        let mut absent = None;
-        for head in entries.iter().flat_map(QueuedEntry::heads) {
-            let content = self.held(head)?;
-            self.add_chunks(head, content.is_some(), &mut asked)?;
-            if let Some(HeldContent { keep, holders, hash, .. }) = content {
-                let files =
-                    holders.iter().map(|holder| HeldFile { node: holder.node, head: head.clone(), hash });
-                held.entry(keep).or_default().extend(files);
+        let mut candidates: Vec<ChunkId> = Vec::new();
+        let mut hosted_files: BTreeMap<KeepHosted, Vec<HostedFile>> = BTreeMap::new();
+        let mut read_error = None;
+        for manifest_root in entries.iter().flat_map(QueuedEntry::manifest_roots) {
+            let content = self.hosted_content(manifest_root)?;
+            self.add_chunks(manifest_root, content.is_some(), &mut candidates)?;
+            if let Some(HostedContent { keep, hosts, hash, .. }) = content {
+                let files = hosts.iter().map(|host| HostedFile {
+                    node: host.node,
+                    root: manifest_root.clone(),
+                    hash,
+                });
+                hosted_files.entry(keep).or_default().extend(files);
             }
-            if asked.len() >= ASKED_MAX {
-                self.send_missing(&mut asked, growth_bytes, &mut absent)?;
+            if candidates.len() >= MAX_MISSING_QUERY_IDS {
+                self.send_missing(&mut candidates, growth_bytes, &mut read_error)?;
             }
         }
-        self.send_missing(&mut asked, growth_bytes, &mut absent)?;
-        for (keep, files) in held {
-            files.chunks(HELD_MAX).try_for_each(|files| self.origin.hold(files, keep))?;
+        self.send_missing(&mut candidates, growth_bytes, &mut read_error)?;
+        for (keep, files) in hosted_files {
+            files.chunks(MAX_HOSTED_FILES).try_for_each(|files| self.origin.register_hosted(files, keep))?;
         }
-        absent.map_or(Ok(()), Err)
+        read_error.map_or(Ok(()), Err)
     }
 
-    /// Returns the record of a content if this device holds it and the server need not have it.
-    fn held(&self, head: &Head) -> Result<Option<HeldContent>> {
-        HeldContent::read(self.drive.catalog(), head)
+    /// Returns the hosting record if this device hosts the content, in which case the server does not need
+    /// the chunks.
+    fn hosted_content(&self, manifest_root: &ManifestRoot) -> Result<Option<HostedContent>> {
+        HostedContent::read(self.drive.catalog(), manifest_root)
     }
 
-    /// Sends the missing data for an entry that the server refused: the chunks `ids`, or the report that this
-    /// device holds the content, which the server has forgotten.
+    /// Supplies what the server was missing when it rejected an entry: either the chunks `ids`, or a renewed
+    /// registration of device-hosted content that the server has forgotten.
     ///
     /// # Errors
-    /// As for [`ChunkUpload::send_lacking`].
-    pub(super) fn send_refused(&self, entry: &QueuedEntry, ids: &[ChunkId]) -> Result<()> {
-        for head in entry.heads() {
-            if self.held(head)?.is_some() {
-                return self.send_lacking(std::slice::from_ref(entry));
+    /// As for [`ChunkUploader::upload_missing`].
+    pub(super) fn upload_for_rejected(&self, entry: &QueuedEntry, ids: &[ChunkId]) -> Result<()> {
+        for manifest_root in entry.manifest_roots() {
+            if self.hosted_content(manifest_root)?.is_some() {
+                return self.upload_missing(std::slice::from_ref(entry));
             }
         }
-        let mut absent = None;
-        self.send(ids, &mut absent)?;
-        absent.map_or(Ok(()), Err)
+        let mut read_error = None;
+        self.send(ids, &mut read_error)?;
+        read_error.map_or(Ok(()), Err)
     }
 
-    /// Adds the manifest pages of a content, and unless it `is_held` also its chunks. A page that is missing
-    /// here was not made here: the server has it, and all chunks below it.
-    fn add_chunks(&self, head: &Head, is_held: bool, asked: &mut Vec<ChunkId>) -> Result<()> {
-        let mut lazy_manifest = LazyManifest::new(head)?;
-        let all = 0..head.size_bytes;
-        for _ in 0..head.depth {
-            lazy_manifest.expand_pages(&all, |id| {
+    /// Collects the ids of a file's manifest pages and, unless `is_hosted` is set, of its chunks. A page that
+    /// is missing locally was not created here, so the server already has that page and all chunks below it.
+    fn add_chunks(
+        &self,
+        manifest_root: &ManifestRoot,
+        is_hosted: bool,
+        candidates: &mut Vec<ChunkId>,
+    ) -> Result<()> {
+        let mut lazy_manifest = LazyManifest::new(manifest_root)?;
+        let whole_file = 0..manifest_root.size_bytes;
+        for _ in 0..manifest_root.depth {
+            lazy_manifest.expand_pages(&whole_file, |id| {
                 let page = existing(self.drive.chunks().get(id))?;
-                asked.extend(page.is_some().then_some(*id));
+                candidates.extend(page.is_some().then_some(*id));
                 Ok(page)
             })?;
         }
-        if !is_held {
-            asked.extend(lazy_manifest.locate(0).filter_map(ManifestEntry::chunk));
+        if !is_hosted {
+            candidates.extend(lazy_manifest.locate(0).filter_map(ManifestEntry::chunk));
         }
         Ok(())
     }
 
-    /// Sends those of the chunks that the server lacks, for files that grow by `growth_bytes`.
+    /// Uploads the chunks in `ids` that the server is missing, and clears `ids`. `growth_bytes` is the amount
+    /// by which the files grow, and is used to check the quota.
     fn send_missing(
         &self,
         ids: &mut Vec<ChunkId>,
         growth_bytes: u64,
-        absent: &mut Option<Error>,
+        read_error: &mut Option<Error>,
     ) -> Result<()> {
         ids.sort_unstable();
         ids.dedup();
-        for ids in ids.chunks(ASKED_MAX) {
+        for ids in ids.chunks(MAX_MISSING_QUERY_IDS) {
             let missing = self.origin.missing(ids)?;
-            // What fits into one request is not worth another one.
-            if !missing.is_empty() && growth_bytes > SENT_MAX_BYTES as u64 {
-                self.origin.check_room(growth_bytes)?;
+            // If the data fits in one request, a separate quota check is not worth the round trip.
+            if !missing.is_empty() && growth_bytes > MAX_UPLOAD_BYTES as u64 {
+                self.origin.check_quota(growth_bytes)?;
             }
-            self.send(&missing, absent)?;
+            self.send(&missing, read_error)?;
         }
         ids.clear();
         Ok(())
     }
 
-    /// Sends chunks, several in one request. `absent` gets the error of the first one that cannot be read
-    /// here: the server may do without it, but needs the others.
-    fn send(&self, ids: &[ChunkId], absent: &mut Option<Error>) -> Result<()> {
+    /// Uploads chunks in batches. The error for the first unreadable chunk is stored in `read_error` rather
+    /// than returned, because the server may be able to do without that chunk but still needs the others.
+    fn send(&self, ids: &[ChunkId], read_error: &mut Option<Error>) -> Result<()> {
         let mut bodies: Vec<Bytes> = Vec::new();
         let mut bytes = 0;
         for id in ids {
             let body = match self.drive.chunks().get(id) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {
-                    let what = format!("chunk {id} is neither on this device nor on the server");
-                    absent.get_or_insert_with(|| Error::corrupt(what));
+                    let description = format!("chunk {id} is neither on this device nor on the server");
+                    read_error.get_or_insert_with(|| Error::corrupt(description));
                     continue;
                 }
                 Err(error) if error.kind() == ErrorKind::Corrupt => {
-                    absent.get_or_insert(error);
+                    read_error.get_or_insert(error);
                     continue;
                 }
                 body => body?,
             };
-            if bytes + body.len() > SENT_MAX_BYTES {
-                self.send_some(&mut bodies, &mut bytes)?;
+            if bytes + body.len() > MAX_UPLOAD_BYTES {
+                self.flush(&mut bodies, &mut bytes)?;
             }
             bytes += body.len();
             bodies.push(body);
         }
-        self.send_some(&mut bodies, &mut bytes)
+        self.flush(&mut bodies, &mut bytes)
     }
 
-    fn send_some(&self, bodies: &mut Vec<Bytes>, bytes: &mut usize) -> Result<()> {
+    fn flush(&self, bodies: &mut Vec<Bytes>, bytes: &mut usize) -> Result<()> {
         if bodies.is_empty() {
             return Ok(());
         }
-        self.check_ended()?;
+        self.check_stopped()?;
         self.check_pause()?;
         self.state.lock().attempted_bytes += *bytes as u64;
-        self.origin.send(bodies)?;
+        self.origin.upload(bodies)?;
         self.state.lock().sent_bytes += *bytes as u64;
         bodies.clear();
         *bytes = 0;

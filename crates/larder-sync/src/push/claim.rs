@@ -1,5 +1,5 @@
-//! Open → claimed: sends the chunks of a batch, and claims its entries. The mirror stores the claims, and
-//! `uploader` then sends the entries.
+//! Uploads the chunks of a batch and claims its entries, which freezes them until the server has responded.
+//! The mirror persists the claims, and `uploader` then sends the entries. Outbox stage: open → claimed.
 
 use super::batch::Batch;
 use super::uploader::Uploader;
@@ -7,35 +7,36 @@ use larder_core::{QueuedEntry, Result};
 use larder_policy::push::PushEvent;
 
 impl Uploader {
-    /// Sends the chunks of the entries in `batch` that the server lacks, and claims them.
+    /// Uploads the missing chunks for the entries in `batch`, and claims those entries.
     ///
-    /// New files are claimed afterwards: until then, a deletion can cancel them, which matters if the server
-    /// has no room for them. If there is anything else, or all of them were written again meanwhile, the
-    /// whole outbox is claimed first, at one moment, and the batch chosen again. If sending fails, its
-    /// entries are open again.
+    /// A batch of only new files is claimed after the upload, so that a deletion can still cancel them. This
+    /// matters if the server has no space for them. If the batch contains anything else, or all of its files
+    /// were rewritten in the meantime, the whole outbox is first claimed atomically and the batch is selected
+    /// again. If the upload then fails, the entries are reopened.
     pub(super) fn claim(&mut self, batch: &mut Batch) -> Result<Vec<QueuedEntry>> {
         let open = self.mirror.open_entries()?;
         if !batch.has_replacements() {
-            self.chunk_upload.send_lacking(&batch.entries)?;
-            let claimed = self.mirror.claim(&batch.entries, &batch.passed)?;
+            self.chunk_upload.upload_missing(&batch.entries)?;
+            let claimed = self.mirror.claim(&batch.entries, &batch.skipped)?;
             if !claimed.is_empty() {
                 return Ok(claimed);
             }
         }
         while self.schedule.cut().end.is_none() {
-            self.mirror.claim_all(&batch.held)?;
-            self.report(PushEvent::Claimed(self.mirror.queue_len()?.sent));
+            self.mirror.claim_all(&batch.blocked)?;
+            self.report(PushEvent::Claimed(self.mirror.queue_state()?.sealed_below));
             *batch = self.next_batch()?;
         }
-        let claimed = self.mirror.claim(&batch.entries, &batch.passed)?;
-        let sent = self.chunk_upload.send_lacking(&claimed);
-        if sent.is_err() && batch.is_last {
-            // The server has not received them, so later changes may still be coalesced into them.
-            let fresh: Vec<QueuedEntry> =
-                claimed.iter().filter(|entry| open.contain(entry.number)).cloned().collect();
-            self.mirror.reopen(&fresh)?;
+        let claimed = self.mirror.claim(&batch.entries, &batch.skipped)?;
+        let uploaded = self.chunk_upload.upload_missing(&claimed);
+        if uploaded.is_err() && batch.is_last {
+            // The server has not received the entries that were open until now, so reopen them. Later changes
+            // can then still be coalesced into them.
+            let newly_claimed: Vec<QueuedEntry> =
+                claimed.iter().filter(|entry| open.contains(entry.number)).cloned().collect();
+            self.mirror.reopen(&newly_claimed)?;
             self.report(PushEvent::Reopened);
         }
-        sent.map(|()| claimed)
+        uploaded.map(|()| claimed)
     }
 }

@@ -1,12 +1,14 @@
-//! The push: takes entries from *open* to *acknowledged*. First go the chunks that the server lacks, then the
-//! entries, in order. An entry that the server refuses is *deferred* or *rewritten*, and never dropped.
+//! Pushes the outbox, taking entries from *open* (unsent and still modifiable) to *acknowledged*. Missing
+//! chunks are uploaded first, followed by the entries in order. An entry that the server rejects is
+//! *deferred* (retried later) or *rewritten*, and never dropped.
 //!
-//! [`larder_policy::PushSchedule`] decides when entries are sent. This file has the thread that waits for it.
+//! [`larder_policy::PushSchedule`] decides when entries are sent. This file contains the thread that follows
+//! that schedule.
 //!
-//! - `uploader` sends one request in each step, and acts on the answer.
-//! - `batch` chooses the entries of a request; `claim` and `chunk_upload` send their chunks. `replaced` saves
-//!   the upload of contents that are out of date, and `salvage` sends what is left of damaged ones.
-//! - `arrivals` and `unsent` describe what waits, for people.
+//! - `uploader` sends one request per step and handles the response.
+//! - `batch` selects the entries for a request, and `claim` and `chunk_upload` upload their chunks.
+//! - `superseded` avoids uploading superseded content, and `salvage` uploads what remains of damaged content.
+//! - `arrivals` and `unsent` describe the pending changes for users.
 //!
 //! See `docs/design/sync.md` and `docs/decisions/0111-devices-send-operations.md`.
 
@@ -14,18 +16,18 @@ mod arrivals;
 mod batch;
 mod chunk_upload;
 mod claim;
-mod replaced;
 mod salvage;
+mod superseded;
 mod unsent;
 mod uploader;
 
 use crate::outbox::QueueState;
-use crate::{ConflictPolicy, Mirror, SyncParts};
-use arrivals::Arrivals;
-use chunk_upload::ChunkUpload;
+use crate::{ConflictPolicy, Mirror, SyncDeps};
+use arrivals::QueueTimes;
+use chunk_upload::ChunkUploader;
 use larder_core::{Error, Result, Timestamp};
 use larder_drive::{Stoppable, Worker};
-use larder_policy::push::{GATHER, PushEvent};
+use larder_policy::push::{BATCH_WINDOW, PushEvent};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -33,36 +35,37 @@ pub use unsent::UnsentFiles;
 use uploader::Resolutions;
 pub use uploader::{StepOutcome, Uploader};
 
-/// Maximum number of retries of [`Pusher::wait`] to store files that could not be stored on this device.
-const UNSAVED_TRIES: u32 = 3;
+/// How many times [`Pusher::wait`] retries saving files that could not be stored locally.
+const MAX_UNSAVED_RETRIES: u32 = 3;
 /// Pause between these retries.
-const UNSAVED_PAUSE: Duration = Duration::from_secs(1);
-/// Interval of the same retries in the background.
-const UNSAVED_EVERY: Duration = Duration::from_secs(5);
+const UNSAVED_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The interval at which the background thread retries saving those files.
+const UNSAVED_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Returns a label for conflict copies, for a given time: "conflict from laptop, 2026-11-21".
-pub type Label = Box<dyn Fn(Timestamp) -> String + Send + Sync>;
+/// Formats a label for a given time, such as "conflict from laptop, 2026-11-21".
+pub type LabelFn = Box<dyn Fn(Timestamp) -> String + Send + Sync>;
 
 /// The state of the outbox and of its upload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PushStatus {
-    /// Changes that the server has not acknowledged.
+    /// The number of changes that the server has not acknowledged.
     pub entries: u64,
-    /// Age of the oldest of them. The age of entries that existed at the start counts from then on.
-    pub oldest: Option<Duration>,
-    /// Why they wait, if they do.
-    pub trouble: Option<String>,
-    /// Bytes of content sent since the start.
+    /// The age of the oldest such change. Entries that predate startup are aged from startup.
+    pub oldest_age: Option<Duration>,
+    /// The reason that the changes are stalled, if they are.
+    pub stall_reason: Option<String>,
+    /// Bytes of content uploaded since startup.
     pub sent_bytes: u64,
-    /// Changes that the server refused since the start, and that were resolved.
+    /// The number of rejected changes that have been resolved since startup.
     pub resolved: u64,
-    /// The conflicts among them that were recorded.
+    /// How many of those were recorded as conflicts.
     pub conflicts: u64,
-    /// Files and folders that were put into a recovery folder since the start: the server had no place left.
+    /// The number of files and folders moved to a recovery folder since startup, because the server would not
+    /// accept them anywhere else.
     pub recovered: u64,
 }
 
-/// Uploads changes from a thread of its own until it is ended.
+/// Uploads changes on a dedicated thread until stopped.
 pub struct Pusher {
     shared: Arc<PushTask>,
     worker: Worker<PushTask>,
@@ -70,17 +73,17 @@ pub struct Pusher {
 
 /// Settings for resolving conflicts.
 pub struct ConflictSettings {
-    /// Added to the name of a conflict copy.
-    pub label: Label,
-    /// Name of the recovery folder at the top: "Recovered from laptop, 2026-11-21".
-    pub recovered: Label,
+    /// The label added to the name of a conflict copy.
+    pub label: LabelFn,
+    /// The name of the top-level recovery folder, such as "Recovered from laptop, 2026-11-21".
+    pub recovery_folder: LabelFn,
     /// The policy that chooses a file's content if both sides changed it.
     pub policy: ConflictPolicy,
 }
 
 struct PushTask {
     mirror: Arc<Mirror>,
-    chunk_upload: Arc<ChunkUpload>,
+    chunk_upload: Arc<ChunkUploader>,
     resolutions: Arc<Mutex<Resolutions>>,
     state: Mutex<PushState>,
     wakeup: Condvar,
@@ -88,37 +91,38 @@ struct PushTask {
 
 #[derive(Default)]
 struct PushState {
-    ended: bool,
+    stopped: bool,
     /// Entries were added since the outbox was last read.
-    has_new: bool,
-    /// The present pause has to end early.
-    hurries: bool,
-    /// Callers in [`Pusher::wait`].
+    has_new_entries: bool,
+    /// Whether the current backoff should be cut short.
+    retry_requested: bool,
+    /// The number of callers blocked in [`Pusher::wait`].
     waiters: usize,
-    /// The next step delays nothing.
-    rushed: bool,
-    arrivals: Arrivals,
-    trouble: Option<String>,
+    /// Whether the next step should send everything without delay.
+    flush_requested: bool,
+    queue_times: QueueTimes,
+    stall_reason: Option<String>,
 }
 
 impl Pusher {
     /// Starts uploading the outbox to the server.
-    pub fn start(parts: SyncParts, conflicts: ConflictSettings) -> Result<Self> {
-        let uploader = Uploader::new(parts, conflicts, Instant::now());
+    pub fn start(deps: SyncDeps, conflicts: ConflictSettings) -> Result<Self> {
+        let uploader = Uploader::new(deps, conflicts, Instant::now());
         let shared = Arc::new(PushTask {
             mirror: uploader.mirror.clone(),
             chunk_upload: uploader.chunk_upload.clone(),
             resolutions: uploader.resolutions.clone(),
-            state: Mutex::new(PushState { has_new: true, ..PushState::default() }),
+            state: Mutex::new(PushState { has_new_entries: true, ..PushState::default() }),
             wakeup: Condvar::new(),
         });
         let weak = Arc::downgrade(&shared);
         shared.mirror.set_queue_listener(Box::new(move || {
             if let Some(shared) = weak.upgrade() {
-                // Notify once until the outbox is read, and not for each of thousands of new files.
+                // Notify the thread only for the first entry since it last read the outbox, rather than for
+                // each of thousands of new files.
                 let mut state = shared.state.lock();
-                state.arrivals.add(Instant::now());
-                if !std::mem::replace(&mut state.has_new, true) {
+                state.queue_times.add(Instant::now());
+                if !std::mem::replace(&mut state.has_new_entries, true) {
                     shared.wakeup.notify_all();
                 }
             }
@@ -131,30 +135,32 @@ impl Pusher {
     pub fn status(&self) -> Result<PushStatus> {
         let sent_bytes = self.shared.chunk_upload.sent_bytes();
         let Resolutions { resolved, conflicts, .. } = *self.shared.resolutions.lock();
-        let recovered = self.shared.mirror.recovered();
-        let (entries, mut state) = self.shared.number_arrivals()?;
+        let recovered = self.shared.mirror.recovered_count();
+        let (entries, mut state) = self.shared.update_queue_times()?;
         let first = self.shared.mirror.store.queued(0, 1)?.first().map(|entry| entry.number);
-        let oldest = first.and_then(|first| state.arrivals.get(first)).map(|at| at.elapsed());
-        let trouble = state.trouble.clone();
-        Ok(PushStatus { entries, oldest, trouble, sent_bytes, resolved, conflicts, recovered })
+        let oldest_age = first.and_then(|first| state.queue_times.arrival_time(first)).map(|at| at.elapsed());
+        let stall_reason = state.stall_reason.clone();
+        Ok(PushStatus { entries, oldest_age, stall_reason, sent_bytes, resolved, conflicts, recovered })
     }
 
-    /// Waits until the outbox is empty, at most for `limit`. Returns true if it is empty and everything is
-    /// stored on this device. For files that cannot be stored ([`larder_drive::UnsavedFiles`]) it retries a
-    /// few times and then returns false, without waiting until `limit`.
-    pub fn wait(&self, limit: Duration) -> Result<bool> {
-        let deadline = Instant::now() + limit;
+    /// Waits up to `timeout` for the outbox to drain. Returns true if the outbox is empty and all files are
+    /// stored on this device.
+    ///
+    /// If some files cannot be stored ([`larder_drive::UnsavedFiles`]), this retries a few times and then
+    /// returns false without waiting for the full `timeout`.
+    pub fn wait(&self, timeout: Duration) -> Result<bool> {
+        let deadline = Instant::now() + timeout;
         let _waiter = Waiter::new(&self.shared);
         let drive = &self.shared.chunk_upload.drive;
-        let mut retries = 0..UNSAVED_TRIES;
+        let mut retries = 0..MAX_UNSAVED_RETRIES;
         loop {
-            // Locked before the outbox is read, so that an upload that ends afterwards wakes this thread.
+            // Lock before reading the outbox, so that an upload that finishes afterward wakes this thread.
             let mut state = self.shared.state.lock();
-            let is_sent = self.shared.mirror.queue_len()?.len == 0;
+            let is_sent = self.shared.mirror.queue_state()?.len == 0;
             if is_sent && drive.unsaved().is_empty() {
                 return Ok(true);
             }
-            if state.ended || Instant::now() >= deadline || (is_sent && retries.next().is_none()) {
+            if state.stopped || Instant::now() >= deadline || (is_sent && retries.next().is_none()) {
                 return Ok(false);
             }
             if is_sent {
@@ -163,21 +169,21 @@ impl Pusher {
                 drive.unsaved().retry();
                 state = self.shared.state.lock();
             }
-            let until = if is_sent { deadline.min(Instant::now() + UNSAVED_PAUSE) } else { deadline };
-            self.shared.wakeup.wait_until(&mut state, until);
+            let wake_at = if is_sent { deadline.min(Instant::now() + UNSAVED_RETRY_DELAY) } else { deadline };
+            self.shared.wakeup.wait_until(&mut state, wake_at);
         }
     }
 
-    /// Sends entries at once that wait for their folders to rest. Waits until the outbox is empty or it is
-    /// known why it is not, at most for `limit`. Returns true if entries are still being sent.
-    pub fn rush(&self, limit: Duration) -> Result<bool> {
-        let deadline = Instant::now() + limit;
+    /// Immediately sends the entries that are waiting for their folders to go quiet, then waits up to
+    /// `timeout` for the outbox to drain or stall. Returns true if entries are still being sent.
+    pub fn flush(&self, timeout: Duration) -> Result<bool> {
+        let deadline = Instant::now() + timeout;
         let mut state = self.shared.state.lock();
-        state.rushed = true;
+        state.flush_requested = true;
         self.shared.wakeup.notify_all();
         loop {
-            let is_sent = self.shared.mirror.queue_len()?.len == 0;
-            if is_sent || state.ended || state.trouble.is_some() {
+            let is_sent = self.shared.mirror.queue_state()?.len == 0;
+            if is_sent || state.stopped || state.stall_reason.is_some() {
                 return Ok(false);
             }
             if self.shared.wakeup.wait_until(&mut state, deadline).timed_out() {
@@ -186,45 +192,46 @@ impl Pusher {
         }
     }
 
-    /// Sets how later conflicts are resolved.
+    /// Sets the policy for future conflicts.
     pub fn set_policy(&self, policy: ConflictPolicy) {
         self.shared.resolutions.lock().policy = policy;
     }
 
-    /// Retries at once what failed, because its cause may be gone.
+    /// Retries failed work immediately. Call this when the cause of a failure may have been resolved.
     pub fn retry_now(&self) {
-        self.shared.state.lock().hurries = true;
+        self.shared.state.lock().retry_requested = true;
         self.shared.wakeup.notify_all();
     }
 
-    /// Begins no more steps. Call it before calls to the server are cancelled, which would count as trouble.
+    /// Prevents further steps from starting. Call this before canceling calls to the server, so that the
+    /// cancellation is not reported as a failure.
     pub fn stop(&self) {
-        self.shared.state.lock().ended = true;
+        self.shared.state.lock().stopped = true;
     }
 
-    /// Stops uploading, and cancels all calls to the server.
-    pub fn end(&self) {
-        self.worker.end();
+    /// Stops uploading and cancels all calls to the server.
+    pub fn shut_down(&self) {
+        self.worker.shut_down();
     }
 }
 
 impl Stoppable for PushTask {
     fn stop(&self) {
-        self.state.lock().ended = true;
+        self.state.lock().stopped = true;
         self.wakeup.notify_all();
-        self.chunk_upload.end();
-        self.chunk_upload.origin.end();
+        self.chunk_upload.stop();
+        self.chunk_upload.origin.shut_down();
     }
 }
 
-/// While it lives, no entry is delayed: a caller waits for an empty outbox.
+/// A guard held by a caller that is waiting for the outbox to drain. No entry is delayed while it exists.
 struct Waiter<'a>(&'a PushTask);
 
 impl<'a> Waiter<'a> {
     fn new(shared: &'a PushTask) -> Self {
         let mut state = shared.state.lock();
         state.waiters += 1;
-        (state.rushed, state.hurries) = (true, true);
+        (state.flush_requested, state.retry_requested) = (true, true);
         drop(state);
         shared.wakeup.notify_all();
         Self(shared)
@@ -240,88 +247,92 @@ impl Drop for Waiter<'_> {
 impl PushTask {
     fn run(&self, mut uploader: Uploader) {
         let mut saved_at = Instant::now();
-        while !self.state.lock().ended {
-            if saved_at.elapsed() >= UNSAVED_EVERY {
-                // Files for which the disk had no room when a program closed them.
+        while !self.state.lock().stopped {
+            if saved_at.elapsed() >= UNSAVED_RETRY_INTERVAL {
+                // Retry files that did not fit on the disk when an application closed them.
                 self.chunk_upload.drive.unsaved().retry();
                 saved_at = Instant::now();
             }
-            // The next step reports an error of the index.
-            drop(self.number_arrivals());
-            self.report_requests(&mut uploader);
+            // Any index error is reported by the next step.
+            drop(self.update_queue_times());
+            self.forward_requests(&mut uploader);
             match uploader.step(Instant::now()) {
                 StepOutcome::Sent => {
-                    if uploader.schedule.why_deferred().is_none() {
-                        self.state.lock().trouble = None;
+                    if uploader.schedule.deferral_reason().is_none() {
+                        self.state.lock().stall_reason = None;
                     }
                     self.wakeup.notify_all();
                 }
                 StepOutcome::Skipped => {}
                 StepOutcome::Idle => {
-                    self.state.lock().trouble = None;
+                    self.state.lock().stall_reason = None;
                     self.wakeup.notify_all();
-                    self.wait_for_change(UNSAVED_EVERY);
+                    self.wait_for_change(UNSAVED_RETRY_INTERVAL);
                 }
                 StepOutcome::Paused => {
-                    if let Err(why) = self.chunk_upload.check_pause() {
-                        self.note(&why);
+                    if let Err(reason) = self.chunk_upload.check_pause() {
+                        self.record_stall(&reason);
                     }
-                    self.wait_for_change(UNSAVED_EVERY);
+                    self.wait_for_change(UNSAVED_RETRY_INTERVAL);
                 }
                 StepOutcome::Deferred(wait) => {
-                    if let Some(why) = uploader.schedule.why_deferred() {
-                        self.note(why);
+                    if let Some(reason) = uploader.schedule.deferral_reason() {
+                        self.record_stall(reason);
                     }
                     self.wait_for_change(wait);
                 }
                 StepOutcome::Failed(error, wait) => {
-                    self.note(&error);
-                    // From now on, however long the attempt took. New entries do not shorten it.
+                    self.record_stall(&error);
+                    // The delay starts now, however long the attempt took. New entries do not shorten it.
                     let mut state = self.state.lock();
-                    self.wakeup.wait_while_for(&mut state, |state| !state.ended && !state.hurries, wait);
+                    self.wakeup.wait_while_for(
+                        &mut state,
+                        |state| !state.stopped && !state.retry_requested,
+                        wait,
+                    );
                 }
             }
         }
     }
 
-    /// Notes up to which number entries have arrived. Returns the length of the outbox.
-    fn number_arrivals(&self) -> Result<(u64, MutexGuard<'_, PushState>)> {
-        // Locked before the outbox is read: an entry that is added afterwards reports its arrival later.
+    /// Records how far entry numbers have advanced, and returns the length of the outbox.
+    fn update_queue_times(&self) -> Result<(u64, MutexGuard<'_, PushState>)> {
+        // Lock before reading the outbox, so that an entry added afterward reports its arrival later.
         let mut state = self.state.lock();
-        let QueueState { len, next, .. } = self.mirror.queue_len()?;
-        state.arrivals.number(next, Instant::now());
+        let QueueState { len, next_number, .. } = self.mirror.queue_state()?;
+        state.queue_times.record_next_number(next_number, Instant::now());
         Ok((len, state))
     }
 
-    /// Passes on to the schedule what other threads have asked for.
-    fn report_requests(&self, uploader: &mut Uploader) {
+    /// Forwards requests from other threads to the schedule.
+    fn forward_requests(&self, uploader: &mut Uploader) {
         let mut state = self.state.lock();
-        if std::mem::take(&mut state.hurries) {
-            uploader.report(PushEvent::Hurried);
+        if std::mem::take(&mut state.retry_requested) {
+            uploader.report(PushEvent::RetryNow);
         }
-        if std::mem::take(&mut state.rushed) || state.waiters > 0 {
-            uploader.report(PushEvent::Rushed);
+        if std::mem::take(&mut state.flush_requested) || state.waiters > 0 {
+            uploader.report(PushEvent::FlushRequested);
         }
     }
 
-    /// Waits for new entries, at most for `pause`, and then a moment for others.
+    /// Waits up to `pause` for new entries, and then briefly for more to accumulate.
     fn wait_for_change(&self, pause: Duration) {
         let mut state = self.state.lock();
-        let is_urgent = |state: &PushState| state.ended || state.hurries || state.rushed;
-        self.wakeup.wait_while_for(&mut state, |state| !state.has_new && !is_urgent(state), pause);
-        if state.has_new && state.waiters == 0 {
-            self.wakeup.wait_while_for(&mut state, |state| !is_urgent(state), GATHER);
+        let is_urgent = |state: &PushState| state.stopped || state.retry_requested || state.flush_requested;
+        self.wakeup.wait_while_for(&mut state, |state| !state.has_new_entries && !is_urgent(state), pause);
+        if state.has_new_entries && state.waiters == 0 {
+            self.wakeup.wait_while_for(&mut state, |state| !is_urgent(state), BATCH_WINDOW);
         }
-        // Last, so that no entry in between wakes this thread.
-        state.has_new = false;
+        // Clear this flag last, so that entries added during the wait above do not wake this thread.
+        state.has_new_entries = false;
     }
 
-    fn note(&self, error: &Error) {
+    fn record_stall(&self, error: &Error) {
         let mut state = self.state.lock();
-        let trouble = error.to_string();
-        if !state.ended && state.trouble.as_ref() != Some(&trouble) {
+        let stall_reason = error.to_string();
+        if !state.stopped && state.stall_reason.as_ref() != Some(&stall_reason) {
             tracing::warn!(%error, "upload stalled");
-            state.trouble = Some(trouble);
+            state.stall_reason = Some(stall_reason);
             self.wakeup.notify_all();
         }
     }

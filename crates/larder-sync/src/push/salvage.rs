@@ -1,65 +1,83 @@
-//! Deferred → rewritten: resolves entries with content that is neither on this device nor at the server.
+//! Handles entries whose content is neither on this device nor on the server. Outbox stage: deferred →
+//! rewritten.
 //!
-//! Another device may have it: the owner of a published file that was changed or copied here, but not read.
-//! The server then accepts the entry without these chunks.
+//! Another device may have the content, for example the host of a published file that was modified or copied
+//! here without being read. The server then accepts the entry without those chunks.
 //!
-//! A damaged disk may lose chunks that exist nowhere else. An entry that needs them can never be sent
-//! unchanged, and all entries that depend on it would wait forever. The rest of the content is uploaded as a
-//! separate file in the recovery folder, with zeros for the lost bytes. It never replaces a complete file:
-//! the file itself gets the server's version.
+//! A damaged disk may also lose chunks that exist nowhere else. An entry that needs them can never be sent as
+//! it is, and every entry that depends on it would wait forever. The surviving content is therefore uploaded
+//! as a separate file in the recovery folder, with zeros in place of the lost bytes. It never replaces an
+//! intact file: the original file reverts to the server's version.
 //!
-//! A chunk counts as lost only if the server says so about this chunk. Any error may pass, so it leaves the
-//! entry as it is.
+//! A chunk counts as lost only if the server explicitly reports it missing. Any error may be transient, so
+//! errors leave the entry unchanged.
 
-use super::chunk_upload::ChunkUpload;
+use super::chunk_upload::ChunkUploader;
 use super::uploader::Uploader;
 use crate::RetryStage;
 use bytes::Bytes;
 use larder_core::{
-    ChunkId, Error, ErrorKind, Head, HeadBuilder, LocatedExtent, ManifestCursor, ManifestEntry, NodeId,
-    QueuedEntry, Result,
+    ChunkId, Error, ErrorKind, LocatedExtent, ManifestBuilder, ManifestCursor, ManifestEntry, ManifestRoot,
+    NodeId, QueuedEntry, Result,
+};
+use larder_device_proto::{
+    Cancel, MAX_FETCH_CHUNKS, MAX_MISSING_QUERY_IDS, MAX_PUSH_ENTRIES, MAX_SOURCES, PushRejection,
 };
 use larder_policy::push::PushEvent;
-use larder_protocol::{ASKED_MAX, Cancel, FETCHED_MAX, PUSHED_MAX, Refused, SOURCES_MAX};
 use larder_store::Lease;
 use larder_store::catalog::{OutboxStep, entries};
 use std::collections::HashSet;
 use std::slice;
 
 impl Uploader {
-    /// Sends an entry without its chunks. With `sources`, the server can do without those that devices hold,
-    /// as parts of the files that the entry changes, or of `sources`. Returns false if the server has not
-    /// applied the entry and requires chunks. Otherwise the entry was sent, or refused for another reason and
-    /// handled accordingly.
-    pub(super) fn offer(&mut self, entry: &QueuedEntry, sources: Option<&[NodeId]>) -> Result<bool> {
+    /// Sends an entry without uploading its chunks. If `sources` is given, the server does not require chunks
+    /// that a device hosts as part of the files being changed, or as part of the files in `sources`.
+    ///
+    /// Returns false if the server did not apply the entry because it needs chunks. Returns true if the entry
+    /// was applied, or was rejected for another reason and handled accordingly.
+    pub(super) fn push_without_chunks(
+        &mut self,
+        entry: &QueuedEntry,
+        sources: Option<&[NodeId]>,
+    ) -> Result<bool> {
         if self.mirror.is_blocked(entry)? {
-            self.report(PushEvent::Deferred(entry, Error::unavailable("an earlier change was not sent yet")));
+            self.report(PushEvent::Deferred(
+                entry,
+                Error::unavailable("an earlier change has not been sent yet"),
+            ));
             return Ok(true);
         }
-        let first = self.mirror.store.queued(0, PUSHED_MAX)?;
-        let passed: Vec<u64> =
-            first.iter().map(|other| other.number).take_while(|other| *other < entry.number).collect();
-        let Some(entry) = self.mirror.claim(slice::from_ref(entry), &passed)?.pop() else { return Ok(true) };
-        let answer = match sources {
-            Some(sources) => self.mirror.push_held(slice::from_ref(&entry), sources)?,
+        let leading_entries = self.mirror.store.queued(0, MAX_PUSH_ENTRIES)?;
+        let skipped: Vec<u64> = leading_entries
+            .iter()
+            .map(|other| other.number)
+            .take_while(|other| *other < entry.number)
+            .collect();
+        let Some(entry) = self.mirror.claim(slice::from_ref(entry), &skipped)?.pop() else { return Ok(true) };
+        let response = match sources {
+            Some(sources) => self.mirror.push_hosted(slice::from_ref(&entry), sources)?,
             None => self.mirror.push(slice::from_ref(&entry))?,
         };
-        match answer.refused {
+        match response.rejected {
             None => {
-                self.acknowledged(slice::from_ref(&entry));
+                self.on_acknowledged(slice::from_ref(&entry));
                 Ok(true)
             }
             // Later writes may still replace the missing chunks.
-            Some((Refused::Lacks(_), _)) => self.mirror.reopen(slice::from_ref(&entry)).map(|()| false),
-            Some((Refused::Failed(error), news)) => self.refused(&entry, error, news).map(|_| true),
+            Some((PushRejection::MissingChunks(_), _)) => {
+                self.mirror.reopen(slice::from_ref(&entry)).map(|()| false)
+            }
+            Some((PushRejection::Failed(error), changes)) => {
+                self.on_rejected(&entry, error, changes).map(|_| true)
+            }
         }
     }
 
-    /// Rewrites an entry so that it uploads the rest of its contents, or defers it if it is not certain what
-    /// is lost. Returns false if no content is lost: the entry can be sent later.
+    /// Rewrites an entry to upload its surviving content, or defers it if it is unclear what has been lost.
+    /// Returns false if nothing is lost, in which case the entry can be sent later.
     pub(super) fn salvage(&mut self, entry: &QueuedEntry) -> Result<bool> {
-        let sources = self.sources_of(entry)?;
-        if !sources.is_empty() && self.offer(entry, Some(&sources))? {
+        let sources = self.source_files(entry)?;
+        if !sources.is_empty() && self.push_without_chunks(entry, Some(&sources))? {
             return Ok(true);
         }
         // Claim it first, so that later writes are not merged into it.
@@ -71,49 +89,53 @@ impl Uploader {
         let lost_bytes = match self.chunk_upload.remove_lost(&mut entry, &sources, &lease) {
             Ok(0) => return Ok(false),
             Ok(lost_bytes) => lost_bytes,
-            // Other entries do not wait until the error has passed.
+            // Defer only this entry, so that others do not have to wait for the error to clear.
             Err(error) => {
                 self.defer(&entry, &error);
                 return Ok(true);
             }
         };
-        let path = self.mirror.about(&entry)?.unwrap_or_default();
+        let path = self.mirror.entry_path(&entry)?.unwrap_or_default();
         tracing::error!(
             path,
             lost_bytes,
             "content lost on this device; the rest is saved as a recovered file"
         );
-        let rewrite = self.with_options(RetryStage::Over, |how| self.mirror.recover_rest(&entry, how))?;
+        let rewrite =
+            self.with_options(RetryStage::Recover, |options| self.mirror.recover_salvaged(&entry, options))?;
         self.mirror.rewrite(rewrite, Vec::new()).map(|()| true)
     }
 
-    /// Returns the files whose contents list chunks of an entry that are not here. A program has copied them
-    /// from there without reading them.
-    fn sources_of(&self, entry: &QueuedEntry) -> Result<Vec<NodeId>> {
+    /// Returns the files that contain an entry's locally missing chunks. An application must have copied the
+    /// chunks from those files without reading them.
+    fn source_files(&self, entry: &QueuedEntry) -> Result<Vec<NodeId>> {
         let drive = self.drive();
         let mut absent = HashSet::new();
-        for head in entry.heads() {
-            drive.contents().each_chunk(head, |ids| {
+        for manifest_root in entry.manifest_roots() {
+            drive.contents().for_each_chunk(manifest_root, |ids| {
                 absent.extend(drive.chunks().missing(ids)?);
                 Ok(())
             })?;
         }
-        let own: Vec<NodeId> = entry.steps.iter().filter_map(OutboxStep::subject).collect();
+        let changed_nodes: Vec<NodeId> = entry.steps.iter().filter_map(OutboxStep::subject).collect();
         let mut sources = Vec::new();
         let mut folders = vec![NodeId::ROOT];
         while let Some(folder) = folders.pop() {
-            self.chunk_upload.check_ended()?;
+            self.chunk_upload.check_stopped()?;
             for entry in entries(self.mirror.local(), folder) {
                 let node = entry?.node;
                 folders.extend(node.is_folder().then_some(node.id));
-                let Some(head) = node.head().filter(|_| !own.contains(&node.id)) else { continue };
+                let Some(manifest_root) = node.manifest_root().filter(|_| !changed_nodes.contains(&node.id))
+                else {
+                    continue;
+                };
                 let before = absent.len();
-                drive.contents().each_chunk(head, |ids| {
+                drive.contents().for_each_chunk(manifest_root, |ids| {
                     ids.iter().for_each(|id| _ = absent.remove(id));
                     Ok(())
                 })?;
                 sources.extend((absent.len() < before).then_some(node.id));
-                if absent.is_empty() || sources.len() == SOURCES_MAX {
+                if absent.is_empty() || sources.len() == MAX_SOURCES {
                     return Ok(sources);
                 }
             }
@@ -122,135 +144,149 @@ impl Uploader {
     }
 }
 
-impl ChunkUpload {
-    /// Replaces the lost chunks in the contents of an entry with holes. Returns the number of their bytes.
+impl ChunkUploader {
+    /// Replaces the lost chunks in an entry's content with holes. Returns the number of bytes lost.
     ///
     /// # Errors
-    /// Errors from the store and the server. The entry must not be used then.
+    /// Any error from the store or the server, after which the entry must not be used.
     fn remove_lost(&self, entry: &mut QueuedEntry, sources: &[NodeId], lease: &Lease) -> Result<u64> {
         let mut lost_bytes = 0;
         for step in &mut entry.steps {
-            // The server does not have a new file yet.
-            let changed = if let OutboxStep::Content { node, .. } = step { Some(*node) } else { None };
-            let Some(head) = step.head_mut() else { continue };
-            let files: Vec<NodeId> = changed.into_iter().chain(sources.iter().copied()).collect();
-            let left = self.without_lost(&files, head, lease)?;
-            lost_bytes += head.allocated_bytes - left.allocated_bytes;
-            *head = left;
+            // Only an existing file can be searched for chunks on the server, which does not have a new file
+            // yet.
+            let existing_file = if let OutboxStep::Content { node, .. } = step { Some(*node) } else { None };
+            let Some(manifest_root) = step.manifest_root_mut() else { continue };
+            let files: Vec<NodeId> = existing_file.into_iter().chain(sources.iter().copied()).collect();
+            let salvaged = self.without_lost(&files, manifest_root, lease)?;
+            lost_bytes += manifest_root.allocated_bytes - salvaged.allocated_bytes;
+            *manifest_root = salvaged;
         }
         Ok(lost_bytes)
     }
 
-    /// Returns `head` with holes in place of the chunks that neither this device nor the server has. `files`
-    /// are those at the server that may have them.
-    fn without_lost(&self, files: &[NodeId], head: &Head, lease: &Lease) -> Result<Head> {
+    /// Returns `manifest_root` with holes in place of the chunks that neither this device nor the server has.
+    /// `files` are the files on the server that may contain them.
+    fn without_lost(
+        &self,
+        files: &[NodeId],
+        manifest_root: &ManifestRoot,
+        lease: &Lease,
+    ) -> Result<ManifestRoot> {
         let store = self.drive.chunks();
         let put = |id, page: &[u8]| store.put(lease, &id, page).map(drop);
-        let mut trail = ManifestCursor::new(head)?;
-        let mut left = HeadBuilder::default();
+        let mut cursor = ManifestCursor::new(manifest_root)?;
+        let mut salvaged = ManifestBuilder::default();
         let mut offset = 0;
-        let mut run: Vec<LocatedExtent> = Vec::new();
+        let mut pending_extents: Vec<LocatedExtent> = Vec::new();
         loop {
-            let next = trail.locate(offset, |id| self.page(files, id))?;
+            let next = cursor.locate(offset, |id| self.load_page(files, id))?;
             let located = next.map(ManifestEntry::located);
             offset = located.map_or(offset, |located| located.start + located.extent.len_bytes);
             let is_lost_page = matches!(next, Some(ManifestEntry::Page(_)));
-            run.extend(located.filter(|_| !is_lost_page));
-            if run.len() == ASKED_MAX || next.is_none() || is_lost_page {
-                let lost = self.lost(files, &run, lease)?;
-                for LocatedExtent { extent, .. } in run.drain(..) {
-                    let id = if lost.contains(&extent.id) { ChunkId::HOLE } else { extent.id };
-                    left.push(id, extent.len_bytes, put)?;
+            pending_extents.extend(located.filter(|_| !is_lost_page));
+            if pending_extents.len() == MAX_MISSING_QUERY_IDS || next.is_none() || is_lost_page {
+                let lost_chunks = self.lost_chunks(files, &pending_extents, lease)?;
+                for LocatedExtent { extent, .. } in pending_extents.drain(..) {
+                    let id = if lost_chunks.contains(&extent.id) { ChunkId::HOLE } else { extent.id };
+                    salvaged.push(id, extent.len_bytes, put)?;
                 }
             }
             match located {
-                Some(page) if is_lost_page => left.push(ChunkId::HOLE, page.extent.len_bytes, put)?,
+                Some(page) if is_lost_page => salvaged.push(ChunkId::HOLE, page.extent.len_bytes, put)?,
                 Some(_) => {}
-                None => return left.finish(put),
+                None => return salvaged.finish(put),
             }
         }
     }
 
-    /// Returns a page of a manifest, from the server's `files` if it is not here; `None` if it is lost.
+    /// Returns a manifest page, fetching it from the server's `files` if it is not stored locally. Returns
+    /// `None` if the page is lost.
     ///
     /// # Errors
-    /// `Unavailable` if the server has the page, but in none of `files`; errors from the store and the
+    /// `Unavailable` if the server has the page but not in any of `files`, or any error from the store or the
     /// server.
-    fn page(&self, files: &[NodeId], id: &ChunkId) -> Result<Option<Bytes>> {
-        let here = self.drive.contents().try_chunk_once(id).map_or_else(|| self.drive.chunks().get(id), Ok);
-        match here {
+    fn load_page(&self, files: &[NodeId], id: &ChunkId) -> Result<Option<Bytes>> {
+        let local =
+            self.drive.contents().try_chunk_uncached(id).map_or_else(|| self.drive.chunks().get(id), Ok);
+        match local {
             Err(error) if is_absent(error.kind()) => self.drive.chunks().check_index()?,
             page => return page.map(Some),
         }
         let mut page = None;
-        let absent = self.absent_from(files, vec![*id], &mut |_, body| {
+        let absent = self.fetch_from_files(files, vec![*id], &mut |_, body| {
             page = Some(body);
             Ok(())
         })?;
         if !absent.is_empty() && self.origin.missing(&absent)?.is_empty() {
-            return Err(Error::unavailable("the list of its chunks is only at the server"));
+            return Err(Error::unavailable("its chunk list is only on the server"));
         }
         Ok(page)
     }
 
-    /// Returns those chunks that cannot be read here and that the server does not have, neither in the
-    /// project nor in one of `files`. Chunks that it has only in a file are stored here, because they have to
-    /// be uploaded for the project.
-    fn lost(&self, files: &[NodeId], run: &[LocatedExtent], lease: &Lease) -> Result<HashSet<ChunkId>> {
+    /// Returns the chunks that are unreadable locally and that the server has neither in the project nor in
+    /// any of `files`. Chunks available only through one of those files are downloaded, because they have to
+    /// be uploaded to the project.
+    fn lost_chunks(
+        &self,
+        files: &[NodeId],
+        pending_extents: &[LocatedExtent],
+        lease: &Lease,
+    ) -> Result<HashSet<ChunkId>> {
         let store = self.drive.chunks();
-        let mut unread = Vec::new();
-        for id in run.iter().map(|located| located.extent.id).filter(|id| !id.is_hole()) {
+        let mut unreadable = Vec::new();
+        for id in pending_extents.iter().map(|located| located.extent.id).filter(|id| !id.is_hole()) {
             match store.get(&id) {
-                Err(error) if is_absent(error.kind()) => unread.push(id),
+                Err(error) if is_absent(error.kind()) => unreadable.push(id),
                 body => drop(body?),
             }
         }
-        unread.sort_unstable();
-        unread.dedup();
-        if unread.is_empty() {
+        unreadable.sort_unstable();
+        unreadable.dedup();
+        if unreadable.is_empty() {
             return Ok(HashSet::new());
         }
         store.check_index()?;
-        let missing = self.origin.missing(&unread)?;
+        let missing = self.origin.missing(&unreadable)?;
         let mut keep = |id: &ChunkId, body: Bytes| store.put(lease, id, &body).map(drop);
-        Ok(self.absent_from(files, missing, &mut keep)?.into_iter().collect())
+        Ok(self.fetch_from_files(files, missing, &mut keep)?.into_iter().collect())
     }
 
-    /// Looks for the chunks `ids` in `files` at the server. Passes each one that it has to `found`, and
-    /// returns the others.
+    /// Looks for the chunks `ids` in `files` on the server. Passes each chunk that it finds to `on_chunk`,
+    /// and returns the ids of the rest.
     ///
     /// # Errors
-    /// Errors from the server and of `found`. One damaged page at the server is enough for `Corrupt`, which
-    /// says nothing about the other chunks of the request.
-    fn absent_from(
+    /// Any error from the server or from `on_chunk`. A single corrupt page on the server causes `Corrupt`,
+    /// which says nothing about the other chunks in the request.
+    fn fetch_from_files(
         &self,
         files: &[NodeId],
         mut ids: Vec<ChunkId>,
-        found: &mut dyn FnMut(&ChunkId, Bytes) -> Result<()>,
+        on_chunk: &mut dyn FnMut(&ChunkId, Bytes) -> Result<()>,
     ) -> Result<Vec<ChunkId>> {
         for file in files {
             let mut absent = Vec::new();
-            for wanted in ids.chunks(FETCHED_MAX) {
+            for wanted in ids.chunks(MAX_FETCH_CHUNKS) {
                 let mut is_found = vec![false; wanted.len()];
-                let mut is_refused = false;
-                let mut take = |at: usize, body: Option<Bytes>| match body {
+                let mut callback_failed = false;
+                let mut take = |index: usize, body: Option<Bytes>| match body {
                     None => Ok(()),
-                    Some(body) if ChunkId::from_body(&body) == wanted[at] => {
-                        is_found[at] = true;
-                        found(&wanted[at], body).inspect_err(|_| is_refused = true)
+                    Some(body) if ChunkId::from_body(&body) == wanted[index] => {
+                        is_found[index] = true;
+                        on_chunk(&wanted[index], body).inspect_err(|_| callback_failed = true)
                     }
-                    Some(_) => Err(Error::unavailable("the server sent wrong content for a chunk")),
+                    Some(_) => Err(Error::unavailable("the server sent a corrupt chunk")),
                 };
-                let answer = self.origin.chunks(*file, wanted, &Cancel::new(), &mut take);
-                match answer {
-                    Err(error) if error.kind() == ErrorKind::NotFound && !is_refused => {
+                let response = self.origin.chunks(*file, wanted, &Cancel::new(), &mut take);
+                match response {
+                    Err(error) if error.kind() == ErrorKind::NotFound && !callback_failed => {
                         // The server does not have the file, though peers may have sent some chunks. A user
-                        // who has lost access to the project gets the same answer, but also for the project.
+                        // who has lost access gets the same error, so check that the project is still
+                        // accessible.
                         self.origin.project()?;
                     }
-                    answer => answer?,
+                    response => response?,
                 }
-                absent.extend((0..wanted.len()).filter(|at| !is_found[*at]).map(|at| wanted[at]));
+                absent.extend((0..wanted.len()).filter(|index| !is_found[*index]).map(|index| wanted[index]));
             }
             ids = absent;
         }
@@ -258,7 +294,7 @@ impl ChunkUpload {
     }
 }
 
-/// Returns true if the error of a read means that the store does not have a chunk.
+/// Returns true if a read error of this kind means that the store has no usable copy of the chunk.
 fn is_absent(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::NotFound | ErrorKind::Corrupt)
 }

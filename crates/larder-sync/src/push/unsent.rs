@@ -1,19 +1,19 @@
-//! Open and claimed entries, for people: sums up what the server does not have when they unmount a project.
+//! Summarizes the unsent changes for the user when a project is unmounted.
 
 use super::Pusher;
-use larder_core::{Head, NodeId, Result};
-use larder_protocol::PUSHED_MAX;
+use larder_core::{ManifestRoot, NodeId, Result};
+use larder_device_proto::MAX_PUSH_ENTRIES;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Maximum number of entries that are read for the sums.
-const READ_MAX: usize = 100_000;
+/// Maximum number of entries read to compute the totals.
+const MAX_ENTRIES_READ: usize = 100_000;
 
 /// Changes that the server does not have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(default)]
 pub struct UnsentFiles {
-    /// Their number.
+    /// The number of unsent changes.
     pub changes: u64,
     /// The number of files with new content among them.
     pub files: u64,
@@ -22,19 +22,21 @@ pub struct UnsentFiles {
 }
 
 impl Pusher {
-    /// Sends what waits, at most for `limit`, and as long as nothing prevents it. Returns what is left.
-    pub fn finish(&self, limit: Duration) -> Result<UnsentFiles> {
-        self.rush(limit)?;
+    /// Flushes the outbox for up to `timeout`, giving up early if uploads stall. Returns what remains unsent.
+    pub fn finish(&self, timeout: Duration) -> Result<UnsentFiles> {
+        self.flush(timeout)?;
         let outbox = &self.shared.mirror.store;
         let mut sizes: BTreeMap<NodeId, u64> = BTreeMap::new();
         let mut number = 0;
-        for _ in 0..READ_MAX / PUSHED_MAX {
-            let page = outbox.queued(number, PUSHED_MAX)?;
+        for _ in 0..MAX_ENTRIES_READ / MAX_PUSH_ENTRIES {
+            let page = outbox.queued(number, MAX_PUSH_ENTRIES)?;
             let Some(last) = page.last() else { break };
             number = last.number + 1;
-            let heads = page.iter().flat_map(|entry| &entry.steps);
-            let sized = |head: &Head| head.size_bytes;
-            sizes.extend(heads.filter_map(|step| step.subject().zip(step.head().map(sized))));
+            let steps = page.iter().flat_map(|entry| &entry.steps);
+            let size_of_content = |manifest_root: &ManifestRoot| manifest_root.size_bytes;
+            sizes.extend(
+                steps.filter_map(|step| step.subject().zip(step.manifest_root().map(size_of_content))),
+            );
         }
         let changes = outbox.queue_state()?.len;
         Ok(UnsentFiles { changes, files: sizes.len() as u64, bytes: sizes.values().sum() })

@@ -1,37 +1,40 @@
-//! Claimed → acknowledged, deferred or rewritten: sends entries, and acts on the answer of the server.
+//! Sends entries and handles the server's response. Outbox stage: claimed → acknowledged, deferred or
+//! rewritten.
 //!
-//! It never decides when: it reports what happens to the [`PushSchedule`], and does what that says.
-//! `conflict` finds the replacement of a refused entry.
+//! This module makes no timing decisions. It reports events to the [`PushSchedule`] and follows its
+//! instructions. Rewrites for rejected entries come from `conflict`.
 
-use super::batch::{Batch, folders_of};
-use super::chunk_upload::ChunkUpload;
-use super::{ConflictSettings, Label};
-use crate::{ConflictPolicy, Mirror, ResolveOptions, RetryStage, SyncParts};
+use super::batch::{Batch, changed_folders};
+use super::chunk_upload::ChunkUploader;
+use super::{ConflictSettings, LabelFn};
+use crate::{ConflictPolicy, Mirror, ResolveOptions, RetryStage, SyncDeps};
 use larder_core::{ChunkId, Error, ErrorKind, QueuedEntry, Result};
+use larder_device_proto::{MAX_PUSH_ENTRIES, PushRejection, RemoteChange};
 use larder_drive::Drive;
 use larder_drive::conflict::Conflict;
 use larder_policy::push::{PushAction, PushEvent};
-use larder_policy::retry::BASE;
+use larder_policy::retry::BASE_DELAY;
 use larder_policy::{PushSchedule, Tick};
-use larder_protocol::{PUSHED_MAX, Refused, RemoteChange};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::slice;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Maximum number of times that an entry is sent again unchanged if the reason for its refusal is unknown.
-const TRIES: u32 = 3;
-/// Maximum number of rewrites of an entry, besides one for each of its steps: recreating a deleted folder
-/// takes one rewrite.
-const REWRITES_MAX: u32 = 64;
-/// The number of retries for unreadable content after which the rest of it is saved. They take about a
-/// minute, in which a disk may come back. If it is not certain then what is lost, as many follow.
-const LOST_TRIES: u32 = 10;
-/// Maximum number of times that the server may report chunks of one entry as missing although they were sent.
-const REFUSALS_MAX: u32 = 4096;
-/// Pages that are requested at a time to reconcile mirror and server.
-const RECONCILED_PAGES: usize = 4;
+/// Maximum number of times that an entry is resent unchanged when the reason for its rejection is unknown.
+const MAX_UNRESOLVED_RETRIES: u32 = 3;
+/// Maximum number of rewrites of an entry. One more is allowed for each step in the entry, because recreating
+/// a deleted folder takes a rewrite.
+const MAX_REWRITES: u32 = 64;
+/// The number of retries for unreadable content before the readable part is salvaged. The retries take about
+/// a minute, which gives a disk time to come back. If it is still unclear what is lost, another round of
+/// retries follows.
+const RETRIES_BEFORE_SALVAGE: u32 = 10;
+/// Maximum number of times that the server may reject one entry for missing chunks that have already been
+/// uploaded.
+const MAX_MISSING_CHUNK_REJECTIONS: u32 = 4096;
+/// The number of pages reconciled per step.
+const RECONCILE_PAGES_PER_STEP: usize = 4;
 
 /// The outcome of a step.
 #[derive(Debug)]
@@ -44,69 +47,71 @@ pub enum StepOutcome {
     Idle,
     /// Pushes are paused.
     Paused,
-    /// All entries wait. The next one is due after this time.
+    /// All entries are waiting. The next one is due after this delay.
     Deferred(Duration),
-    /// The step failed, and is retried after this time.
+    /// The step failed, and will be retried after this delay.
     Failed(Error, Duration),
 }
 
-/// How often an entry was refused, by reason.
+/// How many times an entry was rejected, by reason.
 #[derive(Clone, Copy, Default)]
-struct Refusals {
-    /// Neither a rewrite nor its chunks were a remedy.
+struct Rejections {
+    /// Rejections that neither a rewrite nor uploading chunks could fix.
     unresolved: u32,
     rewrites: u32,
-    /// The server lacked chunks.
-    lacks: u32,
+    /// Rejections because of missing chunks.
+    missing_chunks: u32,
 }
 
-/// How refusals are resolved, and how many were. Other threads see this while a step runs.
+/// The conflict policy and resolution counters, shared with other threads while a step runs.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Resolutions {
     pub(super) policy: ConflictPolicy,
     pub(super) resolved: u64,
-    /// Those that were recorded. Many refusals need no record, such as those of equal files.
+    /// Resolutions that were recorded as conflicts. Many rejections need no record, such as those of
+    /// identical files.
     pub(super) conflicts: u64,
 }
 
-/// Sends the outbox of a mirror, in steps that the caller times. [`crate::Pusher`] calls it from a thread.
+/// Pushes a mirror's outbox one step at a time, with the caller controlling the timing. [`crate::Pusher`]
+/// drives it from a thread.
 pub struct Uploader {
-    pub(super) chunk_upload: Arc<ChunkUpload>,
+    pub(super) chunk_upload: Arc<ChunkUploader>,
     pub(super) mirror: Arc<Mirror>,
     pub(super) resolutions: Arc<Mutex<Resolutions>>,
     pub(super) schedule: PushSchedule,
-    label: Label,
-    recovered: Label,
-    begun: Instant,
+    label: LabelFn,
+    recovery_folder: LabelFn,
+    started_at: Instant,
     /// The start of the last step.
     now: Tick,
-    /// The number of the first entry that the schedule does not know.
-    unreported: u64,
-    /// By the number of the entry.
-    refusals: BTreeMap<u64, Refusals>,
-    /// The most entries of a request: twice as many as were accepted before the last refusal. If another
-    /// device has uploaded the same tree, every entry is refused, and with a fixed size all entries behind it
-    /// would be sent again each time.
-    batch_max: usize,
+    /// The number of the first entry not yet reported to the schedule.
+    first_unreported: u64,
+    /// Rejection counts, keyed by entry number.
+    rejections: BTreeMap<u64, Rejections>,
+    /// Maximum number of entries per request: twice the number accepted before the last rejection. If another
+    /// device has uploaded the same tree, every entry is rejected, and a fixed size would resend all the
+    /// following entries each time.
+    max_batch_len: usize,
 }
 
 impl Uploader {
-    /// Creates an upload that begins at `begun`.
-    pub fn new(parts: SyncParts, settings: ConflictSettings, begun: Instant) -> Self {
-        let SyncParts { drive, mirror, origin, .. } = parts;
-        let ConflictSettings { label, recovered, policy } = settings;
+    /// Creates an uploader whose clock starts at `started_at`.
+    pub fn new(deps: SyncDeps, settings: ConflictSettings, started_at: Instant) -> Self {
+        let SyncDeps { drive, mirror, origin, .. } = deps;
+        let ConflictSettings { label, recovery_folder, policy } = settings;
         Self {
-            chunk_upload: Arc::new(ChunkUpload::new(drive, origin)),
+            chunk_upload: Arc::new(ChunkUploader::new(drive, origin)),
             mirror,
             resolutions: Arc::new(Mutex::new(Resolutions { policy, ..Resolutions::default() })),
             schedule: PushSchedule::default(),
             label,
-            recovered,
-            begun,
+            recovery_folder,
+            started_at,
             now: Tick(0),
-            unreported: 0,
-            refusals: BTreeMap::new(),
-            batch_max: PUSHED_MAX,
+            first_unreported: 0,
+            rejections: BTreeMap::new(),
+            max_batch_len: MAX_PUSH_ENTRIES,
         }
     }
 
@@ -124,12 +129,13 @@ impl Uploader {
         &self.chunk_upload.drive
     }
 
-    /// Sends one request if the schedule allows it, then reconciles a part of the folders in doubt.
+    /// Sends one request if the schedule allows it, then advances any pending reconciliation.
     pub fn step(&mut self, now: Instant) -> StepOutcome {
-        self.now = Tick(0).after(now.saturating_duration_since(self.begun));
+        self.now = Tick(0).after(now.saturating_duration_since(self.started_at));
         let sent_bytes = self.sent_bytes();
         let outcome = self.try_step();
-        // Chunks stay at the server, so the upload of a large file goes on even if it crashes repeatedly.
+        // Uploaded chunks stay on the server, so a large upload makes progress even if it is interrupted
+        // repeatedly.
         if self.sent_bytes() > sent_bytes || matches!(outcome, Ok(StepOutcome::Sent)) {
             self.report(PushEvent::Progressed);
         }
@@ -138,7 +144,7 @@ impl Uploader {
                 self.mirror.check_permission();
             }
             self.report(PushEvent::Failed(self.drive().jitter()));
-            StepOutcome::Failed(error, self.wait())
+            StepOutcome::Failed(error, self.time_until_wake())
         })
     }
 
@@ -146,19 +152,19 @@ impl Uploader {
         self.report_new_entries()?;
         let outcome = match self.schedule.next(self.now) {
             PushAction::Send => self.send_batch()?,
-            PushAction::AwaitRest => StepOutcome::Deferred(self.wait()),
-            PushAction::BackOff => return Ok(StepOutcome::Deferred(self.wait())),
+            PushAction::AwaitQuiet => StepOutcome::Deferred(self.time_until_wake()),
+            PushAction::BackOff => return Ok(StepOutcome::Deferred(self.time_until_wake())),
         };
-        let compare = || self.mirror.compare_some(RECONCILED_PAGES);
+        let reconcile = || self.mirror.reconcile_some(RECONCILE_PAGES_PER_STEP);
         match outcome {
-            StepOutcome::Sent => match compare() {
+            StepOutcome::Sent => match reconcile() {
                 Ok(_) => {}
-                // Changes come first. Once there are none, this is retried, and its error is reported.
+                // Pushing takes priority. Once the outbox is idle, this is retried and its error is reported.
                 Err(error) => tracing::debug!(%error, "reconciling failed; retrying later"),
             },
-            StepOutcome::Idle | StepOutcome::Deferred(_) if !compare()? => return Ok(StepOutcome::Sent),
+            StepOutcome::Idle | StepOutcome::Deferred(_) if !reconcile()? => return Ok(StepOutcome::Sent),
             StepOutcome::Idle => {
-                self.refusals.clear();
+                self.rejections.clear();
                 self.report(PushEvent::Emptied);
             }
             _ => {}
@@ -167,37 +173,41 @@ impl Uploader {
     }
 
     /// Returns the time until the schedule has something to do.
-    fn wait(&self) -> Duration {
-        self.schedule.wake_at().map_or(BASE, |at| at.since(self.now))
+    fn time_until_wake(&self) -> Duration {
+        self.schedule.wake_at().map_or(BASE_DELAY, |at| at.since(self.now))
     }
 
     fn report_new_entries(&mut self) -> Result<()> {
-        let end = self.mirror.store.queue_state()?.next;
-        while self.unreported < end {
-            let page = self.mirror.store.queued(self.unreported, PUSHED_MAX)?;
+        let end = self.mirror.store.queue_state()?.next_number;
+        while self.first_unreported < end {
+            let page = self.mirror.store.queued(self.first_unreported, MAX_PUSH_ENTRIES)?;
             for entry in &page {
-                self.report(PushEvent::Queued(entry, &folders_of(entry, &self.mirror.store)?));
+                self.report(PushEvent::Queued(entry, &changed_folders(entry, &self.mirror.store)?));
             }
-            self.unreported = page.last().map_or(end, |last| last.number + 1);
+            self.first_unreported = page.last().map_or(end, |last| last.number + 1);
         }
         Ok(())
     }
 
     pub(super) fn next_batch(&mut self) -> Result<Batch> {
-        Batch::next(&self.mirror.store, &mut self.schedule, self.now, self.batch_max)
+        Batch::next(&self.mirror.store, &mut self.schedule, self.now, self.max_batch_len)
     }
 
     fn send_batch(&mut self) -> Result<StepOutcome> {
         let mut batch = self.next_batch()?;
         if batch.entries.is_empty() {
-            self.report(PushEvent::CutEnded);
-            let is_idle = batch.passed.is_empty() && self.schedule.wake_at().is_none();
-            return Ok(if is_idle { StepOutcome::Idle } else { StepOutcome::Deferred(self.wait()) });
+            self.report(PushEvent::CutFinished);
+            let is_idle = batch.skipped.is_empty() && self.schedule.wake_at().is_none();
+            return Ok(if is_idle {
+                StepOutcome::Idle
+            } else {
+                StepOutcome::Deferred(self.time_until_wake())
+            });
         }
         if self.chunk_upload.check_pause().is_err() {
             return Ok(StepOutcome::Paused);
         }
-        if self.send_replaced(&batch)? {
+        if self.probe_superseded(&batch)? {
             return Ok(StepOutcome::Skipped);
         }
         let entry = batch.entries[0].number;
@@ -207,119 +217,121 @@ impl Uploader {
             Ok(entries) => entries,
             Err(error) => return self.defer_unsent(&batch.entries, error, attempted_bytes),
         };
-        let answer = self.mirror.push(&entries)?;
-        tracing::debug!(accepted = answer.done, "entries sent");
-        if batch.is_last && answer.done == entries.len() {
-            self.report(PushEvent::CutEnded);
+        let response = self.mirror.push(&entries)?;
+        tracing::debug!(accepted = response.applied, "entries sent");
+        if batch.is_last && response.applied == entries.len() {
+            self.report(PushEvent::CutFinished);
         }
-        let accepted = if answer.refused.is_some() { answer.done } else { self.batch_max };
-        self.batch_max = (2 * accepted).clamp(1, PUSHED_MAX);
-        self.acknowledged(&entries[..answer.done]);
-        let Some((why, news)) = answer.refused else { return Ok(StepOutcome::Sent) };
-        let entry = &entries[answer.done];
-        match why {
+        let accepted = if response.rejected.is_some() { response.applied } else { self.max_batch_len };
+        self.max_batch_len = (2 * accepted).clamp(1, MAX_PUSH_ENTRIES);
+        self.on_acknowledged(&entries[..response.applied]);
+        let Some((rejection, changes)) = response.rejected else { return Ok(StepOutcome::Sent) };
+        let entry = &entries[response.applied];
+        match rejection {
             // The entry may be accepted in a batch of its own.
-            Refused::Failed(error) if is_temporary(error.kind()) && answer.done > 0 => {
+            PushRejection::Failed(error) if is_temporary(error.kind()) && response.applied > 0 => {
                 tracing::debug!(entry = entry.number, %error, "retrying the rest of the batch");
                 Ok(StepOutcome::Sent)
             }
-            Refused::Failed(error) => self.refused(entry, error, news),
-            Refused::Lacks(ids) => self.send_lacked(entry, &ids),
+            PushRejection::Failed(error) => self.on_rejected(entry, error, changes),
+            PushRejection::MissingChunks(ids) => self.upload_missing_chunks(entry, &ids),
         }
     }
 
-    pub(super) fn acknowledged(&mut self, entries: &[QueuedEntry]) {
+    pub(super) fn on_acknowledged(&mut self, entries: &[QueuedEntry]) {
         for entry in entries {
-            self.refusals.remove(&entry.number);
+            self.rejections.remove(&entry.number);
         }
         self.report(PushEvent::Acknowledged(entries));
     }
 
-    fn refusals_of(&mut self, entry: &QueuedEntry) -> &mut Refusals {
-        self.refusals.entry(entry.number).or_default()
+    fn rejections_mut(&mut self, entry: &QueuedEntry) -> &mut Rejections {
+        self.rejections.entry(entry.number).or_default()
     }
 
-    /// Sends the chunks for lack of which the server has refused an entry.
-    fn send_lacked(&mut self, entry: &QueuedEntry, ids: &[ChunkId]) -> Result<StepOutcome> {
-        let refusals = self.refusals_of(entry);
-        refusals.lacks += 1;
-        if refusals.lacks >= REFUSALS_MAX {
+    /// Uploads the missing chunks that caused the server to reject an entry.
+    fn upload_missing_chunks(&mut self, entry: &QueuedEntry, ids: &[ChunkId]) -> Result<StepOutcome> {
+        let rejections = self.rejections_mut(entry);
+        rejections.missing_chunks += 1;
+        if rejections.missing_chunks >= MAX_MISSING_CHUNK_REJECTIONS {
             return Err(Error::unavailable("the server repeatedly lost chunks that it had received"));
         }
         let attempted_bytes = self.chunk_upload.attempted_bytes();
-        match self.chunk_upload.send_refused(entry, ids) {
+        match self.chunk_upload.upload_for_rejected(entry, ids) {
             Ok(()) => Ok(StepOutcome::Sent),
             Err(error) => self.defer_unsent(slice::from_ref(entry), error, attempted_bytes),
         }
     }
 
-    /// Defers or rewrites an entry that the server refused because of `error`.
+    /// Defers or rewrites an entry that the server rejected with `error`.
     ///
     /// # Errors
-    /// `error` itself, if it affects all entries alike.
-    pub(super) fn refused(
+    /// Returns `error` itself if it affects all entries.
+    pub(super) fn on_rejected(
         &mut self,
         entry: &QueuedEntry,
         error: Error,
-        news: Vec<RemoteChange>,
+        changes: Vec<RemoteChange>,
     ) -> Result<StepOutcome> {
         match error.kind() {
-            kind if kind.is_full() && entry.needs_room() => {
+            kind if kind.is_full() && entry.needs_space() => {
                 self.mirror.reopen(slice::from_ref(entry))?;
-                self.report(PushEvent::NoRoom(entry, self.named(entry, &error), 0));
+                self.report(PushEvent::NoSpace(entry, self.with_path(entry, &error), 0));
                 Ok(StepOutcome::Skipped)
             }
             kind if affects_all(kind) => Err(error),
             kind if is_temporary(kind) => Ok(self.defer(entry, &error)),
-            _ => self.resolve(entry, &error, news),
+            _ => self.resolve(entry, &error, changes),
         }
     }
 
-    /// Rewrites a refused entry, or defers it. Each refusal counts, so that this ends: after too many
-    /// rewrites, the content goes into the recovery folder.
+    /// Rewrites or defers a rejected entry. Every rejection is counted to guarantee termination: after too
+    /// many rewrites, the content goes to the recovery folder.
     fn resolve(
         &mut self,
         entry: &QueuedEntry,
         error: &Error,
-        news: Vec<RemoteChange>,
+        changes: Vec<RemoteChange>,
     ) -> Result<StepOutcome> {
-        let rewrites_max = REWRITES_MAX.saturating_add(entry.steps.len() as u32);
-        let Refusals { unresolved, rewrites, .. } = *self.refusals_of(entry);
+        let max_rewrites = MAX_REWRITES.saturating_add(entry.steps.len() as u32);
+        let Rejections { unresolved, rewrites, .. } = *self.rejections_mut(entry);
         let stage = match unresolved {
-            _ if rewrites >= rewrites_max => RetryStage::Over,
-            TRIES.. => RetryStage::None,
-            _ => RetryStage::Some,
+            _ if rewrites >= max_rewrites => RetryStage::Recover,
+            MAX_UNRESOLVED_RETRIES.. => RetryStage::GiveUp,
+            _ => RetryStage::Retry,
         };
-        let mut noted = 0;
-        let rewritten = match self.with_options(stage, |how| self.mirror.resolve(entry, error, &news, how)) {
-            Ok(Some(instead)) => {
-                tracing::info!(entry = entry.number, %error, ?instead, "resolving a conflict");
-                noted = instead.records.iter().filter(|op| Conflict::is_noted_by(op)).count() as u64;
-                self.mirror.rewrite(instead, news)
-            }
-            Ok(None) => Err(Error::new(error.kind(), error.what())),
-            Err(error) => Err(error),
-        };
+        let mut conflict_count = 0;
+        let rewritten =
+            match self.with_options(stage, |options| self.mirror.resolve(entry, error, &changes, options)) {
+                Ok(Some(rewrite)) => {
+                    tracing::info!(entry = entry.number, %error, ?rewrite, "resolving a conflict");
+                    conflict_count =
+                        rewrite.records.iter().filter(|op| Conflict::is_record_op(op)).count() as u64;
+                    self.mirror.rewrite(rewrite, changes)
+                }
+                Ok(None) => Err(Error::new(error.kind(), error.message())),
+                Err(error) => Err(error),
+            };
         match rewritten {
             Ok(()) => {}
             // The entry may be resolved later. Others do not have to wait for it.
             Err(error) if !affects_all(error.kind()) && !is_temporary(error.kind()) => {
-                self.refusals_of(entry).unresolved += 1;
+                self.rejections_mut(entry).unresolved += 1;
                 return Ok(self.defer(entry, &error));
             }
             Err(error) => return Err(error),
         }
-        self.refusals_of(entry).rewrites += 1;
+        self.rejections_mut(entry).rewrites += 1;
         let mut resolutions = self.resolutions.lock();
         resolutions.resolved += 1;
-        resolutions.conflicts += noted;
+        resolutions.conflicts += conflict_count;
         drop(resolutions);
-        // The recovery folder was refused, too: from now on the entry is retried like any other failure.
-        let is_over = rewrites >= rewrites_max.saturating_mul(2);
-        Ok(if is_over { self.defer(entry, error) } else { StepOutcome::Sent })
+        // Even the recovery folder was rejected. From now on, retry the entry like any other failure.
+        let is_exhausted = rewrites >= max_rewrites.saturating_mul(2);
+        Ok(if is_exhausted { self.defer(entry, error) } else { StepOutcome::Sent })
     }
 
-    /// Calls `resolve` with the options for a conflict that is found now.
+    /// Calls `resolve` with the options for a conflict found at the current time.
     pub(super) fn with_options<T>(
         &self,
         stage: RetryStage,
@@ -329,7 +341,7 @@ impl Uploader {
         let policy = self.resolutions.lock().policy;
         resolve(&ResolveOptions {
             label: &(self.label)(at),
-            recovered: &(self.recovered)(at),
+            recovery_folder: &(self.recovery_folder)(at),
             policy,
             stage,
             at,
@@ -337,59 +349,59 @@ impl Uploader {
     }
 
     pub(super) fn defer(&mut self, entry: &QueuedEntry, error: &Error) -> StepOutcome {
-        self.report(PushEvent::Deferred(entry, self.named(entry, error)));
+        self.report(PushEvent::Deferred(entry, self.with_path(entry, error)));
         StepOutcome::Skipped
     }
 
-    /// Defers those of `entries` whose own chunks cannot be sent. `attempted_bytes` is the count from before
-    /// the attempt that failed with `error`.
+    /// Defers the entries whose own chunks cannot be uploaded. `attempted_bytes` is the counter value from
+    /// before the attempt that failed with `error`.
     ///
     /// # Errors
-    /// `error` itself, if it does not concern single entries.
+    /// Returns `error` itself if it is not specific to individual entries.
     fn defer_unsent(
         &mut self,
         entries: &[QueuedEntry],
         error: Error,
         attempted_bytes: u64,
     ) -> Result<StepOutcome> {
-        if !affects_chunks(error.kind()) {
+        if !is_specific_to_entry(error.kind()) {
             return Err(error);
         }
         let with_content: Vec<&QueuedEntry> = entries.iter().filter(|entry| entry.has_content()).collect();
-        if let [only] = with_content[..] {
-            self.defer_content(only, &error, attempted_bytes)?;
+        if let [only_entry] = with_content[..] {
+            self.defer_content(only_entry, &error, attempted_bytes)?;
             return Ok(StepOutcome::Skipped);
         }
-        let mut is_found = false;
+        let mut found_culprit = false;
         for entry in with_content {
-            if is_found && self.schedule.lacks_room_for(entry) {
+            if found_culprit && self.schedule.lacks_space_for(entry) {
                 continue;
             }
             let attempted_bytes = self.chunk_upload.attempted_bytes();
-            match self.chunk_upload.send_lacking(slice::from_ref(entry)) {
-                Err(error) if affects_chunks(error.kind()) => {
+            match self.chunk_upload.upload_missing(slice::from_ref(entry)) {
+                Err(error) if is_specific_to_entry(error.kind()) => {
                     self.defer_content(entry, &error, attempted_bytes)?;
-                    is_found = true;
+                    found_culprit = true;
                 }
                 outcome => outcome?,
             }
         }
-        if is_found { Ok(StepOutcome::Skipped) } else { Err(error) }
+        if found_culprit { Ok(StepOutcome::Skipped) } else { Err(error) }
     }
 
-    /// Defers an entry whose chunks cannot be sent. If the server has no room for them, the entry is
-    /// reopened: later writes are merged into it, and a deletion cancels it.
+    /// Defers an entry whose chunks cannot be uploaded. If the server has no space for them, the entry is
+    /// reopened, so that later writes are merged into it and a deletion cancels it.
     fn defer_content(&mut self, entry: &QueuedEntry, error: &Error, attempted_bytes: u64) -> Result<()> {
         if !error.kind().is_full() {
-            if error.kind() == ErrorKind::Corrupt && self.offer(entry, Some(&[]))? {
+            if error.kind() == ErrorKind::Corrupt && self.push_without_chunks(entry, Some(&[]))? {
                 return Ok(());
             }
-            if let Some(instead) = self.mirror.without_server_content(entry) {
-                return self.mirror.rewrite(instead, Vec::new());
+            if let Some(rewrite) = self.mirror.without_server_content(entry) {
+                return self.mirror.rewrite(rewrite, Vec::new());
             }
-            self.refusals_of(entry).unresolved += 1;
-            let is_tried = self.refusals_of(entry).unresolved.is_multiple_of(LOST_TRIES);
-            if error.kind() == ErrorKind::Corrupt && is_tried && self.salvage(entry)? {
+            self.rejections_mut(entry).unresolved += 1;
+            let should_salvage = self.rejections_mut(entry).unresolved.is_multiple_of(RETRIES_BEFORE_SALVAGE);
+            if error.kind() == ErrorKind::Corrupt && should_salvage && self.salvage(entry)? {
                 return Ok(());
             }
             self.defer(entry, error);
@@ -399,39 +411,39 @@ impl Uploader {
         if let Some(claimed) = self.mirror.claimed(entry.number)?
             && !self.mirror.is_blocked(&claimed)?
         {
-            // The server may have applied it although the answer was lost. Sending it again is idempotent,
-            // and shows that.
+            // The server may have applied the entry even though the response was lost. Resending is
+            // idempotent and reveals whether it did.
             let pushed = self.mirror.push(slice::from_ref(&claimed))?;
-            if pushed.done > 0 {
-                self.acknowledged(&[claimed]);
+            if pushed.applied > 0 {
+                self.on_acknowledged(&[claimed]);
                 return Ok(());
             }
             self.mirror.reopen(slice::from_ref(&claimed))?;
         }
-        self.report(PushEvent::NoRoom(entry, self.named(entry, error), wasted_bytes));
+        self.report(PushEvent::NoSpace(entry, self.with_path(entry, error), wasted_bytes));
         Ok(())
     }
 
-    /// Adds the path that an entry concerns to an error. Users do not know node ids.
-    fn named(&self, entry: &QueuedEntry, error: &Error) -> Error {
-        let why = match error.kind() {
-            ErrorKind::NotFound => "it no longer exists on the server, or its folder does not".to_owned(),
+    /// Prefixes an error with the entry's path, since node ids mean nothing to users.
+    fn with_path(&self, entry: &QueuedEntry, error: &Error) -> Error {
+        let reason = match error.kind() {
+            ErrorKind::NotFound => "it or its folder no longer exists on the server".to_owned(),
             ErrorKind::Conflict | ErrorKind::Exists => {
                 "it conflicts with a newer change on the server".to_owned()
             }
-            kind if kind.is_full() => format!("the server has no room for it: {}", error.what()),
+            kind if kind.is_full() => format!("the server has no space for it: {}", error.message()),
             _ => error.to_string(),
         };
-        let what = match self.mirror.about(entry) {
-            Ok(Some(path)) => format!("{path}: {why}"),
-            Ok(None) | Err(_) => why,
+        let description = match self.mirror.entry_path(entry) {
+            Ok(Some(path)) => format!("{path}: {reason}"),
+            Ok(None) | Err(_) => reason,
         };
-        Error::new(error.kind(), what)
+        Error::new(error.kind(), description)
     }
 }
 
-/// Returns true for errors that concern only the entry whose chunks are sent.
-fn affects_chunks(kind: ErrorKind) -> bool {
+/// Returns true for upload errors that concern only the entry whose chunks were being sent.
+fn is_specific_to_entry(kind: ErrorKind) -> bool {
     kind.is_full() || matches!(kind, ErrorKind::Corrupt | ErrorKind::Internal)
 }
 
@@ -440,9 +452,9 @@ fn affects_all(kind: ErrorKind) -> bool {
     kind.is_full() || matches!(kind, ErrorKind::Denied | ErrorKind::ReadOnly)
 }
 
-/// Returns true for errors that pass, or that a user has to correct.
+/// Returns true for errors that are transient, or that a user has to correct.
 fn is_temporary(kind: ErrorKind) -> bool {
     use ErrorKind::{Corrupt, Internal, Locked, OutOfMemory, RateLimited, Unavailable, Unsupported};
-    let passes = matches!(kind, Unavailable | RateLimited | OutOfMemory | Locked);
-    passes || affects_all(kind) || matches!(kind, Corrupt | Internal | Unsupported)
+    let is_transient = matches!(kind, Unavailable | RateLimited | OutOfMemory | Locked);
+    is_transient || affects_all(kind) || matches!(kind, Corrupt | Internal | Unsupported)
 }

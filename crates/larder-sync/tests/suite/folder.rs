@@ -1,5 +1,6 @@
-//! Ordinary folders of devices that are synchronised with a folder of a server in the test process.
+//! Tests folder sync between regular directories on devices and a folder on an in-process server.
 
+mod applications;
 mod changes;
 mod deletions;
 mod faults;
@@ -7,7 +8,6 @@ mod histories;
 mod interrupted;
 mod merges;
 mod patterns;
-mod programs;
 mod safety;
 mod times;
 mod trash;
@@ -15,7 +15,7 @@ mod watched;
 
 use larder_core::{DrivePath, Name, Node, NodeId, Result};
 use larder_drive::Clock;
-use larder_sync::folder::{FolderParts, FolderSettings, FolderSync, Summary};
+use larder_sync::folder::{FolderDeps, FolderSettings, FolderSync, SyncSummary};
 use larder_sync::{ChangedFolders, SharedIds};
 use larder_testkit::Server;
 use std::collections::BTreeMap;
@@ -25,24 +25,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tempfile::TempDir;
 
-/// The folder at the server.
+/// The name of the synced folder on the server.
 const REMOTE: &str = "docs";
-/// The folder in the trash for what any run removes.
-const TRASHED: &str = ".larder-trash/today";
+/// The trash directory that receives the files removed by any sync run.
+const TRASH_DIR: &str = ".larder-trash/today";
 
-/// A device that synchronises deletions, however many.
+/// A device that syncs deletions, with no limit on their number.
 struct Device {
     server: Arc<Server>,
     local: TempDir,
-    data: TempDir,
+    data_dir: TempDir,
     settings: FolderSettings,
     clock: Clock,
 }
 
 fn server() -> Arc<Server> {
     let server = Server::new();
-    server.is_storing.store(true, Ordering::Relaxed);
-    // Otherwise, the clocks of devices are so far ahead that it ignores their times.
+    server.stores_chunks.store(true, Ordering::Relaxed);
+    // Otherwise, the device clocks would be so far ahead that the server would ignore their timestamps.
     server.set_clock(Clock::system().now());
     server
 }
@@ -51,21 +51,30 @@ fn name(text: &str) -> Name {
     Name::new(text).expect("the name is valid")
 }
 
-/// Returns the synchronised folder at the server.
-fn top(server: &Server) -> NodeId {
-    server.named(NodeId::ROOT, &name(REMOTE)).expect("the catalog answers").expect("the node exists").node.id
+/// Returns the id of the synced folder on the server.
+fn remote_root(server: &Server) -> NodeId {
+    server
+        .lookup(NodeId::ROOT, &name(REMOTE))
+        .expect("the catalog is readable")
+        .expect("the node exists")
+        .node
+        .id
 }
 
-/// Returns what the server has under a name in the synchronised folder.
+/// Returns the server's node with the given name in the synced folder.
 fn node(server: &Server, text: &str) -> Node {
-    server.named(top(server), &name(text)).expect("the catalog answers").expect("the node exists").node
+    server
+        .lookup(remote_root(server), &name(text))
+        .expect("the catalog is readable")
+        .expect("the node exists")
+        .node
 }
 
-/// Fills `bytes` with a number that no other call returns.
-fn number(bytes: &mut [u8]) {
+/// Fills `bytes` with a unique number, as a deterministic stand-in for random bytes.
+fn counter(bytes: &mut [u8]) {
     static LAST: AtomicU64 = AtomicU64::new(1);
-    let number = LAST.fetch_add(1, Ordering::Relaxed).to_le_bytes();
-    bytes.iter_mut().rev().zip(number).for_each(|(byte, part)| *byte = part);
+    let counter = LAST.fetch_add(1, Ordering::Relaxed).to_le_bytes();
+    bytes.iter_mut().rev().zip(counter).for_each(|(byte, part)| *byte = part);
 }
 
 impl Device {
@@ -75,31 +84,31 @@ impl Device {
         settings.options.device = "laptop".to_owned();
         settings.options.sync_deletions = true;
         settings.max_delete.percent = Some(100);
-        Self { server: server.clone(), local: folder(), data: folder(), settings, clock: Clock::system() }
+        Self { server: server.clone(), local: folder(), data_dir: folder(), settings, clock: Clock::system() }
     }
 
     fn open(&self) -> FolderSync {
-        let parts = FolderParts {
+        let deps = FolderDeps {
             origin: self.server.clone(),
             project: "home".to_owned(),
             remote: DrivePath::parse(REMOTE).expect("the path is valid"),
             local: self.local.path().to_owned(),
-            data: self.data.path().to_owned(),
-            ids: SharedIds::new(self.data.path().join("ids")),
+            data_dir: self.data_dir.path().to_owned(),
+            ids: SharedIds::new(self.data_dir.path().join("ids")),
             clock: self.clock.clone(),
-            dated: |_| "today".to_owned(),
-            random: number,
+            trash_folder_name: |_| "today".to_owned(),
+            random: counter,
         };
-        FolderSync::open(parts, self.settings.clone()).expect("the state of the folder opens")
+        FolderSync::open(deps, self.settings.clone()).expect("the state of the folder opens")
     }
 
-    fn try_sync(&self) -> Result<Summary> {
+    fn try_sync(&self) -> Result<SyncSummary> {
         self.open().run(ChangedFolders::All, &|_| {})
     }
 
-    /// Synchronises everything.
-    fn sync(&self) -> Summary {
-        let summary = self.try_sync().expect("the folder is synchronised");
+    /// Runs a full sync and asserts that no item failed or is left waiting.
+    fn sync(&self) -> SyncSummary {
+        let summary = self.try_sync().expect("the folder syncs");
         assert!(summary.failed.is_empty() && summary.waiting.is_empty(), "{summary:?}");
         summary
     }
@@ -108,7 +117,7 @@ impl Device {
         self.local.path().join(path)
     }
 
-    /// Writes a file, and makes the folders that it needs.
+    /// Writes a file, creating its parent directories as needed.
     fn write(&self, path: &str, text: impl AsRef<[u8]>) {
         let path = self.path(path);
         std::fs::create_dir_all(path.parent().expect("there is a parent")).expect("the folders are created");
@@ -127,9 +136,9 @@ impl Device {
         std::fs::rename(self.path(from), self.path(to)).expect("the path is renamed");
     }
 
-    /// Returns all that is synchronised, by path: permissions, time and content.
-    fn shown(&self) -> BTreeMap<PathBuf, String> {
-        let mut shown = BTreeMap::new();
+    /// Returns the permissions, modification time and content of every synced item, by path.
+    fn snapshot(&self) -> BTreeMap<PathBuf, String> {
+        let mut snapshot = BTreeMap::new();
         let mut folders = vec![self.local.path().to_owned()];
         while let Some(folder) = folders.pop() {
             for entry in std::fs::read_dir(folder).expect("the folder is listed") {
@@ -138,33 +147,33 @@ impl Device {
                 if name.starts_with(".larder-sync") || name.starts_with(".larder-trash") {
                     continue;
                 }
-                let found = path.symlink_metadata().expect("the file exists");
-                let time = format!("{}.{}", found.mtime(), found.mtime_nsec());
-                let content = if found.is_dir() {
+                let metadata = path.symlink_metadata().expect("the file exists");
+                let time = format!("{}.{}", metadata.mtime(), metadata.mtime_nsec());
+                let content = if metadata.is_dir() {
                     folders.push(path);
-                    format!("{:o} {time}", found.mode())
-                } else if found.is_symlink() {
+                    format!("{:o} {time}", metadata.mode())
+                } else if metadata.is_symlink() {
                     let target = std::fs::read_link(path).expect("the link is read");
                     format!("{time} {target:?}")
                 } else {
                     let bytes = std::fs::read(path).expect("the file is read");
                     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(100)]).into_owned();
-                    format!("{:o} {time} {} {text}", found.mode(), bytes.len())
+                    format!("{:o} {time} {} {text}", metadata.mode(), bytes.len())
                 };
-                shown.insert(name, content);
+                snapshot.insert(name, content);
             }
         }
-        shown
+        snapshot
     }
 }
 
-/// Returns two devices, on which the files at `paths` contain their own path.
+/// Returns a server and two synced devices. Each file in `paths` contains its own path.
 fn devices<const N: usize>(paths: [&str; N]) -> (Arc<Server>, [Device; 2]) {
     let server = server();
     let [one, other] = [Device::new(&server), Device::new(&server)];
     paths.into_iter().for_each(|path| one.write(path, path));
     one.sync();
     other.sync();
-    assert_eq!(one.shown(), other.shown());
+    assert_eq!(one.snapshot(), other.snapshot());
     (server, [one, other])
 }

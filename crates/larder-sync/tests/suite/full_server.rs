@@ -1,7 +1,8 @@
-//! Tests that a device sends what a full server has room for, and what makes room there.
+//! Tests that a device keeps sending changes to a server that is almost full, if they fit or if they free up
+//! space.
 
 use super::salvage::Device;
-use larder_core::{ChunkId, Error, ErrorKind, Extent, Head, Name, NodeId, NodeKind, Timestamp};
+use larder_core::{ChunkId, Error, ErrorKind, Extent, ManifestRoot, Name, NodeId, NodeKind, Timestamp};
 use larder_store::catalog::{Attrs, OutboxStep, Unlink};
 use larder_store::{Catalog, Op};
 use larder_sync::StepOutcome;
@@ -11,97 +12,98 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 const ROOT: NodeId = NodeId::ROOT;
-/// More files than a device offers before it notices that none of them fits.
-const FILMS: usize = 40;
-/// All films together do not fit into one request.
-const FILM_BYTES: u64 = 4 << 20;
-/// What the quota leaves.
-const ROOM_BYTES: u64 = 1000;
-/// More steps than an upload takes.
-const STEPS_MAX: usize = 1000;
+/// More files than a device tries to upload before it concludes that none of them fits.
+const VIDEO_COUNT: usize = 40;
+/// The size of each video. Together, the videos do not fit into one request.
+const VIDEO_BYTES: u64 = 4 << 20;
+/// The remaining quota.
+const FREE_BYTES: u64 = 1000;
+/// An upper bound on the number of steps in an upload.
+const MAX_STEPS: usize = 1000;
 
 fn name(text: &str) -> Name {
     Name::new(text).expect("the name is valid")
 }
 
-/// Returns a content with one chunk, which the server has.
-fn head(bytes: u64) -> Head {
+/// Returns the manifest root of a single-chunk file whose chunk the server already has.
+fn manifest_root(bytes: u64) -> ManifestRoot {
     let extents = vec![Extent { id: ChunkId([1; 32]), len_bytes: bytes }];
-    Head { size_bytes: bytes, allocated_bytes: bytes, depth: 0, extents }
+    ManifestRoot { size_bytes: bytes, allocated_bytes: bytes, depth: 0, extents }
 }
 
-/// Returns by how many bytes a file grows.
+/// Returns the number of bytes by which the step grows a file.
 fn growth_bytes(step: &OutboxStep) -> u64 {
-    let new_bytes = step.head().map_or(0, |head| head.size_bytes);
+    let new_bytes = step.manifest_root().map_or(0, |manifest_root| manifest_root.size_bytes);
     let OutboxStep::Content { was: Some(was), .. } = step else { return new_bytes };
     new_bytes.saturating_sub(was.size_bytes)
 }
 
-/// Gives the server a quota that is almost used up. Returns the number of its refusals.
-fn fill(server: &Server) -> Arc<AtomicUsize> {
-    let refusals = Arc::<AtomicUsize>::default();
-    let count = refusals.clone();
+/// Gives the server a quota that is almost used up. Returns a counter of the server's rejections.
+fn exhaust_quota(server: &Server) -> Arc<AtomicUsize> {
+    let rejections = Arc::<AtomicUsize>::default();
+    let count = rejections.clone();
     *server.fault.lock() = Some(Box::new(move |request: Request<'_>| match request {
-        Request::Entry(entry) if entry.steps.iter().map(growth_bytes).sum::<u64>() > ROOM_BYTES => {
+        Request::Entry(entry) if entry.steps.iter().map(growth_bytes).sum::<u64>() > FREE_BYTES => {
             count.fetch_add(1, Ordering::Relaxed);
             Err(Error::new(ErrorKind::QuotaExceeded, "the quota is used up"))
         }
         _ => Ok(()),
     }));
-    refusals
+    rejections
 }
 
-/// Creates files that do not fit.
-fn create_films(device: &Device) {
-    for number in 0..FILMS {
-        device.create(&format!("film{number}"), head(FILM_BYTES));
+/// Creates files that exceed the remaining quota.
+fn create_videos(device: &Device) {
+    for number in 0..VIDEO_COUNT {
+        device.create(&format!("film{number}"), manifest_root(VIDEO_BYTES));
     }
 }
 
 /// Deletes a file on a device.
 fn delete(device: &Device, text: &str) {
-    device.commit(Op::Unlink { parent: ROOT, name: name(text), what: Unlink::File });
+    device.commit(Op::Unlink { parent: ROOT, name: name(text), mode: Unlink::File });
 }
 
-/// Sends what the server accepts at this moment.
+/// Uploads everything that the server currently accepts.
 #[track_caller]
 fn push(device: &Device) {
     let now = Instant::now();
-    let mut steps = device.upload(now);
-    let is_over = (0..STEPS_MAX).any(|_| matches!(steps.step(now), StepOutcome::Deferred(_)));
-    assert!(is_over, "the upload does not end");
+    let mut uploader = device.uploader(now);
+    let is_finished = (0..MAX_STEPS).any(|_| matches!(uploader.step(now), StepOutcome::Deferred(_)));
+    assert!(is_finished, "the upload never finishes");
 }
 
 #[test]
-fn files_that_fit_pass_many_that_do_not() {
+fn small_files_overtake_files_that_exceed_the_quota() {
     let server = Server::new();
-    let shorter = server.make(ROOT, "shorter", NodeKind::File);
-    let head_before = head(2 * FILM_BYTES);
+    let shorter = server.create(ROOT, "shorter", NodeKind::File);
+    let old_root = manifest_root(2 * VIDEO_BYTES);
     let mtime = Timestamp(1);
-    let write = Op::SetContent { node: shorter, head: head_before, mtime, interim: None, base: None };
+    let write = Op::SetContent { node: shorter, root: old_root, mtime, interim: None, base: None };
     server.run(write).expect("the change is committed");
     let device = Device::new(&server, &Arc::default());
-    let refusals = fill(&server);
-    create_films(&device);
-    let letter = device.create("letter", head(ROOM_BYTES));
-    device.write(shorter, &head(FILM_BYTES));
+    let rejections = exhaust_quota(&server);
+    create_videos(&device);
+    let letter = device.create("letter", manifest_root(FREE_BYTES));
+    device.write(shorter, &manifest_root(VIDEO_BYTES));
     push(&device);
-    assert_eq!(server.catalog.node(letter).expect("the file has arrived").size_bytes(), ROOM_BYTES);
-    assert_eq!(server.catalog.node(shorter).expect("the file exists").size_bytes(), FILM_BYTES);
-    let refusals = refusals.load(Ordering::Relaxed);
-    assert!((1..FILMS).contains(&refusals), "{refusals} films were offered");
+    assert_eq!(server.catalog.node(letter).expect("the file has arrived").size_bytes(), FREE_BYTES);
+    assert_eq!(server.catalog.node(shorter).expect("the file exists").size_bytes(), VIDEO_BYTES);
+    let rejections = rejections.load(Ordering::Relaxed);
+    assert!((1..VIDEO_COUNT).contains(&rejections), "{rejections} videos were offered");
 }
 
 #[test]
-fn a_deletion_passes_content_that_does_not_fit() {
+fn deletion_overtakes_content_that_does_not_fit() {
     let server = Server::new();
-    let old = server.make(ROOT, "old", NodeKind::File);
+    let old = server.create(ROOT, "old", NodeKind::File);
     let device = Device::new(&server, &Arc::default());
-    fill(&server);
-    create_films(&device);
-    device.write(old, &head(FILM_BYTES));
-    // As after a restart: the server may have applied all of this, so the deletion does not cancel it.
-    device.parts.mirror.take(0, 2 * FILMS).expect("the outbox is readable");
+    exhaust_quota(&server);
+    create_videos(&device);
+    device.write(old, &manifest_root(VIDEO_BYTES));
+    // Simulates a restart. The server may already have applied these entries, so the deletion cannot cancel
+    // them.
+    device.deps.mirror.claim_from(0, 2 * VIDEO_COUNT).expect("the outbox is readable");
     delete(&device, "old");
     push(&device);
     let listed = server.catalog.list(ROOT, None, 9).expect("the folder is listed");
@@ -109,9 +111,9 @@ fn a_deletion_passes_content_that_does_not_fit() {
 }
 
 #[test]
-fn a_deletion_passes_changes_on_a_full_disk() {
+fn deletion_overtakes_other_changes_on_a_full_disk() {
     let server = Server::new();
-    let [changed, _] = ["changed", "old"].map(|name| server.make(ROOT, name, NodeKind::File));
+    let [changed, _] = ["changed", "old"].map(|name| server.create(ROOT, name, NodeKind::File));
     let device = Device::new(&server, &Arc::default());
     *server.fault.lock() = Some(Box::new(|request: Request<'_>| match request {
         Request::Entry(entry) if !matches!(entry.steps[..], [OutboxStep::Unlink { .. }]) => {

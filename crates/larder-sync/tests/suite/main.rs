@@ -1,7 +1,6 @@
-//! Tests the device side: the mirror of a project, its space on the disk, downloads, ordinary folders that
-//! are synchronised or published, and two devices with their server on a virtual clock.
+//! Tests the device side: a project's mirror and its disk usage, downloads, synced and published folders, and
+//! a simulation of two devices and their server on a virtual clock.
 
-mod adoption;
 mod download;
 mod eviction;
 mod folder;
@@ -11,4 +10,5 @@ mod order;
 mod pinning;
 mod publishing;
 mod salvage;
+mod server_state;
 mod simulation;

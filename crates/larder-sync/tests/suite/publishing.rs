@@ -1,204 +1,208 @@
-//! Tests which files a device withdraws from a project if the disk with the published folder may not be
-//! mounted, which ones it reports to the server, and what it does with a file that the project cannot have.
+//! Tests published folders: which files a device withdraws from a project when the folder's disk may be
+//! unmounted, which files it reports to the server, and how it handles a file that the project rejects.
 
 use super::salvage::Device;
-use larder_core::{ChunkId, DrivePath, ErrorKind, KeepHeld, Manifest, Name, NodeId, NodeKind, Timestamp};
+use larder_core::{ChunkId, DrivePath, ErrorKind, KeepHosted, Manifest, Name, NodeId, NodeKind, Timestamp};
+use larder_device_proto::HostedFile;
 use larder_policy::folder_sync::MaxDelete;
-use larder_protocol::HeldFile;
 use larder_store::Op;
 use larder_store::catalog::Replace;
-use larder_store::faulty::StoreCall;
 use larder_sync::{Publication, PublishSettings, PublishStatus};
 use larder_testkit::Server;
+use larder_testkit::faulty::StoreCall;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// More than the comparison of a few files takes.
-const LONG: Duration = Duration::from_secs(60);
+/// Much longer than scanning a few files should take.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Creates a folder with these files.
-fn make(dir: &Path, files: &[&str]) {
+/// Creates a directory with the given files.
+fn create_dir_with(dir: &Path, files: &[&str]) {
     fs::create_dir(dir).expect("the folder is created");
     files.iter().for_each(|name| fs::write(dir.join(name), name).expect("the file is written"));
 }
 
-/// Publishes a folder until it was compared. Returns the reason if that has failed.
+/// Publishes a folder until its scan finishes. Returns the reason if the scan failed.
 fn publish(device: &Device, dir: &Path, percent: Option<u8>) -> Option<String> {
-    published(device, dir, percent).trouble
+    publish_status(device, dir, percent).last_error
 }
 
-/// Publishes a folder until it was compared, or until that has failed.
-fn published(device: &Device, dir: &Path, percent: Option<u8>) -> PublishStatus {
-    compared(&start(device, dir, percent))
+/// Publishes a folder until its scan finishes or fails, and returns the status.
+fn publish_status(device: &Device, dir: &Path, percent: Option<u8>) -> PublishStatus {
+    wait_for_scan(&start(device, dir, percent))
 }
 
 fn start(device: &Device, dir: &Path, percent: Option<u8>) -> Publication {
     let settings = PublishSettings {
         dir: dir.to_owned(),
-        left_out: Vec::new(),
+        excluded: Vec::new(),
         folder: DrivePath::parse("").expect("the path is valid"),
-        keep: KeepHeld::Never,
-        login: ChunkId([1; 32]),
+        keep: KeepHosted::Never,
+        login_hash: ChunkId([1; 32]),
         max_delete: MaxDelete { percent },
     };
-    Publication::start(device.parts.clone(), settings).expect("threads start")
+    Publication::start(device.deps.clone(), settings).expect("threads start")
 }
 
-/// Waits until a folder was compared, or until that has failed.
-fn compared(publication: &Publication) -> PublishStatus {
-    let began = Instant::now();
+/// Waits until the scan of a folder finishes or fails.
+fn wait_for_scan(publication: &Publication) -> PublishStatus {
+    let started = Instant::now();
     loop {
         let status = publication.status();
-        if status.is_complete || status.trouble.is_some() {
+        if status.is_complete || status.last_error.is_some() {
             return status;
         }
-        assert!(began.elapsed() < LONG, "the folder is not compared");
+        assert!(started.elapsed() < TIMEOUT, "the scan never finishes");
         thread::yield_now();
     }
 }
 
 /// Returns the names in the project.
 fn listed(device: &Device) -> Vec<String> {
-    let listed = device.parts.drive.catalog().list(NodeId::ROOT, None, 9).expect("the folder is listed");
+    let listed = device.deps.drive.catalog().list(NodeId::ROOT, None, 9).expect("the folder is listed");
     listed.into_iter().map(|entry| entry.name.to_string()).collect()
 }
 
 #[test]
-fn a_folder_that_may_not_be_mounted_withdraws_nothing() {
-    let place = tempfile::tempdir().expect("the temporary folder is created");
-    if fs::metadata(place.path()).and_then(|found| found.created()).is_err() {
-        // Then only its disk identifies a folder, and there is no other disk.
+fn possibly_unmounted_folder_withdraws_nothing() {
+    let temp = tempfile::tempdir().expect("the temporary folder is created");
+    if fs::metadata(temp.path()).and_then(|metadata| metadata.created()).is_err() {
+        // Without creation times, a folder is identified only by its disk, and the test has no second disk.
         larder_testkit::skip("the file system does not record creation times");
         return;
     }
-    let [dir, disk] = ["footage", "disk"].map(|name| place.path().join(name));
-    let all = ["a", "b", "c"];
+    let [dir, disk] = ["footage", "disk"].map(|name| temp.path().join(name));
+    let file_names = ["a", "b", "c"];
     let device = Device::new(&Server::new(), &Arc::default());
-    make(&dir, &all);
+    create_dir_with(&dir, &file_names);
     assert_eq!(publish(&device, &dir, None), None);
-    assert_eq!(listed(&device), all);
+    assert_eq!(listed(&device), file_names);
 
-    // Without the disk, there is only its mount point.
+    // When the disk is unmounted, only its mount point remains.
     fs::rename(&dir, &disk).expect("the folder is renamed");
     for files in [&["stray"][..], &[]] {
-        make(&dir, files);
-        let why = publish(&device, &dir, None).expect("all files are missing");
-        assert!(why.starts_with("3 of 3") && why.contains("--max-delete 100"), "{why}");
-        assert_eq!(listed(&device), all);
+        create_dir_with(&dir, files);
+        let error = publish(&device, &dir, None).expect("all files are missing");
+        assert!(error.starts_with("3 of 3") && error.contains("--max-delete 100"), "{error}");
+        assert_eq!(listed(&device), file_names);
         fs::remove_dir_all(&dir).expect("the folder is deleted");
     }
     fs::rename(&disk, &dir).expect("the folder is renamed");
     assert_eq!(publish(&device, &dir, None), None);
-    assert_eq!(listed(&device), all);
+    assert_eq!(listed(&device), file_names);
 
-    // Another folder with most of the files takes its place, and one without them if the user agrees.
+    // A different folder with most of the files is accepted as a replacement. One without them is accepted
+    // only if the user agrees.
     fs::rename(&dir, &disk).expect("the folder is renamed");
-    make(&dir, &all[1..]);
+    create_dir_with(&dir, &file_names[1..]);
     assert_eq!(publish(&device, &dir, None), None);
-    assert_eq!(listed(&device), all[1..]);
+    assert_eq!(listed(&device), file_names[1..]);
     fs::remove_dir_all(&dir).expect("the folder is deleted");
-    make(&dir, &["new"]);
+    create_dir_with(&dir, &["new"]);
     assert!(publish(&device, &dir, None).is_some());
     assert_eq!(publish(&device, &dir, Some(100)), None);
     assert_eq!(listed(&device), ["new"]);
 
-    // An empty folder may be a disk that is not mounted, even if it seems to be the same.
+    // An empty folder may be an unmounted disk, even if it appears to be the same folder.
     fs::remove_file(dir.join("new")).expect("the file is deleted");
     assert!(publish(&device, &dir, None).is_some());
     assert_eq!(listed(&device), ["new"]);
 }
 
 #[test]
-fn a_file_that_was_there_already_is_reported_once() {
+fn file_already_in_the_project_is_reported_once() {
     let server = Server::new();
-    let node = server.make(NodeId::ROOT, "a", NodeKind::File);
+    let node = server.create(NodeId::ROOT, "a", NodeKind::File);
     let mut manifest = Manifest::default();
     manifest.push(ChunkId::from_body(b"a"), 1);
-    let head = manifest.to_head(|_, _| Ok(())).expect("it needs no pages");
+    let manifest_root = manifest.to_root(|_, _| Ok(())).expect("the manifest needs no pages");
     let mtime = Timestamp(1);
-    let write = Op::SetContent { node, head: head.clone(), mtime, interim: None, base: None };
+    let write = Op::SetContent { node, root: manifest_root.clone(), mtime, interim: None, base: None };
     server.run(write).expect("the change is committed");
     let device = Device::new(&server, &Arc::default());
-    let place = tempfile::tempdir().expect("the temporary folder is created");
-    let dir = place.path().join("footage");
-    make(&dir, &["a"]);
+    let temp = tempfile::tempdir().expect("the temporary folder is created");
+    let dir = temp.path().join("footage");
+    create_dir_with(&dir, &["a"]);
     for _ in 0..2 {
         assert_eq!(publish(&device, &dir, None), None);
-        assert_eq!(*server.reported.lock(), [HeldFile { node, head: head.clone(), hash: None }]);
+        assert_eq!(
+            *server.hosted_files.lock(),
+            [HostedFile { node, root: manifest_root.clone(), hash: None }]
+        );
     }
-    assert_eq!(device.parts.mirror.queue_len().expect("the outbox is readable").len, 0, "nothing is sent");
+    assert_eq!(device.deps.mirror.queue_state().expect("the outbox is readable").len, 0, "nothing is sent");
 }
 
 #[test]
-fn a_file_that_the_project_cannot_have_holds_up_no_others() {
-    let place = tempfile::tempdir().expect("the temporary folder is created");
-    let dir = place.path().join("footage");
+fn rejected_file_does_not_block_other_files() {
+    let temp = tempfile::tempdir().expect("the temporary folder is created");
+    let dir = temp.path().join("footage");
     let device = Device::new(&Server::new(), &Arc::default());
-    make(&dir, &["a"]);
+    create_dir_with(&dir, &["a"]);
     assert_eq!(publish(&device, &dir, None), None);
     for (kind, count) in [(ErrorKind::Invalid, 2), (ErrorKind::Denied, 4)] {
         for new in ["b", "c"] {
             fs::write(dir.join(format!("{new}{count}")), new).expect("the file is written");
         }
         device.faults.fail(StoreCall::Commit, 0, 1, kind);
-        let status = published(&device, &dir, None);
-        assert_eq!((status.trouble, status.left_out), (None, 1));
+        let status = publish_status(&device, &dir, None);
+        assert_eq!((status.last_error, status.skipped_count), (None, 1));
         assert_eq!(listed(&device).len(), count);
     }
 }
 
 #[test]
-fn a_folder_of_the_project_belongs_to_one_local_folder() {
-    let place = tempfile::tempdir().expect("the temporary folder is created");
-    let dir = place.path().join("footage");
+fn project_folder_maps_to_only_one_local_folder() {
+    let temp = tempfile::tempdir().expect("the temporary folder is created");
+    let dir = temp.path().join("footage");
     let device = Device::new(&Server::new(), &Arc::default());
-    make(&dir, &[]);
-    make(&dir.join("new"), &[]);
-    make(&dir.join("old"), &["film"]);
+    create_dir_with(&dir, &[]);
+    create_dir_with(&dir.join("new"), &[]);
+    create_dir_with(&dir.join("old"), &["film"]);
     assert_eq!(publish(&device, &dir, None), None);
 
-    // Others move the published folder. The owner creates an empty one in its new place.
+    // Another user moves the published folder, and the host creates an empty local folder at the new path.
     let name = |text: &str| Name::new(text).expect("the name is valid");
-    let find = |folder, text| device.parts.drive.catalog().lookup(folder, &name(text)).map(|node| node.id);
+    let find = |folder, text| device.deps.drive.catalog().lookup(folder, &name(text)).map(|node| node.id);
     let [new, old] = ["new", "old"].map(|text| find(NodeId::ROOT, text).expect("it is published"));
     let [from, to] = [NodeId::ROOT, new].map(|folder| (folder, name("old")));
     device.commit(Op::Rename { from, to, replace: Replace::Nothing });
-    make(&dir.join("new/old"), &[]);
-    let status = published(&device, &dir, None);
-    assert_eq!((status.trouble, status.left_out), (None, 1));
+    create_dir_with(&dir.join("new/old"), &[]);
+    let status = publish_status(&device, &dir, None);
+    assert_eq!((status.last_error, status.skipped_count), (None, 1));
     assert!(find(old, "film").is_ok(), "the other local folder still has it");
 
-    // Without the first one, the second takes its place.
+    // Once the first local folder is gone, the second takes over.
     fs::remove_dir_all(dir.join("old")).expect("the folder is deleted");
-    let status = published(&device, &dir, None);
-    assert_eq!((status.trouble, status.left_out), (None, 0));
+    let status = publish_status(&device, &dir, None);
+    assert_eq!((status.last_error, status.skipped_count), (None, 0));
     assert_eq!(find(new, "old").ok(), Some(old));
     assert!(find(old, "film").is_err());
 }
 
 #[test]
-fn a_folder_that_is_made_again_is_published_once() {
-    let place = tempfile::tempdir().expect("the temporary folder is created");
-    let dir = place.path().join("project");
+fn recreated_folder_is_published_once() {
+    let temp = tempfile::tempdir().expect("the temporary folder is created");
+    let dir = temp.path().join("project");
     let device = Device::new(&Server::new(), &Arc::default());
-    make(&dir, &[]);
-    make(&dir.join("build"), &["old"]);
+    create_dir_with(&dir, &[]);
+    create_dir_with(&dir.join("build"), &["old"]);
     let publication = start(&device, &dir, None);
-    assert_eq!(compared(&publication).trouble, None);
+    assert_eq!(wait_for_scan(&publication).last_error, None);
 
-    // As a build does. Both `build` and the folder above it have changed then.
+    // Delete and recreate a folder, as build tools do. This changes both `build` and its parent folder.
     fs::remove_dir_all(dir.join("build")).expect("the folder is deleted");
-    make(&dir.join("build"), &[]);
-    make(&dir.join("build/new"), &[]);
-    // New files are published after new folders.
+    create_dir_with(&dir.join("build"), &[]);
+    create_dir_with(&dir.join("build/new"), &[]);
+    // New files are published after new folders, so this file signals that the scan has handled the folders.
     fs::write(dir.join("last"), "last").expect("the file is written");
-    let began = Instant::now();
+    let started = Instant::now();
     while !listed(&device).contains(&"last".to_owned()) {
-        assert!(began.elapsed() < LONG, "the changes are not published");
+        assert!(started.elapsed() < TIMEOUT, "the changes are not published");
         thread::yield_now();
     }
-    assert_eq!(publication.status().left_out, 0);
+    assert_eq!(publication.status().skipped_count, 0);
 }

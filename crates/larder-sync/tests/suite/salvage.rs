@@ -1,18 +1,18 @@
-//! Tests what a device does with content that it does not have itself and that its server reports as missing.
-//! Another device may hold it.
+//! Tests how a device handles content that it does not have locally and that its server reports as missing.
+//! Another device may be hosting that content.
 
 use larder_core::{
-    ChunkId, Error, ErrorKind, Head, Manifest, Name, NodeContent, NodeId, NodeKind, Timestamp,
+    ChunkId, Error, ErrorKind, Manifest, ManifestRoot, Name, NodeContent, NodeId, NodeKind, Timestamp,
 };
+use larder_device_proto::{MAX_FETCH_CHUNKS, RulesRecord};
 use larder_drive::{
-    Actor, Clock, Door, Drive, DriveParts, DriveSettings, Fetch, FilteredCatalog, Placements, fetch,
+    Actor, Clock, Drive, DriveDeps, DriveSettings, Fetcher, FilteredCatalog, Frontend, Placements, fetch,
 };
-use larder_protocol::{FETCHED_MAX, RulesRecord};
 use larder_store::catalog::NewNode;
-use larder_store::faulty::{Faults, Faulty};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, ChunkStore, Durability, KvCatalog, Op};
-use larder_sync::{ConflictPolicy, ConflictSettings, Mirror, StepOutcome, SyncParts, Uploader};
+use larder_sync::{ConflictPolicy, ConflictSettings, Mirror, StepOutcome, SyncDeps, Uploader};
+use larder_testkit::faulty::{Faults, Faulty};
 use larder_testkit::{Request, Server};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,88 +21,94 @@ use std::time::{Duration, Instant};
 
 const ROOT: NodeId = NodeId::ROOT;
 /// The size of a chunk.
-const BYTES: usize = 1000;
-/// More than the test takes.
-const LONG: Duration = Duration::from_secs(60);
+const CHUNK_BYTES: usize = 1000;
+/// Much longer than the test should take.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// More chunks than one request returns.
-const CHUNKS: usize = FETCHED_MAX + 1;
+const CHUNK_COUNT: usize = MAX_FETCH_CHUNKS + 1;
 
-/// Puts a file with [`CHUNKS`] chunks at the server. Returns the file, a longer content with the same chunks
-/// in it, and these chunks. `device` gets only the manifest pages, as if it had made the longer content.
-fn file_at(server: &Server, device: &MemoryChunks) -> (NodeId, Head, Vec<ChunkId>) {
-    let file = server.make(ROOT, "file", NodeKind::File);
+/// Creates a file with [`CHUNK_COUNT`] chunks on the server. Returns the file, the manifest root of a longer
+/// version that contains the same chunks, and the ids of those shared chunks. `device` gets only the manifest
+/// pages, as if it had written the longer version.
+fn create_remote_file(server: &Server, device: &MemoryChunks) -> (NodeId, ManifestRoot, Vec<ChunkId>) {
+    let file = server.create(ROOT, "file", NodeKind::File);
     let mut manifest = Manifest::default();
     let add = |manifest: &mut Manifest, number: usize| {
-        let id = server.chunks.add(number.to_be_bytes().repeat(BYTES / 8).into());
-        manifest.push(id, BYTES as u64);
+        let id = server.chunks.add(number.to_be_bytes().repeat(CHUNK_BYTES / 8).into());
+        manifest.push(id, CHUNK_BYTES as u64);
         id
     };
-    let shared = (0..CHUNKS).map(|number| add(&mut manifest, number)).collect();
-    let keep = |id: ChunkId, page: &[u8]| {
+    let shared = (0..CHUNK_COUNT).map(|number| add(&mut manifest, number)).collect();
+    let store_page = |id: ChunkId, page: &[u8]| {
         server.chunks.add(page.to_vec().into());
         device.put(&device.lease(), &id, page).map(drop)
     };
-    let head = |manifest: &Manifest| manifest.to_head(keep).expect("the manifest is valid");
-    let write =
-        Op::SetContent { node: file, head: head(&manifest), mtime: Timestamp(1), interim: None, base: None };
+    let to_root = |manifest: &Manifest| manifest.to_root(store_page).expect("the manifest is valid");
+    let write = Op::SetContent {
+        node: file,
+        root: to_root(&manifest),
+        mtime: Timestamp(1),
+        interim: None,
+        base: None,
+    };
     server.run(write).expect("the change is committed");
-    add(&mut manifest, CHUNKS);
-    (file, head(&manifest), shared)
+    add(&mut manifest, CHUNK_COUNT);
+    (file, to_root(&manifest), shared)
 }
 
-/// A device that knows the names at its server, and has no chunks but those in its store.
+/// A device that knows the names on its server, and has only the chunks in its own store.
 pub struct Device {
     drive: Arc<Drive>,
-    /// Its mirror, and what else takes part in the synchronisation.
-    pub parts: SyncParts,
-    /// The faults of its index.
+    /// The device's mirror and the other dependencies of sync.
+    pub deps: SyncDeps,
+    /// Fault injection for the device's index.
     pub faults: Faults,
 }
 
 impl Device {
-    /// Returns a new device of `server` with the store `chunks`.
+    /// Returns a new device of `server` that uses the store `chunks`.
     pub fn new(server: &Arc<Server>, chunks: &Arc<MemoryChunks>) -> Self {
         let clock = Clock::manual(Timestamp(1));
-        let kept = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
+        let store = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
         let faults = Faults::default();
-        let kept = Arc::new(Faulty::new(kept, faults.clone()));
-        let mirror = Mirror::open(kept, server.clone(), || Timestamp(1), 1).expect("mirror opens");
+        let store = Arc::new(Faulty::new(store, faults.clone()));
+        let mirror = Mirror::open(store, server.clone(), || Timestamp(1), 1).expect("mirror opens");
         let mirror = Arc::new(mirror);
         mirror.list(ROOT, None, 9).expect("the folder is listed");
         let placements = Arc::new(Placements::fixed(RulesRecord::default()));
         let catalog = Arc::new(FilteredCatalog::new(mirror.clone(), placements.clone()));
-        let parts = || DriveParts {
+        let deps = || DriveDeps {
             chunks: chunks.clone(),
             catalog: catalog.clone(),
             clock: clock.clone(),
             random: |bytes| bytes.fill(7),
         };
-        let settings = fetch::FetchSettings { deadline: LONG, pause_holds_readers: false };
-        let fetch = Fetch::start(server.clone(), &parts(), settings).expect("threads start");
+        let settings = fetch::FetchSettings { deadline: TIMEOUT, pause_blocks_readers: false };
+        let fetch = Fetcher::start(server.clone(), &deps(), settings).expect("threads start");
         let drive =
-            Drive::open_remote(parts(), DriveSettings::default(), fetch, placements).expect("drive opens");
-        let actor = Actor::new(Door::Api, 0, 0, "larder");
-        let parts = SyncParts::new(drive.clone(), mirror, server.clone(), actor);
-        Self { drive, parts, faults }
+            Drive::open_remote(deps(), DriveSettings::default(), fetch, placements).expect("drive opens");
+        let actor = Actor::new(Frontend::Api, 0, 0, "larder");
+        let deps = SyncDeps::new(drive.clone(), mirror, server.clone(), actor);
+        Self { drive, deps, faults }
     }
 
-    /// Commits an operation of its user.
+    /// Commits an operation as the device's user.
     pub fn commit(&self, op: Op) {
-        let committed = self.drive.commit(&self.parts.actor, Vec::new(), vec![op], Durability::Process);
+        let committed = self.drive.commit(&self.deps.actor, Vec::new(), vec![op], Durability::Process);
         committed.expect("the change is committed");
     }
 
-    /// Gives a file this content.
-    pub fn write(&self, node: NodeId, head: &Head) {
-        let head = head.clone();
-        self.commit(Op::SetContent { node, head, mtime: Timestamp(2), interim: None, base: None });
+    /// Sets the content of a file.
+    pub fn write(&self, node: NodeId, manifest_root: &ManifestRoot) {
+        let root = manifest_root.clone();
+        self.commit(Op::SetContent { node, root, mtime: Timestamp(2), interim: None, base: None });
     }
 
-    /// Creates a file with this content.
-    pub fn create(&self, name: &str, head: Head) -> NodeId {
+    /// Creates a file with the content `manifest_root`.
+    pub fn create(&self, name: &str, manifest_root: ManifestRoot) -> NodeId {
         let id = self.drive.catalog().new_id().expect("an id is reserved");
-        let content = NodeContent::File(head);
+        let content = NodeContent::File(manifest_root);
         let kind = NodeKind::File;
         let node = NewNode { id, kind, mode: 0o644, uid: 0, gid: 0, content, mtime: None, draft: false };
         let name = Name::new(name).expect("the name is valid");
@@ -110,21 +116,21 @@ impl Device {
         id
     }
 
-    /// Returns an upload of its changes that begins at `now`.
-    pub fn upload(&self, now: Instant) -> Uploader {
+    /// Returns an uploader for the device's changes that starts at `now`.
+    pub fn uploader(&self, now: Instant) -> Uploader {
         let label = Box::new(|_| "conflict".into());
-        let recovered = Box::new(|_| "Recovered".into());
-        let conflicts = ConflictSettings { label, recovered, policy: ConflictPolicy::KeepBoth };
-        Uploader::new(self.parts.clone(), conflicts, now)
+        let recovery_folder = Box::new(|_| "Recovered".into());
+        let conflicts = ConflictSettings { label, recovery_folder, policy: ConflictPolicy::KeepBoth };
+        Uploader::new(self.deps.clone(), conflicts, now)
     }
 
-    /// Sends all changes. Returns how long they have waited.
+    /// Sends all changes. Returns the total simulated time spent waiting for retries.
     pub fn push(self) -> Duration {
-        let begun = Instant::now();
-        let mut steps = self.upload(begun);
+        let started = Instant::now();
+        let mut uploader = self.uploader(started);
         let mut waited = Duration::ZERO;
         loop {
-            match steps.step(begun + waited) {
+            match uploader.step(started + waited) {
                 StepOutcome::Idle => return waited,
                 StepOutcome::Deferred(wait) | StepOutcome::Failed(_, wait) => {
                     waited += wait;
@@ -132,113 +138,115 @@ impl Device {
                 StepOutcome::Sent | StepOutcome::Skipped => {}
                 StepOutcome::Paused => unreachable!("the test never pauses"),
             }
-            assert!(begun.elapsed() < LONG, "the change was not sent");
+            assert!(started.elapsed() < TIMEOUT, "the change was not sent");
             thread::yield_now();
         }
     }
 }
 
-/// Returns the content of a file at the server.
-fn content_at(server: &Server, file: NodeId) -> Option<Head> {
-    server.catalog.node(file).expect("node exists").head().cloned()
+/// Returns the manifest root of a file on the server.
+fn remote_content(server: &Server, file: NodeId) -> Option<ManifestRoot> {
+    server.catalog.node(file).expect("node exists").manifest_root().cloned()
 }
 
-/// Lets the server accept contents that are made from `file` without these chunks, which no device sends now.
-fn hold(server: &Server, file: NodeId, shared: &[ChunkId]) {
+/// Makes `file` device-hosted, so that the server accepts content derived from it without the `shared`
+/// chunks, which no device is currently serving.
+fn make_hosted(server: &Server, file: NodeId, shared: &[ChunkId]) {
     shared.iter().for_each(|id| _ = server.chunks.lose(id));
-    server.disowned.lock().extend(shared);
-    *server.held.lock() = Some(file);
+    server.missing_chunks.lock().extend(shared);
+    *server.hosted_file.lock() = Some(file);
 }
 
 #[test]
-fn chunks_in_a_file_of_the_server_are_not_lost() {
+fn chunks_in_a_remote_file_are_not_treated_as_lost() {
     let server = Server::new();
     let chunks = Arc::<MemoryChunks>::default();
-    let (file, longer, shared) = file_at(&server, &chunks);
-    server.disowned.lock().extend(shared);
+    let (file, longer, shared) = create_remote_file(&server, &chunks);
+    server.missing_chunks.lock().extend(shared);
     let device = Device::new(&server, &chunks);
     device.write(file, &longer);
     device.push();
-    assert_eq!(content_at(&server, file), Some(longer), "no hole took its place");
-    assert_eq!(*server.disowned.lock(), [], "the device has sent the chunks again");
+    assert_eq!(remote_content(&server, file), Some(longer), "no chunk was replaced by a hole");
+    assert_eq!(*server.missing_chunks.lock(), [], "the device has sent the chunks again");
 }
 
 #[test]
-fn an_error_for_many_chunks_proves_no_loss() {
+fn failed_batch_request_does_not_count_as_chunk_loss() {
     for kind in [ErrorKind::Corrupt, ErrorKind::NotFound] {
         let server = Server::new();
         let chunks = Arc::<MemoryChunks>::default();
-        let (file, longer, shared) = file_at(&server, &chunks);
-        server.disowned.lock().extend(shared);
+        let (file, longer, shared) = create_remote_file(&server, &chunks);
+        server.missing_chunks.lock().extend(shared);
         let device = Device::new(&server, &chunks);
         device.write(file, &longer);
         let calls = Arc::<AtomicUsize>::default();
-        let is_refused = |calls: usize| (1..=3).contains(&calls);
-        let counted = calls.clone();
+        let is_rejected = |calls: usize| (1..=3).contains(&calls);
+        let counter = calls.clone();
         *server.chunks.fault.lock() = Some(Box::new(move || {
-            let now = counted.fetch_add(1, Ordering::Relaxed) + 1;
-            if is_refused(now) { Err(Error::new(kind, "a fault that passes")) } else { Ok(()) }
+            let call = counter.fetch_add(1, Ordering::Relaxed) + 1;
+            if is_rejected(call) { Err(Error::new(kind, "a fault that passes")) } else { Ok(()) }
         }));
-        // Meanwhile, the user has no access to the project.
+        // During these calls, the user has no access to the project.
         *server.fault.lock() = Some(Box::new(move |request: Request<'_>| match request {
-            Request::Names if kind == ErrorKind::NotFound && is_refused(calls.load(Ordering::Relaxed)) => {
+            Request::Names if kind == ErrorKind::NotFound && is_rejected(calls.load(Ordering::Relaxed)) => {
                 Err(Error::not_found("there is no such project"))
             }
             _ => Ok(()),
         }));
         device.push();
-        assert_eq!(content_at(&server, file), Some(longer), "{kind:?}: no hole took its place");
+        assert_eq!(remote_content(&server, file), Some(longer), "{kind:?}: no chunk was replaced by a hole");
     }
 }
 
 #[test]
-fn an_edit_does_not_need_what_only_another_device_has() {
+fn editing_a_hosted_file_does_not_need_its_chunks() {
     let server = Server::new();
     let chunks = Arc::<MemoryChunks>::default();
-    let (file, longer, shared) = file_at(&server, &chunks);
-    hold(&server, file, &shared);
+    let (file, longer, shared) = create_remote_file(&server, &chunks);
+    make_hosted(&server, file, &shared);
     let device = Device::new(&server, &chunks);
     device.write(file, &longer);
-    assert_eq!(device.push(), Duration::ZERO, "it waits for no other device");
-    assert_eq!(content_at(&server, file), Some(longer));
+    assert_eq!(device.push(), Duration::ZERO, "the upload does not wait for another device");
+    assert_eq!(remote_content(&server, file), Some(longer));
 }
 
 #[test]
-fn a_changed_copy_gets_no_zeros_for_what_another_device_has() {
+fn edited_copy_of_a_hosted_file_gets_no_holes() {
     let server = Server::new();
     let chunks = Arc::<MemoryChunks>::default();
-    let (file, longer, shared) = file_at(&server, &chunks);
-    hold(&server, file, &shared);
+    let (file, longer, shared) = create_remote_file(&server, &chunks);
+    make_hosted(&server, file, &shared);
     let device = Device::new(&server, &chunks);
     let id = device.create("copy", longer.clone());
     device.push();
-    assert_eq!(content_at(&server, id), Some(longer));
+    assert_eq!(remote_content(&server, id), Some(longer));
 }
 
 #[test]
-fn a_recovered_copy_has_parts_of_several_files() {
+fn recovered_copy_can_combine_chunks_from_several_files() {
     let server = Server::new();
     let ids = ["a", "b"].map(|name| {
-        let file = server.make(ROOT, name, NodeKind::File);
-        let id = server.chunks.add(name.repeat(BYTES).into());
+        let file = server.create(ROOT, name, NodeKind::File);
+        let id = server.chunks.add(name.repeat(CHUNK_BYTES).into());
         let mut manifest = Manifest::default();
-        manifest.push(id, BYTES as u64);
-        let head = manifest.to_head(|_, _| Ok(())).expect("it needs no pages");
-        let write = Op::SetContent { node: file, head, mtime: Timestamp(1), interim: None, base: None };
+        manifest.push(id, CHUNK_BYTES as u64);
+        let root = manifest.to_root(|_, _| Ok(())).expect("the manifest needs no pages");
+        let write = Op::SetContent { node: file, root, mtime: Timestamp(1), interim: None, base: None };
         server.run(write).expect("the change is committed");
-        server.parts.lock().insert(id, file);
+        server.chunk_files.lock().insert(id, file);
         id
     });
     let all = [ids[0], ids[1], ChunkId([7; 32])];
-    server.disowned.lock().extend(all);
+    server.missing_chunks.lock().extend(all);
     let device = Device::new(&server, &Arc::default());
     let mut manifest = Manifest::default();
-    all.into_iter().for_each(|id| manifest.push(id, BYTES as u64));
-    device.create("copy", manifest.to_head(|_, _| Ok(())).expect("it needs no pages"));
+    all.into_iter().for_each(|id| manifest.push(id, CHUNK_BYTES as u64));
+    device.create("copy", manifest.to_root(|_, _| Ok(())).expect("the manifest needs no pages"));
     device.push();
-    let made = server.made.lock().clone();
-    let is_recovered =
-        |head: Head| head.extents.iter().map(|extent| extent.id).eq([ids[0], ids[1], ChunkId::HOLE]);
-    let mut contents = made.into_iter().filter_map(|node| content_at(&server, node));
+    let created = server.created.lock().clone();
+    let is_recovered = |manifest_root: ManifestRoot| {
+        manifest_root.extents.iter().map(|extent| extent.id).eq([ids[0], ids[1], ChunkId::HOLE])
+    };
+    let mut contents = created.into_iter().filter_map(|node| remote_content(&server, node));
     assert!(contents.any(is_recovered), "only the lost chunk is missing");
 }

@@ -1,80 +1,83 @@
-//! Extensions of WebDAV for clients of Nextcloud and ownCloud: properties that only they know, or need in
-//! another form, locks for a user, and the publication of files that have arrived in pieces.
+//! WebDAV extensions for Nextcloud and ownCloud clients: properties that are specific to them or that they
+//! need in a different form, user-owned locks, and publishing files that were uploaded in parts.
 //!
-//! Source: Nextcloud, "Basic APIs", "Trashbin" and "Chunked file upload" of WebDAV.
+//! Source: the "Basic APIs", "Trashbin" and "Chunked file upload" pages of Nextcloud's WebDAV documentation.
 
 pub(crate) mod user_lock;
 
 use crate::body::Body;
 use crate::call::DavCall;
-use crate::dialect::instance_id;
+use crate::dialect::textual_file_id;
 use crate::methods::get::media_type;
 use crate::methods::props::{LiveProp, permissions};
-use crate::methods::put::{self, JoinedContent};
+use crate::methods::put::{self, AssembleUpload};
 use crate::request_line::RequestLine;
 use crate::{DavService, Service, User};
 use http::{Response, request};
-use larder_core::{Name, Node, Result, Timestamp};
-use larder_gate::AccountCheck;
+use larder_core::{AccountCheck, Name, Node, Result, Timestamp};
 use std::pin::Pin;
 use std::sync::Arc;
 
 /// A resource whose properties are listed.
 pub(crate) struct ListedResource<'a> {
     pub node: &'a Node,
-    /// True if the user may change it.
+    /// True if the user may change the resource.
     pub may_write: bool,
-    /// Set for a list, which is not a node.
-    pub list: Option<ListKind>,
-    /// Set if it is deleted.
+    /// Set if the resource is a virtual collection rather than a node.
+    pub list_kind: Option<ListKind>,
+    /// Set if the resource is in the trash.
     pub deletion: Option<&'a Deletion>,
 }
 
-/// What is in a list that is not a folder.
+/// The kind of a virtual collection, which is not backed by a folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ListKind {
     Projects,
-    /// Deleted files, or the versions of one.
+    /// The trash, or the versions of a file.
     History,
 }
 
 /// The properties of a deleted file or folder.
 pub(crate) struct Deletion {
-    /// Its former place: the name of the project and the path in it, without a slash at the beginning.
-    pub place: String,
+    /// The original location: the project name followed by the path, without a leading slash.
+    pub original_path: String,
     pub at: Timestamp,
-    /// True if the user may delete it for good.
+    /// True if the user may delete it permanently.
     pub may_purge: bool,
 }
 
-/// Returns the text of a property that these clients need in a form of their own, or `None` for any other
-/// property. Blocks.
+/// Returns the value of a property that Nextcloud clients need in a special form, or `None` for any other
+/// property. May block.
 pub(crate) fn text(service: &Service, live: LiveProp, listed: &ListedResource<'_>) -> Result<Option<String>> {
-    let ListedResource { node, may_write, list, deletion } = *listed;
+    let ListedResource { node, may_write, list_kind, deletion } = *listed;
     let Some(fingerprint) = service.fingerprint() else { return Ok(None) };
-    let special = deletion.and_then(|deletion| text_of_deleted(service, live, node, deletion));
+    let special = deletion.and_then(|deletion| deleted_property_text(service, live, node, deletion));
     if let Some(text) = special.or_else(|| user_lock::text(service, live, node)) {
         return Ok(Some(text));
     }
-    // No node has the id 0.
-    let file_id = || if list.is_some() { 0 } else { service.file_id(node.id) };
+    // Virtual collections get the ID 0, which no node has.
+    let file_id = || if list_kind.is_some() { 0 } else { service.file_id(node.id) };
     let text = match live {
-        LiveProp::Etag if list.is_some() => service.list_tag()?,
-        // Each project has its own space. Clients take no answer for a full server, and this for no limit.
-        LiveProp::QuotaAvailable if shows_projects(service, list) => "-3".to_owned(),
-        LiveProp::QuotaUsed if shows_projects(service, list) => "0".to_owned(),
+        LiveProp::Etag if list_kind.is_some() => service.project_list_tag()?,
+        // Each project has its own quota, so there is no single value for the project list. Report -3, which
+        // means unlimited, because clients would take a missing value to mean that the server is full.
+        LiveProp::QuotaAvailable if lacks_single_quota(service, list_kind) => "-3".to_owned(),
+        LiveProp::QuotaUsed if lacks_single_quota(service, list_kind) => "0".to_owned(),
         LiveProp::Etag if node.is_folder() => service.folder_tag(node.id, may_write)?,
-        // Clients offer links only with the letter R.
-        LiveProp::Permissions if may_write && list.is_none() => format!("R{}", permissions(node, may_write)),
+        // Clients offer to create share links only if the R permission is present.
+        LiveProp::Permissions if may_write && list_kind.is_none() => {
+            format!("R{}", permissions(node, may_write))
+        }
         LiveProp::FileId => file_id().to_string(),
-        LiveProp::InstanceId => instance_id(file_id()),
-        LiveProp::HasPreview => (node.is_file() && node.name.as_ref().is_some_and(is_picture)).to_string(),
+        LiveProp::InstanceId => textual_file_id(file_id()),
+        LiveProp::HasPreview => (node.is_file() && node.name.as_ref().is_some_and(has_preview)).to_string(),
         LiveProp::Size if node.is_file() => node.size_bytes().to_string(),
-        // Clients for Android read a number here for folders, too.
+        // The Android client expects a number here even for folders.
         LiveProp::ContentLength if node.is_folder() => "0".to_owned(),
-        // Clients ask for it at the folder that they synchronise, which may be any.
+        // Clients request this on the folder that they sync, which can be any folder.
         LiveProp::DataFingerprint if node.is_folder() => fingerprint.to_owned(),
-        // Shares with other users are projects, and versions have no names.
+        // Both are empty, because sharing with other users is done through projects, and versions have no
+        // labels.
         LiveProp::ShareTypes | LiveProp::VersionLabel => String::new(),
         _ => return Ok(None),
     };
@@ -82,25 +85,31 @@ pub(crate) fn text(service: &Service, live: LiveProp, listed: &ListedResource<'_
 }
 
 /// Returns true if a file with this name probably has a preview.
-fn is_picture(name: &Name) -> bool {
+fn has_preview(name: &Name) -> bool {
     let media = media_type(&name.to_string_lossy());
-    let pictures = ["image/jpeg", "image/png", "image/webp", "image/gif", "image/avif", "image/heic"];
-    pictures.contains(&media) || media.starts_with("video/") || media == "application/pdf"
+    let images = ["image/jpeg", "image/png", "image/webp", "image/gif", "image/avif", "image/heic"];
+    images.contains(&media) || media.starts_with("video/") || media == "application/pdf"
 }
 
-/// Returns true for the list of several projects.
-fn shows_projects(service: &Service, list: Option<ListKind>) -> bool {
+/// Returns true if `list` is the project list and does not have exactly one project, so that no single quota
+/// applies to it.
+fn lacks_single_quota(service: &Service, list: Option<ListKind>) -> bool {
     list == Some(ListKind::Projects) && service.settings.projects.len() != 1
 }
 
-/// Returns the text of a property that a deleted file or folder has in a form of its own.
-fn text_of_deleted(service: &Service, live: LiveProp, node: &Node, deletion: &Deletion) -> Option<String> {
-    let Deletion { place, at, may_purge } = deletion;
+/// Returns the value of a property that has a special form for deleted files and folders.
+fn deleted_property_text(
+    service: &Service,
+    live: LiveProp,
+    node: &Node,
+    deletion: &Deletion,
+) -> Option<String> {
+    let Deletion { original_path, at, may_purge } = deletion;
     Some(match live {
-        LiveProp::DeletedName => place.rsplit('/').next().unwrap_or_default().to_owned(),
-        LiveProp::DeletedPlace | LiveProp::DeletedTitle => place.clone(),
+        LiveProp::DeletedName => original_path.rsplit('/').next().unwrap_or_default().to_owned(),
+        LiveProp::DeletedPlace | LiveProp::DeletedTitle => original_path.clone(),
         LiveProp::DeletedAt => at.secs().to_string(),
-        // Clients for Android read a number here.
+        // The Android client expects a number here.
         LiveProp::InstanceId => service.file_id(node.id).to_string(),
         LiveProp::Permissions => if *may_purge { "GD" } else { "G" }.to_owned(),
         _ => return None,
@@ -108,27 +117,27 @@ fn text_of_deleted(service: &Service, live: LiveProp, node: &Node, deletion: &De
 }
 
 impl DavService {
-    /// Publishes a file that has arrived in pieces, as if a PUT with this head contained it. Must run on a
-    /// tokio runtime.
+    /// Publishes a file that was uploaded in parts, as if it were the body of a PUT with the request head
+    /// `head`. Must run on a tokio runtime.
     ///
     /// # Cancel safety
-    /// A publication that has begun may go on after the future was dropped. It then replaces no file that was
-    /// stored since.
+    /// Once started, publishing may continue after the future is dropped. In that case it does not overwrite
+    /// a file that has been stored in the meantime.
     pub fn publish(
         &self,
         head: request::Parts,
         user: User,
         account_check: AccountCheck,
-        content: JoinedContent,
+        content: AssembleUpload,
     ) -> Pin<Box<dyn Future<Output = Response<Body>> + Send + '_>> {
         Box::pin(async move {
-            let line = RequestLine::from_request(&head);
-            let answer = match DavCall::new(self.0.clone(), user, head) {
+            let request_line = RequestLine::from_request(&head);
+            let result = match DavCall::new(self.0.clone(), user, head) {
                 Ok(call) => put::publish(Arc::new(call.with_account_check(account_check)), content).await,
                 Err(failure) => Err(failure),
             };
-            let mut response = answer.unwrap_or_else(|failure| failure.into_response(&line));
-            larder_pages::guard(response.headers_mut());
+            let mut response = result.unwrap_or_else(|failure| failure.into_response(&request_line));
+            larder_http::pages::harden_file(response.headers_mut());
             response
         })
     }

@@ -1,7 +1,8 @@
-//! Locks that clients of Nextcloud take for their user: other users cannot change the file, and no client of
-//! this user needs a token. The answers are properties of the lock, also those of refusals.
+//! User-owned locks, as taken by Nextcloud clients. Other users cannot modify the locked file, while the
+//! owner's clients can do so without a lock token. Responses contain the lock's properties, even when the
+//! request is rejected.
 //!
-//! Source: nextcloud/files_lock, README; nextcloud/desktop, `lockfilejobs.cpp`.
+//! Sources: nextcloud/files_lock, README; nextcloud/desktop, `lockfilejobs.cpp`.
 
 use crate::Service;
 use crate::body::Body;
@@ -15,7 +16,7 @@ use larder_core::{Error, ErrorKind, Node, Stop};
 use larder_drive::{Lock, is_in_tree};
 use std::sync::Arc;
 
-/// The header that asks for such a lock.
+/// The header that requests a user-owned lock.
 const HEADER: &str = "x-user-lock";
 /// The lifetime of a lock, in seconds: a day. Clients do not refresh it, and may forget to unlock the file.
 const LIFETIME_S: u64 = 24 * 3600;
@@ -30,24 +31,24 @@ const PROPERTIES: [LiveProp; 7] = [
     LiveProp::LockToken,
 ];
 
-/// Returns true if a LOCK or UNLOCK is about such a lock.
-pub(crate) fn is_asked(call: &DavCall) -> bool {
+/// Returns true if a LOCK or UNLOCK request is for a user-owned lock.
+pub(crate) fn is_requested(call: &DavCall) -> bool {
     call.service.is_nextcloud() && call.headers().contains_key(HEADER)
 }
 
-/// Answers LOCK and UNLOCK.
-pub(crate) async fn answer(call: Arc<DavCall>) -> Result<Response<Body>, Failure> {
-    call.may_write()?;
-    let lane = call.lane.clone();
-    // A disconnect does not separate the lock from its confirmation.
-    lane.change(move || Stop::new().during(|| change(&call))).await
+/// Handles LOCK and UNLOCK.
+pub(crate) async fn response(call: Arc<DavCall>) -> Result<Response<Body>, Failure> {
+    call.check_writable()?;
+    let queue = call.queue.clone();
+    // Ignore cancellation, so that a disconnect cannot interrupt between taking the lock and confirming it.
+    queue.call_checked(move || Stop::new().scope(|| lock_or_unlock(&call))).await
 }
 
-fn change(call: &DavCall) -> Result<Response<Body>, Failure> {
-    call.steps.begin(false);
+fn lock_or_unlock(call: &DavCall) -> Result<Response<Body>, Failure> {
+    call.lookup_budget.reset(false);
     let resolved = call.resolve(FinalSymlink::Follow)?;
     call.conditions.check(call, &resolved)?;
-    let Resolved::Known(FoundNode { node, .. }) = resolved else {
+    let Resolved::Found(FoundNode { node, .. }) = resolved else {
         return Err(Error::not_found(call.head.uri.path()).into());
     };
     if !node.is_file() {
@@ -60,74 +61,78 @@ fn change(call: &DavCall) -> Result<Response<Body>, Failure> {
 fn lock(call: &DavCall, file: &Node) -> Result<Response<Body>, Failure> {
     let drive = &call.service.drive;
     let actor = call.actor();
-    let taken = match held(&call.service, file) {
-        Some(own) if own.spares_user && own.user == actor.user => {
+    let result = match current_lock(&call.service, file) {
+        Some(own) if own.exempts_holder && own.user == actor.user => {
             drive.locks().refresh(&actor, &own.token, LIFETIME_S)
         }
         _ => drive.locks().acquire_for_user(&actor, file.id, LIFETIME_S),
     };
-    let lock = match taken {
+    let lock = match result {
         Ok(lock) => lock,
         Err(error) => {
-            let other = held(&call.service, file).filter(|_| error.kind() == ErrorKind::Locked);
-            // Without one, a folder above is locked, or a mount has the file in use.
-            return other.map_or(Err(error.into()), |other| Ok(properties(StatusCode::LOCKED, Some(&other))));
+            let other = current_lock(&call.service, file).filter(|_| error.kind() == ErrorKind::Locked);
+            // If the file has no lock of its own, an ancestor folder is locked or a mount is using the file.
+            return other.map_or(Err(error.into()), |other| {
+                Ok(properties_response(StatusCode::LOCKED, Some(&other)))
+            });
         }
     };
     if !is_in_tree(drive.catalog(), file.id)? {
-        // Another client has deleted the file just before the lock was taken.
+        // Another client deleted the file just before the lock was taken.
         drive.locks().release(&actor, &lock.token)?;
         return Err(Error::not_found(call.head.uri.path()).into());
     }
-    Ok(properties(StatusCode::OK, Some(&lock)))
+    Ok(properties_response(StatusCode::OK, Some(&lock)))
 }
 
-/// Ends the lock of the user.
+/// Releases the user's lock.
 fn unlock(call: &DavCall, file: &Node) -> Result<Response<Body>, Failure> {
-    let Some(lock) = held(&call.service, file) else {
-        return Ok(properties(StatusCode::PRECONDITION_FAILED, None));
+    let Some(lock) = current_lock(&call.service, file) else {
+        return Ok(properties_response(StatusCode::PRECONDITION_FAILED, None));
     };
-    // Any other lock ends with its token.
-    if !lock.spares_user {
-        return Ok(properties(StatusCode::LOCKED, Some(&lock)));
+    // Ordinary WebDAV locks can be released only with their token.
+    if !lock.exempts_holder {
+        return Ok(properties_response(StatusCode::LOCKED, Some(&lock)));
     }
     let drive = &call.service.drive;
     match drive.locks().release(&call.actor(), &lock.token) {
-        Ok(()) => Ok(properties(StatusCode::OK, None)),
+        Ok(()) => Ok(properties_response(StatusCode::OK, None)),
         Err(error) => match error.kind() {
-            ErrorKind::Denied => Ok(properties(StatusCode::LOCKED, Some(&lock))),
-            // It expired just now.
-            ErrorKind::NotFound => Ok(properties(StatusCode::PRECONDITION_FAILED, None)),
+            ErrorKind::Denied => Ok(properties_response(StatusCode::LOCKED, Some(&lock))),
+            // The lock has expired since it was looked up above.
+            ErrorKind::NotFound => Ok(properties_response(StatusCode::PRECONDITION_FAILED, None)),
             _ => Err(error.into()),
         },
     }
 }
 
-/// Returns the lock on a file; of several shared ones, the first.
-fn held(service: &Service, file: &Node) -> Option<Lock> {
-    service.drive.locks().on(file.id, "", 1).pop()
+/// Returns the lock on a file. If there are several shared locks, returns the first.
+fn current_lock(service: &Service, file: &Node) -> Option<Lock> {
+    service.drive.locks().on_node(file.id, "", 1).pop()
 }
 
-/// Returns true if another user has locked a file, for clients of Nextcloud. They then get the permissions of
-/// a reader: they look at the lock of a file only if its permissions or its entity tag are new, and would
-/// download the file again for a new tag. Source: nextcloud/desktop, `discovery.cpp`.
-pub(crate) fn binds(service: &Service, file: &Node, user: &str) -> bool {
-    service.is_nextcloud() && file.is_file() && held(service, file).is_some_and(|lock| lock.user != user)
+/// Returns true if the client is a Nextcloud client and another user has locked the file. The client is then
+/// shown read-only permissions, because it looks at a file's lock only when the permissions or the entity tag
+/// change, and a new tag would make it download the file again. Source: nextcloud/desktop, `discovery.cpp`.
+pub(crate) fn is_locked_by_other(service: &Service, file: &Node, user: &str) -> bool {
+    service.is_nextcloud()
+        && file.is_file()
+        && current_lock(service, file).is_some_and(|lock| lock.user != user)
 }
 
-/// Returns the text of a property of the lock on `file`, or `None` if it has no lock, or for any other
-/// property.
+/// Returns the value of a lock property of `file`. Returns `None` for other properties. On an unlocked file,
+/// only `lock` has a value, which is empty.
 pub(super) fn text(service: &Service, live: LiveProp, file: &Node) -> Option<String> {
-    let is_asked = file.is_file() && PROPERTIES.contains(&live);
-    if is_asked { text_of(live, held(service, file).as_ref()) } else { None }
+    let is_lock_property = file.is_file() && PROPERTIES.contains(&live);
+    if is_lock_property { property_text(live, current_lock(service, file).as_ref()) } else { None }
 }
 
-fn text_of(live: LiveProp, lock: Option<&Lock>) -> Option<String> {
+fn property_text(live: LiveProp, lock: Option<&Lock>) -> Option<String> {
     let Some(lock) = lock else { return (live == LiveProp::Lock).then(String::new) };
     Some(match live {
         LiveProp::Lock => "1".to_owned(),
         LiveProp::LockOwner | LiveProp::LockOwnerName => lock.user.clone(),
-        // Clients show other locks, too, as those of users.
+        // Ordinary WebDAV locks are also reported as user-owned.
         LiveProp::LockOwnerType => "0".to_owned(),
         LiveProp::LockTime => (lock.expires.secs() - lock.timeout_s as i64).to_string(),
         LiveProp::LockTimeout => lock.timeout_s.to_string(),
@@ -136,12 +141,12 @@ fn text_of(live: LiveProp, lock: Option<&Lock>) -> Option<String> {
     })
 }
 
-/// Returns an answer with all properties of a lock, which are empty without one.
-fn properties(status: StatusCode, lock: Option<&Lock>) -> Response<Body> {
+/// Returns a response with all the lock properties, which are empty if there is no lock.
+fn properties_response(status: StatusCode, lock: Option<&Lock>) -> Response<Body> {
     let mut out = XmlWriter::document(1024).for_nextcloud(true);
     out.open_with("D:prop", [("D".into(), DAV), ("N".into(), NEXTCLOUD)].into_iter());
     for live in PROPERTIES {
-        out.element(live.tag(), &text_of(live, lock).unwrap_or_default());
+        out.element(live.tag(), &property_text(live, lock).unwrap_or_default());
     }
     Body::whole(out.finish()).xml_response(status)
 }

@@ -1,4 +1,4 @@
-//! The conditions of a SEARCH, as far as clients of Nextcloud send them. Source: RFC 5323 § 5.5 to 5.15.
+//! The subset of SEARCH conditions that Nextcloud clients send. See RFC 5323 § 5.5 to 5.15.
 
 use crate::failure::Failure;
 use crate::methods::get::media_type;
@@ -6,57 +6,58 @@ use crate::xml::Element;
 use larder_core::Node;
 use std::ops::RangeInclusive;
 
-/// The most conditions of a request. Clients send up to eight.
-const CONDITIONS_MAX: usize = 32;
+/// The maximum number of conditions in a request. Clients send up to eight.
+const MAX_CONDITIONS: usize = 32;
 
-/// What a file or folder has to be.
+/// A predicate on a file or folder.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Condition {
     All(Vec<Condition>),
     Any(Vec<Condition>),
     Not(Box<Condition>),
     Folder,
-    Favourite,
-    /// Its name contains this text, which is in lower case.
+    Favorite,
+    /// The name contains this lowercase text.
     Name(String),
-    /// Its media type begins with this text.
-    Media(String),
-    /// Clients know it by this number.
+    /// The media type starts with this text.
+    MediaType(String),
+    /// The node has this Nextcloud file ID.
     Id(u64),
-    /// It changed in one of these seconds, in Unix time.
-    Changed(RangeInclusive<i64>),
+    /// The modification time is in this range, in Unix seconds.
+    Modified(RangeInclusive<i64>),
 }
 
-/// A file or folder that is compared.
+/// A file or folder to test against a condition.
 pub(super) struct Candidate<'a> {
     pub(super) node: &'a Node,
     pub(super) name: &'a str,
     pub(super) id: u64,
-    pub(super) is_favourite: bool,
-    /// The text for which the search by name has found it. That search ignores accents, too.
-    pub(super) found_by: Option<&'a str>,
+    pub(super) is_favorite: bool,
+    /// The search query that returned this candidate, if it came from a name search. Such a candidate matches
+    /// that query even if its name differs in accents, which the search ignores.
+    pub(super) search_query: Option<&'a str>,
 }
 
 impl Condition {
-    /// Parses the element `where`.
+    /// Parses the `where` element.
     ///
     /// # Errors
-    /// 400 for an unknown operator, a wrong value, and too many conditions.
+    /// 400 for an unknown operator, an invalid value or too many conditions.
     pub(super) fn parse(clause: &Element) -> Result<Self, Failure> {
-        Self::inside(clause, &mut 0).map(Self::All)
+        Self::parse_children(clause, &mut 0).map(Self::All)
     }
 
     /// Parses the children of an element. `count` is the number of conditions so far.
-    fn inside(element: &Element, count: &mut usize) -> Result<Vec<Self>, Failure> {
+    fn parse_children(element: &Element, count: &mut usize) -> Result<Vec<Self>, Failure> {
         let parse = |child: &Element| {
             *count += 1;
-            if *count > CONDITIONS_MAX {
-                return Err(Failure::bad_request(format!("expected at most {CONDITIONS_MAX} conditions")));
+            if *count > MAX_CONDITIONS {
+                return Err(Failure::bad_request(format!("expected at most {MAX_CONDITIONS} conditions")));
             }
             Ok(match child.name.local() {
-                "and" => Self::All(Self::inside(child, count)?),
-                "or" => Self::Any(Self::inside(child, count)?),
-                "not" => Self::Not(Box::new(Self::All(Self::inside(child, count)?))),
+                "and" => Self::All(Self::parse_children(child, count)?),
+                "or" => Self::Any(Self::parse_children(child, count)?),
+                "not" => Self::Not(Box::new(Self::All(Self::parse_children(child, count)?))),
                 "is-collection" => Self::Folder,
                 operator => Self::comparison(operator, child)
                     .ok_or_else(|| Failure::bad_request(format!("unsupported condition {operator}")))?,
@@ -66,18 +67,18 @@ impl Condition {
     }
 
     fn comparison(operator: &str, element: &Element) -> Option<Self> {
-        // Clients differ in the namespaces.
+        // Match on the local name only, because clients use different namespaces.
         let property = element.dav_child("prop")?.children().next()?.name.local();
         let literal = element.dav_child("literal")?.text();
         Some(match (property, operator) {
             ("displayname", "like") => Self::Name(literal.trim_matches('%').to_lowercase()),
-            ("getcontenttype", "like" | "eq") => Self::Media(literal.trim_end_matches('%').to_owned()),
-            ("favorite", "eq") if matches!(literal.as_str(), "yes" | "1") => Self::Favourite,
+            ("getcontenttype", "like" | "eq") => Self::MediaType(literal.trim_end_matches('%').to_owned()),
+            ("favorite", "eq") if matches!(literal.as_str(), "yes" | "1") => Self::Favorite,
             ("fileid", "eq") => Self::Id(literal.parse().ok()?),
             ("getlastmodified", _) => {
-                let written = || Some(literal.parse::<jiff::Timestamp>().ok()?.as_second());
-                let second: i64 = literal.parse().ok().or_else(written)?;
-                Self::Changed(match operator {
+                let from_timestamp = || Some(literal.parse::<jiff::Timestamp>().ok()?.as_second());
+                let second: i64 = literal.parse().ok().or_else(from_timestamp)?;
+                Self::Modified(match operator {
                     "gt" => second.checked_add(1)?..=i64::MAX,
                     "gte" => second..=i64::MAX,
                     "lt" => i64::MIN..=second.checked_sub(1)?,
@@ -89,28 +90,28 @@ impl Condition {
         })
     }
 
-    /// Returns true if `candidate` fulfils this.
-    pub(super) fn holds(&self, candidate: &Candidate<'_>) -> bool {
-        let Candidate { node, name, id, is_favourite, found_by } = *candidate;
+    /// Returns true if `candidate` satisfies this condition.
+    pub(super) fn matches(&self, candidate: &Candidate<'_>) -> bool {
+        let Candidate { node, name, id, is_favorite, search_query } = *candidate;
         match self {
-            Self::All(all) => all.iter().all(|one| one.holds(candidate)),
-            Self::Any(all) => all.iter().any(|one| one.holds(candidate)),
-            Self::Not(one) => !one.holds(candidate),
+            Self::All(conditions) => conditions.iter().all(|condition| condition.matches(candidate)),
+            Self::Any(conditions) => conditions.iter().any(|condition| condition.matches(candidate)),
+            Self::Not(condition) => !condition.matches(candidate),
             Self::Folder => node.is_folder(),
-            Self::Favourite => is_favourite,
-            Self::Name(text) => found_by == Some(text.as_str()) || name.to_lowercase().contains(text),
-            Self::Media(start) => node.is_file() && media_type(name).starts_with(start),
+            Self::Favorite => is_favorite,
+            Self::Name(text) => search_query == Some(text.as_str()) || name.to_lowercase().contains(text),
+            Self::MediaType(start) => node.is_file() && media_type(name).starts_with(start),
             Self::Id(wanted) => id == *wanted,
-            Self::Changed(seconds) => seconds.contains(&node.mtime.secs()),
+            Self::Modified(seconds) => seconds.contains(&node.mtime.secs()),
         }
     }
 
-    /// Returns conditions that each match fulfils. They decide where to look.
-    pub(super) fn needed(&self) -> Vec<&Self> {
+    /// Returns conditions that every match must satisfy. They are used to narrow down where to search.
+    pub(super) fn required(&self) -> Vec<&Self> {
         match self {
-            Self::All(all) => all.iter().flat_map(Self::needed).collect(),
-            Self::Any(all) if all.len() == 1 => all[0].needed(),
-            one => vec![one],
+            Self::All(conditions) => conditions.iter().flat_map(Self::required).collect(),
+            Self::Any(conditions) if conditions.len() == 1 => conditions[0].required(),
+            condition => vec![condition],
         }
     }
 }

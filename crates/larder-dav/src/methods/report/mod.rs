@@ -1,8 +1,9 @@
-//! REPORT: lists what the user has marked as a favourite, in all projects or below a folder. Only clients of
-//! Nextcloud send it. They read and set a mark as the property `favorite`. `search` answers their SEARCH,
-//! whose `condition` can ask for more.
+//! REPORT, which lists the user's favorites in all projects or below one folder. Only Nextcloud clients send
+//! it, and they read and set favorites through the `favorite` property. The `search` module handles their
+//! SEARCH requests, which support the richer filters in `condition`.
 //!
-//! Sources: RFC 3253 § 3.6; Nextcloud, "Basic APIs" of WebDAV; nextcloud/NextcloudKit, `NKDataFileXML.swift`.
+//! Sources: RFC 3253 § 3.6; the "Basic APIs" page of Nextcloud's WebDAV documentation;
+//! nextcloud/NextcloudKit, `NKDataFileXML.swift`.
 
 mod condition;
 mod search;
@@ -12,12 +13,12 @@ pub(crate) use search::search;
 use crate::body::Body;
 use crate::call::DavCall;
 use crate::failure::Failure;
-use crate::methods::checksum::OWNCLOUD;
+use crate::methods::checksum::OWNCLOUD_NAMESPACE;
 use crate::methods::propfind::{self, Entries, MultistatusBody};
-use crate::methods::responses::{RequestedProps, Responses};
-use crate::path::{FinalSymlink, FoundNode, ParsedUrl, Resolved, is_shown};
+use crate::methods::responses::{RequestedProps, ResponseWriter};
+use crate::path::{FinalSymlink, FoundNode, ParsedUrl, Resolved, is_visible};
 use crate::xml::{self, Element};
-use crate::{Incoming, Service, User, whole};
+use crate::{Incoming, Service, User, read_xml_body};
 use http::{Response, StatusCode};
 use larder_core::{Error, Node, NodeId, Result, existing, stop};
 use larder_drive::is_within;
@@ -25,32 +26,32 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Answers REPORT.
+/// Handles REPORT.
 pub(crate) async fn report(call: &Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
     let settings = &call.service.settings;
-    let asked = parse(&whole(body).await?)?;
-    let folder = match call.read(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await? {
-        Resolved::Top => NodeId::ROOT,
-        Resolved::Known(FoundNode { node, .. }) => node.id,
-        Resolved::Free { .. } | Resolved::Nowhere => {
+    let requested = parse(&read_xml_body(body).await?)?;
+    let folder = match call.run_lookup(|call| Ok(call.resolve(FinalSymlink::Follow)?)).await? {
+        Resolved::ProjectList => NodeId::ROOT,
+        Resolved::Found(FoundNode { node, .. }) => node.id,
+        Resolved::Vacant { .. } | Resolved::MissingParent => {
             return Err(Error::not_found(call.head.uri.path()).into());
         }
     };
-    let projects = match &call.place {
-        ParsedUrl::In { project, .. } => *project..*project + 1,
-        ParsedUrl::Site | ParsedUrl::Top => 0..settings.projects.len(),
+    let projects = match &call.url {
+        ParsedUrl::InProject { project, .. } => *project..*project + 1,
+        ParsedUrl::ServerRoot | ParsedUrl::ProjectList => 0..settings.projects.len(),
     };
-    let entries = Favourites {
+    let entries = Favorites {
         service: call.service.clone(),
         user: call.user.clone(),
         projects,
         folder,
-        top: Vec::new(),
-        parents: HashMap::new(),
-        marked: Vec::new().into_iter(),
+        folder_href: Vec::new(),
+        is_parent_inside: HashMap::new(),
+        pending: Vec::new().into_iter(),
     };
-    let responses = Responses::new(call, asked, true);
-    propfind::respond(call, MultistatusBody { responses, entries }, false).await
+    let responses = ResponseWriter::new(call, requested, true);
+    propfind::stream_multistatus(call, MultistatusBody { responses, entries }, false).await
 }
 
 /// Returns the properties that the body of a request asks for.
@@ -58,69 +59,71 @@ fn parse(body: &[u8]) -> Result<RequestedProps, Failure> {
     let source =
         std::str::from_utf8(body).map_err(|_| Failure::bad_request("invalid XML: expected UTF-8"))?;
     let root = xml::parse(source)?;
-    let rules = root.children().filter(|child| is_named(child, "filter-rules"));
+    let rules = root.children().filter(|child| is_owncloud_element(child, "filter-rules"));
     let rules: Vec<&Element> = rules.flat_map(Element::children).collect();
-    let is_known = |rule: &&Element| is_named(rule, "favorite") && rule.text().trim() == "1";
-    if !is_named(&root, "filter-files") || rules.is_empty() || !rules.iter().all(is_known) {
-        return Err(Failure::new(StatusCode::FORBIDDEN, "the only supported report is that of favourites"));
+    let is_supported = |rule: &&Element| is_owncloud_element(rule, "favorite") && rule.text().trim() == "1";
+    if !is_owncloud_element(&root, "filter-files") || rules.is_empty() || !rules.iter().all(is_supported) {
+        return Err(Failure::new(StatusCode::FORBIDDEN, "only the favorites report is supported"));
     }
-    let mut asked = RequestedProps { lists_missing: true, ..RequestedProps::default() };
+    let mut requested = RequestedProps { lists_missing: true, ..RequestedProps::default() };
     if let Some(prop) = root.dav_child("prop") {
-        propfind::add(&mut asked, prop)?;
+        propfind::add_requested(&mut requested, prop)?;
     }
-    Ok(asked)
+    Ok(requested)
 }
 
-fn is_named(element: &Element, local: &str) -> bool {
-    element.name.ns() == OWNCLOUD && element.name.local() == local
+fn is_owncloud_element(element: &Element, local: &str) -> bool {
+    element.name.ns() == OWNCLOUD_NAMESPACE && element.name.local() == local
 }
 
-/// Finds the favourites of a user, one project after the other.
-struct Favourites {
+/// Iterates over a user's favorites, one project at a time.
+struct Favorites {
     /// The service for the project that is being read.
     service: Arc<Service>,
     user: User,
-    /// The projects that follow.
+    /// The projects that remain to be read.
     projects: Range<usize>,
-    /// The requested folder. For the list of projects, that is the root of each.
+    /// The requested folder. For the project list, this is the root of each project.
     folder: NodeId,
-    /// Its address in the project that is being read, with a slash at its end. The request may spell it in
-    /// another way.
-    top: Vec<u8>,
-    /// The folders of the marked nodes so far, and whether they are in the requested one.
-    parents: HashMap<NodeId, bool>,
-    /// Marked nodes of the project that were not listed yet.
-    marked: std::vec::IntoIter<NodeId>,
+    /// The requested folder's canonical URL path in the current project, with a trailing slash. The request
+    /// may have spelled it differently.
+    folder_href: Vec<u8>,
+    /// For each parent folder seen so far, whether it is inside the requested folder.
+    is_parent_inside: HashMap<NodeId, bool>,
+    /// The favorites in the current project that have not been listed yet.
+    pending: std::vec::IntoIter<NodeId>,
 }
 
-impl Favourites {
-    /// Returns false for a node outside of the requested folder. This costs much less than its path. A file
-    /// with several names may be inside.
+impl Favorites {
+    /// Returns false if the node is certainly outside the requested folder. This is much cheaper than
+    /// computing its path. It always returns true for a file with several hard links, because any of them may
+    /// be inside.
     fn may_be_inside(&mut self, node: &Node) -> Result<bool> {
         let has_one_name = node.name.is_some() && (node.is_folder() || node.nlink <= 1);
         if self.folder == NodeId::ROOT || self.folder == node.id || !has_one_name {
             return Ok(true);
         }
-        if let Some(is_inside) = self.parents.get(&node.parent) {
+        if let Some(is_inside) = self.is_parent_inside.get(&node.parent) {
             return Ok(*is_inside);
         }
         let is_inside = is_within(self.service.drive.catalog(), node.parent, self.folder)?;
-        self.parents.insert(node.parent, is_inside);
+        self.is_parent_inside.insert(node.parent, is_inside);
         Ok(is_inside)
     }
 }
 
-impl Entries for Favourites {
-    fn begin(&mut self, responses: &mut Responses) -> Result<bool> {
+impl Entries for Favorites {
+    fn begin_next(&mut self, responses: &mut ResponseWriter) -> Result<bool> {
         stop::check()?;
-        let Some(id) = self.marked.next() else {
+        let Some(id) = self.pending.next() else {
             let Some(project) = self.projects.next() else { return Ok(false) };
-            self.service = self.service.clone().about(&ParsedUrl::root(project));
-            responses.turn_to(self.service.clone(), self.service.role(&self.user));
+            self.service = self.service.clone().for_url(&ParsedUrl::root(project));
+            responses.switch_project(self.service.clone(), self.service.role(&self.user));
             let Some(path) = existing(self.service.drive.path_of(self.folder))? else { return Ok(true) };
-            self.top = ParsedUrl::In { project, path, slash: true }.href(&self.service.settings, true);
-            self.parents.clear();
-            self.marked = self.service.drive.favourites().list(&self.user.name)?.into_iter();
+            self.folder_href = ParsedUrl::InProject { project, path, has_trailing_slash: true }
+                .href(&self.service.settings, true);
+            self.is_parent_inside.clear();
+            self.pending = self.service.drive.favorites().list(&self.user.name)?.into_iter();
             return Ok(true);
         };
         let Some(node) = existing(self.service.drive.node(id))? else { return Ok(true) };
@@ -128,12 +131,12 @@ impl Entries for Favourites {
             return Ok(true);
         }
         let Service { drive, project, settings, .. } = &*self.service;
-        // Without a path, it is deleted, or the rules of the device hide it.
+        // A node without a path is deleted, or hidden by the device's rules.
         let Some(path) = existing(drive.path_of(id))? else { return Ok(true) };
-        let place = ParsedUrl::In { project: *project, path, slash: node.is_folder() };
-        let href = place.href(settings, node.is_folder());
-        if is_shown(node.kind) && href.starts_with(&self.top) {
-            responses.begin(&[&href], place.name(&settings.projects), node);
+        let url = ParsedUrl::InProject { project: *project, path, has_trailing_slash: node.is_folder() };
+        let href = url.href(settings, node.is_folder());
+        if is_visible(node.kind) && href.starts_with(&self.folder_href) {
+            responses.begin(&[&href], url.name(&settings.projects), node);
         }
         Ok(true)
     }
@@ -145,7 +148,7 @@ mod tests {
     use larder_testkit::fuzz;
 
     #[test]
-    fn no_report_body_panics() {
+    fn parsing_never_panics() {
         let body = "<o:filter-files xmlns:d='DAV:' xmlns:o='http://owncloud.org/ns'><d:prop><d:getetag/>\
                     <o:favorite/></d:prop><o:filter-rules><o:favorite>1</o:favorite></o:filter-rules>\
                     </o:filter-files>";

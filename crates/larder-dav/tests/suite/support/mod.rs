@@ -1,16 +1,17 @@
-//! A WebDAV server with an in-memory store on a free port, and a client that writes requests byte by byte.
+//! Test support: a WebDAV server with an in-memory store on a free port, and a client that writes raw
+//! requests.
 
-#![allow(dead_code, reason = "each test file uses its own part")]
+#![allow(dead_code, reason = "each test file uses only some of the helpers")]
 
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use larder_core::{DrivePath, Node, Role, Timestamp};
 use larder_dav::{Body, DavService, DavSettings, User};
-use larder_drive::{Actor, Clock, Door, Drive, DriveParts};
+use larder_drive::{Actor, Clock, Drive, DriveDeps, Frontend};
 use larder_store::KvCatalog;
-use larder_store::faulty::{Faults, Faulty};
 use larder_store::memory::{MemoryChunks, MemoryKv};
+use larder_testkit::faulty::{Faults, Faulty};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Command, Stdio};
@@ -20,8 +21,8 @@ use std::time::Duration;
 
 /// 2026-01-01T00:00:00Z.
 pub const START_S: i64 = 1_767_225_600;
-/// The longest wait for an expected response.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Timeout for an expected response.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Fills `bytes` with pseudo-random data, the same in each run.
 pub fn noise(bytes: &mut [u8]) {
@@ -33,22 +34,22 @@ pub fn noise(bytes: &mut [u8]) {
     }
 }
 
-/// Decompresses a gzip stream with the program of that name.
+/// Decompresses a gzip stream using the `gzip` command.
 pub fn gunzip(bytes: Vec<u8>) -> Vec<u8> {
     let mut gzip = Command::new("gzip");
     let mut gzip = gzip.arg("-dc").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("gzip starts");
     let mut input = gzip.stdin.take().expect("the input is piped");
     let sender = std::thread::spawn(move || input.write_all(&bytes));
-    let done = gzip.wait_with_output().expect("gzip ends");
+    let done = gzip.wait_with_output().expect("gzip exits");
     sender.join().expect("no panic").expect("gzip reads everything");
     assert!(done.status.success(), "an invalid gzip stream");
     done.stdout
 }
 
-type MemoryParts = (Arc<MemoryChunks>, Arc<KvCatalog>);
+type MemoryStore = (Arc<MemoryChunks>, Arc<KvCatalog>);
 
 /// Returns an empty catalog.
-fn empty(clock: &Clock) -> KvCatalog {
+fn empty_catalog(clock: &Clock) -> KvCatalog {
     KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("an empty index opens")
 }
 
@@ -57,65 +58,65 @@ pub struct Server {
     pub drive: Arc<Drive>,
     pub clock: Clock,
     /// The store, which survives a restart.
-    parts: Option<MemoryParts>,
+    store: Option<MemoryStore>,
     _runtime: tokio::runtime::Runtime,
 }
 
 impl Server {
     pub fn start() -> Self {
-        Self::with(Role::Owner)
+        Self::with_role(Role::Owner)
     }
 
-    pub fn with(role: Role) -> Self {
+    pub fn with_role(role: Role) -> Self {
         let clock = Clock::manual(Timestamp::new(START_S, 0));
         let settings = DavSettings::home(0, 0, noise);
-        let memory = (Arc::new(MemoryChunks::default()), Arc::new(empty(&clock)));
-        Self::over(memory, clock, settings, role)
+        let memory = (Arc::new(MemoryChunks::default()), Arc::new(empty_catalog(&clock)));
+        Self::with_store(memory, clock, settings, role)
     }
 
-    /// Starts a server whose store fails as `faults` say. It cannot be restarted.
-    pub fn failing(faults: &Faults) -> Self {
+    /// Starts a server whose store fails according to `faults`. This server cannot be restarted.
+    pub fn with_faults(faults: &Faults) -> Self {
         let clock = Clock::manual(Timestamp::new(START_S, 0));
-        let parts = DriveParts {
+        let deps = DriveDeps {
             chunks: Arc::new(Faulty::new(MemoryChunks::default(), faults.clone())),
-            catalog: Arc::new(Faulty::new(empty(&clock), faults.clone())),
+            catalog: Arc::new(Faulty::new(empty_catalog(&clock), faults.clone())),
             clock,
             random: noise,
         };
-        Self::serving(parts, None, DavSettings::home(0, 0, noise), Role::Owner)
+        Self::with_deps(deps, None, DavSettings::home(0, 0, noise), Role::Owner)
     }
 
     /// Starts a new drive and a new service over the same store, as a restart does.
     pub fn restart(&self) -> Self {
-        let parts = self.parts.clone().expect("only servers without faults can restart");
-        Self::over(parts, self.clock.clone(), DavSettings::home(0, 0, noise), Role::Owner)
+        let store = self.store.clone().expect("only servers without faults can restart");
+        Self::with_store(store, self.clock.clone(), DavSettings::home(0, 0, noise), Role::Owner)
     }
 
-    fn over(memory: MemoryParts, clock: Clock, settings: DavSettings, role: Role) -> Self {
+    fn with_store(memory: MemoryStore, clock: Clock, settings: DavSettings, role: Role) -> Self {
         let (chunks, catalog) = memory.clone();
-        let parts = DriveParts { chunks, catalog, clock, random: noise };
-        Self::serving(parts, Some(memory), settings, role)
+        let deps = DriveDeps { chunks, catalog, clock, random: noise };
+        Self::with_deps(deps, Some(memory), settings, role)
     }
 
-    fn serving(parts: DriveParts, memory: Option<MemoryParts>, settings: DavSettings, role: Role) -> Self {
-        let drive = Drive::open(parts, Default::default()).expect("the drive opens");
+    fn with_deps(deps: DriveDeps, memory: Option<MemoryStore>, settings: DavSettings, role: Role) -> Self {
+        let drive = Drive::open(deps, Default::default()).expect("the drive opens");
         let service = DavService::new(drive.clone(), settings);
-        Server { parts: memory, ..Self::answering(service, drive, role) }
+        Server { store: memory, ..Self::with_service(service, drive, role) }
     }
 
-    /// Starts a server whose requests `service` answers. `drive` is that of `home`.
-    pub fn answering(service: DavService, drive: Arc<Drive>, role: Role) -> Self {
-        Self::listening(drive, move |request| {
+    /// Starts a server that handles requests with `service`. `drive` is the drive of the project `home`.
+    pub fn with_service(service: DavService, drive: Arc<Drive>, role: Role) -> Self {
+        Self::with_handler(drive, move |request| {
             let service = service.clone();
             let user = User { name: "ann".to_owned(), role, device: None };
             async move { service.handle(request, user).await }
         })
     }
 
-    /// Starts a server whose requests `answer` answers. `drive` is the one that tests look at.
-    pub fn listening<F>(
+    /// Starts a server that handles requests with `handler`. `drive` is the drive that tests inspect.
+    pub fn with_handler<F>(
         drive: Arc<Drive>,
-        answer: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static,
+        handler: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static,
     ) -> Self
     where
         F: Future<Output = Response<Body>> + Send + 'static,
@@ -130,22 +131,22 @@ impl Server {
         let addr = listener.local_addr().expect("the address is bound");
         runtime.spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let answer = answer.clone();
+                let handler = handler.clone();
                 let service = hyper::service::service_fn(move |request| {
-                    let answered = answer(request);
-                    async move { Ok::<_, std::convert::Infallible>(answered.await) }
+                    let pending = handler(request);
+                    async move { Ok::<_, std::convert::Infallible>(pending.await) }
                 });
                 let _ = stream.set_nodelay(true);
                 let connection = hyper::server::conn::http1::Builder::new();
                 tokio::spawn(connection.serve_connection(TokioIo::new(stream), service));
             }
         });
-        Server { addr, drive, clock, parts: None, _runtime: runtime }
+        Server { addr, drive, clock, store: None, _runtime: runtime }
     }
 
     pub fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(self.addr).expect("the server listens");
-        stream.set_read_timeout(Some(PATIENCE)).expect("the timeout is set");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("the timeout is set");
         stream
     }
 
@@ -153,14 +154,20 @@ impl Server {
     pub fn raw(&self, request: impl AsRef<[u8]>) -> Vec<u8> {
         let mut stream = self.connect();
         stream.write_all(request.as_ref()).expect("the data is sent");
-        let mut answer = Vec::new();
-        // A reset after the response counts as its end.
-        let _ = stream.read_to_end(&mut answer);
-        answer
+        let mut response = Vec::new();
+        // Treat a connection reset as the end of the response.
+        let _ = stream.read_to_end(&mut response);
+        response
     }
 
     /// Sends one request on a new connection.
-    pub fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: impl AsRef<[u8]>) -> Answer {
+    pub fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: impl AsRef<[u8]>,
+    ) -> TestResponse {
         let body = body.as_ref();
         let mut request = format!("{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n", self.addr);
         for (name, value) in headers {
@@ -172,14 +179,14 @@ impl Server {
         request.push_str("\r\n");
         let mut bytes = request.into_bytes();
         bytes.extend_from_slice(body);
-        Answer::parse(&self.raw(bytes))
+        TestResponse::parse(&self.raw(bytes))
     }
 
-    pub fn put(&self, path: &str, body: impl AsRef<[u8]>) -> Answer {
+    pub fn put(&self, path: &str, body: impl AsRef<[u8]>) -> TestResponse {
         self.send("PUT", path, &[], body)
     }
 
-    pub fn get(&self, path: &str) -> Answer {
+    pub fn get(&self, path: &str) -> TestResponse {
         self.send("GET", path, &[], "")
     }
 
@@ -187,15 +194,15 @@ impl Server {
         self.send(method, path, headers, "").status
     }
 
-    pub fn propfind(&self, path: &str, depth: &str, body: &str) -> Answer {
+    pub fn propfind(&self, path: &str, depth: &str, body: &str) -> TestResponse {
         self.send("PROPFIND", path, &[("Depth", depth)], body)
     }
 
     /// Locks a resource and returns the lock token.
     pub fn lock(&self, path: &str, headers: &[(&str, &str)]) -> String {
-        let answer = self.send("LOCK", path, headers, LOCKINFO);
-        assert!(matches!(answer.status, 200 | 201), "LOCK {path}: {} {}", answer.status, answer.text());
-        answer.header("lock-token").expect("there is a token").trim_matches(['<', '>']).to_owned()
+        let response = self.send("LOCK", path, headers, LOCKINFO);
+        assert!(matches!(response.status, 200 | 201), "LOCK {path}: {} {}", response.status, response.text());
+        response.header("lock-token").expect("there is a token").trim_matches(['<', '>']).to_owned()
     }
 
     pub fn node(&self, path: &str) -> Node {
@@ -203,7 +210,7 @@ impl Server {
     }
 
     pub fn actor(&self) -> Actor {
-        Actor::new(Door::Mount, 0, 0, "root")
+        Actor::new(Frontend::Mount, 0, 0, "root")
     }
 }
 
@@ -211,13 +218,13 @@ pub const LOCKINFO: &str = "<?xml version=\"1.0\"?><D:lockinfo xmlns:D='DAV:'><D
 </D:lockscope><D:locktype><D:write/></D:locktype><D:owner><D:href>mailto:ann</D:href></D:owner></D:lockinfo>";
 
 #[derive(Debug)]
-pub struct Answer {
+pub struct TestResponse {
     pub status: u16,
     pub head: String,
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl TestResponse {
     pub fn parse(bytes: &[u8]) -> Self {
         let end = bytes.windows(4).position(|w| w == b"\r\n\r\n");
         let end = end.unwrap_or_else(|| panic!("no response in {:?}", String::from_utf8_lossy(bytes)));
@@ -227,10 +234,10 @@ impl Answer {
         if status == 100 {
             return Self::parse(rest);
         }
-        let mut answer = Answer { status, head, body: Vec::new() };
-        answer.body =
-            if answer.header("transfer-encoding").is_some() { unchunk(rest) } else { rest.to_vec() };
-        answer
+        let mut response = TestResponse { status, head, body: Vec::new() };
+        response.body =
+            if response.header("transfer-encoding").is_some() { unchunk(rest) } else { rest.to_vec() };
+        response
     }
 
     pub fn header(&self, name: &str) -> Option<&str> {

@@ -1,12 +1,12 @@
-//! Computes hashes in short steps, so that its caller can pause in between.
+//! Computes content hashes in short steps, so that the caller can pause between them.
 //!
-//! Projects take turns with each step, so one with large files delays no other. A restart begins the files
-//! again that were being read.
+//! Projects are served round-robin, so a project with large files does not delay the others. After a restart,
+//! partly hashed files start over.
 
-use super::backlog::{HashBacklog, is_wanted};
+use super::backlog::{HashBacklog, should_hash};
 use super::content_hasher::ContentHasher;
-use super::{Hashes, commit, store_hash};
-use crate::{Clock, DriveParts};
+use super::{Hashes, commit, store_hash_op};
+use crate::{Clock, DriveDeps};
 use larder_core::Result;
 use larder_store::{Catalog, ChunkStore};
 use parking_lot::Mutex;
@@ -14,110 +14,111 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-/// The time after which a call begins no further turn, and the length of a project's turn.
-const CALL_TIME: Duration = Duration::from_millis(10);
+/// The time budget of one call to `compute_some`, and also of one project's turn.
+const TIME_SLICE: Duration = Duration::from_millis(10);
 
 impl Hashes {
-    /// Computes the hashes of long contents for a while, in all projects of the server that are in use.
-    /// Returns true when nothing is left to do for now. A call takes some 10 ms. Only one at a time works.
+    /// Spends about 10 ms hashing large files across all open projects of the server. Returns true if there
+    /// is currently no more work. Concurrent calls are serialized.
     ///
-    /// [`Hashes::get`] returns them.
+    /// The results are available from [`Hashes::get`].
     pub fn compute_some(&self) -> bool {
-        let mut turns = self.background.turns.lock();
-        turns.projects.extend(std::mem::take(&mut *self.background.opened.lock()));
-        let end = Instant::now() + CALL_TIME;
-        while turns.idle < turns.projects.len() {
-            if Instant::now() >= end {
+        let mut round_robin = self.background.round_robin.lock();
+        round_robin.projects.extend(std::mem::take(&mut *self.background.newly_opened.lock()));
+        let deadline = Instant::now() + TIME_SLICE;
+        while round_robin.idle_turns < round_robin.projects.len() {
+            if Instant::now() >= deadline {
                 return false;
             }
-            let is_idle = turns.projects[0].step();
-            turns.idle = if is_idle { turns.idle + 1 } else { 0 };
-            turns.projects.rotate_left(1);
+            let is_idle = round_robin.projects[0].step();
+            round_robin.idle_turns = if is_idle { round_robin.idle_turns + 1 } else { 0 };
+            round_robin.projects.rotate_left(1);
         }
-        turns.projects.retain(|project| project.catalog.strong_count() > 0);
-        turns.idle = 0;
+        round_robin.projects.retain(|project| project.catalog.strong_count() > 0);
+        round_robin.idle_turns = 0;
         true
     }
 }
 
-/// The state of computing hashes in all projects of a server.
+/// Background hashing state for all projects of a server.
 #[derive(Default)]
-pub(crate) struct ContentHashes {
-    /// The projects that were opened since the last call.
-    opened: Mutex<Vec<Project>>,
-    turns: Mutex<Turns>,
+pub(crate) struct BackgroundHasher {
+    /// The projects that were opened since the last call to `compute_some`.
+    newly_opened: Mutex<Vec<Project>>,
+    round_robin: Mutex<RoundRobin>,
 }
 
-impl ContentHashes {
-    /// Notes that a project is in use, so that its contents get hashes.
-    pub(crate) fn note_opened(&self, parts: &DriveParts) {
-        self.opened.lock().push(Project {
-            catalog: Arc::downgrade(&parts.catalog),
-            chunks: Arc::downgrade(&parts.chunks),
-            clock: parts.clock.clone(),
+impl BackgroundHasher {
+    /// Registers an open project for background hashing.
+    pub(crate) fn register(&self, deps: &DriveDeps) {
+        self.newly_opened.lock().push(Project {
+            catalog: Arc::downgrade(&deps.catalog),
+            chunks: Arc::downgrade(&deps.chunks),
+            clock: deps.clock.clone(),
             backlog: HashBacklog::default(),
-            open: None,
+            current: None,
         });
     }
 }
 
 #[derive(Default)]
-struct Turns {
-    /// The first one is next.
+struct RoundRobin {
+    /// Round-robin queue. The front project goes next.
     projects: VecDeque<Project>,
-    /// The number of turns since the last one in which there was something to do.
-    idle: usize,
+    /// Number of consecutive turns that found no work.
+    idle_turns: usize,
 }
 
 struct Project {
-    /// A project stays open only while others use it.
+    /// Weak, so that hashing does not keep a project open.
     catalog: Weak<dyn Catalog>,
     chunks: Weak<dyn ChunkStore>,
     clock: Clock,
     backlog: HashBacklog,
-    /// The content that is being read.
-    open: Option<ContentHasher>,
+    /// The content currently being hashed.
+    current: Option<ContentHasher>,
 }
 
 impl Project {
-    /// Looks for a content without a hash, or reads some of one. Returns true if there was nothing to do.
+    /// Searches for unhashed content, or hashes part of a file. Returns true if there was nothing to do.
     fn step(&mut self) -> bool {
         let Some((catalog, chunks)) = self.catalog.upgrade().zip(self.chunks.upgrade()) else { return true };
-        if self.open.is_none() {
+        if self.current.is_none() {
             match self.backlog.step(&*catalog, &self.clock) {
-                Ok(is_read) if self.backlog.is_empty() => return is_read,
+                Ok(is_caught_up) if self.backlog.is_empty() => return is_caught_up,
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::debug!(%error, "contents without a hash not found");
+                    tracing::debug!(%error, "failed to scan for unhashed content");
                     return true;
                 }
             }
         }
-        // Devices have the content, or it was deleted, or it is damaged. The next pass finds it again.
+        // Hashing can fail because the content is device-hosted, deleted or damaged. The backlog's next pass
+        // over all nodes will retry it.
         if let Err(error) = self.hash(&*catalog, &*chunks) {
-            tracing::debug!(%error, "content not hashed");
+            tracing::debug!(%error, "failed to hash content");
         }
         false
     }
 
-    /// Hashes the next parts of the open content, or opens the smallest one that waits.
+    /// Continues hashing the current content, or starts on the smallest queued file.
     fn hash(&mut self, catalog: &dyn Catalog, chunks: &dyn ChunkStore) -> Result<()> {
-        let Some(mut hashing) = self.open.take() else {
-            let Some(node) = self.backlog.take() else { return Ok(()) };
-            if let Some(head) = catalog.node(node)?.head()
-                && is_wanted(catalog, head)?
+        let Some(mut hasher) = self.current.take() else {
+            let Some(node) = self.backlog.pop() else { return Ok(()) };
+            if let Some(root) = catalog.node(node)?.manifest_root()
+                && should_hash(catalog, root)?
             {
-                self.open = Some(ContentHasher::new(head)?);
+                self.current = Some(ContentHasher::new(root)?);
             }
             return Ok(());
         };
-        let end = Instant::now() + CALL_TIME;
-        while Instant::now() < end {
-            if let Some(hash) = hashing.step(chunks)? {
-                return commit(catalog, self.clock.now(), Vec::from_iter(store_hash(&hashing.head, hash)));
+        let deadline = Instant::now() + TIME_SLICE;
+        while Instant::now() < deadline {
+            if let Some(hash) = hasher.step(chunks)? {
+                return commit(catalog, self.clock.now(), Vec::from_iter(store_hash_op(&hasher.root, hash)));
             }
         }
-        self.open = Some(hashing);
+        self.current = Some(hasher);
         Ok(())
     }
 }

@@ -1,43 +1,44 @@
-//! Reads one content and hashes it, a part at a time. `background` does this for all files in turn. A
-//! request that needs a hash at once does it for its file.
+//! Hashes one file's content incrementally. Used by `background`, and by requests that need a hash
+//! immediately.
 
-use crate::drive::content::next_part;
-use larder_core::{ChunkId, Head, ManifestCursor, Result};
+use crate::drive::content::read_next_block;
+use larder_core::{ChunkId, ManifestCursor, ManifestRoot, Result};
 use larder_store::ChunkStore;
 
-/// The longest file that gets a hash, in bytes. Mounts have the same limit. A short list can name one chunk
-/// again and again, so that the file would take weeks to read.
-const SIZE_MAX_BYTES: u64 = 16 << 40;
-/// The most bytes in the holes of such a file. They take no space, so no quota limits them, but to hash a TiB
-/// of zeros takes some minutes.
-const HOLES_MAX_BYTES: u64 = 1 << 40;
+/// Maximum size in bytes of a file that can be hashed. Mounts have the same limit. A short manifest can
+/// repeat one chunk so often that the file would take weeks to read.
+const MAX_SIZE_BYTES: u64 = 16 << 40;
+/// Maximum total size in bytes of the holes in a hashed file. Holes use no space, so quotas do not limit
+/// them, but hashing 1 TiB of zeros takes minutes.
+const MAX_HOLE_BYTES: u64 = 1 << 40;
 
-/// A content whose hash is being computed.
+/// The state of an incremental hash computation over one file's content.
 pub(crate) struct ContentHasher {
-    pub(super) head: Head,
-    trail: ManifestCursor,
+    pub(super) root: ManifestRoot,
+    cursor: ManifestCursor,
     hasher: blake3::Hasher,
 }
 
-/// Returns true for a content whose hash has to be stored, because it is not in the head.
-pub(super) fn needs_record(head: &Head) -> bool {
-    let holes_bytes = head.size_bytes.saturating_sub(head.allocated_bytes);
-    let is_in_limits = head.size_bytes <= SIZE_MAX_BYTES && holes_bytes <= HOLES_MAX_BYTES;
-    is_in_limits && head.content_hash().is_none()
+/// Returns true if the content is within the hashing limits and its hash needs a separate record, because the
+/// manifest root does not contain it.
+pub(super) fn needs_record(root: &ManifestRoot) -> bool {
+    let holes_bytes = root.size_bytes.saturating_sub(root.allocated_bytes);
+    let is_in_limits = root.size_bytes <= MAX_SIZE_BYTES && holes_bytes <= MAX_HOLE_BYTES;
+    is_in_limits && root.content_hash().is_none()
 }
 
 impl ContentHasher {
-    /// Begins with a content. Fails with `Corrupt` for an inconsistent head.
-    pub(super) fn new(head: &Head) -> Result<Self> {
-        Ok(Self { head: head.clone(), trail: ManifestCursor::new(head)?, hasher: blake3::Hasher::new() })
+    /// Starts hashing the content under `root`. Fails with `Corrupt` if the manifest root is inconsistent.
+    pub(super) fn new(root: &ManifestRoot) -> Result<Self> {
+        Ok(Self { root: root.clone(), cursor: ManifestCursor::new(root)?, hasher: blake3::Hasher::new() })
     }
 
-    /// Hashes the next part of at most 1 MiB. Holes are not read. Returns the hash at the end.
+    /// Hashes up to 1 MiB more, and returns the hash once the end is reached. Holes need no I/O.
     ///
     /// # Errors
-    /// `NotFound` if a part of the content is not here; `Corrupt`; errors of the disk.
+    /// `NotFound` if part of the content is not available locally; `Corrupt`; disk errors.
     pub(super) fn step(&mut self, chunks: &dyn ChunkStore) -> Result<Option<ChunkId>> {
-        let Some(bytes) = next_part(&mut self.trail, self.hasher.count(), chunks)? else {
+        let Some(bytes) = read_next_block(&mut self.cursor, self.hasher.count(), chunks)? else {
             return Ok(Some(ChunkId(*self.hasher.finalize().as_bytes())));
         };
         self.hasher.update(&bytes);

@@ -1,145 +1,149 @@
-//! The BLAKE3 hashes of contents, with which programs compare and verify files.
+//! Whole-file BLAKE3 hashes, which clients use to compare and verify files.
 //!
-//! The head of a short content has its hash. Those of longer ones are computed by a server in the background,
-//! and stored by the digests of the heads. So copies, renamed files and restored versions have them at once,
-//! and a changed file never shows the hash of its old content.
+//! For a small file, the manifest root contains the hash. The server hashes larger files in the background
+//! and keys the result by the digest of the manifest root. Copies, renamed files and restored versions
+//! therefore have a hash immediately, and a modified file never reports the hash of its old content.
+//! Device-hosted content uses the hash that the device reported.
 //!
-//! A content that only a device has gets the hash that the device has reported.
+//! Hashing at commit time would delay every durable response, although few clients request hashes.
 //!
-//! To hash each file in its commit would make every durable answer wait, although few clients ask for hashes.
-//!
-//! - `content_hasher` reads a content and hashes it.
-//! - `backlog` finds files without a hash, and removes hashes that are not needed any more.
-//! - `background` does both in short steps.
+//! - `content_hasher` reads and hashes content.
+//! - `backlog` finds files without a hash, and removes stale hashes.
+//! - `background` drives both in short steps.
 
 mod background;
 mod backlog;
 mod content_hasher;
 
-pub(crate) use background::ContentHashes;
+pub(crate) use background::BackgroundHasher;
 
-use super::content::next_part;
-use crate::{DriveParts, HeldContents};
+use super::content::read_next_block;
+use crate::{DriveDeps, HostedContents};
 use content_hasher::{ContentHasher, needs_record};
-use larder_core::{ChunkId, Error, ErrorKind, Head, ManifestCursor, Result, Timestamp, stop};
-use larder_store::catalog::{HeldContent, RawTable};
+use larder_core::{ChunkId, Error, ErrorKind, ManifestCursor, ManifestRoot, Result, Timestamp, stop};
+use larder_store::catalog::{HostedContent, RawTable};
 use larder_store::{Catalog, Commit, Durability, Op};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The longest time for which a request computes a hash. Most files of 10 GB take less.
-const REQUEST_TIME: Duration = Duration::from_secs(10);
-/// The most contents of a project whose hashing a later request can continue.
-const UNFINISHED_MAX: usize = 8;
+/// Maximum time that a request spends computing a hash. Usually enough for a 10 GB file.
+const REQUEST_TIME_LIMIT: Duration = Duration::from_secs(10);
+/// Maximum number of partial hash computations per project that are kept for later requests to resume.
+const MAX_UNFINISHED: usize = 8;
 
-/// What is stored about a long content.
+/// The stored hash record of a large file.
 #[derive(Serialize, Deserialize)]
 enum HashRecord {
     /// The hash.
     Whole(ChunkId),
 }
 
-/// Returns the stored hash of a content. Any other record counts as missing: the hash can be computed again.
-fn stored_hash(catalog: &dyn Catalog, head: &Head) -> Result<Option<ChunkId>> {
-    let value = match catalog.record(RawTable::Hashes, &head.digest()) {
+/// Returns the stored hash of the content. An unreadable record is treated as missing, since the hash can be
+/// recomputed.
+fn stored_hash(catalog: &dyn Catalog, root: &ManifestRoot) -> Result<Option<ChunkId>> {
+    let value = match catalog.record(RawTable::Hashes, &root.digest()) {
         Err(error) if error.kind() == ErrorKind::Corrupt => None,
         value => value?,
     };
     Ok(value.and_then(|value| postcard::from_bytes(&value).ok()).map(|HashRecord::Whole(hash)| hash))
 }
 
-/// Returns the operation that stores the hash of a content, for a commit to the project that has the content.
-/// Returns `None` if the head has the hash itself.
-pub fn store_hash(head: &Head, hash: ChunkId) -> Option<Op> {
+/// Returns the operation that stores a content hash, to be committed to the project that has the content.
+/// Returns `None` if no record is needed, for example because the manifest root already contains the hash.
+pub fn store_hash_op(root: &ManifestRoot, hash: ChunkId) -> Option<Op> {
     let value = Some(postcard::to_stdvec(&HashRecord::Whole(hash)).expect("plain records always encode"));
-    needs_record(head).then(|| Op::SetRecord { table: RawTable::Hashes, key: head.digest().to_vec(), value })
+    needs_record(root).then(|| Op::SetRecord { table: RawTable::Hashes, key: root.digest().to_vec(), value })
 }
 
-/// The hashes of the contents of a project.
+/// The content hashes of a project's files.
 pub struct Hashes {
-    parts: DriveParts,
-    held: Arc<HeldContents>,
-    background: Arc<ContentHashes>,
-    /// The hashes for which a request had too little time, the latest first.
+    deps: DriveDeps,
+    hosted: Arc<HostedContents>,
+    background: Arc<BackgroundHasher>,
+    /// Partial computations from requests that ran out of time, newest first.
     unfinished: Mutex<Vec<ContentHasher>>,
 }
 
 impl Hashes {
-    pub(super) fn new(parts: DriveParts, held: Arc<HeldContents>, background: Arc<ContentHashes>) -> Self {
-        Self { parts, held, background, unfinished: Mutex::default() }
+    pub(super) fn new(
+        deps: DriveDeps,
+        hosted: Arc<HostedContents>,
+        background: Arc<BackgroundHasher>,
+    ) -> Self {
+        Self { deps, hosted, background, unfinished: Mutex::default() }
     }
 
-    /// Returns the BLAKE3 hash of a content of this project, or `None` if it is not known. A server knows it
-    /// for contents of up to some 100 KiB at once, and for those of up to 4 GiB some time after their commit.
-    /// Otherwise it is the one that a device has reported, if the device holds the content.
+    /// Returns the BLAKE3 hash of content in this project, or `None` if the hash is unknown. A server knows
+    /// the hash immediately for content up to roughly 100 KiB, and some time after the commit for content up
+    /// to 4 GiB. For device-hosted content, falls back to the hash that the device reported.
     ///
     /// # Errors
-    /// Errors of the index; `Corrupt` for a damaged record of a held content.
-    pub fn get(&self, head: &Head) -> Result<Option<ChunkId>> {
-        match self.verified(head)? {
-            None if self.held.any() => {
-                Ok(HeldContent::read(&*self.parts.catalog, head)?.and_then(|held| held.hash))
+    /// Index errors; `Corrupt` if the record of device-hosted content is damaged.
+    pub fn get(&self, root: &ManifestRoot) -> Result<Option<ChunkId>> {
+        match self.verified(root)? {
+            None if self.hosted.is_enabled() => {
+                Ok(HostedContent::read(&*self.deps.catalog, root)?.and_then(|hosted| hosted.hash))
             }
-            known => Ok(known),
+            verified_hash => Ok(verified_hash),
         }
     }
 
-    /// Does the same, but returns only what this server has found out itself.
-    pub(super) fn verified(&self, head: &Head) -> Result<Option<ChunkId>> {
-        if let Some(hash) = head.content_hash() {
+    /// Like [`Hashes::get`], but ignores hashes that were only reported by a device.
+    pub(super) fn verified(&self, root: &ManifestRoot) -> Result<Option<ChunkId>> {
+        if let Some(hash) = root.content_hash() {
             return Ok(Some(hash));
         }
-        stored_hash(&*self.parts.catalog, head)
+        stored_hash(&*self.deps.catalog, root)
     }
 
-    /// Does the same as [`Hashes::get`], but computes a hash that is not known. Returns `None` if
-    /// that is not possible, because a part of the content is not here, or because the file is too long.
+    /// Like [`Hashes::get`], but computes the hash if necessary. Returns `None` if that is impossible because
+    /// part of the content is not available locally or the file is too large.
     ///
     /// # Errors
-    /// `Unavailable` if it takes more than some seconds, or if the caller was stopped: another call goes on
-    /// from there. Errors of the store.
-    pub fn compute(&self, head: &Head) -> Result<Option<ChunkId>> {
-        if !needs_record(head) || self.verified(head)?.is_some() {
-            return self.get(head);
+    /// Store errors. `Unavailable` if hashing takes more than a few seconds or the request is canceled, in
+    /// which case a later call resumes the computation.
+    pub fn compute(&self, root: &ManifestRoot) -> Result<Option<ChunkId>> {
+        if !needs_record(root) || self.verified(root)?.is_some() {
+            return self.get(root);
         }
-        let begun = self.unfinished.lock().extract_if(.., |hashing| hashing.head == *head).next();
-        let mut hashing = begun.map_or_else(|| ContentHasher::new(head), Ok)?;
-        let until = Instant::now() + REQUEST_TIME;
-        while Instant::now() < until && stop::check().is_ok() {
-            let hash = match hashing.step(&*self.parts.chunks) {
+        let resumed = self.unfinished.lock().extract_if(.., |hasher| hasher.root == *root).next();
+        let mut hasher = resumed.map_or_else(|| ContentHasher::new(root), Ok)?;
+        let deadline = Instant::now() + REQUEST_TIME_LIMIT;
+        while Instant::now() < deadline && stop::check().is_ok() {
+            let hash = match hasher.step(&*self.deps.chunks) {
                 Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Corrupt) => {
-                    return self.get(head);
+                    return self.get(root);
                 }
                 hash => hash?,
             };
             let Some(hash) = hash else { continue };
             if let Err(error) =
-                commit(&*self.parts.catalog, self.parts.clock.now(), Vec::from_iter(store_hash(head, hash)))
+                commit(&*self.deps.catalog, self.deps.clock.now(), Vec::from_iter(store_hash_op(root, hash)))
             {
-                tracing::debug!(%error, "hash not stored");
+                tracing::debug!(%error, "failed to store the hash");
             }
             return Ok(Some(hash));
         }
         let mut unfinished = self.unfinished.lock();
-        unfinished.insert(0, hashing);
-        unfinished.truncate(UNFINISHED_MAX);
+        unfinished.insert(0, hasher);
+        unfinished.truncate(MAX_UNFINISHED);
         Err(Error::unavailable("the server is still computing the hash of the file"))
     }
 
-    /// Passes a content to `visit`, for example to compare another hash than BLAKE3. Returns false if that
-    /// takes more than some seconds, or if a part of the content is not here.
+    /// Streams the content through `visit`, for example to verify a hash other than BLAKE3. Returns false if
+    /// this takes more than a few seconds, or if part of the content is not available locally.
     ///
     /// # Errors
-    /// `Unavailable` if the caller was stopped; errors of the store.
-    pub fn visit_content(&self, head: &Head, mut visit: impl FnMut(&[u8])) -> Result<bool> {
-        let mut trail = ManifestCursor::new(head)?;
+    /// `Unavailable` if the caller is canceled; store errors.
+    pub fn visit_content(&self, root: &ManifestRoot, mut visit: impl FnMut(&[u8])) -> Result<bool> {
+        let mut cursor = ManifestCursor::new(root)?;
         let mut done_bytes = 0;
-        let until = Instant::now() + REQUEST_TIME;
-        while Instant::now() < until {
+        let deadline = Instant::now() + REQUEST_TIME_LIMIT;
+        while Instant::now() < deadline {
             stop::check()?;
-            match next_part(&mut trail, done_bytes, &*self.parts.chunks) {
+            match read_next_block(&mut cursor, done_bytes, &*self.deps.chunks) {
                 Ok(Some(bytes)) => {
                     visit(&bytes);
                     done_bytes += bytes.len() as u64;
@@ -153,7 +157,7 @@ impl Hashes {
     }
 }
 
-/// Changes records about hashes. A power cut may undo it, because they can be computed again.
+/// Commits changes to hash records. They need not survive a power failure, because hashes can be recomputed.
 fn commit(catalog: &dyn Catalog, at: Timestamp, ops: Vec<Op>) -> Result<()> {
     catalog.commit(Commit::new(at, ops, Durability::Process)).map(drop)
 }

@@ -1,7 +1,7 @@
-//! Counts unfinished uploads for the quota. Otherwise, many that never end could fill the disk.
+//! Counts unfinished uploads against the quota, so that uploads that never complete cannot fill the disk.
 //!
-//! Those of one sender must fit into the quota together. What others have not finished does not count: a slow
-//! sender would keep them from writing.
+//! The unfinished uploads of each sender must fit in the quota together. Other senders' uploads are not
+//! counted, because a slow sender could otherwise block everyone else from writing.
 
 use super::Quota;
 use larder_core::Result;
@@ -9,51 +9,51 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The bytes by which the unfinished uploads of each sender would enlarge the files.
+/// Total bytes that unfinished uploads would add, per sender.
 #[derive(Default)]
 pub(super) struct UnfinishedUploads(Mutex<HashMap<Box<str>, u64>>);
 
-/// The space in the quota that one unfinished upload takes. Dropping it frees the space.
-pub struct UploadSpace {
+/// A quota reservation for one unfinished upload, released on drop.
+pub struct UploadReservation {
     quota: Arc<Quota>,
     sender: Box<str>,
     bytes: u64,
 }
 
 impl Quota {
-    /// Begins to count an upload of `sender`: a user, or a link.
-    pub fn upload_space(self: &Arc<Self>, sender: &str) -> UploadSpace {
-        UploadSpace { quota: self.clone(), sender: sender.into(), bytes: 0 }
+    /// Creates an empty reservation for an upload by `sender`, which identifies a user or a share link.
+    pub fn reserve_upload(self: &Arc<Self>, sender: &str) -> UploadReservation {
+        UploadReservation { quota: self.clone(), sender: sender.into(), bytes: 0 }
     }
 }
 
-impl UploadSpace {
-    /// Sets by how many bytes the upload would enlarge the files. It never shrinks.
+impl UploadReservation {
+    /// Grows the reservation to `bytes`, the amount that the upload would add. A reservation never shrinks.
     ///
     /// # Errors
-    /// `QuotaExceeded` if the unfinished uploads of the sender do not fit together; errors of the store.
+    /// `QuotaExceeded` if the sender's unfinished uploads do not fit together; store errors.
     pub fn grow_to(&mut self, bytes: u64) -> Result<()> {
         let growth_bytes = bytes.saturating_sub(self.bytes);
         if growth_bytes == 0 || !self.quota.may_limit() {
             return Ok(());
         }
         self.bytes = bytes;
-        let together = {
+        let total = {
             let mut senders = self.quota.unfinished.0.lock();
-            let together = senders.entry(self.sender.clone()).or_default();
-            *together += growth_bytes;
-            *together
+            let total = senders.entry(self.sender.clone()).or_default();
+            *total += growth_bytes;
+            *total
         };
-        self.quota.check_room(together)
+        self.quota.check_room(total)
     }
 }
 
-impl Drop for UploadSpace {
+impl Drop for UploadReservation {
     fn drop(&mut self) {
         let mut senders = self.quota.unfinished.0.lock();
-        if let Some(together) = senders.get_mut(&self.sender) {
-            *together -= self.bytes;
-            if *together == 0 {
+        if let Some(total) = senders.get_mut(&self.sender) {
+            *total -= self.bytes;
+            if *total == 0 {
                 senders.remove(&self.sender);
             }
         }

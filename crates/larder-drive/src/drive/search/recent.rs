@@ -1,101 +1,101 @@
-//! The files of a project that changed last. They are in memory from the first question on, and then follow
-//! the change feed, so commits do nothing for them.
+//! Tracks a project's most recently modified files. The list is built in memory on the first query and then
+//! updated from the change feed, so it adds no cost to commits.
 
 use crate::events::changes_after;
 use larder_core::{NodeId, Result, Timestamp, existing, stop};
-use larder_store::catalog::{Cursor, PAGE};
+use larder_store::catalog::{Cursor, PAGE_SIZE};
 use larder_store::{Catalog, CatalogChange};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// The most files that are kept. Some may be deleted since, or hidden from the caller.
-const KEPT_MAX: usize = 1000;
-/// The most nodes that the first question reads, which takes about a second. In a larger project, the list
-/// has only what changed since then.
-const READ_MAX: u64 = 200_000;
-/// The most pages of changes that are followed. Beyond it, all files are read again.
-const CHANGE_PAGES_MAX: usize = 256;
+/// Maximum number of tracked files, including any that are now deleted or hidden from the caller.
+const MAX_TRACKED_FILES: usize = 1000;
+/// Maximum number of nodes that the first query scans, which takes about a second. Larger projects are not
+/// scanned, so their list contains only files modified after that query.
+const MAX_SCANNED_NODES: u64 = 200_000;
+/// Maximum number of change feed pages to replay before falling back to a full scan.
+const MAX_CHANGE_PAGES: usize = 256;
 
-/// The files of a project that changed last.
+/// A project's most recently modified files.
 pub(super) struct RecentFiles {
-    /// With all files of the project.
+    /// The unfiltered catalog.
     catalog: Arc<dyn Catalog>,
-    known: Mutex<KnownFiles>,
+    tracked: Mutex<TrackedFiles>,
 }
 
 impl RecentFiles {
-    /// Creates the list for the project with this catalog. The first question reads it.
+    /// Creates an empty list, which the first query populates.
     pub(super) fn new(catalog: Arc<dyn Catalog>) -> Arc<Self> {
-        Arc::new(Self { catalog, known: Mutex::default() })
+        Arc::new(Self { catalog, tracked: Mutex::default() })
     }
 
     /// Returns the files, the newest first.
     pub(super) fn ids(&self) -> Result<Vec<NodeId>> {
-        let mut known = self.known.lock();
-        known.update(&*self.catalog)?;
-        Ok(known.by_time.iter().rev().map(|(_, id)| *id).collect())
+        let mut tracked = self.tracked.lock();
+        tracked.update(&*self.catalog)?;
+        Ok(tracked.by_time.iter().rev().map(|(_, id)| *id).collect())
     }
 }
 
 #[derive(Default)]
-struct KnownFiles {
-    /// The position up to which the change feed was followed; `None` before the files are read.
-    followed: Option<Cursor>,
-    /// By the time of their last change.
+struct TrackedFiles {
+    /// Current position in the change feed. `None` before the initial scan.
+    cursor: Option<Cursor>,
+    /// The tracked files, ordered by modification time.
     by_time: BTreeSet<(Timestamp, NodeId)>,
-    times: HashMap<NodeId, Timestamp>,
+    mtimes: HashMap<NodeId, Timestamp>,
 }
 
-impl KnownFiles {
-    fn read_all(&mut self, catalog: &dyn Catalog) -> Result<()> {
+impl TrackedFiles {
+    fn rescan(&mut self, catalog: &dyn Catalog) -> Result<()> {
         *self = Self::default();
-        // Before the first file, so that no change is missed.
-        let followed = catalog.now()?;
-        if catalog.counts()?.nodes <= READ_MAX {
+        // Take the cursor before reading any file, so that no change is missed.
+        let cursor = catalog.latest_cursor()?;
+        if catalog.counts()?.nodes <= MAX_SCANNED_NODES {
             let mut from = NodeId::ROOT;
             while let Some(id) = catalog.first_node_from(from)? {
                 stop::check()?;
-                self.note(catalog, id)?;
+                self.track(catalog, id)?;
                 from = NodeId(id.0 + 1);
             }
         }
-        self.followed = Some(followed);
+        self.cursor = Some(cursor);
         Ok(())
     }
 
     fn update(&mut self, catalog: &dyn Catalog) -> Result<()> {
-        for _ in 0..CHANGE_PAGES_MAX {
+        for _ in 0..MAX_CHANGE_PAGES {
             stop::check()?;
-            let Some(followed) = &self.followed else { return self.read_all(catalog) };
-            let Some((changes, end)) = changes_after(catalog, followed, PAGE)? else {
-                return self.read_all(catalog);
+            let Some(cursor) = &self.cursor else { return self.rescan(catalog) };
+            let Some((changes, end)) = changes_after(catalog, cursor, PAGE_SIZE)? else {
+                return self.rescan(catalog);
             };
             for change in &changes {
-                if let CatalogChange::Named { node, .. } | CatalogChange::Content(node) = change {
-                    self.note(catalog, *node)?;
+                if let CatalogChange::Linked { node, .. } | CatalogChange::Content(node) = change {
+                    self.track(catalog, *node)?;
                 }
             }
-            self.followed = Some(end);
-            if changes.len() < PAGE {
+            self.cursor = Some(end);
+            if changes.len() < PAGE_SIZE {
                 return Ok(());
             }
         }
-        self.read_all(catalog)
+        self.rescan(catalog)
     }
 
-    /// Puts a file at its place in the list.
-    fn note(&mut self, catalog: &dyn Catalog, id: NodeId) -> Result<()> {
-        if let Some(before) = self.times.remove(&id) {
-            self.by_time.remove(&(before, id));
+    /// Inserts a file, or moves it to match its modification time.
+    fn track(&mut self, catalog: &dyn Catalog, id: NodeId) -> Result<()> {
+        if let Some(previous_mtime) = self.mtimes.remove(&id) {
+            self.by_time.remove(&(previous_mtime, id));
         }
         let Some(node) = existing(catalog.node(id))?.filter(|node| node.is_file()) else { return Ok(()) };
-        self.times.insert(id, node.mtime);
+        self.mtimes.insert(id, node.mtime);
         self.by_time.insert((node.mtime, id));
-        if self.by_time.len() > KEPT_MAX
+        if self.by_time.len() > MAX_TRACKED_FILES
             && let Some((_, oldest)) = self.by_time.pop_first()
         {
-            self.times.remove(&oldest);
+            self.mtimes.remove(&oldest);
         }
         Ok(())
     }

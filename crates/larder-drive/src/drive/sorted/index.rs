@@ -1,7 +1,7 @@
-//! The orders of one folder by name, size and time. The folder is read once, then the index follows the
-//! change feed.
+//! An in-memory index of one folder, sorted by name, size and time. The folder is scanned once, and the index
+//! is then updated from the change feed.
 
-use super::orders::{Orders, SortKey, numbers};
+use super::entries::{SortKey, SortedEntries, sort_values};
 use super::{ListStart, SortBy, SortOrder};
 use crate::events::changes_after;
 use larder_core::{Cursor, Error, ErrorKind, Name, NodeId, Result, existing, stop};
@@ -9,151 +9,153 @@ use larder_store::{Catalog, CatalogChange, DirEntry};
 use std::collections::HashSet;
 use std::time::Instant;
 
-/// The most memory for one index, in bytes: some 10 million entries with names of 20 letters.
-const SIZE_MAX_BYTES: usize = 512 << 20;
+/// Memory limit in bytes for one index (about 10 million entries with 20-character names).
+const MAX_INDEX_BYTES: usize = 512 << 20;
 
 /// The size of an index.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct IndexSize {
-    /// The entries; 0 until the folder was read.
+    /// Number of entries. 0 until the initial scan has finished.
     pub entries: usize,
     pub memory_bytes: usize,
 }
 
-/// The names that a request asks for.
+/// A query for one page of names.
 #[derive(Clone, Copy)]
 pub(super) struct IndexQuery<'a> {
     pub order: SortOrder,
     pub start: ListStart<'a>,
-    /// The most names.
+    /// Maximum number of names to return.
     pub limit: usize,
 }
 
 /// Names of a folder in the requested order.
 pub(super) struct IndexPage {
     pub names: Vec<Name>,
-    /// The key of the last one, as [`ListStart::After`] takes it.
-    pub last: Option<Vec<u8>>,
-    /// The number of names before them.
+    /// Sort key of the last name, for use with [`ListStart::After`].
+    pub last_key: Option<Vec<u8>>,
+    /// The number of names before this page.
     pub offset: usize,
-    /// The number of names of the folder.
+    /// The number of names in the folder.
     pub total: usize,
 }
 
-/// The entries of a folder in each order.
+/// A sorted index of the entries of one folder.
 pub(super) struct FolderIndex {
     folder: NodeId,
-    /// The entries of the folder, or of the change feed, in one step.
-    step_len: usize,
+    /// Number of folder entries or changes to read per step.
+    batch_size: usize,
     /// The last name that was read.
-    last: Option<Name>,
+    last_name: Option<Name>,
     /// True once all names were read.
-    is_read: bool,
-    /// The end of the changes that the index has.
-    followed: Cursor,
+    is_scanned: bool,
+    /// Change feed position that the index reflects.
+    cursor: Cursor,
     /// The number of changes that were read since the index was last up to date.
-    behind: usize,
-    orders: Orders,
+    replayed_changes: usize,
+    entries: SortedEntries,
 }
 
 impl FolderIndex {
     /// Creates an index that has read nothing yet.
-    pub fn new(folder: NodeId, step_len: usize, catalog: &dyn Catalog) -> Result<Self> {
+    pub fn new(folder: NodeId, batch_size: usize, catalog: &dyn Catalog) -> Result<Self> {
         // Entries that change while the folder is read are looked up again afterwards.
-        let followed = catalog.now()?;
+        let cursor = catalog.latest_cursor()?;
         Ok(Self {
             folder,
-            step_len,
-            last: None,
-            is_read: false,
-            followed,
-            behind: 0,
-            orders: Orders::default(),
+            batch_size,
+            last_name: None,
+            is_scanned: false,
+            cursor,
+            replayed_changes: 0,
+            entries: SortedEntries::default(),
         })
     }
 
-    /// Makes steps until the index is up to date. Returns false if the time `until` came first, or if the
-    /// caller was stopped. The next call then goes on.
+    /// Steps until the index is up to date. Returns false if `deadline` passes or the request is canceled
+    /// first. The next call resumes from there.
     ///
     /// # Errors
     /// Same as [`FolderIndex::step`].
-    pub fn update(&mut self, catalog: &dyn Catalog, until: Instant) -> Result<bool> {
+    pub fn update(&mut self, catalog: &dyn Catalog, deadline: Instant) -> Result<bool> {
         while !self.step(catalog)? {
-            if stop::check().is_err() || Instant::now() >= until {
+            if stop::check().is_err() || Instant::now() >= deadline {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// Reads some entries or changes. Returns true if the index has all changes up to this call.
+    /// Reads a batch of entries or changes. Returns true if the index reflects all changes made before this
+    /// call.
     ///
     /// # Errors
-    /// `NotADirectory`; `TooLarge` beyond [`SIZE_MAX_BYTES`]; errors of the catalog.
+    /// `NotADirectory`; `TooLarge` if the index exceeds [`MAX_INDEX_BYTES`]; catalog errors.
     pub fn step(&mut self, catalog: &dyn Catalog) -> Result<bool> {
-        if self.orders.memory_bytes() > SIZE_MAX_BYTES {
-            return Err(Error::new(ErrorKind::TooLarge, "the folder has too many entries to be sorted"));
+        if self.entries.memory_bytes() > MAX_INDEX_BYTES {
+            return Err(Error::new(ErrorKind::TooLarge, "the folder has too many entries to sort"));
         }
-        if self.is_read { self.follow(catalog) } else { self.read(catalog) }
+        if self.is_scanned { self.apply_changes(catalog) } else { self.scan_page(catalog) }
     }
 
-    /// Reads the next entries of the folder. Returns true if the first ones are all: the index is then as the
-    /// folder was at one moment.
-    fn read(&mut self, catalog: &dyn Catalog) -> Result<bool> {
-        let page = catalog.list(self.folder, self.last.as_ref(), self.step_len)?;
-        let is_first = self.last.is_none();
-        self.is_read = page.len() < self.step_len;
-        self.last = page.last().map(|entry| entry.name.clone());
+    /// Reads the next page of the folder. Returns true if the whole folder fit in the first page, in which
+    /// case the index is already a consistent snapshot.
+    fn scan_page(&mut self, catalog: &dyn Catalog) -> Result<bool> {
+        let page = catalog.list(self.folder, self.last_name.as_ref(), self.batch_size)?;
+        let is_first = self.last_name.is_none();
+        self.is_scanned = page.len() < self.batch_size;
+        self.last_name = page.last().map(|entry| entry.name.clone());
         for DirEntry { name, node } in page {
-            if let Some(numbers) = numbers(&node) {
-                self.orders.push(&name, numbers);
+            if let Some(values) = sort_values(&node) {
+                self.entries.push(&name, values);
             }
         }
-        if self.is_read {
-            self.orders.sort();
+        if self.is_scanned {
+            self.entries.sort();
         }
-        Ok(self.is_read && is_first)
+        Ok(self.is_scanned && is_first)
     }
 
-    /// Looks up the names that the next changes may concern.
-    fn follow(&mut self, catalog: &dyn Catalog) -> Result<bool> {
-        let Some((changes, end)) = changes_after(catalog, &self.followed, self.step_len)? else {
-            return self.start_again(catalog);
+    /// Applies the next batch of changes by looking up the affected names again.
+    fn apply_changes(&mut self, catalog: &dyn Catalog) -> Result<bool> {
+        let Some((changes, end)) = changes_after(catalog, &self.cursor, self.batch_size)? else {
+            return self.reset(catalog);
         };
-        let is_end = changes.len() < self.step_len;
-        self.behind += changes.len();
-        if self.behind.max(self.orders.outdated()) > self.orders.len().max(self.step_len) {
-            // Reading the folder again takes less time than following all of these changes, or frees half of
-            // the memory.
-            return self.start_again(catalog);
+        let is_end = changes.len() < self.batch_size;
+        self.replayed_changes += changes.len();
+        if self.replayed_changes.max(self.entries.outdated_count()) > self.entries.len().max(self.batch_size)
+        {
+            // Rescan the folder: either that is faster than replaying so many changes, or it frees the half
+            // of the memory that outdated entries take up.
+            return self.reset(catalog);
         }
         let mut changed = Vec::new();
         for name in self.changed_names(catalog, changes)? {
             let node = existing(catalog.lookup(self.folder, &name))?;
-            changed.push((name, node.as_ref().and_then(numbers)));
+            changed.push((name, node.as_ref().and_then(sort_values)));
         }
-        self.orders.change(&changed);
-        self.followed = end;
+        self.entries.apply_changes(&changed);
+        self.cursor = end;
         if is_end {
-            self.behind = 0;
+            self.replayed_changes = 0;
         }
         Ok(is_end)
     }
 
     /// Forgets all entries. Returns false: the index is not up to date.
-    fn start_again(&mut self, catalog: &dyn Catalog) -> Result<bool> {
-        *self = Self::new(self.folder, self.step_len, catalog)?;
+    fn reset(&mut self, catalog: &dyn Catalog) -> Result<bool> {
+        *self = Self::new(self.folder, self.batch_size, catalog)?;
         Ok(false)
     }
 
-    /// Returns the names in the folder that `changes` may be about.
+    /// Returns the names in the folder that `changes` may affect.
     fn changed_names(&self, catalog: &dyn Catalog, changes: Vec<CatalogChange>) -> Result<HashSet<Name>> {
         let mut names = HashSet::new();
         let mut nodes = HashSet::new();
         for change in changes {
             match change {
-                CatalogChange::Named { parent, name, .. } | CatalogChange::Unnamed { parent, name, .. } => {
-                    // A folder has another time after it got or lost a name.
+                CatalogChange::Linked { parent, name, .. } | CatalogChange::Unlinked { parent, name, .. } => {
+                    // Adding or removing an entry changes the folder's mtime.
                     nodes.insert(parent);
                     if parent == self.folder {
                         names.insert(name);
@@ -166,53 +168,56 @@ impl FolderIndex {
             }
         }
         for node in nodes {
-            // It may have been deleted for good since.
-            let Some(places) = existing(catalog.names(node))? else { continue };
-            let here = places.into_iter().filter(|(parent, _)| *parent == self.folder);
-            names.extend(here.map(|(_, name)| name));
+            // The node may have been purged in the meantime.
+            let Some(locations) = existing(catalog.names(node))? else { continue };
+            let in_folder = locations.into_iter().filter(|(parent, _)| *parent == self.folder);
+            names.extend(in_folder.map(|(_, name)| name));
         }
         Ok(names)
     }
 
-    /// Returns the wanted names as of the last step.
-    pub fn page(&self, wanted: IndexQuery<'_>) -> IndexPage {
-        let IndexQuery { order: SortOrder { by, is_descending }, start, limit } = wanted;
-        let total = self.orders.len();
-        // A key itself is behind the start if the list begins with it. From the end, all is the other way.
-        let place_of = |key: SortKey<'_>, is_after: bool| {
-            let before = self.orders.count_before(by, key, is_after != is_descending);
+    /// Returns the requested names as of the last step.
+    pub fn page(&self, query: IndexQuery<'_>) -> IndexPage {
+        let IndexQuery { order: SortOrder { by: sort_by, is_descending }, start, limit } = query;
+        let total = self.entries.len();
+        // If `is_after` is true, the page starts after the entry with this key. In descending order, the
+        // position is counted from the end.
+        let position_of = |key: SortKey<'_>, is_after: bool| {
+            let before = self.entries.count_before(sort_by, key, is_after != is_descending);
             if is_descending { total - before } else { before }
         };
         let offset = match start {
             ListStart::First => 0,
-            ListStart::After(bytes) => place_of(decoded(by, bytes), true),
-            ListStart::Name(name) => place_of((0, name.as_bytes()), false),
-            ListStart::Place(place) => place.min(total),
+            ListStart::After(bytes) => position_of(decode_cursor(sort_by, bytes), true),
+            ListStart::Name(name) => position_of((0, name.as_bytes()), false),
+            ListStart::Offset(position) => position.min(total),
         };
-        let places = offset..offset.saturating_add(limit).min(total);
-        let keys =
-            places.map(|place| self.orders.key_at(by, if is_descending { total - 1 - place } else { place }));
-        let last = keys.clone().next_back().map(|key| encoded(by, key));
+        let positions = offset..offset.saturating_add(limit).min(total);
+        let keys = positions.map(|position| {
+            self.entries.key_at(sort_by, if is_descending { total - 1 - position } else { position })
+        });
+        let last_key = keys.clone().next_back().map(|key| encode_cursor(sort_by, key));
         let names = keys.map(|(_, name)| Name::new(name).expect("only names were added")).collect();
-        IndexPage { names, last, offset, total }
+        IndexPage { names, last_key, offset, total }
     }
 
     /// Returns the size of the index.
     pub fn size(&self) -> IndexSize {
-        let entries = if self.is_read { self.orders.len() } else { 0 };
-        IndexSize { entries, memory_bytes: self.orders.memory_bytes() }
+        let entries = if self.is_scanned { self.entries.len() } else { 0 };
+        IndexSize { entries, memory_bytes: self.entries.memory_bytes() }
     }
 }
 
-/// Returns a key as a cursor has it. It depends on nothing but its entry, so it outlasts the index.
-fn encoded(by: SortBy, key: SortKey<'_>) -> Vec<u8> {
+/// Encodes a sort key as a cursor. The cursor depends only on the entry, so it stays valid if the index is
+/// rebuilt.
+fn encode_cursor(sort_by: SortBy, key: SortKey<'_>) -> Vec<u8> {
     let (number, name) = key;
-    if by == SortBy::Name { name.to_vec() } else { [&number.to_be_bytes(), name].concat() }
+    if sort_by == SortBy::Name { name.to_vec() } else { [&number.to_be_bytes(), name].concat() }
 }
 
-fn decoded(by: SortBy, bytes: &[u8]) -> SortKey<'_> {
+fn decode_cursor(sort_by: SortBy, bytes: &[u8]) -> SortKey<'_> {
     match bytes.split_first_chunk() {
-        Some((number, name)) if by != SortBy::Name => (u64::from_be_bytes(*number), name),
+        Some((number, name)) if sort_by != SortBy::Name => (u64::from_be_bytes(*number), name),
         _ => (0, bytes),
     }
 }

@@ -1,33 +1,33 @@
-//! Lists folders by name, size or time, from any place on.
+//! Lists folders by name, size or time, starting at any offset.
 //!
-//! The catalog has only the order of names, without places: further keys would cost every commit, for orders
-//! that few clients ask for. So the first request reads a large folder into an index in memory, and later
-//! ones add the changes since then. A restart forgets it. Folders that are read in a few milliseconds are
-//! read for each page.
+//! The catalog orders entries only by name and does not support offsets. Additional keys would slow down
+//! every commit for the sake of a few clients. Instead, the first request loads a large folder into an
+//! in-memory index, and later requests apply the changes made since. Indexes are not persisted. Folders that
+//! can be read in a few milliseconds are simply reread for each page.
 
+mod entries;
 mod index;
-mod orders;
 
 use crate::Tree;
 use index::{FolderIndex, IndexPage, IndexQuery, IndexSize};
 use larder_core::{Error, Name, NodeId, Result, existing, stop};
-use larder_store::catalog::PAGE;
+use larder_store::catalog::PAGE_SIZE;
 use larder_store::{Catalog, DirEntry};
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-/// The longest time for which a request reads a folder, or waits for another request that reads it. A million
-/// entries take half of it. After that time, the next request continues.
-const READ_MAX: Duration = Duration::from_secs(10);
-/// Interval at which a waiting request checks whether its client has left.
+/// Maximum time that a request spends indexing a folder or waiting for another request to do so. A million
+/// entries take about half of this. After a timeout, the next request resumes the work.
+const INDEXING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval at which a waiting request checks whether its client has disconnected.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The most indexes that are kept.
-const INDEXES_MAX: usize = 32;
-/// The most memory for all of them, in bytes: some 2.5 million entries. A single index may be larger.
-const MEMORY_MAX_BYTES: usize = 128 << 20;
-/// The names that are read first to count those of a folder.
-const COUNT_FIRST: usize = 32;
+/// Maximum number of cached indexes.
+const MAX_INDEXES: usize = 32;
+/// Memory limit in bytes for all cached indexes (about 2.5 million entries). A single index may exceed it.
+const MAX_MEMORY_BYTES: usize = 128 << 20;
+/// Initial page size when counting a folder's names.
+const INITIAL_COUNT_PAGE: usize = 32;
 
 /// The sort key of a listing. Entries with equal keys are sorted by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,62 +45,66 @@ pub enum SortBy {
 pub struct SortOrder {
     /// The sort key.
     pub by: SortBy,
-    /// True for the last name, the largest or the latest first.
+    /// True to list the last name, largest size or newest time first.
     pub is_descending: bool,
 }
 
-/// The place in a folder at which a page begins.
+/// Where a page starts.
 #[derive(Clone, Copy, Debug)]
 pub enum ListStart<'a> {
     /// The first entry.
     First,
-    /// The next entry after an earlier page: its [`SortedPage::next`].
+    /// Continues after an earlier page, given its [`SortedPage::next`] cursor.
     After(&'a [u8]),
-    /// The entry that has this number of others before it.
-    Place(usize),
-    /// The entry with this name, or the next one. Only for an order by name.
+    /// The entry at this zero-based offset.
+    Offset(usize),
+    /// The entry with this name, or the following entry. Only valid when sorting by name.
     Name(&'a Name),
 }
 
 /// Entries of a folder in a [`SortOrder`].
 #[derive(Clone, Debug)]
 pub struct SortedPage {
-    /// The entries. There may be fewer than requested, also none, before the last page.
+    /// The entries. A page may be short or empty even if it is not the last page.
     pub items: Vec<DirEntry>,
     /// The start of the next page; `None` at the end.
     pub next: Option<Vec<u8>>,
     /// The number of entries before the page.
     pub offset: usize,
-    /// The number of entries of the folder. It includes those that the rules of a device hide.
+    /// The number of entries in the folder, including entries that a device's rules hide.
     pub total: usize,
 }
 
 /// Lists the folders of a project in pages, in any order.
 pub struct Listing {
     tree: Tree,
-    /// The catalog without the filter of rules; `None` on a device, whose catalog is a mirror.
-    own_catalog: Option<Arc<dyn Catalog>>,
-    sorted: Arc<SortedFolders>,
+    /// The catalog, not filtered by any device's rules. `None` on a device, whose catalog is a mirror.
+    server_catalog: Option<Arc<dyn Catalog>>,
+    index_cache: Arc<FolderIndexCache>,
 }
 
 impl Listing {
-    pub(super) fn new(tree: Tree, own_catalog: Option<Arc<dyn Catalog>>, sorted: Arc<SortedFolders>) -> Self {
-        Self { tree, own_catalog, sorted }
+    pub(super) fn new(
+        tree: Tree,
+        server_catalog: Option<Arc<dyn Catalog>>,
+        index_cache: Arc<FolderIndexCache>,
+    ) -> Self {
+        Self { tree, server_catalog, index_cache }
     }
 
-    /// Returns the same for a view of the drive, which lists only what `tree` shows.
+    /// Returns a listing for a view of the drive, which lists only what `tree` shows.
     pub(super) fn for_view(&self, tree: Tree) -> Self {
-        Self::new(tree, self.own_catalog.clone(), self.sorted.clone())
+        Self::new(tree, self.server_catalog.clone(), self.index_cache.clone())
     }
 
     /// Returns up to `limit` entries of a folder.
     ///
-    /// An entry that does not change while a client reads page after page is in exactly one of them. One that
-    /// gets another size, time or name meanwhile may be in none or in several, as its place changes, too.
+    /// When a client pages through a folder, each unchanged entry appears exactly once. An entry whose size,
+    /// time or name changes in the meantime moves in the sort order, so it may be missed or repeated.
     ///
     /// # Errors
-    /// `NotFound`, `NotADirectory`; `Unavailable` while a large folder is read for the first time; `TooLarge`
-    /// for more than some 10 million entries; `Unsupported` on a device.
+    /// `NotFound`, `NotADirectory`; `Unavailable` while a large folder is still being indexed; `TooLarge`
+    /// above about 10 million entries; `Unsupported` on a device.
     pub fn page(
         &self,
         folder: NodeId,
@@ -108,100 +112,100 @@ impl Listing {
         start: ListStart<'_>,
         limit: usize,
     ) -> Result<SortedPage> {
-        let Some(catalog) = &self.own_catalog else {
-            return Err(Error::unsupported("only a server lists folders in pages"));
+        let Some(catalog) = &self.server_catalog else {
+            return Err(Error::unsupported("only a server supports paginated listings"));
         };
-        let subject = IndexedFolder { project: Arc::downgrade(catalog), folder };
-        let page = self.index_page(&**catalog, subject, IndexQuery { order, start, limit })?;
-        let IndexPage { names, last, offset, total } = page;
-        let next = last.filter(|_| offset + names.len() < total);
+        let key = IndexedFolder { project: Arc::downgrade(catalog), folder };
+        let page = self.index_page(&**catalog, key, IndexQuery { order, start, limit })?;
+        let IndexPage { names, last_key, offset, total } = page;
+        let next = last_key.filter(|_| offset + names.len() < total);
         let mut items = Vec::with_capacity(names.len());
         for name in names {
-            // It may have been removed a moment ago, or the rules of a device hide it.
+            // The entry may have been removed a moment ago, or be hidden by a device's rules.
             items.extend(existing(self.tree.lookup(folder, &name))?.map(|node| DirEntry { name, node }));
         }
         Ok(SortedPage { items, next, offset, total })
     }
 
-    /// Returns the number of names in a folder, or `None` if there are more than `most` and the folder has
+    /// Returns the number of names in a folder, or `None` if there are more than `max` and the folder has
     /// no current index. The names of drafts, and those that the rules of a device hide, may be included.
     ///
     /// # Errors
     /// `Unsupported` on a device; errors of the catalog.
-    pub fn count_names(&self, folder: NodeId, most: usize) -> Result<Option<usize>> {
-        let Some(catalog) = &self.own_catalog else {
-            return Err(Error::unsupported("only a server counts names"));
+    pub fn count_names(&self, folder: NodeId, max: usize) -> Result<Option<usize>> {
+        let Some(catalog) = &self.server_catalog else {
+            return Err(Error::unsupported("only a server can count names"));
         };
-        let subject = IndexedFolder { project: Arc::downgrade(catalog), folder };
-        if let Some(count) = self.sorted.count(&subject, &**catalog) {
+        let key = IndexedFolder { project: Arc::downgrade(catalog), folder };
+        if let Some(count) = self.index_cache.count(&key, &**catalog) {
             return Ok(Some(count));
         }
-        let count = count_names(&**catalog, folder, most.saturating_add(1))?;
-        Ok((count <= most).then_some(count))
+        let count = count_names(&**catalog, folder, max.saturating_add(1))?;
+        Ok((count <= max).then_some(count))
     }
 
     /// Returns the number of entries in the indexes of large folders, in all projects of the server.
-    pub fn sorted_entries(&self) -> usize {
-        self.sorted.kept.lock().iter().map(|kept| kept.size.entries).sum()
+    pub fn indexed_entries(&self) -> usize {
+        self.index_cache.cached.lock().iter().map(|cached| cached.size.entries).sum()
     }
 
-    /// Returns the wanted names of a folder.
+    /// Returns the requested page of a folder's names.
     fn index_page(
         &self,
         catalog: &dyn Catalog,
-        subject: IndexedFolder,
-        wanted: IndexQuery<'_>,
+        key: IndexedFolder,
+        query: IndexQuery<'_>,
     ) -> Result<IndexPage> {
-        let index = match self.sorted.find(&subject) {
+        let index = match self.index_cache.find(&key) {
             Some(index) => index,
             None => {
-                let mut index = FolderIndex::new(subject.folder, PAGE, catalog)?;
+                let mut index = FolderIndex::new(key.folder, PAGE_SIZE, catalog)?;
                 if index.step(catalog)? {
-                    return Ok(index.page(wanted));
+                    return Ok(index.page(query));
                 }
-                self.sorted.add(subject, index)
+                self.index_cache.add(key, index)
             }
         };
-        let until = Instant::now() + READ_MAX;
-        let Some(mut locked) = lock(&index, until) else { return Err(unfinished()) };
-        let is_current = locked.update(catalog, until);
-        let page = is_current.map(|is_current| is_current.then(|| locked.page(wanted)));
+        let deadline = Instant::now() + INDEXING_TIMEOUT;
+        let Some(mut locked) = lock(&index, deadline) else { return Err(still_sorting_error()) };
+        let is_current = locked.update(catalog, deadline);
+        let page = is_current.map(|is_current| is_current.then(|| locked.page(query)));
         let size = locked.size();
         drop(locked);
-        self.sorted.note_use(&index, size, page)?.ok_or_else(unfinished)
+        self.index_cache.record_use(&index, size, page)?.ok_or_else(still_sorting_error)
     }
 }
 
-/// Returns the number of names in a folder, or `most` if there are more.
-fn count_names(catalog: &dyn Catalog, folder: NodeId, most: usize) -> Result<usize> {
-    // No name comes before this one.
+/// Returns the number of names in a folder, or `max` if there are more.
+fn count_names(catalog: &dyn Catalog, folder: NodeId, max: usize) -> Result<usize> {
+    // This name sorts before all others.
     let mut last = (folder, Name::new("\u{1}").expect("one byte is a valid name"));
     let mut count = 0;
-    // Most folders are small, and a page goes on with the names of others.
-    let mut limit = COUNT_FIRST;
-    while count < most {
+    // Start with a small page, because most folders are small and the rest of the page would be filled with
+    // the names of other folders.
+    let mut limit = INITIAL_COUNT_PAGE;
+    while count < max {
         let page = catalog.all_names(Some(&last), limit)?;
-        let own = page.iter().take_while(|place| place.0 == folder).count();
-        count += own;
+        let count_in_folder = page.iter().take_while(|location| location.0 == folder).count();
+        count += count_in_folder;
         match page.into_iter().last() {
-            Some(place) if own == limit => last = place,
+            Some(location) if count_in_folder == limit => last = location,
             _ => break,
         }
-        limit = PAGE.min(4 * limit);
+        limit = PAGE_SIZE.min(4 * limit);
     }
-    Ok(count.min(most))
+    Ok(count.min(max))
 }
 
-fn unfinished() -> Error {
+fn still_sorting_error() -> Error {
     Error::unavailable("the folder is still being sorted")
 }
 
-/// Waits for an index that another request uses. Returns `None` at the time `until`, or if the caller was
-/// stopped.
-fn lock(index: &Mutex<FolderIndex>, until: Instant) -> Option<MutexGuard<'_, FolderIndex>> {
+/// Locks an index. Returns `None` if `deadline` passes or the request is canceled.
+fn lock(index: &Mutex<FolderIndex>, deadline: Instant) -> Option<MutexGuard<'_, FolderIndex>> {
     loop {
         let locked = index.try_lock_for(CHECK_INTERVAL);
-        if locked.is_some() || stop::check().is_err() || Instant::now() >= until {
+        if locked.is_some() || stop::check().is_err() || Instant::now() >= deadline {
             return locked;
         }
     }
@@ -209,88 +213,89 @@ fn lock(index: &Mutex<FolderIndex>, until: Instant) -> Option<MutexGuard<'_, Fol
 
 /// The folder that an index belongs to.
 struct IndexedFolder {
-    /// Nodes of different projects can have the same id.
+    /// Identifies the project, because nodes of different projects can have the same id.
     project: Weak<dyn Catalog>,
     folder: NodeId,
 }
 
 impl IndexedFolder {
-    fn is(&self, other: &Self) -> bool {
+    fn is_same(&self, other: &Self) -> bool {
         self.folder == other.folder && self.project.ptr_eq(&other.project)
     }
 }
 
 type SharedIndex = Arc<Mutex<FolderIndex>>;
 
-struct KeptIndex {
-    subject: IndexedFolder,
+struct CachedIndex {
+    key: IndexedFolder,
     index: SharedIndex,
-    /// As of its last use.
+    /// The size of the index when it was last used.
     size: IndexSize,
 }
 
 /// The indexes of large folders in all projects of a server.
 #[derive(Default)]
-pub(crate) struct SortedFolders {
-    /// The one that was used last is at the end.
-    kept: Mutex<Vec<KeptIndex>>,
+pub(crate) struct FolderIndexCache {
+    /// In LRU order, with the most recently used index last.
+    cached: Mutex<Vec<CachedIndex>>,
 }
 
-impl SortedFolders {
-    fn find(&self, subject: &IndexedFolder) -> Option<SharedIndex> {
-        let mut all = self.kept.lock();
-        let at = all.iter().position(|kept| kept.subject.is(subject))?;
-        all[at..].rotate_left(1);
-        all.last().map(|kept| kept.index.clone())
+impl FolderIndexCache {
+    fn find(&self, key: &IndexedFolder) -> Option<SharedIndex> {
+        let mut indexes = self.cached.lock();
+        let position = indexes.iter().position(|cached| cached.key.is_same(key))?;
+        indexes[position..].rotate_left(1);
+        indexes.last().map(|cached| cached.index.clone())
     }
 
-    /// Returns the number of entries of a folder, if its index is current after one step.
-    fn count(&self, subject: &IndexedFolder, catalog: &dyn Catalog) -> Option<usize> {
-        let index = self.find(subject)?;
+    /// Returns the number of entries in a folder, if it has a cached index that a single step brings up to
+    /// date.
+    fn count(&self, key: &IndexedFolder, catalog: &dyn Catalog) -> Option<usize> {
+        let index = self.find(key)?;
         let mut locked = index.try_lock()?;
         let is_current = locked.step(catalog);
         let size = locked.size();
         drop(locked);
-        self.note_use(&index, size, is_current).ok()?.then_some(size.entries)
+        self.record_use(&index, size, is_current).ok()?.then_some(size.entries)
     }
 
     /// Adds an index, and returns it. If another request has added one meanwhile, returns that.
-    fn add(&self, subject: IndexedFolder, index: FolderIndex) -> SharedIndex {
-        let mut all = self.kept.lock();
-        if let Some(other) = all.iter().find(|kept| kept.subject.is(&subject)) {
+    fn add(&self, key: IndexedFolder, index: FolderIndex) -> SharedIndex {
+        let mut indexes = self.cached.lock();
+        if let Some(other) = indexes.iter().find(|cached| cached.key.is_same(&key)) {
             return other.index.clone();
         }
         let index = Arc::new(Mutex::new(index));
-        all.push(KeptIndex { subject, index: index.clone(), size: IndexSize::default() });
+        indexes.push(CachedIndex { key, index: index.clone(), size: IndexSize::default() });
         index
     }
 
-    /// Records the size of an index. Then drops those that were not used for the longest time, until the rest
-    /// is small enough.
+    /// Updates the recorded size of an index, then evicts the least recently used indexes until the rest fit.
     fn resize(&self, index: &SharedIndex, size: IndexSize) {
-        let mut all = self.kept.lock();
-        if let Some(kept) = all.iter_mut().find(|kept| Arc::ptr_eq(&kept.index, index)) {
-            kept.size = size;
+        let mut indexes = self.cached.lock();
+        if let Some(cached) = indexes.iter_mut().find(|cached| Arc::ptr_eq(&cached.index, index)) {
+            cached.size = size;
         }
-        let excess = (0..all.len()).find(|count| fits(&all[*count..])).unwrap_or_default();
-        all.drain(..excess);
+        let excess = (0..indexes.len()).find(|count| fits(&indexes[*count..])).unwrap_or_default();
+        indexes.drain(..excess);
     }
 
-    /// Records the size of an index after its use, or drops the index if that failed. Returns `outcome`.
-    fn note_use<T>(&self, index: &SharedIndex, size: IndexSize, outcome: Result<T>) -> Result<T> {
+    /// Records the size of an index after its use, or drops the index if `outcome` is an error. Returns
+    /// `outcome`.
+    fn record_use<T>(&self, index: &SharedIndex, size: IndexSize, outcome: Result<T>) -> Result<T> {
         if outcome.is_ok() {
             self.resize(index, size);
         } else {
-            self.kept.lock().retain(|kept| !Arc::ptr_eq(&kept.index, index));
+            self.cached.lock().retain(|cached| !Arc::ptr_eq(&cached.index, index));
         }
         outcome
     }
 }
 
-/// Returns true if these indexes may be kept together.
-fn fits(kept: &[KeptIndex]) -> bool {
-    let memory_bytes: usize = kept.iter().map(|kept| kept.size.memory_bytes).sum();
-    kept.len() <= 1 || memory_bytes <= MEMORY_MAX_BYTES && kept.len() <= INDEXES_MAX
+/// Returns true if these indexes fit within the cache limits.
+fn fits(cached: &[CachedIndex]) -> bool {
+    let memory_bytes: usize = cached.iter().map(|cached| cached.size.memory_bytes).sum();
+    cached.len() <= 1 || memory_bytes <= MAX_MEMORY_BYTES && cached.len() <= MAX_INDEXES
 }
 
 #[cfg(test)]

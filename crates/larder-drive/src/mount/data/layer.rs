@@ -1,4 +1,4 @@
-//! Unpublished changes. A layer of changes on top of a file: the changed ranges, and where their bytes are.
+//! An overlay of uncommitted changes to a file, which maps changed byte ranges to their backing storage.
 
 pub(in crate::mount) use crate::fragment::{BackingStore, Fragment};
 use std::collections::BTreeMap;
@@ -30,41 +30,41 @@ impl Layer {
         if from >= to {
             return;
         }
-        let before = self.runs.range(..from).next_back().map(|(at, run)| (*at, *run));
-        if let Some((at, (len, backing))) = before
-            && at + len > from
+        let previous = self.runs.range(..from).next_back().map(|(at, run)| (*at, *run));
+        if let Some((offset, (len, backing))) = previous
+            && offset + len > from
         {
-            self.runs.insert(at, (from - at, backing));
-            self.keep_end(Fragment { at, len, backing }, to);
+            self.runs.insert(offset, (from - offset, backing));
+            self.keep_tail(Fragment { offset, len, backing }, to);
         }
-        while let Some((&at, &(len, backing))) = self.runs.range(from..to).next() {
-            self.runs.remove(&at);
-            self.keep_end(Fragment { at, len, backing }, to);
+        while let Some((&offset, &(len, backing))) = self.runs.range(from..to).next() {
+            self.runs.remove(&offset);
+            self.keep_tail(Fragment { offset, len, backing }, to);
         }
     }
 
-    fn keep_end(&mut self, run: Fragment, from: u64) {
+    fn keep_tail(&mut self, run: Fragment, from: u64) {
         if run.end() > from {
-            let rest = run.part(from, run.end());
-            self.runs.insert(rest.at, (rest.len, rest.backing));
+            let rest = run.slice(from, run.end());
+            self.runs.insert(rest.offset, (rest.len, rest.backing));
         }
     }
 
-    /// Puts `fragment` on top of the ranges there, and merges it with neighbours that it continues.
+    /// Inserts `fragment` over any existing ranges, merging it with contiguous neighbors.
     pub fn insert(&mut self, mut fragment: Fragment) {
-        if let Some((at, (len, backing))) = self.runs.range(..=fragment.at).next_back()
+        if let Some((at, (len, backing))) = self.runs.range(..=fragment.offset).next_back()
             && *backing == fragment.backing
             && !matches!(backing, BackingStore::Chunk { .. })
             && at + len >= fragment.end()
         {
             return;
         }
-        self.remove(fragment.at, fragment.end());
-        if let Some((&at, &(len, backing))) = self.runs.range(..fragment.at).next_back()
-            && at + len == fragment.at
+        self.remove(fragment.offset, fragment.end());
+        if let Some((&offset, &(len, backing))) = self.runs.range(..fragment.offset).next_back()
+            && offset + len == fragment.offset
             && backing.is_continued_by(len, fragment.backing)
         {
-            fragment = Fragment { at, len: len + fragment.len, backing };
+            fragment = Fragment { offset, len: len + fragment.len, backing };
         }
         if let Some(&(len, backing)) = self.runs.get(&fragment.end())
             && fragment.backing.is_continued_by(fragment.len, backing)
@@ -72,21 +72,21 @@ impl Layer {
             self.runs.remove(&fragment.end());
             fragment.len += len;
         }
-        self.runs.insert(fragment.at, (fragment.len, fragment.backing));
+        self.runs.insert(fragment.offset, (fragment.len, fragment.backing));
     }
 
-    /// Adds the ranges of `below` where this layer has none.
+    /// Fills the gaps in this layer with the ranges of the layer `below`.
     pub fn underlay(&mut self, below: &Layer) {
-        for (&at, &(len, backing)) in &below.runs {
-            let run = Fragment { at, len, backing };
+        for (&offset, &(len, backing)) in &below.runs {
+            let run = Fragment { offset, len, backing };
             let mut gaps = Vec::new();
-            let _ = self.walk::<()>(run.at, run.end(), &mut |from, to, backing| {
+            let _ = self.walk::<()>(run.offset, run.end(), &mut |from, to, backing| {
                 if backing.is_none() {
                     gaps.push((from, to));
                 }
                 ControlFlow::Continue(())
             });
-            gaps.into_iter().for_each(|(from, to)| self.insert(run.part(from, to)));
+            gaps.into_iter().for_each(|(from, to)| self.insert(run.slice(from, to)));
         }
     }
 
@@ -101,13 +101,13 @@ impl Layer {
         let first = self.runs.range(..=from).next_back().filter(|(at, (len, _))| **at + len > from);
         let start = first.map_or(from, |(at, _)| *at);
         for (&run_at, &(len, backing)) in self.runs.range(start..to.max(start)) {
-            let run = Fragment { at: run_at, len, backing };
-            let run_from = run.at.max(from);
+            let run = Fragment { offset: run_at, len, backing };
+            let run_from = run.offset.max(from);
             let run_to = run.end().min(to);
             if run_from > at {
                 visit(at, run_from, None)?;
             }
-            visit(run_from, run_to, Some(run.part(run_from, run_to).backing))?;
+            visit(run_from, run_to, Some(run.slice(run_from, run_to).backing))?;
             at = run_to;
         }
         if at < to { visit(at, to, None) } else { ControlFlow::Continue(()) }
@@ -120,25 +120,25 @@ mod tests {
     use larder_core::ChunkId;
 
     fn runs(layer: &Layer, to: u64) -> Vec<(u64, u64, Option<BackingStore>)> {
-        let mut all = Vec::new();
+        let mut visited = Vec::new();
         let _ = layer.walk::<()>(0, to, &mut |from, to, backing| {
-            all.push((from, to, backing));
+            visited.push((from, to, backing));
             ControlFlow::Continue(())
         });
-        all
+        visited
     }
 
     fn chunk(skip: u32) -> BackingStore {
-        BackingStore::Chunk { id: ChunkId([1; 32]), skip, whole: 100 }
+        BackingStore::Chunk { id: ChunkId([1; 32]), skip, chunk_len: 100 }
     }
 
     #[test]
-    fn neighbours_join_and_overwriting_splits() {
+    fn adjacent_ranges_merge_and_overwrites_split_them() {
         let mut layer = Layer::default();
-        layer.insert(Fragment { at: 10, len: 10, backing: BackingStore::Staged });
-        layer.insert(Fragment { at: 20, len: 10, backing: BackingStore::Staged });
+        layer.insert(Fragment { offset: 10, len: 10, backing: BackingStore::Staged });
+        layer.insert(Fragment { offset: 20, len: 10, backing: BackingStore::Staged });
         assert_eq!(layer.len(), 1);
-        layer.insert(Fragment { at: 15, len: 5, backing: BackingStore::Hole });
+        layer.insert(Fragment { offset: 15, len: 5, backing: BackingStore::Hole });
         assert_eq!(
             runs(&layer, 40),
             [
@@ -154,19 +154,19 @@ mod tests {
     #[test]
     fn parts_of_a_chunk_are_merged_again() {
         let mut layer = Layer::default();
-        layer.insert(Fragment { at: 50, len: 50, backing: chunk(50) });
-        layer.insert(Fragment { at: 0, len: 50, backing: chunk(0) });
+        layer.insert(Fragment { offset: 50, len: 50, backing: chunk(50) });
+        layer.insert(Fragment { offset: 0, len: 50, backing: chunk(0) });
         assert_eq!(runs(&layer, 100), [(0, 100, Some(chunk(0)))]);
         layer.remove(20, 30);
         assert_eq!(runs(&layer, 100), [(0, 20, Some(chunk(0))), (20, 30, None), (30, 100, Some(chunk(30)))]);
     }
 
     #[test]
-    fn an_older_layer_shows_in_gaps_only() {
+    fn underlay_fills_only_the_gaps() {
         let mut new = Layer::default();
-        new.insert(Fragment { at: 10, len: 10, backing: BackingStore::Hole });
+        new.insert(Fragment { offset: 10, len: 10, backing: BackingStore::Hole });
         let mut old = Layer::default();
-        old.insert(Fragment { at: 0, len: 30, backing: BackingStore::Staged });
+        old.insert(Fragment { offset: 0, len: 30, backing: BackingStore::Staged });
         new.underlay(&old);
         let expected = [
             (0, 10, Some(BackingStore::Staged)),

@@ -1,19 +1,21 @@
-//! Unpublished changes. The bytes of an open file: the committed version, the changes on top of it, and the
-//! growing end.
+//! The content of an open file: the committed base version, layers of changes on top of it, and an append
+//! stream at the end.
 
 pub(super) mod layer;
 
 use super::budget::{Budget, Reservation};
 use super::staging::Staging;
-use super::stream::{AppendStream, Block, Cut};
-use crate::drive::unnamed_file::StagingDir;
-use larder_core::{Error, ErrorKind, Head, LazyManifest, MINUTE_NS, ManifestEntry, Result, Timestamp};
+use super::stream::{AppendStream, Block, ChunkList};
+use crate::drive::temp_file::StagingDir;
+use larder_core::{
+    Error, ErrorKind, LazyManifest, MINUTE_NS, ManifestEntry, ManifestRoot, Result, Timestamp,
+};
 use larder_store::Lease;
 use layer::{BackingStore, Fragment, Layer};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
-/// A stored version of the file. Its bytes from `limit` on were truncated.
+/// A stored version of the file. Bytes at or after the offset `limit` have since been cut off by truncation.
 #[derive(Clone)]
 pub(super) struct Base {
     pub manifest: Arc<LazyManifest>,
@@ -26,29 +28,30 @@ impl Base {
         range: Range<u64>,
         visit: &mut dyn FnMut(Fragment) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
-        let Range { start: mut at, end: to } = range;
-        let known = to.min(self.limit);
-        if at < known {
-            for listed in self.manifest.locate(at) {
-                // A length that does not fit cannot be that of a chunk. Reading it reports the wrong length.
-                let number = |n: u64| u32::try_from(n).unwrap_or(u32::MAX);
-                let (located, whole) = match listed {
-                    ManifestEntry::Extent(located) => (located, number(located.extent.len_bytes)),
-                    // The same for a manifest page. Readers load the pages first; readahead requests them
-                    // like chunks.
+        let Range { start: mut offset, end: to } = range;
+        let base_end = to.min(self.limit);
+        if offset < base_end {
+            for entry in self.manifest.locate(offset) {
+                // No valid chunk exceeds `u32::MAX` bytes. Reading such an extent reports a length mismatch.
+                let clamp_u32 = |n: u64| u32::try_from(n).unwrap_or(u32::MAX);
+                let (located, chunk_len) = match entry {
+                    ManifestEntry::Extent(located) => (located, clamp_u32(located.extent.len_bytes)),
+                    // An unloaded manifest page is treated as a chunk of impossible length. Readers load
+                    // pages first, while readahead requests them like chunks.
                     ManifestEntry::Page(located) => (located, u32::MAX),
                 };
-                let end = (located.start + located.extent.len_bytes).min(known);
-                let backing = BackingStore::from_chunk(located.extent.id, number(at - located.start), whole);
-                visit(Fragment { at, len: end - at, backing })?;
-                at = end;
-                if at >= known {
+                let end = (located.start + located.extent.len_bytes).min(base_end);
+                let backing =
+                    BackingStore::from_chunk(located.extent.id, clamp_u32(offset - located.start), chunk_len);
+                visit(Fragment { offset, len: end - offset, backing })?;
+                offset = end;
+                if offset >= base_end {
                     break;
                 }
             }
         }
-        if at < to {
-            visit(Fragment { at, len: to - at, backing: BackingStore::Hole })
+        if offset < to {
+            visit(Fragment { offset, len: to - offset, backing: BackingStore::Hole })
         } else {
             ControlFlow::Continue(())
         }
@@ -67,43 +70,45 @@ pub(super) fn walk<B>(
         return walk(below, base, range, visit);
     }
     top.walk(range.start, range.end, &mut |from, to, backing| match backing {
-        Some(backing) => visit(Fragment { at: from, len: to - from, backing }),
+        Some(backing) => visit(Fragment { offset: from, len: to - from, backing }),
         None => walk(below, base, from..to, visit),
     })
 }
 
-/// A version that one fsync publishes and the next replaces within this time is an intermediate one, which
-/// the history does not keep. Otherwise a database that commits each second would add 26 GB a day.
-const INTERIM_MAX_NS: i64 = MINUTE_NS;
+/// If the version published by one fsync is replaced by the next fsync within this time, it is an interim
+/// version and is not kept in the history. Otherwise a database that commits every second would add 26 GB a
+/// day.
+const INTERIM_WINDOW_NS: i64 = MINUTE_NS;
 
-/// The content of an open file. From the top down: `stream`, `live`, `frozen`, `base`.
+/// The content of an open file. A read takes each byte from the first of these that has it: `stream`, `live`,
+/// `frozen`, and finally the base version.
 pub(super) struct OpenFileData {
     pub size: u64,
     /// The bytes in holes, for st_blocks.
     pub hole_bytes: u64,
-    /// The committed head that `manifest` belongs to.
-    pub head: Head,
+    /// The committed manifest root that `manifest` is based on.
+    pub root: ManifestRoot,
     /// The manifest; `None` until it is needed.
     pub manifest: Option<Arc<LazyManifest>>,
     /// The memory that is reserved for `manifest`.
-    pub listed: Reservation,
-    /// The number of operations that released the lock for a moment and still need `manifest`.
-    pub in_use: usize,
+    pub manifest_memory: Reservation,
+    /// Number of operations that have temporarily released the lock and still need `manifest`.
+    pub manifest_users: usize,
     pub limit: u64,
     /// Changes that a commit is storing.
     pub frozen: Option<Arc<Layer>>,
-    /// Newer changes.
+    /// Changes that are newer than those in `frozen`.
     pub live: Layer,
     pub stream: Option<AppendStream>,
     pub staging: Staging,
-    /// The bytes staged since `live` was last searched for staged ranges.
-    pub staged_since: u64,
+    /// The number of bytes staged since the staged bytes in `live` were last counted.
+    pub staged_since_recount: u64,
     /// Protects chunks that no commit refers to yet.
     pub lease: Option<Arc<Lease>>,
     /// Increases with every change.
     pub generation: u64,
     /// The generation that is committed.
-    pub committed: u64,
+    pub committed_generation: u64,
     /// The time at which an fsync published the committed version; `None` if a writer has closed the file
     /// since.
     pub interim_since: Option<Timestamp>,
@@ -113,24 +118,29 @@ pub(super) struct OpenFileData {
 }
 
 impl OpenFileData {
-    pub fn new(head: Head, place: StagingDir, budget: Arc<Budget>, listed: Reservation) -> Self {
-        let staging = Staging::new(place, budget.clone());
+    pub fn new(
+        root: ManifestRoot,
+        staging_dir: StagingDir,
+        budget: Arc<Budget>,
+        manifest_memory: Reservation,
+    ) -> Self {
+        let staging = Staging::new(staging_dir, budget.clone());
         Self {
-            size: head.size_bytes,
-            hole_bytes: head.size_bytes.saturating_sub(head.allocated_bytes),
-            limit: head.size_bytes,
-            manifest: (head.size_bytes == 0).then(Arc::default),
-            listed,
-            in_use: 0,
-            head,
+            size: root.size_bytes,
+            hole_bytes: root.size_bytes.saturating_sub(root.allocated_bytes),
+            limit: root.size_bytes,
+            manifest: (root.size_bytes == 0).then(Arc::default),
+            manifest_memory,
+            manifest_users: 0,
+            root,
             frozen: None,
             live: Layer::default(),
             stream: None,
             staging,
-            staged_since: 0,
+            staged_since_recount: 0,
             lease: None,
             generation: 0,
-            committed: 0,
+            committed_generation: 0,
             interim_since: None,
             min_size: 0,
             budget,
@@ -138,23 +148,24 @@ impl OpenFileData {
     }
 
     pub fn is_clean(&self) -> bool {
-        self.generation == self.committed && self.frozen.is_none()
+        self.generation == self.committed_generation && self.frozen.is_none()
     }
 
-    /// Returns the base. Only pages that were loaded before are in its manifest.
+    /// Returns the base version. Its manifest contains only the pages that have already been loaded.
     pub fn base(&self) -> Base {
         let manifest = self.manifest.clone().unwrap_or_default();
         Base { limit: self.limit.min(manifest.size_bytes()), manifest }
     }
 
     /// Returns the start of the stream, or the end of the file if there is no stream.
-    pub fn settled_end(&self) -> u64 {
+    pub fn stream_start(&self) -> u64 {
         self.stream.as_ref().map_or(self.size, AppendStream::start)
     }
 
-    /// Visits the fragments of `range` that lie below the stream, until `visit` breaks with a value.
+    /// Visits the fragments of `range` that lie before the start of the stream, until `visit` breaks with a
+    /// value.
     pub fn walk<B>(&self, range: Range<u64>, mut visit: impl FnMut(Fragment) -> ControlFlow<B>) -> Option<B> {
-        let range = range.start..range.end.min(self.settled_end());
+        let range = range.start..range.end.min(self.stream_start());
         if range.is_empty() {
             return None;
         }
@@ -164,8 +175,8 @@ impl OpenFileData {
         }
     }
 
-    /// Visits all fragments of `range` that lie below the stream.
-    pub fn each(&self, range: Range<u64>, mut visit: impl FnMut(Fragment)) {
+    /// Visits all fragments of `range` that lie before the start of the stream.
+    pub fn for_each_fragment(&self, range: Range<u64>, mut visit: impl FnMut(Fragment)) {
         self.walk::<()>(range, |fragment| {
             visit(fragment);
             ControlFlow::Continue(())
@@ -175,15 +186,17 @@ impl OpenFileData {
     /// Returns the number of bytes in holes from `from` to `to`. Unwritten ranges do not count.
     pub fn holes_in(&self, from: u64, to: u64) -> u64 {
         let mut bytes = 0;
-        self.each(from..to, |part| bytes += if part.backing == BackingStore::Hole { part.len } else { 0 });
+        self.for_each_fragment(from..to, |fragment| {
+            bytes += if fragment.backing == BackingStore::Hole { fragment.len } else { 0 }
+        });
         bytes
     }
 
-    /// Puts `fragment` on top of the content there, and updates size and hole bytes. Not for ranges of the
-    /// stream.
-    pub fn cover(&mut self, fragment: Fragment) {
+    /// Lays `fragment` over the existing content, and updates the size and the number of hole bytes. The
+    /// fragment must not overlap the stream.
+    pub fn overlay(&mut self, fragment: Fragment) {
         if self.hole_bytes > 0 {
-            self.hole_bytes -= self.holes_in(fragment.at, fragment.end().min(self.size));
+            self.hole_bytes -= self.holes_in(fragment.offset, fragment.end().min(self.size));
         }
         if fragment.backing == BackingStore::Hole {
             self.hole_bytes += fragment.len;
@@ -192,64 +205,70 @@ impl OpenFileData {
         self.size = self.size.max(fragment.end());
     }
 
-    /// Stages `bytes` at `at`, which may be after the end of the file. Not for ranges of the stream.
+    /// Writes `bytes` to the staging area at offset `offset`, which may be past the end of the file. The
+    /// range must not overlap the stream.
     ///
     /// # Errors
-    /// Returns errors of the staging area. Nothing has changed then.
-    pub fn stage(&mut self, at: u64, bytes: &[u8]) -> Result<()> {
-        self.staging.write(at, bytes)?;
-        self.staged_since += bytes.len() as u64;
-        if at > self.size {
-            self.cover(Fragment { at: self.size, len: at - self.size, backing: BackingStore::Hole });
+    /// Staging errors, in which case nothing has changed.
+    pub fn stage(&mut self, offset: u64, bytes: &[u8]) -> Result<()> {
+        self.staging.write(offset, bytes)?;
+        self.staged_since_recount += bytes.len() as u64;
+        if offset > self.size {
+            self.overlay(Fragment {
+                offset: self.size,
+                len: offset - self.size,
+                backing: BackingStore::Hole,
+            });
         }
-        self.cover(Fragment { at, len: bytes.len() as u64, backing: BackingStore::Staged });
+        self.overlay(Fragment { offset, len: bytes.len() as u64, backing: BackingStore::Staged });
         Ok(())
     }
 
-    /// Writes bytes that end in the stream or after it, without waiting. Returns false if there is no memory
-    /// for them.
+    /// Writes bytes that end in or after the stream, without blocking. Returns false if the memory budget is
+    /// exhausted.
     ///
     /// # Errors
-    /// Returns errors of the staging area, for bytes that begin before the stream. Nothing has changed then.
+    /// Staging errors for any bytes before the start of the stream, in which case nothing has changed.
     pub fn write_to_stream(&mut self, at: u64, bytes: &[u8]) -> Result<bool> {
         let Some(stream) = &mut self.stream else { return Ok(false) };
         let start = stream.start();
         let end = stream.end();
-        let split = |border: u64| border.saturating_sub(at).min(bytes.len() as u64) as usize;
-        let below = &bytes[..split(start)];
-        let inside = &bytes[split(start)..split(end)];
-        let behind = &bytes[split(end)..];
-        if !behind.is_empty() && !stream.append(behind) {
+        let split = |boundary: u64| boundary.saturating_sub(at).min(bytes.len() as u64) as usize;
+        let before_stream = &bytes[..split(start)];
+        let within_stream = &bytes[split(start)..split(end)];
+        let after_stream = &bytes[split(end)..];
+        if !after_stream.is_empty() && !stream.append(after_stream) {
             return Ok(false);
         }
-        let staged = if below.is_empty() { Ok(()) } else { self.stage(at, below) };
+        let staged = if before_stream.is_empty() { Ok(()) } else { self.stage(at, before_stream) };
         let Some(stream) = &mut self.stream else { return Ok(false) };
         if let Err(error) = staged {
             stream.truncate(end);
             return Err(error);
         }
-        if !inside.is_empty() {
-            stream.overwrite(at.max(start), inside);
+        if !within_stream.is_empty() {
+            stream.overwrite(at.max(start), within_stream);
         }
         self.size = self.size.max(stream.end());
         Ok(true)
     }
 
-    /// Returns true if more than `max` bytes are staged. Counts them only once in `max` staged bytes.
-    pub fn has_staged(&mut self, max: u64) -> bool {
-        if self.staged_since <= max {
+    /// Returns true if more than `max` bytes are staged. To amortize the cost, recounts only after another
+    /// `max` bytes have been staged.
+    pub fn exceeds_staged_limit(&mut self, max: u64) -> bool {
+        if self.staged_since_recount <= max {
             return false;
         }
-        self.staged_since = 0;
+        self.staged_since_recount = 0;
         self.live.staged_bytes() > max
     }
 
-    /// Ends the stream. Bytes that only the stream has move to the staging area. No block may be in the
-    /// process of being cut.
+    /// Closes the stream, moving its unstored bytes to the staging area. No block may be in the middle of
+    /// chunking.
     ///
     /// # Errors
-    /// Returns errors of the staging area. Nothing has changed then.
-    pub fn end_stream(&mut self) -> Result<()> {
+    /// Staging errors, in which case nothing has changed.
+    pub fn close_stream(&mut self) -> Result<()> {
         let Some(stream) = &self.stream else { return Ok(()) };
         let start = stream.start();
         let end = stream.end();
@@ -259,59 +278,61 @@ impl OpenFileData {
                 self.staging.write(at, bytes)?;
                 at += bytes.len() as u64;
             }
-            self.live.insert(Fragment { at: start, len: end - start, backing: BackingStore::Staged });
+            self.live.insert(Fragment { offset: start, len: end - start, backing: BackingStore::Staged });
         }
         self.stream = None;
         Ok(())
     }
 
-    /// Returns the chunk at the end of the file, if a stream can continue from its start.
+    /// Returns the chunk at the end of the file, if a new append stream can begin at the start of that chunk
+    /// and extend it.
     pub fn last_chunk(&self) -> Option<Fragment> {
         let last = self.walk(self.size.checked_sub(1)?..self.size, ControlFlow::Break)?;
-        let BackingStore::Chunk { skip, whole, .. } = last.backing else { return None };
-        let start = last.at.checked_sub(u64::from(skip))?;
-        if u64::from(skip) + 1 != u64::from(whole) || whole as usize >= larder_core::chunker::MAX_BYTES {
+        let BackingStore::Chunk { skip, chunk_len, .. } = last.backing else { return None };
+        let start = last.offset.checked_sub(u64::from(skip))?;
+        if u64::from(skip) + 1 != u64::from(chunk_len)
+            || chunk_len as usize >= larder_core::chunker::MAX_BYTES
+        {
             return None;
         }
         let first = self.walk(start..self.size, ControlFlow::Break)?;
         (first.is_whole_chunk() && first.end() == self.size).then_some(first)
     }
 
-    /// Registers the result of cutting a block.
-    pub fn cut_done(&mut self, block: Arc<Block>, cut: Result<Cut>) -> Result<()> {
+    /// Applies the result of chunking a block.
+    pub fn finish_chunking(&mut self, block: Arc<Block>, result: Result<ChunkList>) -> Result<()> {
         let Some(stream) = &mut self.stream else { return Ok(()) };
-        match cut {
+        match result {
             Err(error) => {
                 stream.in_flight = false;
                 Err(error)
             }
             Ok(chunks) => {
                 let start = stream.start();
-                stream.cut_done(block, chunks.iter().map(|(_, len)| len).sum());
-                self.chunks_at(start, chunks);
+                stream.finish_chunking(block, chunks.iter().map(|(_, len)| len).sum());
+                self.insert_chunks(start, chunks);
                 Ok(())
             }
         }
     }
 
-    /// Registers chunks that were cut from the start of the stream, from `at` on.
-    pub fn chunks_at(&mut self, mut at: u64, chunks: Cut) {
+    /// Records the chunks produced from the start of the stream, beginning at offset `offset`.
+    pub fn insert_chunks(&mut self, mut offset: u64, chunks: ChunkList) {
         for (id, len) in chunks {
-            let backing = BackingStore::Chunk { id, skip: 0, whole: len as u32 };
-            self.live.insert(Fragment { at, len: len as u64, backing });
-            at += len as u64;
+            let backing = BackingStore::Chunk { id, skip: 0, chunk_len: len as u32 };
+            self.live.insert(Fragment { offset, len: len as u64, backing });
+            offset += len as u64;
         }
     }
 
-    /// Sets the size of the file. No block may be in the process of being cut.
+    /// Sets the size of the file. No block may be in the middle of chunking.
     ///
     /// # Errors
-    /// Returns errors of the staging area, if the file grows and the stream has to end. Nothing has changed
-    /// then.
+    /// Staging errors if the file grows and the stream has to be closed, in which case nothing has changed.
     pub fn resize(&mut self, size: u64) -> Result<()> {
         if size > self.size {
-            self.end_stream()?;
-            self.cover(Fragment { at: self.size, len: size - self.size, backing: BackingStore::Hole });
+            self.close_stream()?;
+            self.overlay(Fragment { offset: self.size, len: size - self.size, backing: BackingStore::Hole });
             return Ok(());
         }
         if size == 0 {
@@ -333,28 +354,32 @@ impl OpenFileData {
         Ok(())
     }
 
-    /// Returns the committed version if it is only an intermediate one before the version that is published
-    /// `now`.
-    pub fn interim(&self, now: Timestamp) -> Option<Head> {
+    /// Returns the committed version if it is only an interim version that the commit at `now` supersedes.
+    pub fn interim(&self, now: Timestamp) -> Option<ManifestRoot> {
         let age_ns = now.0.saturating_sub(self.interim_since?.0);
-        (0..INTERIM_MAX_NS).contains(&age_ns).then(|| self.head.clone())
+        (0..INTERIM_WINDOW_NS).contains(&age_ns).then(|| self.root.clone())
     }
 
-    /// Adopts a version that another door published.
-    pub fn rebase(&mut self, head: Head) {
+    /// Switches to a version that another frontend published.
+    pub fn rebase(&mut self, root: ManifestRoot) {
         *self = OpenFileData {
             generation: self.generation,
-            committed: self.committed,
-            in_use: self.in_use,
-            ..OpenFileData::new(head, self.staging.place(), self.budget.clone(), self.listed.another())
+            committed_generation: self.committed_generation,
+            manifest_users: self.manifest_users,
+            ..OpenFileData::new(
+                root,
+                self.staging.dir(),
+                self.budget.clone(),
+                self.manifest_memory.new_empty(),
+            )
         };
     }
 }
 
-/// Returns true if a call may have failed because it could not read former content: only a server has it,
-/// which does not respond, refuses it or has purged it, or it is damaged.
-pub(super) fn lacks_content(error: &Error) -> bool {
-    let is_elsewhere = matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::OutOfMemory);
-    let is_refused = matches!(error.kind(), ErrorKind::Denied | ErrorKind::Conflict | ErrorKind::NotFound);
-    is_elsewhere || is_refused || error.kind() == ErrorKind::Corrupt
+/// Returns true if `error` may mean that existing content is unreadable. The content may be damaged, or only
+/// on a server that is unreachable, denies access or has purged it.
+pub(super) fn is_unreadable_content(error: &Error) -> bool {
+    let is_unavailable = matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::OutOfMemory);
+    let is_rejected = matches!(error.kind(), ErrorKind::Denied | ErrorKind::Conflict | ErrorKind::NotFound);
+    is_unavailable || is_rejected || error.kind() == ErrorKind::Corrupt
 }

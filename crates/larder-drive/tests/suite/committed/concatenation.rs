@@ -1,34 +1,35 @@
-//! Tests that contents are joined by reference, as those of the pieces of an upload.
+//! Tests concatenating content by reference, as is done for the parts of an upload.
 
 use super::{Fixture, fixture, name, noise};
 use larder_core::NodeId;
-use larder_drive::{SealedUpload, WriteTarget};
+use larder_drive::{FinalizedUpload, WriteTarget};
 
 impl Fixture {
-    /// Stores content that no file has.
-    fn sealed(&self, bytes: &[u8]) -> SealedUpload {
+    /// Stores content without attaching it to a file.
+    fn finalized(&self, bytes: &[u8]) -> FinalizedUpload {
         let mut upload = self.drive.upload();
         upload.write(bytes).expect("the bytes are stored");
-        upload.seal().expect("the content is complete")
+        upload.finalize().expect("the content is complete")
     }
 }
 
 #[test]
-fn joined_contents_store_little_and_outlive_their_pieces() {
+fn concatenation_reuses_chunks_and_outlives_its_parts() {
     let f = fixture();
     let bytes = noise(16 << 20, 3);
-    // Some pieces end with a chunk that is too short to stay.
+    // Some parts end with a chunk that is too short to be reused.
     let ends = [0, 5, 5 << 20, (5 << 20) + 70_000, 11 << 20, bytes.len()];
-    let pieces: Vec<SealedUpload> = ends.windows(2).map(|ends| f.sealed(&bytes[ends[0]..ends[1]])).collect();
+    let parts: Vec<FinalizedUpload> =
+        ends.windows(2).map(|ends| f.finalized(&bytes[ends[0]..ends[1]])).collect();
     let (_, before_bytes) = f.chunks.size();
     let mut joined = f.drive.upload();
-    pieces.iter().for_each(|piece| joined.append(piece.head()).expect("the chunks are there"));
+    parts.iter().for_each(|part| joined.append(part.root()).expect("the chunks are there"));
     assert_eq!(joined.written_bytes(), bytes.len() as u64);
-    let joined = joined.seal().expect("the content is complete");
+    let joined = joined.finalize().expect("the content is complete");
     let new_bytes = f.chunks.size().1 - before_bytes;
     assert!(new_bytes < bytes.len() as u64 / 2, "{new_bytes} bytes were stored again");
 
-    drop(pieces);
+    drop(parts);
     f.sweep();
     let mut read = Vec::new();
     joined.read(|part| read.extend_from_slice(part)).expect("the chunks are there");

@@ -1,36 +1,36 @@
-//! Tests that many deletions are found by their author, and come back together.
+//! Tests finding deletions by author and restoring them in bulk.
 
 use super::{Fixture, SECOND, path};
 use larder_core::{ErrorKind, Timestamp};
-use larder_drive::{DeletionFilter, RestoredMany};
+use larder_drive::{BulkRestore, DeletionFilter};
 use larder_testkit::scaled;
 use std::time::{Duration, Instant};
 
-fn by(user: &str) -> DeletionFilter {
-    DeletionFilter { by: Some(user.to_owned()), ..DeletionFilter::default() }
+fn by_user(user: &str) -> DeletionFilter {
+    DeletionFilter { user: Some(user.to_owned()), ..DeletionFilter::default() }
 }
 
 impl Fixture {
-    fn found(&self, filter: &DeletionFilter) -> Vec<String> {
+    fn deleted_paths(&self, filter: &DeletionFilter) -> Vec<String> {
         let mut paths = Vec::new();
         let mut before = None;
         loop {
             let page =
                 self.drive.history().newest_deleted(filter, before, 2).expect("the history is readable");
             let Some(last) = page.last() else { return paths };
-            before = Some((last.entry.gone.at, last.entry.gone.node));
-            paths.extend(page.iter().map(|found| found.path.to_string()));
+            before = Some((last.entry.deletion.at, last.entry.deletion.node));
+            paths.extend(page.iter().map(|deleted_paths| deleted_paths.path.to_string()));
         }
     }
 
-    fn undo(&self, filter: &DeletionFilter) -> RestoredMany {
-        self.pass(1);
-        self.drive.history().undelete_selected(&self.actor, filter).expect("the files come back")
+    fn restore_matching(&self, filter: &DeletionFilter) -> BulkRestore {
+        self.advance_secs(1);
+        self.drive.history().undelete_selected(&self.actor, filter).expect("the files are restored")
     }
 }
 
 #[test]
-fn all_that_someone_deleted_comes_back_and_can_go_again() {
+fn restores_all_deletions_by_a_user_and_can_undo_it() {
     let mut f = Fixture::new();
     f.mkdir("/a");
     f.mkdir("/a/b");
@@ -39,46 +39,49 @@ fn all_that_someone_deleted_comes_back_and_can_go_again() {
     }
     let before = f.tree();
     f.as_user("ben", "phone");
-    f.pass(1);
+    f.advance_secs(1);
     f.rm("/5");
     f.as_user("ann", "laptop");
-    f.pass(1);
+    f.advance_secs(1);
     f.rm("/a/early");
-    f.pass(3600);
+    f.advance_secs(3600);
     f.rm("/4");
     f.rm("/a");
-    // The newest one of each path counts.
+    // For each path, the newest deletion wins.
     f.put("/4", "again");
     f.rm("/4");
-    assert_eq!(f.found(&by("ann")), ["/4", "/a", "/4"]);
-    assert_eq!(f.found(&DeletionFilter { device: Some("phone".to_owned()), ..by("ben") }), ["/5"]);
-    assert_eq!(f.found(&DeletionFilter { path: path("/a"), ..DeletionFilter::default() }), ["/a"]);
+    assert_eq!(f.deleted_paths(&by_user("ann")), ["/4", "/a", "/4"]);
+    assert_eq!(
+        f.deleted_paths(&DeletionFilter { device: Some("phone".to_owned()), ..by_user("ben") }),
+        ["/5"]
+    );
+    assert_eq!(f.deleted_paths(&DeletionFilter { path: path("/a"), ..DeletionFilter::default() }), ["/a"]);
     let since = Some(Timestamp(3600 * SECOND));
-    assert_eq!(f.found(&DeletionFilter { since, ..DeletionFilter::default() }), ["/4", "/a", "/4"]);
+    assert_eq!(f.deleted_paths(&DeletionFilter { since, ..DeletionFilter::default() }), ["/4", "/a", "/4"]);
 
     let deleted = f.tree();
-    let undone = f.undo(&by("ann"));
-    let mut paths: Vec<String> = undone.paths.iter().map(ToString::to_string).collect();
+    let restored = f.restore_matching(&by_user("ann"));
+    let mut paths: Vec<String> = restored.paths.iter().map(ToString::to_string).collect();
     paths.sort_unstable();
-    // That file had been deleted long before its folder.
+    // `/a/early` was deleted long before its folder, so it is restored separately.
     assert_eq!(paths, ["/4", "/a", "/a/early"]);
-    assert_eq!((undone.members, undone.problems.len()), (4, 0));
+    assert_eq!((restored.descendants, restored.problems.len()), (4, 0));
     let mut expected = before;
     expected.remove("/5");
     expected.insert("/4".to_owned(), Some("again".to_owned()));
     assert_eq!(f.tree(), expected);
 
-    f.pass(1);
-    assert_eq!(f.drive.history().delete_restored(&f.actor).expect("the files are deleted again"), 2);
+    f.advance_secs(1);
+    assert_eq!(f.drive.history().undo_bulk_restore(&f.actor).expect("the files are deleted again"), 2);
     assert_eq!(f.tree(), deleted);
     assert_eq!(
-        f.drive.history().delete_restored(&f.actor).expect_err("there is no other").kind(),
+        f.drive.history().undo_bulk_restore(&f.actor).expect_err("there is nothing left to undo").kind(),
         ErrorKind::NotFound
     );
 }
 
 #[test]
-fn one_that_cannot_come_back_keeps_no_other() {
+fn one_failure_does_not_block_other_restores() {
     let f = Fixture::new();
     for file in ["/1", "/2", "/3"] {
         f.put(file, "old");
@@ -90,8 +93,9 @@ fn one_that_cannot_come_back_keeps_no_other() {
         .history()
         .newest_deleted(&DeletionFilter::default(), None, 9)
         .expect("the history is readable");
-    let all = found.into_iter().map(|found| found.entry.gone).collect();
-    let restored = f.drive.history().undelete_many(&f.actor, all).expect("the others come back");
+    let deletions = found.into_iter().map(|found| found.entry.deletion).collect();
+    let restored =
+        f.drive.history().undelete_many(&f.actor, deletions).expect("the other files are restored");
     let [(problem, error)] = &restored.problems[..] else { panic!("{restored:?}") };
     assert_eq!((problem.to_string().as_str(), error.kind()), ("/2", ErrorKind::Exists));
     let contents: Vec<Option<String>> = f.tree().into_values().collect();
@@ -99,16 +103,16 @@ fn one_that_cannot_come_back_keeps_no_other() {
 }
 
 #[test]
-fn thousands_of_deletions_come_back_quickly() {
+fn restores_thousands_of_deletions_quickly() {
     let files = scaled(2000).min(10_000) as usize;
     let f = Fixture::new();
     for number in 0..files {
         f.put(&format!("/{number}"), "x");
         f.rm(&format!("/{number}"));
     }
-    let begun = Instant::now();
-    assert_eq!(f.undo(&by("ann")).paths.len(), files);
+    let started = Instant::now();
+    assert_eq!(f.restore_matching(&by_user("ann")).paths.len(), files);
     assert_eq!(f.tree().len(), files);
-    // A commit for each would take minutes. A release build needs a tenth of this.
-    assert!(begun.elapsed() < Duration::from_secs(60), "it took {:?}", begun.elapsed());
+    // One commit per file would take minutes. A release build needs a tenth of this limit.
+    assert!(started.elapsed() < Duration::from_secs(60), "it took {:?}", started.elapsed());
 }

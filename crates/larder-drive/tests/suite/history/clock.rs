@@ -1,13 +1,13 @@
-//! Tests that a wrong clock does not end history.
+//! Tests that a wrong clock does not cause history to be purged.
 
 use super::{Fixture, SECOND};
 use larder_core::{ErrorKind, Name, NodeId, Timestamp};
-use larder_drive::{Actor, Clock, Door, Drive, DriveParts, DriveSettings};
+use larder_drive::{Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend};
 use larder_store::catalog::RawTable;
 use larder_store::catalog::record_keys::settings::KNOWN_TIME;
-use larder_store::faulty::{Faults, Faulty, StoreCall};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Catalog, KvCatalog};
+use larder_testkit::faulty::{Faults, Faulty, StoreCall};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,16 +16,16 @@ const DAY: i64 = 24 * 3600;
 #[test]
 fn a_wrong_clock_purges_no_history() {
     let f = Fixture::new();
-    f.pass(1000 * DAY);
+    f.advance_secs(1000 * DAY);
     for file in ["/a", "/b", "/c"] {
         f.put(file, file);
     }
-    f.drive.retention().note_time().expect("time was recorded");
+    f.drive.retention().record_time().expect("time was recorded");
     f.rm("/a");
     let purge = || f.drive.retention().purge_history().expect("the history is purged");
     f.clock.jump(400 * DAY * SECOND);
     let ahead = purge();
-    assert_eq!((ahead.count, ahead.waits_until), (0, None));
+    assert_eq!((ahead.count, ahead.postponed_until), (0, None));
     assert!(ahead.clock_ahead.is_some_and(|ahead| ahead.as_secs() > 390 * DAY as u64));
     f.rm("/b");
     assert_eq!(purge().count, 0, "a commit with this clock does not confirm it");
@@ -33,11 +33,11 @@ fn a_wrong_clock_purges_no_history() {
     assert_eq!(purge().count, 0);
     f.rm("/c");
     f.clock.jump(400 * DAY * SECOND);
-    assert!(purge().waits_until.is_some());
+    assert!(purge().postponed_until.is_some());
     assert_eq!(f.deleted("/"), ["a", "b", "c"]);
-    f.pass(29 * DAY);
+    f.advance_secs(29 * DAY);
     assert_eq!(purge().count, 0, "c was deleted only 29 days ago");
-    f.pass(2 * DAY);
+    f.advance_secs(2 * DAY);
     assert!(purge().count > 0);
     assert_eq!(f.deleted("/"), ["b"], "b has a deletion time in the future");
     f.clock.jump(500 * DAY * SECOND);
@@ -51,11 +51,11 @@ fn a_wrong_clock_purges_no_history() {
 fn a_clock_that_runs_ahead_in_steps_purges_no_history() {
     for history_days in [30, 1] {
         let f = Fixture::new();
-        f.pass(1000 * DAY);
+        f.advance_secs(1000 * DAY);
         f.put("/a", "a");
         f.rm("/a");
         let settings = DriveSettings { history_ns: history_days * DAY * SECOND, ..DriveSettings::default() };
-        let open = || reopened(&f, f.clock.clone(), settings.clone());
+        let open = || reopen(&f, f.clock.clone(), settings.clone());
         let mut drive = open();
         for step in 1..=9 {
             f.clock.jump((history_days * DAY * SECOND / 2 - SECOND) * step);
@@ -63,83 +63,83 @@ fn a_clock_that_runs_ahead_in_steps_purges_no_history() {
             assert_eq!(purged.count, 0, "{history_days} days of history, step {step}");
             assert!(purged.clock_ahead.is_some(), "step {step}");
             if step % 3 == 0 {
-                // Reopened, as by a command that runs without a server.
+                // Reopen the drive, as a command does when it runs without a server.
                 drive = open();
             }
         }
         let purge = || drive.retention().purge_history().expect("the history is purged");
         f.clock.jump(-f.clock.now().0 + 1000 * DAY * SECOND);
-        f.pass(history_days * DAY / 2);
+        f.advance_secs(history_days * DAY / 2);
         assert_eq!(purge().count, 0);
-        f.pass(history_days * DAY / 2 + 60);
+        f.advance_secs(history_days * DAY / 2 + 60);
         assert!(purge().count > 0, "uptime confirms the time");
     }
 }
 
 #[test]
-fn without_a_record_the_newest_change_is_the_known_time() {
+fn known_time_defaults_to_the_newest_change() {
     let f = Fixture::new();
-    f.pass(1000 * DAY);
+    f.advance_secs(1000 * DAY);
     f.put("/a", "a");
     f.rm("/a");
     let ahead = Clock::manual(Timestamp(f.drive.now().0 + 400 * DAY * SECOND));
-    let drive = reopened(&f, ahead.clone(), DriveSettings::default());
-    drive.retention().note_time().expect("time was recorded");
+    let drive = reopen(&f, ahead.clone(), DriveSettings::default());
+    drive.retention().record_time().expect("time was recorded");
     let purged = drive.retention().purge_history().expect("the history is purged");
     assert_eq!(purged.count, 0);
     assert!(purged.clock_ahead.is_some_and(|ahead| ahead.as_secs() > 399 * DAY as u64));
     assert!(
-        drive.retention().purge_history_older(0).expect("the history is purged").count > 0,
+        drive.retention().purge_history_older_than(0).expect("the history is purged").count > 0,
         "purging everything needs no clock"
     );
 }
 
 #[test]
-fn a_restart_does_not_accept_a_clock_that_jumped_before() {
+fn restart_does_not_accept_an_earlier_clock_jump() {
     let f = Fixture::new();
-    f.pass(1000 * DAY);
+    f.advance_secs(1000 * DAY);
     f.put("/a", "a");
     f.rm("/a");
-    // As at each start of the program.
-    f.drive.retention().note_time().expect("time was recorded");
+    // Larder does this on every start.
+    f.drive.retention().record_time().expect("time was recorded");
     f.clock.jump(14 * DAY * SECOND);
-    f.pass(17 * DAY);
+    f.advance_secs(17 * DAY);
     let purge = || {
-        let drive = reopened(&f, f.clock.clone(), DriveSettings::default());
-        drive.retention().note_time().expect("time was recorded");
+        let drive = reopen(&f, f.clock.clone(), DriveSettings::default());
+        drive.retention().record_time().expect("time was recorded");
         drive.retention().purge_history().expect("the history is purged")
     };
     let purged = purge();
     assert_eq!((purged.count, purged.clock_ahead), (0, Some(Duration::from_secs(14 * DAY as u64))));
-    f.pass(14 * DAY);
+    f.advance_secs(14 * DAY);
     assert!(purge().count > 0, "it was deleted 31 days ago");
 }
 
 #[test]
-fn a_restart_accepts_the_clock_that_the_network_has_set() {
+fn restart_accepts_a_clock_corrected_by_ntp() {
     let f = Fixture::new();
     f.put("/a", "a");
-    // A machine whose clock has stopped overnight opens the drive right after the boot.
+    // A machine whose clock stopped overnight opens the drive right after booting.
     let clock = Clock::manual(f.drive.now());
-    let drive = reopened(&f, clock.clone(), DriveSettings::default());
-    drive.retention().note_time().expect("time was recorded");
+    let drive = reopen(&f, clock.clone(), DriveSettings::default());
+    drive.retention().record_time().expect("time was recorded");
     clock.jump(8 * 3600 * SECOND);
-    // As a server does every hour.
+    // A server does this every hour.
     clock.advance(3600 * SECOND);
-    drive.retention().note_time().expect("time was recorded");
+    drive.retention().record_time().expect("time was recorded");
     clock.advance(DAY * SECOND);
-    let drive = reopened(&f, clock.clone(), DriveSettings::default());
+    let drive = reopen(&f, clock.clone(), DriveSettings::default());
     assert_eq!(drive.retention().purge_history().expect("the history is purged").clock_ahead, None);
     assert_eq!(drive.retention().accepted_now(), clock.now());
 }
 
 #[test]
-fn after_a_year_without_power_a_user_confirms_the_clock() {
+fn clock_needs_confirmation_after_a_year_offline() {
     let f = Fixture::new();
     f.put("/a", "a");
     f.rm("/a");
-    f.drive.retention().note_time().expect("time was recorded");
-    let drive = reopened(&f, Clock::manual(Timestamp(365 * DAY * SECOND)), DriveSettings::default());
+    f.drive.retention().record_time().expect("time was recorded");
+    let drive = reopen(&f, Clock::manual(Timestamp(365 * DAY * SECOND)), DriveSettings::default());
     let purge = || drive.retention().purge_history().expect("the history is purged");
     let purged = purge();
     assert_eq!(purged.count, 0);
@@ -148,12 +148,12 @@ fn after_a_year_without_power_a_user_confirms_the_clock() {
     assert!(purge().count > 0);
 }
 
-/// Opens the same drive again with another clock.
-fn reopened(f: &Fixture, clock: Clock, settings: DriveSettings) -> Arc<Drive> {
+/// Reopens the drive with a different clock.
+fn reopen(f: &Fixture, clock: Clock, settings: DriveSettings) -> Arc<Drive> {
     let catalog: Arc<dyn Catalog> = f.catalog.clone();
     let chunks = Arc::new(MemoryChunks::default());
     let random = |bytes: &mut [u8]| bytes.fill(7);
-    Drive::open(DriveParts { chunks, catalog, clock, random }, settings).expect("drive opens")
+    Drive::open(DriveDeps { chunks, catalog, clock, random }, settings).expect("drive opens")
 }
 
 #[test]
@@ -161,11 +161,11 @@ fn a_reopened_drive_accepts_the_clock_up_to_a_bound() {
     let f = Fixture::new();
     f.put("/a", "a");
     f.rm("/a");
-    f.drive.retention().note_time().expect("time was recorded");
+    f.drive.retention().record_time().expect("time was recorded");
     let reopened_after = |days: i64| {
-        // The machine was off: the wall clock went on, and the uptime restarted.
+        // The machine was off: the wall clock advanced, and the uptime was reset.
         let clock = Clock::manual(Timestamp(f.drive.now().0 + days * DAY * SECOND));
-        reopened(&f, clock, DriveSettings::default())
+        reopen(&f, clock, DriveSettings::default())
             .retention()
             .purge_history()
             .expect("the history is purged")
@@ -177,19 +177,20 @@ fn a_reopened_drive_accepts_the_clock_up_to_a_bound() {
 }
 
 #[test]
-fn a_clock_that_is_behind_is_recorded_before_a_commit() {
+fn slow_clock_is_recorded_before_the_commit() {
     let clock = Clock::manual(Timestamp(1000 * DAY * SECOND));
     let faults = Faults::default();
     let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
     let catalog = Arc::new(Faulty::new(catalog, faults.clone()));
     let chunks = Arc::<MemoryChunks>::default();
-    let parts = DriveParts { chunks, catalog, clock: clock.clone(), random: |bytes| bytes.fill(7) };
-    let drive = Drive::open(parts, DriveSettings::default()).expect("drive opens");
+    let deps = DriveDeps { chunks, catalog, clock: clock.clone(), random: |bytes| bytes.fill(7) };
+    let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
     clock.jump(-2 * DAY * SECOND);
     faults.fail(StoreCall::Commit, 1, 1, ErrorKind::NoSpace);
     let name = Name::new("folder").expect("the name is valid");
-    let made = drive.make_folder(&Actor::new(Door::Dav, 0, 0, "ann"), NodeId::ROOT, name, 0o755);
-    assert_eq!(made.expect_err("only the first commit succeeds").kind(), ErrorKind::NoSpace);
-    let known = drive.catalog().record(RawTable::Settings, KNOWN_TIME).expect("the index answers");
-    assert!(known.is_some());
+    let result = drive.make_folder(&Actor::new(Frontend::Dav, 0, 0, "ann"), NodeId::ROOT, name, 0o755);
+    assert_eq!(result.expect_err("only the first commit succeeds").kind(), ErrorKind::NoSpace);
+    let known_time_record =
+        drive.catalog().record(RawTable::Settings, KNOWN_TIME).expect("the index lookup succeeds");
+    assert!(known_time_record.is_some());
 }

@@ -1,4 +1,4 @@
-//! Tests that a path restored as of a time has the content that it had then.
+//! Tests that restoring a path to a point in time gives it the content it had then.
 
 use super::{Fixture, path};
 use larder_core::{ErrorKind, NodeId, Timestamp};
@@ -8,16 +8,16 @@ use larder_store::{Durability, Op};
 
 impl Fixture {
     fn replace(&self, from: &str, to: &str) {
-        self.pass(1);
-        let from = self.place(from);
-        let to = Destination { replace: Replace::Posix, ..self.place(to).into() };
+        self.advance_secs(1);
+        let from = self.location(from);
+        let to = Destination { replace: Replace::Posix, ..self.location(to).into() };
         self.drive.rename(&self.actor, from, to).expect("the file is renamed");
     }
 
     fn link(&self, from: &str, to: &str) {
-        self.pass(1);
+        self.advance_secs(1);
         let node = self.drive.resolve(&path(from)).expect("path exists").id;
-        let (parent, name) = self.place(to);
+        let (parent, name) = self.location(to);
         self.commit(vec![Op::Link { node, parent, name }]);
     }
 
@@ -31,7 +31,7 @@ impl Fixture {
         self.drive.resolve(&path(text)).expect("path exists").id
     }
 
-    /// Restores a file in place as of a time, and returns its content.
+    /// Restores a file in place to `time`, and returns its content.
     fn as_of(&self, text: &str, time: Timestamp) -> Option<String> {
         self.restore(text, RestorePoint::At(time), None).expect("the path is restored");
         self.tree()[text].clone()
@@ -39,7 +39,7 @@ impl Fixture {
 }
 
 #[test]
-fn a_file_moved_over_another_does_not_bring_its_history() {
+fn file_moved_over_another_leaves_its_history_behind() {
     let f = Fixture::new();
     f.put("/a", "a");
     for content in ["b1", "b2"] {
@@ -48,14 +48,14 @@ fn a_file_moved_over_another_does_not_bring_its_history() {
     let before = f.drive.now();
     f.replace("/b", "/a");
     let after = f.drive.now();
-    let sizes = f.drive.history().versions(&path("/a")).expect("path has versions").len();
-    assert_eq!(sizes, 2, "its own content and the one moved over it");
+    let version_count = f.drive.history().versions(&path("/a")).expect("path has versions").len();
+    assert_eq!(version_count, 2, "its own content and the one moved over it");
     assert_eq!(f.as_of("/a", before).as_deref(), Some("a"));
     assert_eq!(f.as_of("/a", after).as_deref(), Some("b2"));
     assert_eq!(f.as_of("/b", before).as_deref(), Some("b2"));
     f.mv("/b", "/c");
-    let refused = f.restore("/c", RestorePoint::Latest, None).expect_err("no other content at this path");
-    assert!(refused.to_string().contains("versions of its old path"), "{refused}");
+    let rejected = f.restore("/c", RestorePoint::Latest, None).expect_err("no other content at this path");
+    assert!(rejected.to_string().contains("versions of its old path"), "{rejected}");
 }
 
 #[test]
@@ -78,9 +78,9 @@ fn a_former_path_of_an_empty_file_shows_no_later_content() {
     f.link("/c", "/link");
     f.rm("/link");
     f.put("/c", "later");
-    assert_eq!([sizes("/link"), sizes("/c")], [[0], [5]], "the name that it kept has no empty version");
+    assert_eq!([sizes("/link"), sizes("/c")], [[0], [5]], "the remaining name has no empty version");
 
-    // Clients that create a file before they fill it leave no version behind.
+    // A client that creates a file before writing to it does not leave an empty version behind.
     f.put("/new", "");
     f.put("/new", "text");
     assert_eq!(sizes("/new"), [4]);
@@ -95,7 +95,7 @@ fn a_file_saved_through_a_temporary_file_keeps_its_history() {
             f.put("/doc.tmp", &format!("{part} {number}"));
         }
         f.replace("/doc.tmp", "/doc");
-        f.pass(10);
+        f.advance_secs(10);
         saved.push((f.drive.now(), format!("whole {number}")));
     }
     assert_eq!(f.drive.history().versions(&path("/doc")).expect("path has versions").len(), 4);
@@ -106,24 +106,24 @@ fn a_file_saved_through_a_temporary_file_keeps_its_history() {
 
 #[test]
 fn restoring_a_folder_or_its_files_gives_the_same_state() {
-    for of_folder in [false, true] {
+    for whole_folder in [false, true] {
         let f = Fixture::new();
         f.mkdir("/d");
         for file in ["/d/changed", "/d/saved", "/d/moved", "/d/gone"] {
             f.put(file, "one");
         }
-        f.pass(3600);
+        f.advance_secs(3600);
         let then = f.drive.now();
         let before = f.tree();
         f.put("/d/changed", "two");
         // A device made this change long before it uploaded it, and the node keeps the device's times.
         let node = f.id("/d/changed");
         let ctime = Timestamp(then.0 - 1_000_000_000);
-        let seen = Some(f.drive.node(node).expect("node exists").ctime);
-        f.pass(1);
+        let base_ctime = Some(f.drive.node(node).expect("node exists").ctime);
+        f.advance_secs(1);
         let name = b"user.x".to_vec();
-        let touched = Op::SetXattr { node, name, value: Some(vec![1]), mode: XattrMode::Any };
-        f.commit(vec![Op::SetTimes(vec![NodeTimes { node, ctime, mtime: None, seen }]), touched]);
+        let set_xattr = Op::SetXattr { node, name, value: Some(vec![1]), mode: XattrMode::Any };
+        f.commit(vec![Op::SetTimes(vec![NodeTimes { node, ctime, mtime: None, base_ctime }]), set_xattr]);
         assert_eq!(f.drive.node(node).expect("node exists").ctime, ctime);
         f.put("/new", "new");
         f.replace("/new", "/d/saved");
@@ -131,24 +131,24 @@ fn restoring_a_folder_or_its_files_gives_the_same_state() {
         f.put("/elsewhere", "first");
         f.put("/elsewhere", "second");
         f.mv("/elsewhere", "/d/came");
-        if of_folder {
+        if whole_folder {
             f.restore("/d", RestorePoint::At(then), None).expect("the path is restored");
         } else {
             for file in ["/d/changed", "/d/saved", "/d/moved", "/d/gone"] {
                 f.restore(file, RestorePoint::At(then), None).expect("the path is restored");
             }
-            let came = f.restore("/d/came", RestorePoint::At(then), None);
-            assert_eq!(came.expect_err("did not exist then").kind(), ErrorKind::NotFound);
+            let moved_in = f.restore("/d/came", RestorePoint::At(then), None);
+            assert_eq!(moved_in.expect_err("did not exist then").kind(), ErrorKind::NotFound);
         }
         let mut expected = before.clone();
         expected.insert("/d/came".into(), Some("second".into()));
-        assert_eq!(f.tree(), expected, "of the folder: {of_folder}");
+        assert_eq!(f.tree(), expected, "whole folder: {whole_folder}");
     }
 }
 
 #[test]
 fn all_hard_links_are_restored_with_their_folder() {
-    for at in [false, true] {
+    for is_by_time in [false, true] {
         let f = Fixture::new();
         f.mkdir("/d");
         f.mkdir("/d/sub");
@@ -158,16 +158,16 @@ fn all_hard_links_are_restored_with_their_folder() {
         }
         f.put("/other", "two");
         f.link("/other", "/d/other");
-        f.pass(3600);
+        f.advance_secs(3600);
         let then = f.drive.now();
         let before = f.tree();
-        f.pass(1);
+        f.advance_secs(1);
         f.rm("/d");
         assert_eq!(f.deleted("/d"), ["a", "b", "other", "sub"]);
         assert_eq!(f.deleted("/d/sub"), ["c"]);
-        let which = if at { RestorePoint::At(then) } else { RestorePoint::Latest };
-        let restored = f.restore("/d", which, None).expect("the path is restored");
-        assert_eq!((restored.members, restored.left), (5, 0));
+        let point = if is_by_time { RestorePoint::At(then) } else { RestorePoint::Latest };
+        let restored = f.restore("/d", point, None).expect("the path is restored");
+        assert_eq!((restored.descendants, restored.skipped), (5, 0));
         assert_eq!(f.tree(), before);
         let ids = ["/d/a", "/d/b", "/d/sub/c"].map(|name| f.id(name));
         assert_eq!(ids, [ids[0]; 3]);
@@ -180,16 +180,16 @@ fn all_hard_links_are_restored_with_their_folder() {
 #[test]
 fn an_explicitly_set_creation_time_is_ignored() {
     let f = Fixture::new();
-    let made = f.drive.now();
-    f.pass(3600);
+    let created = f.drive.now();
+    f.advance_secs(3600);
     let then = f.drive.now();
     f.put("/a", "one");
-    f.pass(1);
-    let attrs = Attrs { btime: Some(made), ..Attrs::default() };
+    f.advance_secs(1);
+    let attrs = Attrs { btime: Some(created), ..Attrs::default() };
     f.commit(vec![Op::SetAttrs { node: f.id("/a"), attrs }]);
     f.put("/a", "two");
-    let refused = f.restore("/a", RestorePoint::At(then), None);
-    assert_eq!(refused.expect_err("did not exist then").kind(), ErrorKind::NotFound);
+    let rejected = f.restore("/a", RestorePoint::At(then), None);
+    assert_eq!(rejected.expect_err("did not exist then").kind(), ErrorKind::NotFound);
     assert_eq!(f.drive.history().versions(&path("/a")).expect("path has versions").len(), 2);
 }
 
@@ -215,9 +215,9 @@ fn a_file_outlives_the_folder_of_its_other_hard_link() {
     f.put("/d/a", "one");
     f.link("/d/a", "/b");
     f.unlink("/d", Unlink::Tree);
-    f.pass(20 * DAY);
+    f.advance_secs(20 * DAY);
     f.unlink("/b", Unlink::File);
-    f.pass(20 * DAY);
+    f.advance_secs(20 * DAY);
     f.drive.retention().accept_clock().expect("clock was accepted");
     assert!(f.drive.retention().purge_history().expect("the history is purged").count > 0);
     assert_eq!(f.deleted("/"), ["b"], "the folder was deleted 40 days ago, the file 20");

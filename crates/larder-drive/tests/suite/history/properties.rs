@@ -1,5 +1,5 @@
-//! Tests with random histories that no content of a path is lost, and that a deleted folder is restored as it
-//! was.
+//! Property tests that a path never loses any of its past contents, and that a deleted folder is restored as
+//! it was.
 
 use super::{Fixture, path};
 use larder_drive::RestorePoint;
@@ -21,88 +21,88 @@ const PATHS: [&str; 10] =
     ["/a", "/b", "/a/x", "/a/y", "/b/x", "/a/x/p", "/a/x/q", "/b/x/p", "/a/y/p", "/b/y"];
 
 fn step() -> impl Strategy<Value = Step> {
-    let place = || 0..PATHS.len();
+    let path_index = || 0..PATHS.len();
     prop_oneof![
-        4 => (place(), any::<u8>()).prop_map(|(at, seed)| Step::Put(at, seed)),
-        4 => place().prop_map(Step::Mkdir),
-        2 => place().prop_map(Step::Rm),
-        1 => (place(), place()).prop_map(|(from, to)| Step::Move(from, to)),
+        4 => (path_index(), any::<u8>()).prop_map(|(at, seed)| Step::Put(at, seed)),
+        4 => path_index().prop_map(Step::Mkdir),
+        2 => path_index().prop_map(Step::Rm),
+        1 => (path_index(), path_index()).prop_map(|(from, to)| Step::Move(from, to)),
         1 => Just(Step::Wait),
     ]
 }
 
 impl Fixture {
-    /// Carries out a step if a user at a shell could do so. Skips it otherwise.
+    /// Performs a step if it would succeed in a shell, and skips it otherwise.
     fn step(&self, step: &Step) {
-        let kind_at = |text: &str| self.drive.resolve(&path(text)).ok().map(|node| node.is_folder());
-        let has_folder = |text: &str| {
+        let is_folder = |text: &str| self.drive.resolve(&path(text)).ok().map(|node| node.is_folder());
+        let has_parent = |text: &str| {
             let parent = path(text).split().expect("the path is not the root").0;
             self.drive.resolve(&parent).is_ok_and(|node| node.is_folder())
         };
         match *step {
-            Step::Put(at, seed) if has_folder(PATHS[at]) && kind_at(PATHS[at]) != Some(true) => {
+            Step::Put(at, seed) if has_parent(PATHS[at]) && is_folder(PATHS[at]) != Some(true) => {
                 self.put(PATHS[at], &format!("{seed}"));
             }
-            Step::Mkdir(at) if has_folder(PATHS[at]) && kind_at(PATHS[at]).is_none() => {
+            Step::Mkdir(at) if has_parent(PATHS[at]) && is_folder(PATHS[at]).is_none() => {
                 self.mkdir(PATHS[at]);
             }
-            Step::Rm(at) if kind_at(PATHS[at]).is_some() => self.rm(PATHS[at]),
+            Step::Rm(at) if is_folder(PATHS[at]).is_some() => self.rm(PATHS[at]),
             Step::Move(from, to)
-                if kind_at(PATHS[from]).is_some()
-                    && has_folder(PATHS[to])
-                    && kind_at(PATHS[to]).is_none()
+                if is_folder(PATHS[from]).is_some()
+                    && has_parent(PATHS[to])
+                    && is_folder(PATHS[to]).is_none()
                     && !PATHS[to].starts_with(&format!("{}/", PATHS[from])) =>
             {
                 self.mv(PATHS[from], PATHS[to]);
             }
-            Step::Wait => self.pass(3600),
+            Step::Wait => self.advance_secs(3600),
             _ => {}
         }
     }
 }
 
-/// The steps before the deletion of a top folder, the steps after it, and the index of that folder.
+/// Generates the steps before a top-level folder is deleted, the steps after, and the index of that folder.
 fn history() -> impl Strategy<Value = (Vec<Step>, Vec<Step>, usize)> {
     (prop::collection::vec(step(), 1..30), prop::collection::vec(step(), 0..15), 0..2usize)
 }
 
-/// Whatever happens before and after: every content that a path had is among its versions, a deleted folder
-/// is restored as it was, and all folders can be seen as they were at any time.
-fn check(before: &[Step], after: &[Step], victim: usize) -> TestCaseResult {
+/// Checks that every content a path ever had is among its versions, that a deleted folder is restored as it
+/// was, and that all folders can be viewed as of any past time.
+fn check(before: &[Step], after: &[Step], deleted_folder: usize) -> TestCaseResult {
     let f = Fixture::new();
-    let mut held: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut contents_by_path: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut snapshots = Vec::new();
     for (number, step) in before.iter().chain(after).enumerate() {
         f.step(step);
         if number + 1 == before.len() {
-            let top = PATHS[victim];
-            if f.drive.resolve(&path(top)).is_ok_and(|node| node.is_folder()) {
-                f.pass(3600);
+            let root = PATHS[deleted_folder];
+            if f.drive.resolve(&path(root)).is_ok_and(|node| node.is_folder()) {
+                f.advance_secs(3600);
                 let tree = f.tree();
-                f.rm(top);
-                f.pass(3600);
-                f.restore(top, RestorePoint::Latest, None).expect("the path is restored");
+                f.rm(root);
+                f.advance_secs(3600);
+                f.restore(root, RestorePoint::Latest, None).expect("the path is restored");
                 prop_assert_eq!(f.tree(), tree);
             }
         }
-        // Gives the next step a later time, so that times identify snapshots.
-        f.pass(1);
+        // Advance the clock, so that each snapshot has a unique time.
+        f.advance_secs(1);
         snapshots.push((f.drive.now(), f.tree()));
         for (at, content) in f.tree() {
-            let contents = held.entry(at).or_default();
+            let contents = contents_by_path.entry(at).or_default();
             contents.extend(content.filter(|content| !contents.contains(content)));
         }
     }
-    for (at, contents) in held {
+    for (at, contents) in contents_by_path {
         let versions = f.drive.history().versions(&path(&at)).expect("path has versions");
         for content in contents {
-            let is_there = versions.iter().any(|version| {
+            let is_found = versions.iter().any(|version| {
                 version.node.is_file()
                     && f.drive.reader(&version.node).is_ok_and(|reader| {
                         reader.read(0, usize::MAX).is_ok_and(|bytes| bytes == content.as_bytes())
                     })
             });
-            prop_assert!(is_there, "{} of {}", content, at);
+            prop_assert!(is_found, "{} of {}", content, at);
         }
     }
     for (number, (time, tree)) in snapshots.into_iter().enumerate() {
@@ -122,8 +122,8 @@ proptest! {
     #![proptest_config(larder_testkit::property_config(32))]
 
     #[test]
-    fn no_content_of_a_path_is_lost((before, after, victim) in history()) {
-        check(&before, &after, victim)?;
+    fn no_content_of_a_path_is_lost((before, after, deleted_folder) in history()) {
+        check(&before, &after, deleted_folder)?;
     }
 }
 

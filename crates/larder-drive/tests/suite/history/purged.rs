@@ -1,27 +1,30 @@
-//! Tests that what was deleted for good is gone at once, whatever path had it before.
+//! Tests that permanently deleted content disappears immediately, including from its former paths.
 
-use super::{Fixture, kind, path};
+use super::{Fixture, error_kind, path};
 use larder_core::{ErrorKind, NodeId};
 use larder_drive::RestorePoint;
 use larder_store::catalog::Unlink;
 use larder_store::{Durability, Op};
 
 impl Fixture {
-    /// Deletes the last of the names that were deleted from a folder for good.
+    /// Permanently deletes the last entry in a folder's list of deleted names.
     fn purge_deleted(&self, folder: &str) {
         let page = self.drive.history().deleted_in(&path(folder), None, 10).expect("the folder is readable");
-        let gone = &page.entries.last().expect("a name was deleted").gone;
-        self.drive.history().purge_deleted(&self.actor, gone).expect("it is deleted for good");
+        let deletion = &page.entries.last().expect("a name was deleted").deletion;
+        self.drive.history().purge_deleted(&self.actor, deletion).expect("it is permanently deleted");
     }
 
-    /// Deletes the version of a path at this place of its list for good.
-    fn purge_version(&self, text: &str, place: usize) {
+    /// Permanently deletes the version at index `index` in the path's version list.
+    fn purge_version(&self, text: &str, index: usize) {
         let versions = self.drive.history().versions(&path(text)).expect("path has versions");
-        let until = versions[place].until.expect("it was replaced");
-        self.drive.history().purge_version(&self.actor, &path(text), until).expect("it is deleted for good");
+        let until = versions[index].until.expect("it was replaced");
+        self.drive
+            .history()
+            .purge_version(&self.actor, &path(text), until)
+            .expect("it is permanently deleted");
     }
 
-    /// Returns the contents that a path has and had, the oldest first.
+    /// Returns the past and current contents of a path, oldest first.
     fn contents(&self, text: &str) -> Vec<String> {
         let versions = match self.drive.history().versions(&path(text)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Vec::new(),
@@ -34,13 +37,13 @@ impl Fixture {
 }
 
 #[test]
-fn a_purged_version_leaves_no_equal_one_behind() {
+fn purging_a_version_also_purges_identical_neighbors() {
     let f = Fixture::new();
     for text in ["secret", "other", "secret", "new"] {
         f.put("/a", text);
     }
     f.purge_version("/a", 1);
-    assert_eq!(f.contents("/a"), ["secret", "new"], "two versions have become one");
+    assert_eq!(f.contents("/a"), ["secret", "new"], "the two identical versions are merged");
     f.purge_version("/a", 0);
     assert_eq!(f.contents("/a"), ["new"]);
 }
@@ -62,7 +65,7 @@ fn a_purged_version_is_gone_from_former_paths() {
 }
 
 #[test]
-fn former_paths_never_show_what_came_after_a_purge() {
+fn former_paths_never_show_later_content_after_a_purge() {
     let f = Fixture::new();
     f.mkdir("/old");
     f.put("/old/a", "first");
@@ -71,7 +74,7 @@ fn former_paths_never_show_what_came_after_a_purge() {
     f.put("/new/a", "present");
     f.purge_version("/new/a", 0);
     assert_eq!((f.contents("/old/a"), f.contents("/new/a")), (vec!["first".into()], vec!["present".into()]));
-    f.drive.retention().purge_history_older(0).expect("the history is purged");
+    f.drive.retention().purge_history_older_than(0).expect("the history is purged");
     assert_eq!((f.contents("/old/a"), f.contents("/new/a")), (Vec::new(), vec!["present".into()]));
 }
 
@@ -84,11 +87,11 @@ fn a_purged_file_is_gone_from_former_paths() {
     assert_eq!(f.contents("/a"), ["secret"]);
     f.purge_deleted("/");
     assert_eq!((f.contents("/a"), f.contents("/b")), (Vec::new(), Vec::new()));
-    assert_eq!(kind(f.restore("/a", RestorePoint::Latest, Some("/back"))), ErrorKind::NotFound);
+    assert_eq!(error_kind(f.restore("/a", RestorePoint::Latest, Some("/back"))), ErrorKind::NotFound);
 }
 
 #[test]
-fn all_that_was_in_a_purged_folder_is_gone() {
+fn purging_a_folder_purges_its_contents() {
     for is_one_by_one in [false, true] {
         let f = Fixture::new();
         f.mkdir("/old");
@@ -105,33 +108,33 @@ fn all_that_was_in_a_purged_folder_is_gone() {
         assert_eq!((listed.len(), f.contents("/old/x")), (usize::from(is_one_by_one), vec!["secret".into()]));
         f.purge_deleted("/");
         assert_eq!(f.contents("/old/x"), Vec::<String>::new());
-        // A client may still have the list from before.
+        // A client may still hold the listing from before the purge.
         for entry in listed {
-            let restored = f.drive.history().undelete(&f.actor, &entry.gone, Some(&path("/back")));
-            assert_eq!(kind(restored), ErrorKind::NotFound);
+            let restored = f.drive.history().undelete(&f.actor, &entry.deletion, Some(&path("/back")));
+            assert_eq!(error_kind(restored), ErrorKind::NotFound);
         }
     }
 }
 
 #[test]
-fn a_purged_folder_takes_no_file_with_another_name() {
+fn purging_a_folder_spares_files_linked_elsewhere() {
     let f = Fixture::new();
     f.put("/kept", "bytes");
     f.mkdir("/top");
     let node = f.drive.resolve(&path("/kept")).expect("path exists").id;
-    let (parent, name) = f.place("/top/newest");
+    let (parent, name) = f.location("/top/newest");
     let link = Op::Link { node, parent, name };
-    f.drive.commit(&f.actor, Vec::new(), vec![link], Durability::Process).expect("the link is made");
+    f.drive.commit(&f.actor, Vec::new(), vec![link], Durability::Process).expect("the link is created");
     f.unlink("/top", Unlink::Tree);
     f.purge_deleted("/");
     assert_eq!(f.contents("/kept"), ["bytes"]);
-    f.drive.retention().purge_history_older(0).expect("the history is purged");
+    f.drive.retention().purge_history_older_than(0).expect("the history is purged");
     assert_eq!(f.drive.tree().list(NodeId::ROOT, None, 10).expect("the folder is listed").len(), 1);
     assert_eq!(f.contents("/kept"), ["bytes"]);
 }
 
 #[test]
-fn only_what_was_deleted_below_a_path_is_deleted_for_good() {
+fn purge_affects_only_deletions_below_the_path() {
     let f = Fixture::new();
     for folder in ["/a", "/a/deep", "/ab"] {
         f.mkdir(folder);
@@ -145,8 +148,8 @@ fn only_what_was_deleted_below_a_path_is_deleted_for_good() {
     let purge =
         |at: &str| f.drive.history().purge_deleted_in(&f.actor, &path(at)).expect("the history is changed");
     assert_eq!((purge("/a/stays"), purge("/a"), purge("/a")), (0, 2, 0));
-    let left = f.drive.history().all_deleted(None, 9).expect("the history is readable").entries;
-    assert_eq!(left.iter().map(|entry| entry.gone.name.to_string()).collect::<Vec<_>>(), ["other"]);
+    let remaining = f.drive.history().all_deleted(None, 9).expect("the history is readable").entries;
+    assert_eq!(remaining.iter().map(|entry| entry.deletion.name.to_string()).collect::<Vec<_>>(), ["other"]);
     assert_eq!(purge("/ab/other"), 1);
-    f.drive.resolve(&path("/a/stays")).expect("what exists stays");
+    f.drive.resolve(&path("/a/stays")).expect("live files are kept");
 }

@@ -1,32 +1,32 @@
-//! Random histories of locks, compared with a simple model.
+//! Compares random sequences of lock operations against a simple model.
 
 use super::*;
 use larder_testkit::property_config;
 
 /// A step of a random history.
 #[derive(Clone, Debug)]
-enum Act {
+enum Action {
     Make { parent: usize },
     Lock { user: usize, node: usize, deep: bool, shared: bool },
     Release { lock: usize },
-    Move { node: usize, to: usize, carries: bool },
-    Remove { node: usize, carries: bool },
-    Pass { seconds: i64 },
+    Move { node: usize, to: usize, has_tokens: bool },
+    Remove { node: usize, has_tokens: bool },
+    Wait { seconds: i64 },
     Restart,
 }
 
-fn acts() -> impl Strategy<Value = Vec<Act>> {
+fn actions() -> impl Strategy<Value = Vec<Action>> {
     let flag = any::<bool>();
-    let any = 0..12usize;
+    let any_index = 0..12usize;
     let act = prop_oneof![
-        3 => any.clone().prop_map(|parent| Act::Make { parent }),
-        4 => (0..2usize, any.clone(), flag, flag)
-            .prop_map(|(user, node, deep, shared)| Act::Lock { user, node, deep, shared }),
-        1 => any.clone().prop_map(|lock| Act::Release { lock }),
-        3 => (any.clone(), any.clone(), flag).prop_map(|(node, to, carries)| Act::Move { node, to, carries }),
-        1 => (any, flag).prop_map(|(node, carries)| Act::Remove { node, carries }),
-        1 => (1..40i64).prop_map(|seconds| Act::Pass { seconds }),
-        1 => Just(Act::Restart),
+        3 => any_index.clone().prop_map(|parent| Action::Make { parent }),
+        4 => (0..2usize, any_index.clone(), flag, flag)
+            .prop_map(|(user, node, deep, shared)| Action::Lock { user, node, deep, shared }),
+        1 => any_index.clone().prop_map(|lock| Action::Release { lock }),
+        3 => (any_index.clone(), any_index.clone(), flag).prop_map(|(node, to, has_tokens)| Action::Move { node, to, has_tokens }),
+        1 => (any_index, flag).prop_map(|(node, has_tokens)| Action::Remove { node, has_tokens }),
+        1 => (1..40i64).prop_map(|seconds| Action::Wait { seconds }),
+        1 => Just(Action::Restart),
     ];
     proptest::collection::vec(act, 1..60)
 }
@@ -41,7 +41,7 @@ struct Model {
 }
 
 impl Model {
-    fn above(&self, f: &Fixture, node: NodeId) -> Vec<NodeId> {
+    fn ancestors(&self, f: &Fixture, node: NodeId) -> Vec<NodeId> {
         let mut chain = vec![node];
         while let Some(at) = chain.last().copied().filter(|at| *at != NodeId::ROOT) {
             match f.drive.node(at) {
@@ -52,111 +52,120 @@ impl Model {
         chain
     }
 
-    fn meets(&self, f: &Fixture, lock: &Lock, node: NodeId, deep: bool) -> bool {
-        let covers = lock.root == node || lock.deep && self.above(f, node).contains(&lock.root);
-        covers || deep && self.above(f, lock.root).contains(&node)
+    fn overlaps(&self, f: &Fixture, lock: &Lock, node: NodeId, deep: bool) -> bool {
+        let covers = lock.root == node || lock.deep && self.ancestors(f, node).contains(&lock.root);
+        covers || deep && self.ancestors(f, lock.root).contains(&node)
     }
 
-    fn may(&self, f: &Fixture, by: &Actor, node: NodeId, deep: bool) -> bool {
-        let met = self.locks.iter().map(|(lock, _)| lock).filter(|lock| self.meets(f, lock, node, deep));
+    fn is_allowed(&self, f: &Fixture, caller: &Actor, node: NodeId, deep: bool) -> bool {
+        let overlapping =
+            self.locks.iter().map(|(lock, _)| lock).filter(|lock| self.overlaps(f, lock, node, deep));
         let mut shared = false;
-        let mut carries_shared = false;
-        for lock in met {
-            let carried = lock.user == by.user && by.lock_tokens.contains(&lock.token);
-            if !lock.shared && !carried {
+        let mut has_shared_token = false;
+        for lock in overlapping {
+            let has_token = lock.user == caller.user && caller.lock_tokens.contains(&lock.token);
+            if !lock.shared && !has_token {
                 return false;
             }
             shared |= lock.shared;
-            carries_shared |= lock.shared && carried;
+            has_shared_token |= lock.shared && has_token;
         }
-        !shared || carries_shared
+        !shared || has_shared_token
     }
 
-    /// Ends the locks on `top` and below it, because their place is gone.
-    fn end_locks_within(&mut self, f: &Fixture, top: NodeId) {
+    /// Removes the locks on `root` and its descendants, because their paths no longer exist.
+    fn remove_locks_within(&mut self, f: &Fixture, root: NodeId) {
         let gone: Vec<bool> =
-            self.locks.iter().map(|(lock, _)| self.above(f, lock.root).contains(&top)).collect();
+            self.locks.iter().map(|(lock, _)| self.ancestors(f, lock.root).contains(&root)).collect();
         let mut gone = gone.into_iter();
         self.locks.retain(|_| !gone.next().expect("one flag for each lock"));
     }
 
-    fn carrier(&self, carries: bool) -> Actor {
-        let tokens = self.locks.iter().filter(|(lock, _)| carries && lock.user == USERS[0]);
+    fn actor_with_tokens(&self, has_tokens: bool) -> Actor {
+        let tokens = self.locks.iter().filter(|(lock, _)| has_tokens && lock.user == USERS[0]);
         Actor { lock_tokens: tokens.map(|(lock, _)| lock.token.clone()).collect(), ..actor(USERS[0]) }
     }
 }
 
-fn act(f: Fixture, model: &mut Model, act: Act, number: usize) -> Fixture {
+fn act(f: Fixture, model: &mut Model, act: Action, number: usize) -> Fixture {
     let pick = |index: usize| model.nodes[index % model.nodes.len()];
     match act {
-        Act::Make { parent } => {
+        Action::Make { parent } => {
             let parent = pick(parent);
-            let by =
+            let caller =
                 Actor { lock_tokens: model.locks.iter().map(|l| l.0.token.clone()).collect(), ..actor("x") };
-            if let Ok(node) = f.drive.make_folder(&by, parent, name(&format!("n{number}")), 0o755) {
+            if let Ok(node) = f.drive.make_folder(&caller, parent, name(&format!("n{number}")), 0o755) {
                 model.nodes.push(node.id);
             }
         }
-        Act::Lock { user, node, deep, shared } => {
+        Action::Lock { user, node, deep, shared } => {
             let node = pick(node);
-            let met = model
+            let overlapping = model
                 .locks
                 .iter()
-                .any(|(lock, _)| model.meets(&f, lock, node, deep) && !(lock.shared && shared));
-            let got = f.lock(USERS[user], node, deep, shared);
-            let is_there = f.drive.node(node).is_ok_and(|node| !node.draft);
-            assert_eq!(got.is_ok(), is_there && !met, "{got:?}");
-            model.locks.extend(got.ok().map(|lock| (lock, model.now_s + 60)));
+                .any(|(lock, _)| model.overlaps(&f, lock, node, deep) && !(lock.shared && shared));
+            let result = f.lock(USERS[user], node, deep, shared);
+            let exists = f.drive.node(node).is_ok_and(|node| !node.draft);
+            assert_eq!(result.is_ok(), exists && !overlapping, "{result:?}");
+            model.locks.extend(result.ok().map(|lock| (lock, model.now_s + 60)));
         }
-        Act::Release { lock } if !model.locks.is_empty() => {
+        Action::Release { lock } if !model.locks.is_empty() => {
             let (lock, _) = model.locks.remove(lock % model.locks.len());
             f.drive.locks().release(&actor(&lock.user), &lock.token).expect("lock was released");
         }
-        Act::Move { node, to, carries } => {
+        Action::Move { node, to, has_tokens } => {
             let node = pick(node);
             let to = pick(to);
-            let Some((from, by)) = place_of(&f, node).zip(Some(model.carrier(carries))) else { return f };
-            let may = model.may(&f, &by, node, true)
-                && model.may(&f, &by, from.0, false)
-                && model.may(&f, &by, to, false);
-            let moved = f.drive.rename(&by, from, (to, name(&format!("m{number}"))));
-            assert!(may || moved.is_err(), "moved despite a lock");
-            let is_refused = moved.as_ref().is_err_and(|error| error.kind() == ErrorKind::Locked);
-            assert!(!may || !is_refused, "{moved:?}");
+            let Some((from, caller)) = location(&f, node).zip(Some(model.actor_with_tokens(has_tokens)))
+            else {
+                return f;
+            };
+            let allowed = model.is_allowed(&f, &caller, node, true)
+                && model.is_allowed(&f, &caller, from.0, false)
+                && model.is_allowed(&f, &caller, to, false);
+            let moved = f.drive.rename(&caller, from, (to, name(&format!("m{number}"))));
+            assert!(allowed || moved.is_err(), "moved despite a lock");
+            let is_rejected = moved.as_ref().is_err_and(|error| error.kind() == ErrorKind::Locked);
+            assert!(!allowed || !is_rejected, "{moved:?}");
             if moved.is_ok() {
-                model.end_locks_within(&f, node);
+                model.remove_locks_within(&f, node);
             }
         }
-        Act::Remove { node, carries } => {
+        Action::Remove { node, has_tokens } => {
             let node = pick(node);
-            let Some((parent, own)) = place_of(&f, node) else { return f };
-            let by = model.carrier(carries);
-            let inner = model.locks.iter().map(|(lock, _)| lock.token.clone());
-            let inner: Vec<String> = inner.collect();
-            let inside: Vec<bool> =
-                model.locks.iter().map(|(l, _)| model.above(&f, l.root).contains(&node)).collect();
-            let may = model.may(&f, &by, node, true) && model.may(&f, &by, parent, false);
-            let removed = f.drive.remove(&by, parent, &own, Unlink::Tree);
-            assert_eq!(removed.is_ok(), may, "{removed:?}");
-            if may {
-                let gone: Vec<&String> =
-                    inner.iter().zip(&inside).filter(|(_, in_it)| **in_it).map(|p| p.0).collect();
+            let Some((parent, node_name)) = location(&f, node) else { return f };
+            let caller = model.actor_with_tokens(has_tokens);
+            let tokens = model.locks.iter().map(|(lock, _)| lock.token.clone());
+            let tokens: Vec<String> = tokens.collect();
+            let is_inside: Vec<bool> =
+                model.locks.iter().map(|(l, _)| model.ancestors(&f, l.root).contains(&node)).collect();
+            let allowed =
+                model.is_allowed(&f, &caller, node, true) && model.is_allowed(&f, &caller, parent, false);
+            let removed = f.drive.remove(&caller, parent, &node_name, Unlink::Tree);
+            assert_eq!(removed.is_ok(), allowed, "{removed:?}");
+            if allowed {
+                let gone: Vec<&String> = tokens
+                    .iter()
+                    .zip(&is_inside)
+                    .filter(|(_, is_inside_node)| **is_inside_node)
+                    .map(|p| p.0)
+                    .collect();
                 model.locks.retain(|(lock, _)| !gone.contains(&&lock.token));
                 model.nodes.retain(|id| *id != node);
             }
         }
-        Act::Pass { seconds } => {
+        Action::Wait { seconds } => {
             f.clock.advance(seconds * SECOND);
             model.now_s += seconds;
-            model.locks.retain(|(_, ends)| *ends > model.now_s);
+            model.locks.retain(|(_, expiry)| *expiry > model.now_s);
         }
-        Act::Restart => return f.restarted(),
-        Act::Release { .. } => {}
+        Action::Restart => return f.restarted(),
+        Action::Release { .. } => {}
     }
     f
 }
 
-fn place_of(f: &Fixture, node: NodeId) -> Option<(NodeId, Name)> {
+fn location(f: &Fixture, node: NodeId) -> Option<(NodeId, Name)> {
     let node = f.drive.node(node).ok().filter(|node| node.nlink > 0 && node.id != NodeId::ROOT)?;
     Some((node.parent, node.name?))
 }
@@ -165,16 +174,16 @@ proptest! {
     #![proptest_config(property_config(64))]
 
     #[test]
-    fn the_lock_index_agrees_with_a_naive_model(history in acts()) {
+    fn the_lock_index_agrees_with_a_naive_model(history in actions()) {
         let mut f = Fixture::new();
         let mut model = Model { nodes: vec![NodeId::ROOT], locks: Vec::new(), now_s: 0 };
         for (number, next) in history.into_iter().enumerate() {
             f = act(f, &mut model, next, number);
             for node in &model.nodes {
-                for (carries, deep) in [(false, false), (false, true), (true, false), (true, true)] {
-                    let by = model.carrier(carries);
-                    let may = f.drive.locks().check(&by, *node, deep).is_ok();
-                    prop_assert_eq!(may, model.may(&f, &by, *node, deep), "{} {} {}", node, carries, deep);
+                for (has_tokens, deep) in [(false, false), (false, true), (true, false), (true, true)] {
+                    let caller = model.actor_with_tokens(has_tokens);
+                    let allowed = f.drive.locks().check(&caller, *node, deep).is_ok();
+                    prop_assert_eq!(allowed, model.is_allowed(&f, &caller, *node, deep), "{} {} {}", node, has_tokens, deep);
                 }
             }
         }

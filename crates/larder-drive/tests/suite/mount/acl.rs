@@ -1,28 +1,28 @@
-//! Tests the access control lists of new files, and their way to a server.
+//! Tests the access control lists of new files, and how they sync to a server.
 
 use super::device::Device;
 use super::name;
 use super::world::{Backend, RDWR, ROOT, World};
 use larder_core::{DrivePath, ErrorKind, NodeId};
 use larder_drive::acl::{ACCESS, Acl, DEFAULT};
-use larder_drive::{Actor, CopyDepth, Door, MakeKind, NewMode, RestorePoint, Xattr};
+use larder_drive::{Actor, CopyDepth, Frontend, MakeKind, NewMode, RestorePoint, Xattr};
 use larder_store::catalog::XattrMode;
 use larder_store::{Catalog, Durability, Op};
 
-/// Returns an ACL with these rights of the owner, of user 5, and of the mask.
+/// Returns an ACL with the given permissions for the owner, user 5, and the mask.
 fn acl([owner, user, mask]: [u8; 3]) -> Vec<u8> {
-    let entry = |tag, rights, id: [u8; 4]| [&[tag, 0, rights, 0][..], &id].concat();
+    let entry = |tag, permissions, id: [u8; 4]| [&[tag, 0, permissions, 0][..], &id].concat();
     let no_id = [0xff; 4];
     let entries =
         [entry(1, owner, no_id), entry(2, user, [5, 0, 0, 0]), entry(4, 5, no_id), entry(16, mask, no_id)];
     [&[2, 0, 0, 0][..], &entries.concat(), &entry(32, 0, no_id)].concat()
 }
 
-/// Returns the mode and the ACL of a node, as the kernel gets it.
-fn rights(catalog: &dyn Catalog, id: NodeId) -> (u16, Option<Vec<u8>>) {
+/// Returns the mode and ACL of a node, as reported to the kernel.
+fn permissions(catalog: &dyn Catalog, id: NodeId) -> (u16, Option<Vec<u8>>) {
     let mode = catalog.node(id).expect("node exists").mode;
     let stored = catalog.xattr(id, ACCESS).ok().map(|value| Acl::decode(&value).expect("the ACL is valid"));
-    (mode, stored.map(|acl| acl.shown(mode).encode()))
+    (mode, stored.map(|acl| acl.with_mode(mode).encode()))
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn new_nodes_get_the_default_acl_or_the_umask() {
     };
     let catalog = world.drive.catalog();
     let folder = make(ROOT, "folder", MakeKind::Folder, 0o777);
-    assert_eq!(rights(catalog, folder), (0o750, None));
+    assert_eq!(permissions(catalog, folder), (0o750, None));
     world
         .mount
         .set_xattr(&world.actor, folder, Xattr::new(DEFAULT, &acl([7; 3])))
@@ -42,16 +42,16 @@ fn new_nodes_get_the_default_acl_or_the_umask() {
     let mode = NewMode { mode: 0o666, umask: 0o027 };
     let (node, _) =
         world.mount.create(&world.actor, (folder, name("file")), mode, RDWR).expect("the file is created");
-    assert_eq!(rights(catalog, node.id), (0o660, Some(acl([6, 7, 6]))));
-    let below = make(folder, "below", MakeKind::Folder, 0o770);
-    assert_eq!(rights(catalog, below), (0o770, Some(acl([7; 3]))));
-    assert_eq!(catalog.xattr(below, DEFAULT).expect("the attribute is handed down"), acl([7; 3]));
+    assert_eq!(permissions(catalog, node.id), (0o660, Some(acl([6, 7, 6]))));
+    let subfolder = make(folder, "below", MakeKind::Folder, 0o770);
+    assert_eq!(permissions(catalog, subfolder), (0o770, Some(acl([7; 3]))));
+    assert_eq!(catalog.xattr(subfolder, DEFAULT).expect("the attribute is inherited"), acl([7; 3]));
     let link = make(folder, "link", MakeKind::Symlink(b"file".to_vec()), 0o777);
-    assert_eq!(rights(catalog, link), (0o777, None));
-    // Another door, whose clients set no modes.
+    assert_eq!(permissions(catalog, link), (0o777, None));
+    // Use another frontend, whose clients do not set modes.
     let other =
         world.drive.make_folder(&world.dav, folder, name("other"), 0o755).expect("the folder is created").id;
-    assert_eq!(rights(catalog, other), (0o770, Some(acl([7; 3]))));
+    assert_eq!(permissions(catalog, other), (0o770, Some(acl([7; 3]))));
 }
 
 #[test]
@@ -81,12 +81,12 @@ fn a_copy_gets_the_default_acl_of_its_folder() {
         let folder = copied.expect("the folder is copied").id;
         let file = catalog.lookup(folder, &name("file")).expect("name exists").id;
         assert_eq!(catalog.xattr(file, b"user.note").expect("the attribute is copied"), b"kept");
-        let handed_down = catalog.xattr(folder, DEFAULT).ok();
-        (rights(catalog, folder), rights(catalog, file), handed_down)
+        let inherited = catalog.xattr(folder, DEFAULT).ok();
+        (permissions(catalog, folder), permissions(catalog, file), inherited)
     };
     let expected = ((0o750, Some(acl([7, 7, 5]))), (0o660, Some(acl([6, 7, 6]))), Some(acl([7; 3])));
     assert_eq!(copy(team), expected);
-    // The group has r-x in the list of the source, of which the mask leaves r.
+    // The source's ACL gives the group r-x, which the mask reduces to r.
     assert_eq!(copy(ROOT), ((0o755, None), (0o644, None), None));
 }
 
@@ -94,8 +94,8 @@ fn a_copy_gets_the_default_acl_of_its_folder() {
 fn a_restored_copy_keeps_its_acl() {
     let world = World::new(Backend::Memory);
     let file = world.put("file", b"one").expect("the content is stored");
-    let list = acl([6, 4, 6]);
-    world.mount.set_xattr(&world.actor, file, Xattr::new(ACCESS, &list)).expect("the attribute is set");
+    let file_acl = acl([6, 4, 6]);
+    world.mount.set_xattr(&world.actor, file, Xattr::new(ACCESS, &file_acl)).expect("the attribute is set");
     world.clock.advance(1);
     world.put("file", b"two").expect("the content is stored");
     let path = |text| DrivePath::parse(text).expect("the path is valid");
@@ -105,11 +105,11 @@ fn a_restored_copy_keeps_its_acl() {
         .restore(&world.dav, &path("/file"), RestorePoint::Latest, Some(&path("/copy")))
         .expect("the file is restored");
     assert_ne!(restored.node.id, file);
-    assert_eq!(world.drive.catalog().xattr(restored.node.id, ACCESS).expect("the ACL is kept"), list);
+    assert_eq!(world.drive.catalog().xattr(restored.node.id, ACCESS).expect("the ACL is kept"), file_acl);
 }
 
 #[test]
-fn a_device_sends_access_control_lists() {
+fn device_uploads_acls() {
     let device = Device::new();
     let (id, handle) = device.create("file", b"content");
     device
@@ -121,10 +121,10 @@ fn a_device_sends_access_control_lists() {
 }
 
 #[test]
-fn a_server_takes_only_valid_access_control_lists() {
+fn server_rejects_invalid_acls() {
     let world = World::new(Backend::Memory);
     let id = world.put("file", b"content").expect("the content is stored");
-    let device = Actor::new(Door::Api, 0, 0, "ann");
+    let device = Actor::new(Frontend::Api, 0, 0, "ann");
     let set = |value: Vec<u8>| {
         let op = Op::SetXattr { node: id, name: ACCESS.to_vec(), value: Some(value), mode: XattrMode::Any };
         world.drive.commit(&device, Vec::new(), vec![op], Durability::Process).map(drop)

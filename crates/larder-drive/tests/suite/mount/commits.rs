@@ -1,4 +1,4 @@
-//! Tests the effect of closes, copies, other doors and full disks on open files.
+//! Tests how closes, copies, other frontends and full disks affect open files.
 
 use super::world::{Backend, RDONLY, RDWR, ROOT, World, name, noise};
 use larder_core::{ErrorKind, MINUTE_NS, Node, Timestamp};
@@ -14,9 +14,9 @@ fn world() -> World {
 }
 
 #[test]
-fn the_history_names_the_user_who_wrote() {
+fn history_records_the_writing_user() {
     let world = world();
-    let [anna, ben] = [1000, 1001].map(|uid| Actor::of_mount(world.mount.number(), uid, uid));
+    let [anna, ben] = [1000, 1001].map(|uid| Actor::for_mount(world.mount.number(), uid, uid));
     let (node, created) =
         world.mount.create(&anna, (ROOT, name("file")), 0o666, RDWR).expect("the file is created");
     let author_after = |handle, bytes: &[u8]| {
@@ -67,7 +67,7 @@ fn a_draft_is_published_before_it_is_renamed_or_linked() {
     world.mount.rename(&world.actor, from, to, RenameFlags::Replace).expect("the file is renamed");
     assert_eq!(world.committed("target").expect("target always exists"), b"new");
     let (other, _) = world.create("other");
-    world.mount.link(&world.actor, other, ROOT, name("second")).expect("the link is made");
+    world.mount.link(&world.actor, other, ROOT, name("second")).expect("the link is created");
     assert_eq!(world.committed("second").expect("the change is published"), b"");
     assert_eq!(world.mount.node(id).expect("node exists").name, Some(name("target")));
 }
@@ -77,11 +77,11 @@ fn attributes_of_a_new_file_are_stored_with_its_content() {
     let world = world();
     let (id, handle) = world.create("file");
     let commits = Arc::new(AtomicUsize::new(0));
-    let counted = commits.clone();
+    let counter = commits.clone();
     let count = move |_: &CommitEvent<'_>| {
-        counted.fetch_add(1, Ordering::Relaxed);
+        counter.fetch_add(1, Ordering::Relaxed);
     };
-    let _counting = world.drive.subscribers().subscribe(Box::new(count), None);
+    let _subscription = world.drive.subscribers().subscribe(Box::new(count), None);
     let set = |attrs| world.mount.set_attrs(&world.actor, id, attrs).expect("the attributes are set");
     set(Attrs { mode: Some(0o600), uid: Some(7), ..Attrs::default() });
     let shown = set(Attrs { mode: Some(0o640), mtime: Some(Timestamp(5)), ..Attrs::default() });
@@ -89,10 +89,14 @@ fn attributes_of_a_new_file_are_stored_with_its_content() {
     assert_eq!((attrs(&shown), commits.load(Ordering::Relaxed)), ((0o640, 7, Timestamp(5)), 0));
     assert_eq!(world.mount.lookup(ROOT, &name("file")).expect("name exists"), shown);
     world.mount.release(handle).expect("the file is published");
-    let stored = world.drive.node(id).expect("other doors see it");
+    let stored = world.drive.node(id).expect("other frontends see it");
     assert_eq!((attrs(&stored), commits.load(Ordering::Relaxed)), ((0o640, 7, Timestamp(5)), 1));
     set(Attrs { mode: Some(0o600), ..Attrs::default() });
-    assert_eq!(world.drive.node(id).expect("file exists").mode, 0o600, "from now on at once");
+    assert_eq!(
+        world.drive.node(id).expect("file exists").mode,
+        0o600,
+        "later changes are committed immediately"
+    );
 }
 
 #[test]
@@ -128,12 +132,12 @@ fn contents_synced_within_a_minute_are_not_kept_as_versions() {
     };
     (0..10).for_each(|number| sync(&format!("transaction {number}")));
     assert_eq!(versions(), [b"from before"]);
-    // The version is final: a writer closed the file, here through another handle.
+    // A close by any writer makes the version final, even through another handle.
     let other = world.open(id, RDWR);
     world.mount.flush(other).and_then(|()| world.mount.release(other)).expect("the file is closed");
     sync("transaction A");
     assert_eq!(versions()[1..], [b"transaction 9"]);
-    // After a minute, a version is worth keeping in the history.
+    // A version that has been current for a minute is kept in the history.
     world.clock.advance(MINUTE_NS);
     sync("transaction B");
     assert_eq!(versions()[2..], [b"transaction A"]);
@@ -145,7 +149,7 @@ fn contents_synced_within_a_minute_are_not_kept_as_versions() {
 }
 
 #[test]
-fn set_gid_folders_pass_on_their_group() {
+fn children_inherit_the_group_of_a_set_gid_folder() {
     let world = world();
     let mount = &world.mount;
     let folder =
@@ -193,13 +197,13 @@ fn with_two_writing_mounts_the_last_commit_wins() {
     world.mount.write(a, 0, b"AAAA").expect("the file is written");
     second.write(b, 4, b"BBBB").expect("the file is written");
     second.flush(b).expect("the file is published");
-    assert_eq!(world.read_all(a), b"AAAA", "with changes, a file keeps its content");
+    assert_eq!(world.read_all(a), b"AAAA", "a modified file keeps its content");
     world.mount.flush(a).expect("the file is published");
     assert_eq!(world.committed("file").expect("file is committed"), b"AAAA");
     assert_eq!(
         second.read(b, 0, 100).expect("the file is read").concat(),
         b"AAAA",
-        "without changes, a file follows commits"
+        "an unmodified file follows commits"
     );
     assert_eq!(world.drive.catalog().versions(id).expect("versions are readable").len(), 2);
 }
@@ -337,9 +341,9 @@ fn appends_go_to_the_end_after_any_write() {
     let append = world.open(id, RDWR);
     world.mount.append(append, b"ab").expect("the file is written");
     assert_eq!(world.read_all(handle), b"0123456789ab");
-    let wrong = world.open(id, RDONLY);
+    let read_only = world.open(id, RDONLY);
     assert_eq!(
-        world.mount.write(wrong, 0, b"x").expect_err("the handle is read-only").kind(),
+        world.mount.write(read_only, 0, b"x").expect_err("the handle is read-only").kind(),
         ErrorKind::Invalid
     );
 }

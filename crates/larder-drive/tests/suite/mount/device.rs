@@ -1,45 +1,45 @@
-//! A device with one mount: a drive over the mirror of a server in the same process.
+//! A test device with one mount: a drive on top of a mirror of an in-process server.
 
 use super::name;
 use super::world::{RDWR, ROOT, noise};
 use larder_core::{Error, ErrorKind, NodeId, Result, Timestamp};
+use larder_device_proto::{Origin, RulesRecord};
 use larder_drive::{
-    Actor, Clock, Door, Drive, DriveParts, DriveSettings, Handle, Mount, Placements, RenameFlags,
+    Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend, Handle, Mount, Placements, RenameFlags,
 };
 use larder_policy::push::PushEvent;
-use larder_protocol::{Origin, RulesRecord};
-use larder_store::faulty::{Faults, Faulty};
 use larder_store::memory::{MemoryChunks, MemoryKv};
-use larder_store::{Catalog, ChunkStore, KvCatalog, Lease, Put};
-use larder_sync::{ConflictPolicy, ConflictSettings, Mirror, StepOutcome, SyncParts, Uploader, catch_up};
+use larder_store::{Catalog, ChunkStore, KvCatalog, Lease, PutOutcome};
+use larder_sync::{ConflictPolicy, ConflictSettings, Mirror, StepOutcome, SyncDeps, Uploader, catch_up};
 use larder_testkit::Server;
+use larder_testkit::faulty::{Faults, Faulty};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The most steps that an upload may take.
-const STEPS_MAX: usize = 1000;
+/// The maximum number of steps that an upload may take.
+const MAX_STEPS: usize = 1000;
 
 /// A device that a test controls step by step.
 pub struct Device {
     pub server: Arc<Server>,
     pub mount: Mount,
-    pub chunks: Arc<Chunks>,
+    pub chunks: Arc<HookedChunks>,
     pub mirror: Arc<Mirror>,
-    /// Faults to inject into its catalog.
+    /// Faults to inject into the device's catalog.
     pub faults: Faults,
     /// A user of the mount.
     pub actor: Actor,
     drive: Arc<Drive>,
     clock: Clock,
-    steps: Mutex<(Uploader, Instant)>,
+    uploader: Mutex<(Uploader, Instant)>,
 }
 
-/// A chunk store that runs `meanwhile` once, before it stores the next chunk.
+/// A chunk store that runs `hook` once, before it stores the next chunk.
 #[derive(Default)]
-pub struct Chunks {
+pub struct HookedChunks {
     memory: MemoryChunks,
-    pub meanwhile: Mutex<Option<Box<dyn FnOnce() + Send>>>,
+    pub hook: Mutex<Option<Box<dyn FnOnce() + Send>>>,
 }
 
 fn random(bytes: &mut [u8]) {
@@ -47,52 +47,53 @@ fn random(bytes: &mut [u8]) {
 }
 
 impl Device {
-    /// Creates a device of an empty server.
+    /// Creates a device connected to an empty server.
     pub fn new() -> Arc<Self> {
         let server = Server::new();
         let clock = Clock::manual(Timestamp(1));
         let origin: Arc<dyn Origin> = server.clone();
-        let kept = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
+        let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
         let faults = Faults::default();
-        let kept = Faulty::new(kept, faults.clone());
-        let mirror = Mirror::open(Arc::new(kept), origin.clone(), || Timestamp(1), 1).expect("mirror opens");
+        let catalog = Faulty::new(catalog, faults.clone());
+        let mirror =
+            Mirror::open(Arc::new(catalog), origin.clone(), || Timestamp(1), 1).expect("mirror opens");
         let mirror = Arc::new(mirror);
-        let chunks = Arc::<Chunks>::default();
-        let parts =
-            DriveParts { chunks: chunks.clone(), catalog: mirror.clone(), clock: clock.clone(), random };
-        let drive = Drive::open(parts, DriveSettings::default()).expect("drive opens");
+        let chunks = Arc::<HookedChunks>::default();
+        let deps =
+            DriveDeps { chunks: chunks.clone(), catalog: mirror.clone(), clock: clock.clone(), random };
+        let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
         let label = Box::new(|_| "conflict".into());
-        let recovered = Box::new(|_| "Recovered".into());
-        let conflicts = ConflictSettings { label, recovered, policy: ConflictPolicy::KeepBoth };
-        let begun = Instant::now();
-        let actor = Actor::new(Door::Api, 0, 0, "larder");
-        let parts = SyncParts::new(drive.clone(), mirror.clone(), origin, actor);
-        let steps = Uploader::new(parts, conflicts, begun);
+        let recovery_folder = Box::new(|_| "Recovered".into());
+        let conflicts = ConflictSettings { label, recovery_folder, policy: ConflictPolicy::KeepBoth };
+        let started = Instant::now();
+        let actor = Actor::new(Frontend::Api, 0, 0, "larder");
+        let deps = SyncDeps::new(drive.clone(), mirror.clone(), origin, actor);
+        let uploader = Uploader::new(deps, conflicts, started);
         let mount = drive.mount();
-        let actor = Actor::new(Door::Mount, 0, 0, "");
-        let steps = Mutex::new((steps, begun));
+        let actor = Actor::new(Frontend::Mount, 0, 0, "");
+        let uploader = Mutex::new((uploader, started));
         mount.list(ROOT, None, 9).expect("root folder is readable");
-        Arc::new(Self { server, mount, chunks, mirror, faults, actor, drive, clock, steps })
+        Arc::new(Self { server, mount, chunks, mirror, faults, actor, drive, clock, uploader })
     }
 
     /// Creates and publishes a file with this content, and keeps it open.
     pub fn create(&self, text: &str, content: &[u8]) -> (NodeId, Handle) {
-        let made = self.mount.create(&self.actor, (ROOT, name(text)), 0o644, RDWR);
-        let (node, handle) = made.expect("the file is created");
+        let created = self.mount.create(&self.actor, (ROOT, name(text)), 0o644, RDWR);
+        let (node, handle) = created.expect("the file is created");
         self.write(handle, content);
         self.mount.fsync(handle).expect("the file is published");
         (node.id, handle)
     }
 
-    /// Returns true if other doors cannot change the file.
+    /// Returns true if other frontends cannot modify the file.
     pub fn is_busy(&self, id: NodeId) -> bool {
         self.drive.files_in_use().is_busy(id)
     }
 
-    /// Creates a mount that hides what `rules` exclude.
+    /// Creates a mount that hides the paths that `rules` exclude.
     pub fn mount_with(&self, rules: &str) -> Mount {
-        let ruled = RulesRecord { text: rules.to_owned(), ..RulesRecord::default() };
-        self.drive.filtered_by(Arc::new(Placements::fixed(ruled))).mount()
+        let record = RulesRecord { text: rules.to_owned(), ..RulesRecord::default() };
+        self.drive.filtered_by(Arc::new(Placements::fixed(record))).mount()
     }
 
     /// Writes at the start of a file.
@@ -100,8 +101,8 @@ impl Device {
         assert_eq!(self.mount.write(handle, 0, content).expect("the file is written"), content.len());
     }
 
-    /// Writes more than is kept in memory, so that the commit has to cut it into chunks.
-    pub fn write_much(&self, handle: Handle) {
+    /// Writes more than is buffered in memory, so that the commit has to split the data into chunks.
+    pub fn write_large(&self, handle: Handle) {
         self.write(handle, &noise(1, 100_000));
     }
 
@@ -109,68 +110,68 @@ impl Device {
         self.mount.unlink(&self.actor, ROOT, &name(text)).map(drop)
     }
 
-    /// Closes the handles, then synchronises with the server in both directions.
+    /// Closes the handles, then syncs with the server in both directions.
     pub fn settle(&self, handles: &[Handle]) {
         for handle in handles {
             self.mount.flush(*handle).expect("the file is flushed");
             self.mount.release(*handle).expect("the handle is released");
         }
         self.push();
-        self.follow();
+        self.pull();
         self.push();
     }
 
     /// Uploads all local changes.
     pub fn push(&self) {
-        let (steps, now) = &mut *self.steps.lock();
-        for _ in 0..STEPS_MAX {
-            // Enough for every change that is held back.
+        let (uploader, now) = &mut *self.uploader.lock();
+        for _ in 0..MAX_STEPS {
+            // Long enough for every deferred change to become due.
             *now += Duration::from_secs(60);
-            if matches!(steps.step(*now), StepOutcome::Idle) {
+            if matches!(uploader.step(*now), StepOutcome::Idle) {
                 return;
             }
         }
-        panic!("the outbox does not become empty: {:?}", self.mirror.store.queued(0, 9));
+        panic!("the outbox never drains: {:?}", self.mirror.store.queued(0, 9));
     }
 
-    /// Advances the time by `later` and uploads the changes that are due.
-    pub fn push_due(&self, later: Duration) {
-        let (steps, now) = &mut *self.steps.lock();
-        *now += later;
-        let is_over = |after| matches!(after, StepOutcome::Idle | StepOutcome::Deferred(_));
-        assert!((0..STEPS_MAX).any(|_| is_over(steps.step(*now))), "uploading does not end");
+    /// Advances the time by `elapsed` and uploads the changes that are due.
+    pub fn push_due(&self, elapsed: Duration) {
+        let (uploader, now) = &mut *self.uploader.lock();
+        *now += elapsed;
+        let is_done = |outcome| matches!(outcome, StepOutcome::Idle | StepOutcome::Deferred(_));
+        assert!((0..MAX_STEPS).any(|_| is_done(uploader.step(*now))), "the upload never finishes");
     }
 
-    /// Sends one request with changes that are due.
-    pub fn push_some(&self) {
-        let (steps, now) = &mut *self.steps.lock();
-        let after = steps.step(*now);
-        assert!(matches!(after, StepOutcome::Sent), "{after:?}");
+    /// Sends one request, which contains changes that are due for upload.
+    pub fn push_one_request(&self) {
+        let (uploader, now) = &mut *self.uploader.lock();
+        let outcome = uploader.step(*now);
+        assert!(matches!(outcome, StepOutcome::Sent), "{outcome:?}");
     }
 
-    /// Advances the time by `later` and uploads what waits, as for a user who unmounts the drive.
-    pub fn push_at_once(&self, later: Duration) {
+    /// Advances the time by `elapsed` and uploads pending changes immediately, as happens on unmount.
+    pub fn push_immediately(&self, elapsed: Duration) {
         {
-            let (steps, now) = &mut *self.steps.lock();
-            *now += later;
-            steps.report(PushEvent::Rushed);
-            let after = steps.step(*now);
-            assert!(matches!(after, StepOutcome::Sent), "{after:?}");
+            let (uploader, now) = &mut *self.uploader.lock();
+            *now += elapsed;
+            uploader.report(PushEvent::FlushRequested);
+            let outcome = uploader.step(*now);
+            assert!(matches!(outcome, StepOutcome::Sent), "{outcome:?}");
         }
         self.push_due(Duration::ZERO);
     }
 
-    /// Advances the time by `later` and starts an upload, which must fail.
-    pub fn fail_to_push(&self, later: Duration) {
-        let (steps, now) = &mut *self.steps.lock();
-        *now += later;
-        let after = steps.step(*now);
-        assert!(matches!(after, StepOutcome::Failed(..)), "{after:?}");
+    /// Advances the time by `elapsed` and starts an upload, which must fail.
+    pub fn fail_to_push(&self, elapsed: Duration) {
+        let (uploader, now) = &mut *self.uploader.lock();
+        *now += elapsed;
+        let outcome = uploader.step(*now);
+        assert!(matches!(outcome, StepOutcome::Failed(..)), "{outcome:?}");
     }
 
-    /// Returns the bytes of content that were uploaded. There are none unless `server.is_storing` is set.
+    /// Returns the number of content bytes uploaded, which is zero unless `server.stores_chunks` is set.
     pub fn sent_bytes(&self) -> u64 {
-        self.steps.lock().0.sent_bytes()
+        self.uploader.lock().0.sent_bytes()
     }
 
     pub fn rename(&self, from: &str, to: &str) {
@@ -179,43 +180,44 @@ impl Device {
         self.mount.rename(&self.actor, from, to, RenameFlags::Replace).expect("the file is renamed");
     }
 
-    /// Applies all changes of the server.
-    pub fn follow(&self) {
+    /// Applies all changes from the server.
+    pub fn pull(&self) {
         catch_up(&self.drive, &self.mirror, |_| ()).expect("changes were applied");
     }
 
-    /// Purges the history up to now, as a full disk does. Files that are opened later do not protect it.
+    /// Purges all history up to now, as happens when the disk is full. A file that is opened after a version
+    /// was replaced does not protect that version.
     pub fn purge(&self) {
-        self.drive.retention().purge_history_older(0).expect("the history is purged");
+        self.drive.retention().purge_history_older_than(0).expect("the history is purged");
     }
 
     /// Advances the clock by a second.
-    pub fn pass(&self) {
+    pub fn tick(&self) {
         self.clock.advance(1_000_000_000);
     }
 
-    /// Returns the names in the root folder, after checking that device and server have the same ones.
+    /// Returns the names in the root folder, after checking that the device and the server agree on them.
     #[track_caller]
     pub fn names(&self) -> Vec<String> {
-        let of = |catalog: &dyn Catalog| -> Vec<String> {
+        let list_names = |catalog: &dyn Catalog| -> Vec<String> {
             let listed = catalog.list(ROOT, None, 100).expect("the folder is listed");
             listed.into_iter().map(|entry| entry.name.to_string()).collect()
         };
-        let here = of(&*self.mirror);
-        assert_eq!(here, of(&self.server.catalog), "on the device and on the server");
+        let local = list_names(&*self.mirror);
+        assert_eq!(local, list_names(&self.server.catalog), "on the device and on the server");
         assert_eq!(self.mirror.conflicts().expect("conflicts are readable"), [], "no other device wrote");
-        here
+        local
     }
 
-    /// Returns the content that the server has for a file.
+    /// Returns the content of the server's version of a file.
     pub fn uploaded(&self, text: &str) -> Vec<u8> {
         let node = self.server.catalog.lookup(ROOT, &name(text)).expect("name exists");
-        let extents = &node.head().expect("node is a file").extents;
+        let extents = &node.manifest_root().expect("node is a file").extents;
         extents.iter().flat_map(|extent| self.chunks.get(&extent.id).expect("chunk is stored")).collect()
     }
 }
 
-impl ChunkStore for Chunks {
+impl ChunkStore for HookedChunks {
     fn get(&self, id: &larder_core::ChunkId) -> Result<bytes::Bytes> {
         self.memory.get(id)
     }
@@ -228,10 +230,10 @@ impl ChunkStore for Chunks {
         self.memory.prefetch(ids);
     }
 
-    fn put(&self, lease: &Lease, id: &larder_core::ChunkId, body: &[u8]) -> Result<Put> {
-        let meanwhile = self.meanwhile.lock().take();
-        if let Some(act) = meanwhile {
-            act();
+    fn put(&self, lease: &Lease, id: &larder_core::ChunkId, body: &[u8]) -> Result<PutOutcome> {
+        let hook = self.hook.lock().take();
+        if let Some(callback) = hook {
+            callback();
         }
         self.memory.put(lease, id, body)
     }

@@ -1,9 +1,9 @@
-//! A chunk store in memory that can be full, can block writers, and counts syncs.
+//! An in-memory chunk store that can simulate a full disk, block writers, and count syncs.
 
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, Result};
 use larder_store::memory::MemoryChunks;
-use larder_store::{ChunkStore, Lease, Put};
+use larder_store::{ChunkStore, Lease, PutOutcome};
 use parking_lot::{Condvar, Mutex};
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -13,59 +13,59 @@ pub struct FaultyChunks {
     pub memory: MemoryChunks,
     pub full: AtomicBool,
     pub syncs: AtomicUsize,
-    /// How often a chunk was read.
+    /// The number of chunk reads.
     pub gets: AtomicUsize,
-    /// The number of chunks that were stored together with others.
-    pub together: AtomicUsize,
+    /// The number of chunks stored in batches through `put_all`.
+    pub batched_puts: AtomicUsize,
     gate: Mutex<Gate>,
-    moved: Condvar,
+    changed: Condvar,
 }
 
 #[derive(Default)]
 struct Gate {
     closed: bool,
-    /// Names of threads that may not pass.
-    held: HashSet<&'static str>,
-    /// Names of threads that wait at the gate.
+    /// Names of the threads to block.
+    blocked: HashSet<&'static str>,
+    /// Names of the threads that are currently blocked.
     waiting: Vec<String>,
 }
 
 impl FaultyChunks {
-    /// Blocks every thread that stores a chunk, until the gate opens.
+    /// Blocks every thread that stores a chunk, until `open_gate` is called.
     pub fn close_gate(&self) {
         self.gate.lock().closed = true;
     }
 
-    /// Returns once a thread is waiting at the gate.
+    /// Returns once a thread is blocked in storing a chunk.
     pub fn wait_for_blocked_writer(&self) {
         let mut gate = self.gate.lock();
         while gate.waiting.is_empty() {
-            self.moved.wait(&mut gate);
+            self.changed.wait(&mut gate);
         }
     }
 
-    /// Blocks the thread of this name when it stores a chunk.
+    /// Blocks the named thread when it stores a chunk.
     pub fn block_thread(&self, thread: &'static str) {
-        self.gate.lock().held.insert(thread);
+        self.gate.lock().blocked.insert(thread);
     }
 
-    /// Returns once the thread of this name is waiting.
+    /// Waits until the named thread is blocked.
     pub fn wait_until_blocked(&self, thread: &str) {
         let mut gate = self.gate.lock();
         while !gate.waiting.iter().any(|name| name == thread) {
-            self.moved.wait(&mut gate);
+            self.changed.wait(&mut gate);
         }
     }
 
-    /// Lets the thread of this name continue.
+    /// Unblocks the named thread.
     pub fn release_thread(&self, thread: &str) {
-        self.gate.lock().held.remove(thread);
-        self.moved.notify_all();
+        self.gate.lock().blocked.remove(thread);
+        self.changed.notify_all();
     }
 
     pub fn open_gate(&self) {
         self.gate.lock().closed = false;
-        self.moved.notify_all();
+        self.changed.notify_all();
     }
 
     /// Returns the number of chunks and their size in bytes.
@@ -88,13 +88,13 @@ impl ChunkStore for FaultyChunks {
         self.memory.prefetch(ids);
     }
 
-    fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<Put> {
+    fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {
         let mut gate = self.gate.lock();
         let thread = std::thread::current().name().unwrap_or_default().to_owned();
-        while gate.closed || gate.held.contains(thread.as_str()) {
+        while gate.closed || gate.blocked.contains(thread.as_str()) {
             gate.waiting.push(thread.clone());
-            self.moved.notify_all();
-            self.moved.wait(&mut gate);
+            self.changed.notify_all();
+            self.changed.wait(&mut gate);
             gate.waiting.retain(|name| *name != thread);
         }
         drop(gate);
@@ -106,7 +106,7 @@ impl ChunkStore for FaultyChunks {
 
     fn put_all(&self, lease: &Lease, chunks: &[(ChunkId, Bytes)]) -> Result<()> {
         chunks.iter().try_for_each(|(id, body)| self.put(lease, id, body).map(drop))?;
-        self.together.fetch_add(chunks.len(), Ordering::Relaxed);
+        self.batched_puts.fetch_add(chunks.len(), Ordering::Relaxed);
         Ok(())
     }
 

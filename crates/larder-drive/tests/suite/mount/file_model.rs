@@ -1,4 +1,4 @@
-//! Applies random operations to the handles of a file, and compares it with a vector of bytes.
+//! Applies random operations to the handles of a file, and compares the file against a byte vector.
 
 use super::world::{Backend, RDONLY, RDWR, World, noise};
 use larder_core::NodeId;
@@ -12,7 +12,7 @@ enum Step {
     Append { len: usize },
     Truncate { size: u64 },
     Read { at: u64, len: usize },
-    Allocate { at: u64, len: u64, how: Allocate },
+    Allocate { at: u64, len: u64, mode: Allocate },
     CopyWithin { from: u64, to: u64, len: u64 },
     CopyIn { from: u64, to: u64, len: u64 },
     Holes,
@@ -23,7 +23,7 @@ enum Step {
     Replace { len: usize },
 }
 
-fn place() -> impl Strategy<Value = u64> {
+fn offset() -> impl Strategy<Value = u64> {
     prop_oneof![0..200u64, 0..300_000u64, 0..5_000_000u64, (0..1200u64).prop_map(|page| page * 4096)]
 }
 
@@ -32,7 +32,7 @@ fn length() -> impl Strategy<Value = usize> {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let how = prop_oneof![
+    let mode = prop_oneof![
         Just(Allocate::Extend),
         Just(Allocate::KeepSize),
         Just(Allocate::PunchHole),
@@ -41,13 +41,13 @@ fn step() -> impl Strategy<Value = Step> {
     ];
     let len = || length().prop_map(|len| len as u64);
     prop_oneof![
-        8 => (place(), length()).prop_map(|(at, len)| Step::Write { at, len }),
+        8 => (offset(), length()).prop_map(|(at, len)| Step::Write { at, len }),
         8 => length().prop_map(|len| Step::Append { len }),
-        3 => place().prop_map(|size| Step::Truncate { size }),
-        4 => (place(), length()).prop_map(|(at, len)| Step::Read { at, len }),
-        3 => (place(), len(), how).prop_map(|(at, len, how)| Step::Allocate { at, len, how }),
-        2 => (place(), place(), len()).prop_map(|(from, to, len)| Step::CopyWithin { from, to, len }),
-        2 => (place(), place(), len()).prop_map(|(from, to, len)| Step::CopyIn { from, to, len }),
+        3 => offset().prop_map(|size| Step::Truncate { size }),
+        4 => (offset(), length()).prop_map(|(at, len)| Step::Read { at, len }),
+        3 => (offset(), len(), mode).prop_map(|(at, len, mode)| Step::Allocate { at, len, mode }),
+        2 => (offset(), offset(), len()).prop_map(|(from, to, len)| Step::CopyWithin { from, to, len }),
+        2 => (offset(), offset(), len()).prop_map(|(from, to, len)| Step::CopyIn { from, to, len }),
         2 => Just(Step::Holes),
         4 => Just(Step::Flush),
         1 => Just(Step::Sync),
@@ -63,7 +63,7 @@ struct Machine {
     rdwr: Handle,
     append: Handle,
     rdonly: Handle,
-    /// Another file to copy from. Half of it is not committed.
+    /// A second file to copy from. Part of its content is uncommitted.
     other: (Handle, Vec<u8>),
     live: Vec<u8>,
     committed: Vec<u8>,
@@ -130,8 +130,8 @@ impl Machine {
             }
             Step::Truncate { size } => {
                 let mount = &self.world.mount;
-                let set = mount.set_size(&self.world.actor, self.id, size, Some(self.rdwr));
-                set.expect("the file is truncated");
+                let result = mount.set_size(&self.world.actor, self.id, size, Some(self.rdwr));
+                result.expect("the file is truncated");
                 assert_eq!(mount.node(self.id).expect("the file exists").size_bytes(), size);
                 self.live.resize(size as usize, 0);
             }
@@ -140,7 +140,7 @@ impl Machine {
                 let to = (from + len).min(self.live.len());
                 assert!(self.world.read(self.rdonly, at, len) == self.live[from..to], "read {at}+{len}");
             }
-            Step::Allocate { at, len, how } => self.allocate(at, len, how),
+            Step::Allocate { at, len, mode } => self.allocate(at, len, mode),
             Step::CopyWithin { from, to, len } => self.copy_within(from, to, len),
             Step::CopyIn { from, to, len } => {
                 let (handle, bytes) = self.other.clone();
@@ -156,13 +156,13 @@ impl Machine {
                     self.model_write(to as usize, part);
                 }
             }
-            Step::Holes => self.holes(),
+            Step::Holes => self.check_holes(),
             Step::Flush | Step::Sync => {
-                let done = match step {
+                let result = match step {
                     Step::Flush => self.world.mount.flush(self.append),
                     _ => self.world.mount.fsync(self.rdonly),
                 };
-                done.expect("the file is committed");
+                result.expect("the file is committed");
                 self.committed = self.live.clone();
             }
             Step::Reopen => self.reopen(),
@@ -176,15 +176,16 @@ impl Machine {
         }
     }
 
-    fn allocate(&mut self, at: u64, len: u64, how: Allocate) {
-        self.world.mount.allocate(self.rdwr, at, len, how).expect("the range is allocated");
+    fn allocate(&mut self, at: u64, len: u64, mode: Allocate) {
+        self.world.mount.allocate(self.rdwr, at, len, mode).expect("the range is allocated");
         let end = (at + len) as usize;
         let at = at as usize;
-        if matches!(how, Allocate::Extend | Allocate::ZeroRange { keep_size: false }) && self.live.len() < end
+        if matches!(mode, Allocate::Extend | Allocate::ZeroRange { keep_size: false })
+            && self.live.len() < end
         {
             self.live.resize(end, 0);
         }
-        if matches!(how, Allocate::PunchHole | Allocate::ZeroRange { .. }) {
+        if matches!(mode, Allocate::PunchHole | Allocate::ZeroRange { .. }) {
             let end = end.min(self.live.len());
             if at < end {
                 self.live[at..end].fill(0);
@@ -192,18 +193,18 @@ impl Machine {
         }
     }
 
-    /// Copies as callers of copy_file_range(2) do: repeats the call until it returns 0.
+    /// Copies the way callers of copy_file_range(2) do, repeating the call until it is done or returns 0.
     fn copy(&self, from: FileOffset, to: FileOffset, len: u64) -> u64 {
-        let mut done = 0;
-        while done < len {
-            let from = from.handle.at(from.offset + done);
-            let to = to.handle.at(to.offset + done);
-            match self.world.mount.copy_range(from, to, len - done).expect("the range is copied") {
+        let mut total_copied = 0;
+        while total_copied < len {
+            let from = from.handle.at(from.offset + total_copied);
+            let to = to.handle.at(to.offset + total_copied);
+            match self.world.mount.copy_range(from, to, len - total_copied).expect("the range is copied") {
                 0 => break,
-                more => done += more,
+                copied => total_copied += copied,
             }
         }
-        done
+        total_copied
     }
 
     fn copy_within(&mut self, from: u64, to: u64, len: u64) {
@@ -212,8 +213,8 @@ impl Machine {
             assert_eq!(copied.expect_err("the ranges overlap").kind(), larder_core::ErrorKind::Invalid);
             return;
         }
-        // No further than the current end: the copy extends the file, and a later call would copy the new
-        // part, too.
+        // Stop at the current end of the file. The copy extends the file, so a later call would otherwise
+        // copy the new data too.
         let len = len.min((self.live.len() as u64).saturating_sub(from));
         let copied = self.copy(self.rdwr.at(from), self.append.at(to), len);
         let from = (from as usize).min(self.live.len());
@@ -225,7 +226,7 @@ impl Machine {
     }
 
     /// Checks that holes read as zeros, and that data and holes alternate up to the end.
-    fn holes(&self) {
+    fn check_holes(&self) {
         let size = self.live.len() as u64;
         let mut at = 0;
         while at < size {
@@ -256,7 +257,7 @@ impl Machine {
         self.open();
     }
 
-    /// Replaces the file through another door while it is open only for reading.
+    /// Replaces the file through another frontend while it is open only for reading.
     fn replace(&mut self, len: usize) {
         let bytes = self.noise(len);
         assert!(self.world.put(NAME, &bytes).is_err(), "it is open for writing");
@@ -280,14 +281,14 @@ impl Machine {
     fn check(&self) {
         let node = self.world.mount.node(self.id).expect("node exists");
         assert_eq!(node.size_bytes(), self.live.len() as u64, "size");
-        let head = node.head().expect("node is a file");
-        assert!(head.allocated_bytes <= head.size_bytes, "{head:?}");
+        let root = node.manifest_root().expect("node is a file");
+        assert!(root.allocated_bytes <= root.size_bytes, "{root:?}");
         assert!(self.world.read_all(self.rdonly) == self.live, "live bytes");
         assert!(self.world.committed(NAME).expect("file is committed") == self.committed, "committed bytes");
     }
 }
 
-fn history(backend: Backend, steps: &[Step]) {
+fn run_steps(backend: Backend, steps: &[Step]) {
     let mut machine = Machine::new(backend);
     for step in steps {
         machine.run(step);
@@ -301,8 +302,8 @@ proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 2000, ..property_config(16) })]
 
     #[test]
-    fn files_match_the_model_over_memory(steps in prop::collection::vec(step(), 1..24)) {
-        history(Backend::Memory, &steps);
+    fn files_match_the_model_in_memory(steps in prop::collection::vec(step(), 1..24)) {
+        run_steps(Backend::Memory, &steps);
     }
 }
 
@@ -310,7 +311,7 @@ proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 200, ..property_config(6) })]
 
     #[test]
-    fn files_match_the_model_over_the_log(steps in prop::collection::vec(step(), 1..24)) {
-        history(Backend::Log, &steps);
+    fn files_match_the_model_on_the_log_store(steps in prop::collection::vec(step(), 1..24)) {
+        run_steps(Backend::Log, &steps);
     }
 }

@@ -1,4 +1,4 @@
-//! Tests the basic behaviour of open files.
+//! Tests the basic behavior of open files.
 
 use super::world::{Backend, RDONLY, RDWR, ROOT, World, name, noise};
 use larder_core::{ErrorKind, NodeContent, NodeKind, Timestamp};
@@ -12,7 +12,7 @@ fn world() -> World {
 }
 
 #[test]
-fn a_new_file_is_hidden_from_other_doors_until_it_is_closed() {
+fn a_new_file_is_hidden_from_other_frontends_until_it_is_closed() {
     let world = world();
     let (id, handle) = world.create("new");
     world.mount.write(handle, 0, b"bytes").expect("the file is written");
@@ -33,11 +33,11 @@ fn an_empty_file_is_published_too() {
 #[test]
 fn a_file_made_by_mknod_is_not_a_draft() {
     let world = world();
-    let made = world
+    let node = world
         .mount
         .make(&world.actor, (ROOT, name("made")), MakeKind::File, 0o600)
         .expect("node was created");
-    assert!(!made.draft && made.kind == NodeKind::File);
+    assert!(!node.draft && node.kind == NodeKind::File);
     assert_eq!(world.committed("made").expect("file is committed"), b"");
 }
 
@@ -87,12 +87,12 @@ fn a_removed_file_exists_until_its_last_handle_closes() {
         assert_eq!(world.read_all(handle), b"byt");
         world.mount.release(handle).expect("the handle is released");
         assert!(world.mount.lookup(ROOT, &name("file")).is_err());
-        assert_eq!(world.mount.node(id).is_err(), !publish, "a published one is in the history");
+        assert_eq!(world.mount.node(id).is_err(), !publish, "a published file stays in the history");
     }
 }
 
 #[test]
-fn a_whiteout_takes_the_old_name() {
+fn whiteout_rename_leaves_a_whiteout_at_the_old_name() {
     let world = world();
     for text in ["file", "other"] {
         world.put(text, text.as_bytes()).expect("the content is stored");
@@ -119,22 +119,25 @@ fn a_removed_file_keeps_its_extended_attributes() {
             let xattr = Xattr { mode, ..Xattr::new(name, b"value") };
             world.mount.set_xattr(&world.actor, id, xattr)
         };
-        let kind = |done: larder_core::Result<()>| done.expect_err("the call is refused").kind();
+        let error_kind = |result: larder_core::Result<()>| result.expect_err("the call is rejected").kind();
         set(b"user.before", XattrMode::Any).expect("the attribute is set");
         if publish {
             world.mount.flush(handle).expect("the file is published");
         }
         world.mount.unlink(&world.actor, ROOT, &name("file")).expect("the name is removed");
         set(b"user.after", XattrMode::Create).expect("the attribute is set");
-        assert_eq!(kind(set(b"user.after", XattrMode::Create)), ErrorKind::Exists);
-        assert_eq!(kind(set(b"user.other", XattrMode::Replace)), ErrorKind::NotFound);
+        assert_eq!(error_kind(set(b"user.after", XattrMode::Create)), ErrorKind::Exists);
+        assert_eq!(error_kind(set(b"user.other", XattrMode::Replace)), ErrorKind::NotFound);
         assert_eq!(world.mount.xattr(id, b"user.before").expect("the attribute is kept"), b"value");
         assert_eq!(
             world.mount.xattrs(id).expect("the attributes are kept"),
             [&b"user.after"[..], b"user.before"]
         );
         world.mount.remove_xattr(&world.actor, id, b"user.before").expect("the attribute is removed");
-        assert_eq!(kind(world.mount.remove_xattr(&world.actor, id, b"user.before")), ErrorKind::NotFound);
+        assert_eq!(
+            error_kind(world.mount.remove_xattr(&world.actor, id, b"user.before")),
+            ErrorKind::NotFound
+        );
         assert_eq!(world.mount.xattrs(id).expect("the attributes are kept"), [b"user.after"]);
         world.mount.release(handle).expect("the handle is released");
     }
@@ -150,8 +153,8 @@ fn a_removed_file_has_bounded_extended_attributes() {
         world.mount.set_xattr(&world.actor, id, Xattr::new(text.as_bytes(), &vec![1; len]))
     };
     assert_eq!(set(0, 65_537).expect_err("the value is too long").kind(), ErrorKind::Invalid);
-    let refused = (0..100).find_map(|number| set(number, 65_536).err()).expect("memory is limited");
-    assert_eq!(refused.kind(), ErrorKind::NoSpace);
+    let rejected = (0..100).find_map(|number| set(number, 65_536).err()).expect("memory is limited");
+    assert_eq!(rejected.kind(), ErrorKind::NoSpace);
     set(0, 65_536).expect("replacing takes no more memory");
     world.mount.release(handle).expect("the handle is released");
 }
@@ -180,19 +183,25 @@ fn chunks_do_not_depend_on_the_order_of_writes() {
     world.mount.flush(whole).expect("the file is published");
     let (_, before) = world.chunks.size();
     let (_, backwards) = world.create("backwards");
-    for (i, piece) in bytes.chunks(100_000).enumerate().collect::<Vec<_>>().into_iter().rev() {
-        world.mount.write(backwards, i as u64 * 100_000, piece).expect("the file is written");
+    for (i, part) in bytes.chunks(100_000).enumerate().collect::<Vec<_>>().into_iter().rev() {
+        world.mount.write(backwards, i as u64 * 100_000, part).expect("the file is written");
     }
     world.mount.flush(backwards).expect("the file is published");
     assert_eq!(world.chunks.size().1, before, "no new chunks");
     let (_, appended) = world.create("appended");
-    for (i, piece) in bytes.chunks(1_000_000).enumerate() {
-        world.mount.write(appended, i as u64 * 1_000_000, piece).expect("the file is written");
+    for (i, part) in bytes.chunks(1_000_000).enumerate() {
+        world.mount.write(appended, i as u64 * 1_000_000, part).expect("the file is written");
         world.mount.flush(appended).expect("the file is published");
     }
     assert_eq!(world.committed("appended").expect("file is committed"), bytes);
     let etag = |text: &str| {
-        world.mount.lookup(ROOT, &name(text)).expect("name exists").head().expect("node is a file").etag()
+        world
+            .mount
+            .lookup(ROOT, &name(text))
+            .expect("name exists")
+            .manifest_root()
+            .expect("node is a file")
+            .etag()
     };
     assert_eq!((etag("whole"), etag("whole")), (etag("backwards"), etag("appended")));
 }
@@ -234,7 +243,7 @@ fn closing_changes_neither_mtime_nor_ctime() {
         (node.mtime, node.ctime)
     };
     let (id, first) = world.create("file");
-    // A new file, and one that has a content.
+    // First a new file, then a file that already has content.
     for handle in [Some(first), None] {
         let handle = handle.unwrap_or_else(|| world.open(id, RDWR));
         world.clock.advance(1_000);
@@ -264,11 +273,11 @@ fn reading_changes_nothing() {
 }
 
 #[test]
-fn holes_take_no_space_and_are_found() {
+fn holes_take_no_space_and_are_found_by_seek() {
     let world = world();
     let (id, handle) = world.create("sparse");
     world.mount.write(handle, 10 * MIB, b"x").expect("the file is written");
-    let seek = |at, what| world.mount.seek(handle, at, what);
+    let seek = |at, target| world.mount.seek(handle, at, target);
     let size = 10 * MIB + 1;
     for committed in [false, true] {
         if committed {
@@ -279,13 +288,16 @@ fn holes_take_no_space_and_are_found() {
         assert_eq!(seek(10 * MIB, Seek::Hole).expect("the end counts as a hole"), size);
         assert_eq!(seek(size, Seek::Data).expect_err("after the end").kind(), ErrorKind::Invalid);
         let node = world.mount.node(id).expect("node exists");
-        let allocated = node.head().expect("node is a file").allocated_bytes;
+        let allocated = node.manifest_root().expect("node is a file").allocated_bytes;
         assert!((1..=128 * 1024).contains(&allocated), "{allocated}");
     }
     world.mount.allocate(handle, 0, 20 * MIB, Allocate::KeepSize).expect("no change");
     assert_eq!(world.mount.node(id).expect("node exists").size_bytes(), size);
     world.mount.allocate(handle, 0, size, Allocate::PunchHole).expect("the range is punched");
-    assert_eq!(world.mount.node(id).expect("node exists").head().expect("node is a file").allocated_bytes, 0);
+    assert_eq!(
+        world.mount.node(id).expect("node exists").manifest_root().expect("node is a file").allocated_bytes,
+        0
+    );
     world.mount.set_size(&world.actor, id, 1 << 40, Some(handle)).expect("file grows by a hole");
     world.mount.flush(handle).expect("the file is published");
     assert_eq!(world.read(handle, (1 << 40) - 3, 10), [0; 3]);
@@ -295,8 +307,9 @@ fn holes_take_no_space_and_are_found() {
 fn allocated_ranges_count_until_they_are_punched() {
     let world = world();
     let (id, mut handle) = world.create("file");
-    let allocated =
-        || world.mount.node(id).expect("node exists").head().expect("node is a file").allocated_bytes;
+    let allocated = || {
+        world.mount.node(id).expect("node exists").manifest_root().expect("node is a file").allocated_bytes
+    };
     let set_size = |handle, size| {
         world.mount.set_size(&world.actor, id, size, Some(handle)).expect("size was set");
     };
@@ -334,17 +347,17 @@ fn ranges_that_do_not_fit_are_not_allocated() {
     let (id, handle) = world.create("file");
     world.mount.write(handle, 0, b"bytes").expect("the file is written");
     world.chunks.full.store(true, std::sync::atomic::Ordering::Release);
-    for how in [Allocate::Extend, Allocate::KeepSize, Allocate::ZeroRange { keep_size: false }] {
-        let refused = world.mount.allocate(handle, 0, 10, how).expect_err("the disk is full");
-        assert_eq!(refused.kind(), ErrorKind::NoSpace, "{how:?}");
+    for mode in [Allocate::Extend, Allocate::KeepSize, Allocate::ZeroRange { keep_size: false }] {
+        let rejected = world.mount.allocate(handle, 0, 10, mode).expect_err("the disk is full");
+        assert_eq!(rejected.kind(), ErrorKind::NoSpace, "{mode:?}");
     }
-    world.mount.allocate(handle, 0, 5, Allocate::Extend).expect("these bytes are there");
+    world.mount.allocate(handle, 0, 5, Allocate::Extend).expect("these bytes are already allocated");
     world.mount.allocate(handle, 0, 5, Allocate::PunchHole).expect("a hole needs no space");
     assert_eq!(world.mount.node(id).expect("node exists").size_bytes(), 5);
 }
 
 #[test]
-fn all_calls_have_the_same_largest_file() {
+fn all_calls_enforce_the_same_maximum_file_size() {
     let world = world();
     let (id, handle) = world.create("file");
     let largest = (1 << 44) - 4096;
@@ -352,8 +365,8 @@ fn all_calls_have_the_same_largest_file() {
     let write = |at| world.mount.write(handle, at, b"x").map(drop);
     let allocate = |end: u64| world.mount.allocate(handle, end - 1, 1, Allocate::Extend);
     let outcomes = [set_size(largest + 1), write(largest), write(i64::MAX as u64), allocate(largest + 1)];
-    for refused in outcomes {
-        assert_eq!(refused.expect_err("the file is too large").kind(), ErrorKind::TooLarge);
+    for rejected in outcomes {
+        assert_eq!(rejected.expect_err("the file is too large").kind(), ErrorKind::TooLarge);
     }
     assert_eq!(world.mount.append(handle, b"first").expect("the file is written"), 5);
     write(largest - 1).expect("the last byte is written");

@@ -1,4 +1,4 @@
-//! Tests which handle publishes changes, and when other doors may change a file.
+//! Tests which handle publishes changes, and when other frontends may modify a file.
 
 use super::world::{Backend, RDONLY, RDWR, ROOT, World, name};
 use larder_core::ErrorKind;
@@ -12,8 +12,8 @@ fn world() -> World {
     World::new(Backend::Memory)
 }
 
-/// Creates a file whose last close failed.
-fn unsaved(world: &World, text: &str) -> larder_core::NodeId {
+/// Creates a file whose last close failed, so that its changes are still unsaved.
+fn create_unsaved(world: &World, text: &str) -> larder_core::NodeId {
     let (id, handle) = world.create(text);
     world.mount.write(handle, 0, b"bytes").expect("the file is written");
     world.chunks.full.store(true, Ordering::Release);
@@ -78,10 +78,10 @@ fn truncating_a_locked_file_is_published() {
 }
 
 #[test]
-fn unsaved_changes_keep_other_doors_out() {
+fn unsaved_changes_block_other_frontends() {
     let world = world();
     world.put("file", b"one").expect("the content is stored");
-    unsaved(&world, "other");
+    create_unsaved(&world, "other");
     let id = world.mount.lookup(ROOT, &name("file")).expect("name exists").id;
     let handle = world.open(id, RDWR);
     world.mount.write(handle, 0, b"two").expect("the file is written");
@@ -106,7 +106,7 @@ fn unsaved_changes_keep_other_doors_out() {
 #[test]
 fn a_close_with_free_space_saves_other_unsaved_files() {
     let world = world();
-    let id = unsaved(&world, "file");
+    let id = create_unsaved(&world, "file");
     let (_, handle) = world.create("another");
     world.mount.release(handle).expect("the file is published");
     assert_eq!(world.committed("file").expect("file is committed"), b"bytes");
@@ -119,7 +119,7 @@ fn a_writer_and_a_lock_exclude_each_other() {
     let world = world();
     let root = world.put("file", b"bytes").expect("the content is stored");
     let holders = AtomicUsize::new(0);
-    let alone = || {
+    let is_alone = || {
         let before = holders.fetch_add(1, Ordering::AcqRel);
         std::thread::yield_now();
         holders.fetch_sub(1, Ordering::AcqRel);
@@ -130,14 +130,14 @@ fn a_writer_and_a_lock_exclude_each_other() {
         scope.spawn(|| {
             for _ in 0..3000 {
                 if let Ok(handle) = world.mount.open(&world.actor, root, RDWR) {
-                    assert!(alone());
+                    assert!(is_alone());
                     world.mount.release(handle).expect("the handle is released");
                 }
             }
         });
         for _ in 0..3000 {
             if let Ok(lock) = world.drive.locks().acquire(&world.dav, lock.clone()) {
-                assert!(alone());
+                assert!(is_alone());
                 world.drive.locks().release(&world.dav, &lock.token).expect("the handle is released");
             }
         }
@@ -147,10 +147,10 @@ fn a_writer_and_a_lock_exclude_each_other() {
 #[test]
 fn removing_an_unsaved_file_forgets_it() {
     let world = world();
-    let removed = unsaved(&world, "removed");
+    let removed = create_unsaved(&world, "removed");
     world.mount.unlink(&world.actor, ROOT, &name("removed")).expect("the name is removed");
     world.put("new", b"new").expect("the content is stored");
-    let replaced = unsaved(&world, "replaced");
+    let replaced = create_unsaved(&world, "replaced");
     let from = (ROOT, name("new"));
     let to = (ROOT, name("replaced"));
     world.mount.rename(&world.actor, from, to, RenameFlags::Replace).expect("the file is renamed");
@@ -161,27 +161,27 @@ fn removing_an_unsaved_file_forgets_it() {
 }
 
 #[test]
-fn a_file_removed_by_another_door_cannot_be_reopened() {
+fn a_file_removed_by_another_frontend_cannot_be_reopened() {
     let world = world();
     let id = world.put("file", b"bytes").expect("the content is stored");
     let handle = world.open(id, RDONLY);
     world.drive.remove(&world.dav, ROOT, &name("file"), Unlink::File).expect("the name is removed");
-    let refuses_writers = || {
+    let assert_writers_are_rejected = || {
         let opened = world.mount.open(&world.actor, id, RDWR);
         assert_eq!(opened.expect_err("inode is outdated").kind(), ErrorKind::Conflict);
         assert!(!world.drive.files_in_use().is_busy(id));
     };
-    refuses_writers();
+    assert_writers_are_rejected();
     let second = world.open(id, RDONLY);
     assert_eq!(world.read_all(second), b"bytes", "its content remains while it is open");
     [handle, second]
         .into_iter()
         .for_each(|handle| world.mount.release(handle).expect("the handle is released"));
-    refuses_writers();
+    assert_writers_are_rejected();
 }
 
 #[test]
-fn a_file_removed_here_can_be_reopened_while_it_is_open() {
+fn locally_unlinked_file_can_be_reopened_while_open() {
     let world = world();
     for (is_published, is_replaced) in [(false, false), (false, true), (true, false), (true, true)] {
         let (id, handle) = world.create("file");
@@ -196,7 +196,7 @@ fn a_file_removed_here_can_be_reopened_while_it_is_open() {
         } else {
             world.mount.unlink(&world.actor, ROOT, &name("file")).expect("the name is removed");
         }
-        // Programs do this through /proc/self/fd.
+        // Applications do this through `/proc/self/fd`.
         let second = world.open(id, RDWR);
         world.mount.write(second, 0, b"bytes").expect("the file is written");
         assert_eq!(world.read_all(handle), b"bytes");
@@ -231,15 +231,15 @@ fn a_new_file_renamed_during_its_close_keeps_its_bytes() {
 }
 
 #[test]
-fn a_new_file_removed_at_once_stays_open() {
+fn new_file_unlinked_during_create_stays_usable() {
     let world = world();
     for _ in 0..scaled(500) {
         thread::scope(|scope| {
-            let maker = scope.spawn(|| world.create("new"));
+            let creator = scope.spawn(|| world.create("new"));
             while world.mount.unlink(&world.actor, ROOT, &name("new")).is_err() {
                 thread::yield_now();
             }
-            let (id, handle) = maker.join().expect("file was created");
+            let (id, handle) = creator.join().expect("file was created");
             world.mount.write(handle, 0, b"bytes").expect("the file is written");
             assert_eq!(world.read_all(handle), b"bytes");
             assert_eq!(world.mount.node(id).expect("the file is open").nlink, 0);

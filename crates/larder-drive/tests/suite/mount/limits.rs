@@ -1,7 +1,7 @@
 //! Tests full disks and the limits on memory and ranges.
 
 use super::world::{Backend, RDWR, ROOT, World, name, noise};
-use larder_core::{ChunkId, ErrorKind, Extent, Head, NodeContent, NodeId, NodeKind, manifest};
+use larder_core::{ChunkId, ErrorKind, Extent, ManifestRoot, NodeContent, NodeId, NodeKind, manifest};
 use larder_drive::{Allocate, DriveSettings};
 use larder_store::catalog::NewNode;
 use larder_store::{ChunkStore, Durability, Op};
@@ -25,15 +25,15 @@ fn files_can_be_truncated_on_a_full_disk() {
         let (_, copy) = world.create("copy");
         let copied = world.mount.copy_range(handle.at(0), copy.at(0), 1000).expect("source is in memory");
         assert_eq!((copied, world.read_all(copy)), (1000, bytes[..1000].to_vec()));
-        let set = world.mount.set_size(&world.actor, id, size, Some(handle));
-        set.expect("truncating needs no space");
+        let result = world.mount.set_size(&world.actor, id, size, Some(handle));
+        result.expect("truncating needs no space");
         assert_eq!(world.mount.node(id).expect("the file exists").size_bytes(), size);
         bytes.truncate(size as usize);
         assert!(world.read_all(handle) == bytes, "{size}");
         world.chunks.full.store(false, Ordering::Release);
-        let more = noise(9, 5 << 20);
-        world.mount.append(handle, &more).expect("there is space again");
-        bytes.extend_from_slice(&more);
+        let appended = noise(9, 5 << 20);
+        world.mount.append(handle, &appended).expect("there is space again");
+        bytes.extend_from_slice(&appended);
         assert!(world.read_all(handle) == bytes, "{size}");
         world.mount.flush(handle).expect("the file is published");
         assert!(world.committed("file").expect("file is committed") == bytes, "{size}");
@@ -63,7 +63,7 @@ fn a_write_may_wait_while_another_waits_for_space() {
 fn a_write_that_fails_changes_nothing() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let staging = folder.path().join("staging");
-    let world = World::staging_in(&staging);
+    let world = World::with_staging_dir(&staging);
     let id = world.put("file", b"bytes").expect("the content is stored");
     let handle = world.open(id, RDWR);
     std::fs::remove_dir(&staging).expect("folder was removed");
@@ -96,10 +96,10 @@ fn many_holes_use_bounded_memory() {
 }
 
 /// The size of a file whose chunks fill 4 manifest pages.
-const MANY_BYTES: usize = 4 * manifest::PAGE_EXTENTS * 8;
+const LARGE_FILE_BYTES: usize = 4 * manifest::PAGE_EXTENTS * 8;
 
 /// Creates a file with `pages` manifest pages of 1024 chunks each.
-fn of_many_chunks(world: &World, text: &str, pages: usize) -> NodeId {
+fn create_with_many_chunks(world: &World, text: &str, pages: usize) -> NodeId {
     let lease = world.chunks.lease();
     let put = |body: &[u8]| {
         let id = ChunkId::from_body(body);
@@ -110,9 +110,9 @@ fn of_many_chunks(world: &World, text: &str, pages: usize) -> NodeId {
     let page = put(&manifest::encode(&[chunk; manifest::PAGE_EXTENTS]));
     let page = Extent { id: page, len_bytes: 8 * manifest::PAGE_EXTENTS as u64 };
     let size_bytes = page.len_bytes * pages as u64;
-    let head = Head { size_bytes, allocated_bytes: size_bytes, depth: 1, extents: vec![page; pages] };
+    let root = ManifestRoot { size_bytes, allocated_bytes: size_bytes, depth: 1, extents: vec![page; pages] };
     let id = world.drive.catalog().new_id().expect("an id is reserved");
-    let content = NodeContent::File(head);
+    let content = NodeContent::File(root);
     let node =
         NewNode { id, kind: NodeKind::File, mode: 0o644, uid: 0, gid: 0, content, mtime: None, draft: false };
     let op = Op::Create { parent: ROOT, name: name(text), node: Box::new(node) };
@@ -122,10 +122,11 @@ fn of_many_chunks(world: &World, text: &str, pages: usize) -> NodeId {
 
 #[test]
 fn manifests_of_open_files_share_bounded_memory() {
-    // Enough for two such files: 48 bytes for each of 8192 chunks.
-    let world = World::with(DriveSettings { manifests_bytes: 500_000, ..DriveSettings::default() });
+    // The limit is enough for two of these files, which together have 8192 chunks at 48 bytes each.
+    let world =
+        World::with_settings(DriveSettings { manifest_memory_bytes: 500_000, ..DriveSettings::default() });
     let names = ["a", "b", "c"];
-    let [a, b, c] = names.map(|text| world.open(of_many_chunks(&world, text, 4), RDWR));
+    let [a, b, c] = names.map(|text| world.open(create_with_many_chunks(&world, text, 4), RDWR));
     let write = |handle, at, byte: u8| world.mount.write(handle, at, &[byte]);
     let (_, small) = world.create("small");
     for handle in [a, b] {
@@ -134,11 +135,11 @@ fn manifests_of_open_files_share_bounded_memory() {
     }
     write(c, 100, 1).expect("saved files release their memory");
     write(a, 100, 1).expect("memory suffices for two files");
-    let refused = write(b, 100, 1).expect_err("both other files have changes");
-    assert_eq!(refused.kind(), ErrorKind::OutOfMemory, "{refused}");
-    assert!(world.read_all(b) == [7; MANY_BYTES], "a read needs memory only for what it reads");
-    let of_one_page = world.open(of_many_chunks(&world, "small too", 1), RDWR);
-    for handle in [small, of_one_page] {
+    let rejected = write(b, 100, 1).expect_err("both other files have changes");
+    assert_eq!(rejected.kind(), ErrorKind::OutOfMemory, "{rejected}");
+    assert!(world.read_all(b) == [7; LARGE_FILE_BYTES], "a read needs memory only for what it reads");
+    let single_page = world.open(create_with_many_chunks(&world, "small too", 1), RDWR);
+    for handle in [small, single_page] {
         write(handle, 0, 2).expect("a small file can always be written");
     }
     for handle in [a, c] {
@@ -147,7 +148,7 @@ fn manifests_of_open_files_share_bounded_memory() {
     world.mount.flush(c).expect("changed files can be saved");
     write(b, 100, 1).expect("memory is free again");
     world.mount.sync_all().expect("the file is published");
-    let mut expected = vec![7; MANY_BYTES];
+    let mut expected = vec![7; LARGE_FILE_BYTES];
     expected[100] = 1;
     assert!(world.committed("b").expect("file is committed") == expected);
     expected[200] = 2;

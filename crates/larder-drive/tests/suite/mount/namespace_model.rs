@@ -1,4 +1,4 @@
-//! Applies random operations on names, and compares the tree with a model.
+//! Applies random namespace operations, and compares the tree against a model.
 
 use super::world::{Backend, RDWR, ROOT, World, name};
 use larder_core::{ErrorKind, Node, NodeId, NodeKind, Result};
@@ -9,39 +9,39 @@ use larder_testkit::tree_model::{self, Inode, Model, Op, RenameMode};
 use proptest::prelude::*;
 use std::fmt::Debug;
 
-/// An index into the existing folders, and one into a few names.
-type Spot = (u8, u8);
+/// An index into the existing folders, and an index into a small set of names.
+type Position = (u8, u8);
 
 #[derive(Clone, Debug)]
 enum Step {
-    Create(Spot),
-    Make(Spot, u8),
-    Link(Spot, Spot),
-    Unlink(Spot),
-    Rmdir(Spot),
-    Rename(Spot, Spot, u8),
+    Create(Position),
+    Make(Position, u8),
+    Link(Position, Position),
+    Unlink(Position),
+    Rmdir(Position),
+    Rename(Position, Position, u8),
     Write(u8, u8),
     Close(u8),
-    Chmod(Spot, u16),
-    SetXattr(Spot, u8),
-    RemoveXattr(Spot),
+    Chmod(Position, u16),
+    SetXattr(Position, u8),
+    RemoveXattr(Position),
     Crash,
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let place = || (0..6u8, 0..4u8);
+    let location = || (0..6u8, 0..4u8);
     prop_oneof![
-        4 => place().prop_map(Step::Create),
-        6 => (place(), 0..4u8).prop_map(|(p, kind)| Step::Make(p, kind)),
-        3 => (place(), place()).prop_map(|(a, b)| Step::Link(a, b)),
-        3 => place().prop_map(Step::Unlink),
-        2 => place().prop_map(Step::Rmdir),
-        8 => (place(), place(), 0..3u8).prop_map(|(a, b, flags)| Step::Rename(a, b, flags)),
+        4 => location().prop_map(Step::Create),
+        6 => (location(), 0..4u8).prop_map(|(p, kind)| Step::Make(p, kind)),
+        3 => (location(), location()).prop_map(|(a, b)| Step::Link(a, b)),
+        3 => location().prop_map(Step::Unlink),
+        2 => location().prop_map(Step::Rmdir),
+        8 => (location(), location(), 0..3u8).prop_map(|(a, b, flags)| Step::Rename(a, b, flags)),
         3 => (any::<u8>(), any::<u8>()).prop_map(|(handle, byte)| Step::Write(handle, byte)),
         2 => any::<u8>().prop_map(Step::Close),
-        1 => (place(), 0..0o7777u16).prop_map(|(p, mode)| Step::Chmod(p, mode)),
-        1 => (place(), any::<u8>()).prop_map(|(p, value)| Step::SetXattr(p, value)),
-        1 => place().prop_map(Step::RemoveXattr),
+        1 => (location(), 0..0o7777u16).prop_map(|(p, mode)| Step::Chmod(p, mode)),
+        1 => (location(), any::<u8>()).prop_map(|(p, value)| Step::SetXattr(p, value)),
+        1 => location().prop_map(Step::RemoveXattr),
         1 => Just(Step::Crash),
     ]
 }
@@ -54,14 +54,20 @@ struct Machine {
     open: Vec<(Handle, u64)>,
 }
 
-fn agree<T: Debug>(result: Result<T>, faults: &[ErrorKind]) -> Option<T> {
+fn check_result<T: Debug>(result: Result<T>, expected_errors: &[ErrorKind]) -> Option<T> {
     match result {
         Ok(value) => {
-            assert!(faults.is_empty(), "succeeded instead of failing with one of {faults:?}");
+            assert!(
+                expected_errors.is_empty(),
+                "succeeded instead of failing with one of {expected_errors:?}"
+            );
             Some(value)
         }
         Err(error) => {
-            assert!(faults.contains(&error.kind()), "{error:?} instead of one of {faults:?}");
+            assert!(
+                expected_errors.contains(&error.kind()),
+                "{error:?} instead of one of {expected_errors:?}"
+            );
             None
         }
     }
@@ -72,57 +78,62 @@ impl Machine {
         Self { world: World::new(backend), model: Model::new(ROOT.0, 0o755), open: Vec::new() }
     }
 
-    fn place(&self, (folder, text): Spot) -> tree_model::Location {
+    fn resolve(&self, (folder, text): Position) -> tree_model::Location {
         let folders = self.model.folders();
         (folders[folder as usize % folders.len()], name(["a", "b", "c", "d"][text as usize]))
     }
 
-    fn at(&self, place: Spot) -> Option<u64> {
-        self.model.at(&self.place(place))
+    fn inode_at(&self, position: Position) -> Option<u64> {
+        self.model.lookup(&self.resolve(position))
     }
 
-    /// Compares a result with the model, then applies the operation to the model. `made` returns the number
-    /// of a new node.
-    fn agree<T: Debug>(&mut self, op: &Op, result: Result<T>, made: impl FnOnce(&T) -> u64) -> Option<T> {
-        let value = agree(result, &self.model.faults(op))?;
-        self.model.apply(op, made(&value));
+    /// Compares a result with the model, then applies the operation to the model. The callback `inode_of`
+    /// extracts the inode number of a new node from the result.
+    fn check_result<T: Debug>(
+        &mut self,
+        op: &Op,
+        result: Result<T>,
+        inode_of: impl FnOnce(&T) -> u64,
+    ) -> Option<T> {
+        let value = check_result(result, &self.model.expected_errors(op))?;
+        self.model.apply(op, inode_of(&value));
         Some(value)
     }
 
     fn run(&mut self, step: &Step) {
         self.world.clock.advance(1_000);
         match *step {
-            Step::Create(place) => {
-                let place = self.place(place);
+            Step::Create(location) => {
+                let location = self.resolve(location);
                 let mount = &self.world.mount;
                 let actor = &self.world.actor;
-                let made = mount.create(actor, (NodeId(place.0), place.1.clone()), 0o644, RDWR);
-                let op = Op::Make(place, Inode::new(NodeKind::File, 0o644));
-                if let Some((node, handle)) = self.agree(&op, made, |(node, _)| node.id.0) {
+                let created = mount.create(actor, (NodeId(location.0), location.1.clone()), 0o644, RDWR);
+                let op = Op::Create(location, Inode::new(NodeKind::File, 0o644));
+                if let Some((node, handle)) = self.check_result(&op, created, |(node, _)| node.id.0) {
                     self.open.push((handle, node.id.0));
                 }
             }
-            Step::Make(place, kind) => self.make(place, kind),
-            Step::Link(node, place) => self.link(node, place),
-            Step::Unlink(place) => self.remove(place, false),
-            Step::Rmdir(place) => self.remove(place, true),
+            Step::Make(location, kind) => self.make(location, kind),
+            Step::Link(node, location) => self.link(node, location),
+            Step::Unlink(location) => self.remove(location, false),
+            Step::Rmdir(location) => self.remove(location, true),
             Step::Rename(from, to, flags) => self.rename(from, to, flags),
             Step::Write(handle, byte) => {
                 let Some((handle, id)) = self.pick(handle) else { return };
                 let bytes = &mut self.model.inodes.get_mut(&id).expect("inode exists").bytes;
-                let at = bytes.len() as u64;
-                self.world.mount.write(handle, at, &[byte]).expect("the file is written");
+                let offset = bytes.len() as u64;
+                self.world.mount.write(handle, offset, &[byte]).expect("the file is written");
                 bytes.push(byte);
             }
-            Step::Close(which) => {
+            Step::Close(index) => {
                 if self.open.is_empty() {
                     return;
                 }
-                let (handle, _) = self.open.swap_remove(which as usize % self.open.len());
+                let (handle, _) = self.open.swap_remove(index as usize % self.open.len());
                 self.world.mount.release(handle).expect("the handle is released");
             }
-            Step::Chmod(place, mode) => {
-                let Some(id) = self.at(place) else { return };
+            Step::Chmod(location, mode) => {
+                let Some(id) = self.inode_at(location) else { return };
                 let attrs = Attrs { mode: Some(mode), ..Attrs::default() };
                 self.world
                     .mount
@@ -130,8 +141,8 @@ impl Machine {
                     .expect("the attributes are set");
                 self.model.inodes.get_mut(&id).expect("inode exists").mode = mode;
             }
-            Step::SetXattr(place, value) => {
-                let Some(id) = self.at(place) else { return };
+            Step::SetXattr(location, value) => {
+                let Some(id) = self.inode_at(location) else { return };
                 let mount = &self.world.mount;
                 let actor = &self.world.actor;
                 mount
@@ -139,11 +150,15 @@ impl Machine {
                     .expect("the attribute is set");
                 self.model.inodes.get_mut(&id).expect("inode exists").xattr = Some(vec![value]);
             }
-            Step::RemoveXattr(place) => {
-                let Some(id) = self.at(place) else { return };
+            Step::RemoveXattr(location) => {
+                let Some(id) = self.inode_at(location) else { return };
                 let taken = self.model.inodes.get_mut(&id).expect("inode exists").xattr.take();
-                let faults: &[ErrorKind] = if taken.is_none() { &[ErrorKind::NotFound] } else { &[] };
-                agree(self.world.mount.remove_xattr(&self.world.actor, NodeId(id), b"user.x"), faults);
+                let expected_errors: &[ErrorKind] =
+                    if taken.is_none() { &[ErrorKind::NotFound] } else { &[] };
+                check_result(
+                    self.world.mount.remove_xattr(&self.world.actor, NodeId(id), b"user.x"),
+                    expected_errors,
+                );
             }
             Step::Crash => {
                 self.world.mount.sync_all().expect("the file is saved");
@@ -153,12 +168,12 @@ impl Machine {
         }
     }
 
-    fn pick(&self, which: u8) -> Option<(Handle, u64)> {
-        (!self.open.is_empty()).then(|| self.open[which as usize % self.open.len()])
+    fn pick(&self, index: u8) -> Option<(Handle, u64)> {
+        (!self.open.is_empty()).then(|| self.open[index as usize % self.open.len()])
     }
 
-    fn make(&mut self, place: Spot, kind: u8) {
-        let place = self.place(place);
+    fn make(&mut self, location: Position, kind: u8) {
+        let location = self.resolve(location);
         let (make, kind) = match kind {
             0 => (MakeKind::File, NodeKind::File),
             1 => (MakeKind::Symlink(b"target".to_vec()), NodeKind::Symlink),
@@ -167,40 +182,46 @@ impl Machine {
         };
         let mount = &self.world.mount;
         let actor = &self.world.actor;
-        let made = mount.make(actor, (NodeId(place.0), place.1.clone()), make, 0o750);
-        self.agree(&Op::Make(place, Inode::new(kind, 0o750)), made, |node| node.id.0);
+        let created = mount.make(actor, (NodeId(location.0), location.1.clone()), make, 0o750);
+        self.check_result(&Op::Create(location, Inode::new(kind, 0o750)), created, |node| node.id.0);
     }
 
-    fn link(&mut self, node: Spot, place: Spot) {
-        let Some(id) = self.at(node) else { return };
-        let place = self.place(place);
-        let linked = self.world.mount.link(&self.world.actor, NodeId(id), NodeId(place.0), place.1.clone());
-        self.agree(&Op::Link(id, place), linked, |node| node.id.0);
+    fn link(&mut self, node: Position, location: Position) {
+        let Some(id) = self.inode_at(node) else { return };
+        let location = self.resolve(location);
+        let linked =
+            self.world.mount.link(&self.world.actor, NodeId(id), NodeId(location.0), location.1.clone());
+        self.check_result(&Op::Link(id, location), linked, |node| node.id.0);
     }
 
-    fn remove(&mut self, place: Spot, folder: bool) {
-        let place = self.place(place);
+    fn remove(&mut self, location: Position, is_folder: bool) {
+        let location = self.resolve(location);
         let mount = &self.world.mount;
         let actor = &self.world.actor;
-        let (removed, op) = if folder {
-            (mount.rmdir(actor, NodeId(place.0), &place.1), Op::Rmdir(place))
+        let (removed, op) = if is_folder {
+            (mount.rmdir(actor, NodeId(location.0), &location.1), Op::Rmdir(location))
         } else {
-            (mount.unlink(actor, NodeId(place.0), &place.1), Op::Unlink(place))
+            (mount.unlink(actor, NodeId(location.0), &location.1), Op::Unlink(location))
         };
-        self.agree(&op, removed, |_| 0);
+        self.check_result(&op, removed, |_| 0);
     }
 
-    fn rename(&mut self, from: Spot, to: Spot, flags: u8) {
-        let from = self.place(from);
-        let to = self.place(to);
+    fn rename(&mut self, from: Position, to: Position, flags: u8) {
+        let from = self.resolve(from);
+        let to = self.resolve(to);
         let (mode, flags) = [
             (RenameMode::Replace, RenameFlags::Replace),
             (RenameMode::NoReplace, RenameFlags::NoReplace),
             (RenameMode::Exchange, RenameFlags::Exchange),
         ][flags as usize];
-        let real = |(folder, name): &tree_model::Location| (NodeId(*folder), name.clone());
-        let renamed = self.world.mount.rename(&self.world.actor, real(&from), real(&to), flags);
-        self.agree(&Op::Rename(from, to, mode), renamed, |()| 0);
+        let to_drive_location = |(folder, name): &tree_model::Location| (NodeId(*folder), name.clone());
+        let renamed = self.world.mount.rename(
+            &self.world.actor,
+            to_drive_location(&from),
+            to_drive_location(&to),
+            flags,
+        );
+        self.check_result(&Op::Rename(from, to, mode), renamed, |()| 0);
     }
 
     fn check(&self) {
@@ -240,7 +261,7 @@ impl Machine {
     }
 }
 
-fn history(backend: Backend, steps: &[Step]) {
+fn run_steps(backend: Backend, steps: &[Step]) {
     let mut machine = Machine::new(backend);
     for step in steps {
         machine.run(step);
@@ -252,8 +273,8 @@ proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 4000, ..property_config(96) })]
 
     #[test]
-    fn names_follow_posix_over_memory(steps in prop::collection::vec(step(), 1..60)) {
-        history(Backend::Memory, &steps);
+    fn names_follow_posix_in_memory(steps in prop::collection::vec(step(), 1..60)) {
+        run_steps(Backend::Memory, &steps);
     }
 }
 
@@ -261,7 +282,7 @@ proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 400, ..property_config(12) })]
 
     #[test]
-    fn names_follow_posix_over_the_log(steps in prop::collection::vec(step(), 1..60)) {
-        history(Backend::Log, &steps);
+    fn names_follow_posix_on_the_log_store(steps in prop::collection::vec(step(), 1..60)) {
+        run_steps(Backend::Log, &steps);
     }
 }

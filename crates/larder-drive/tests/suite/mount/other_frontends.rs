@@ -1,4 +1,4 @@
-//! Tests changes through other doors while a file is open.
+//! Tests changes made through other frontends while a file is open.
 
 use super::world::{Backend, RDONLY, RDWR, World};
 use larder_core::{ErrorKind, NodeId, Timestamp};
@@ -16,10 +16,11 @@ fn world() -> World {
 fn a_new_writer_starts_from_the_latest_commit() {
     let mut world = world();
     let id = world.put("file", b"old").expect("the content is stored");
-    // This subscriber is called after the commit and before the mount, which subscribes later.
+    // This subscriber is notified after the commit but before the mount, because the mount is recreated below
+    // and so subscribes later.
     let (committed, is_committed) = channel();
-    let (go_on, may_go_on) = channel::<()>();
-    let gate = parking_lot::Mutex::new((committed, may_go_on));
+    let (resume, resumed) = channel::<()>();
+    let gate = parking_lot::Mutex::new((committed, resumed));
     let wait = move |_: &larder_drive::CommitEvent<'_>| {
         let gate = gate.lock();
         if gate.0.send(()).is_ok() {
@@ -35,7 +36,7 @@ fn a_new_writer_starts_from_the_latest_commit() {
         is_committed.recv().expect("the file is committed");
         let writer = world.open(id, RDWR);
         world.mount.append(writer, b" and more").expect("the file is written");
-        drop((go_on, is_committed));
+        drop((resume, is_committed));
         put.join().expect("no panic").expect("the change is acknowledged");
         world.mount.release(writer).expect("the file is published");
     });
@@ -45,7 +46,7 @@ fn a_new_writer_starts_from_the_latest_commit() {
 }
 
 #[test]
-fn a_close_keeps_a_time_that_was_set_after_the_last_write() {
+fn close_keeps_an_mtime_set_after_the_last_write() {
     let world = world();
     let set = |id, attrs| {
         let ops = vec![Op::SetAttrs { node: id, attrs }];
@@ -59,7 +60,7 @@ fn a_close_keeps_a_time_that_was_set_after_the_last_write() {
     world.clock.advance(5);
     set(id, attrs(7));
     assert_eq!(world.mount.node(id).expect("node exists").mtime, Timestamp(7));
-    // Another attribute does not count.
+    // Setting a different attribute does not affect the mtime.
     set(id, Attrs { mode: Some(0o600), ..Attrs::default() });
     world.mount.flush(handle).expect("the file is published");
     assert_eq!(mtime(id), Timestamp(7));
@@ -70,11 +71,14 @@ fn a_close_keeps_a_time_that_was_set_after_the_last_write() {
     world.clock.advance(5);
     set(id, Attrs { mode: Some(0o640), ..Attrs::default() });
     let ctime = || world.drive.node(id).expect("the file exists").ctime;
-    let seen = ctime();
-    let shown = world.mount.node(id).expect("node exists").ctime;
+    let committed_ctime = ctime();
+    let mount_ctime = world.mount.node(id).expect("node exists").ctime;
     world.mount.release(handle).expect("the file is published");
     assert_eq!(mtime(id), written, "the last write is later");
-    assert!(ctime() == shown && shown > seen, "other doors see that the file changed again");
+    assert!(
+        ctime() == mount_ctime && mount_ctime > committed_ctime,
+        "other frontends see that the file changed again"
+    );
 }
 
 #[test]
@@ -89,26 +93,26 @@ fn replaced_content_has_its_own_inode_while_in_use() {
     let new = mount.inodes().current(id);
     assert_eq!(mount.inodes().find(old), InodeTarget::Replaced(id));
     assert_eq!(mount.inodes().find(new), InodeTarget::Current(id));
-    let size = |inode| mount.node_at(inode).map(|node| (node.size_bytes(), node.nlink));
+    let size = |inode| mount.inode_node(inode).map(|node| (node.size_bytes(), node.nlink));
     assert_eq!((size(old).expect("inode exists"), size(new).expect("inode exists")), ((3, 0), (5, 1)));
 
-    let again = mount.open_at(&world.actor, old, RDONLY).expect("old content can be read");
-    let refused = mount.open_at(&world.actor, old, RDWR).expect_err("old content cannot be changed");
-    assert_eq!(refused.kind(), ErrorKind::Conflict);
-    assert_eq!((world.read_all(reader), world.read_all(again)), (b"old".to_vec(), b"old".to_vec()));
-    let writer = mount.open_at(&world.actor, new, RDWR).expect("new content can be written");
+    let reopened = mount.open_inode(&world.actor, old, RDONLY).expect("old content can be read");
+    let rejected = mount.open_inode(&world.actor, old, RDWR).expect_err("old content cannot be changed");
+    assert_eq!(rejected.kind(), ErrorKind::Conflict);
+    assert_eq!((world.read_all(reader), world.read_all(reopened)), (b"old".to_vec(), b"old".to_vec()));
+    let writer = mount.open_inode(&world.actor, new, RDWR).expect("new content can be written");
     mount.write(writer, 0, b"N").expect("the file is written");
     mount.release(writer).expect("the file is published");
     assert_eq!(world.committed("file").expect("file is committed"), b"Newer");
     assert_eq!(world.read_all(reader), b"old");
 
-    [reader, again].into_iter().for_each(|handle| mount.release(handle).expect("the handle is closed"));
-    let again = mount.open_at(&world.actor, old, RDONLY).expect("history has the old content");
-    assert_eq!(world.read_all(again), b"old");
+    [reader, reopened].into_iter().for_each(|handle| mount.release(handle).expect("the handle is closed"));
+    let reopened = mount.open_inode(&world.actor, old, RDONLY).expect("history has the old content");
+    assert_eq!(world.read_all(reopened), b"old");
     mount.inodes().forget(old);
     assert_eq!(mount.inodes().find(old), InodeTarget::Replaced(id), "a handle is still open");
-    mount.release(again).expect("the handle is closed");
-    assert_eq!(mount.inodes().find(old), InodeTarget::Gone);
+    mount.release(reopened).expect("the handle is closed");
+    assert_eq!(mount.inodes().find(old), InodeTarget::Unknown);
     assert_eq!(size(old).expect_err("inode was forgotten").kind(), ErrorKind::Conflict);
     assert_eq!(mount.inodes().find(new), InodeTarget::Current(id));
 }

@@ -1,5 +1,5 @@
-//! Tests changes through other doors that pass their check before a mount changes the same names, and commit
-//! after it.
+//! Tests races in which another frontend passes its checks, a mount then changes the same names, and the
+//! frontend commits afterwards.
 
 use super::world::{Backend, RDWR, ROOT, World, name};
 use larder_core::{ErrorKind, NodeId, Result};
@@ -10,14 +10,14 @@ use parking_lot::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 
-/// Stops a change of one node through another door after it found no writer, and before it commits. Dropping
-/// the gate lets the change continue.
+/// A gate that pauses another frontend's change to one node, after the check for writers and before the
+/// commit. Dropping the gate lets the change continue.
 struct Gate {
     is_reached: Receiver<()>,
-    _go_on: Sender<()>,
+    _resume: Sender<()>,
 }
 
-/// How often a test replaces a file.
+/// Returns how many times a test replaces a file.
 fn replacements() -> u32 {
     scaled(300) as u32
 }
@@ -25,8 +25,8 @@ fn replacements() -> u32 {
 impl Gate {
     fn new(world: &World, id: NodeId) -> Self {
         let (reached, is_reached) = channel();
-        let (go_on, may_go_on) = channel::<()>();
-        let gate = Mutex::new((reached, may_go_on));
+        let (resume, resumed) = channel::<()>();
+        let gate = Mutex::new((reached, resumed));
         world.drive.files_in_use().add_probe(move |node| {
             let gate = gate.lock();
             if node == id && gate.0.send(()).is_ok() {
@@ -34,7 +34,7 @@ impl Gate {
             }
             false
         });
-        Self { is_reached, _go_on: go_on }
+        Self { is_reached, _resume: resume }
     }
 
     fn wait(&self) {
@@ -57,12 +57,12 @@ fn a_file_removed_while_it_is_opened_is_not_written() {
         drop(gate);
         removing.join().expect("no panic").expect("the file is removed");
         let opened = opening.join().expect("no panic");
-        assert_eq!(opened.expect_err("what is written would be lost").kind(), ErrorKind::Conflict);
+        assert_eq!(opened.expect_err("writes would be lost").kind(), ErrorKind::Conflict);
     });
 }
 
 #[test]
-fn a_rename_does_not_replace_a_file_created_meanwhile() {
+fn rename_does_not_replace_a_concurrently_created_file() {
     let world = World::new(Backend::Memory);
     let id = world.put("from", b"other").expect("the content is stored");
     let gate = Gate::new(&world, id);
@@ -83,7 +83,7 @@ fn a_rename_does_not_replace_a_file_created_meanwhile() {
 }
 
 #[test]
-fn a_removal_spares_a_file_created_meanwhile() {
+fn removal_spares_a_concurrently_created_file() {
     let world = World::new(Backend::Memory);
     let id = world.put("file", b"old").expect("the content is stored");
     let gate = Gate::new(&world, id);
@@ -101,19 +101,19 @@ fn a_removal_spares_a_file_created_meanwhile() {
     assert_eq!(world.committed("file").expect("the change is published"), b"new");
 }
 
-/// Calls `change` while another door removes `top`, and returns its result. `change` gets the folder `sub` in
-/// `top`, and the file `open`, which a process has open for writing.
+/// Calls `change` while another frontend removes the folder `top`, and returns its result. `change` receives
+/// the folder `top/sub` and the file `open`, which a process has open for writing.
 fn while_removed(change: fn(&World, NodeId, NodeId) -> Result<()>) -> Result<()> {
     let world = World::new(Backend::Memory);
     let folder = |parent, text| {
-        let made = world.mount.make(&world.actor, (parent, name(text)), MakeKind::Folder, 0o755);
-        made.expect("folder was created").id
+        let result = world.mount.make(&world.actor, (parent, name(text)), MakeKind::Folder, 0o755);
+        result.expect("folder was created").id
     };
-    let top = folder(ROOT, "top");
-    let sub = folder(top, "sub");
+    let root = folder(ROOT, "top");
+    let sub = folder(root, "sub");
     let (open, handle) = world.create("open");
     world.mount.write(handle, 0, b"written").expect("the file is written");
-    let gate = Gate::new(&world, top);
+    let gate = Gate::new(&world, root);
     let changed = thread::scope(|scope| {
         let removing = scope.spawn(|| world.drive.remove(&world.dav, ROOT, &name("top"), Unlink::Tree));
         gate.wait();
@@ -128,7 +128,7 @@ fn while_removed(change: fn(&World, NodeId, NodeId) -> Result<()>) -> Result<()>
 }
 
 #[test]
-fn a_folder_that_is_being_removed_takes_no_names() {
+fn folder_being_removed_rejects_new_entries() {
     type Change = fn(&World, NodeId, NodeId) -> Result<()>;
     let changes: [(&str, Change); 5] = [
         ("create", |world, sub, _| {
@@ -148,14 +148,15 @@ fn a_folder_that_is_being_removed_takes_no_names() {
             world.mount.rename(&world.actor, from, to, RenameFlags::Replace)
         }),
     ];
-    for (what, change) in changes {
-        let refused = while_removed(change).expect_err(what);
-        assert_eq!(refused.kind(), ErrorKind::NotFound, "{what}");
+    for (operation, change) in changes {
+        let rejected = while_removed(change).expect_err(operation);
+        assert_eq!(rejected.kind(), ErrorKind::NotFound, "{operation}");
     }
 }
 
-/// Replaces a file again and again, and looks for it meanwhile. The old file `is_open` or not.
-fn look_while_replaced(is_open: bool) {
+/// Replaces a file repeatedly while looking it up. `is_open` selects whether the old file is still open when
+/// it is replaced.
+fn look_up_during_replacement(is_open: bool) {
     let world = World::new(Backend::Memory);
     let file = name("file");
     let (_, mut replaced) = world.create("file");
@@ -187,22 +188,22 @@ fn look_while_replaced(is_open: bool) {
 
 #[test]
 fn a_name_that_is_being_replaced_is_always_found() {
-    look_while_replaced(true);
-    look_while_replaced(false);
+    look_up_during_replacement(true);
+    look_up_during_replacement(false);
 }
 
 #[test]
 fn a_listing_is_complete_while_names_are_removed() {
-    const PAGE: usize = 100;
+    const PAGE_SIZE: usize = 100;
     let world = World::new(Backend::Memory);
-    let removed = |n| name(&format!("a{n:04}"));
-    let names = (0..replacements()).map(removed).chain((0..PAGE).map(|n| name(&format!("b{n}"))));
+    let name_to_remove = |n| name(&format!("a{n:04}"));
+    let names = (0..replacements()).map(name_to_remove).chain((0..PAGE_SIZE).map(|n| name(&format!("b{n}"))));
     for name in names {
         world.mount.make(&world.actor, (ROOT, name), MakeKind::Fifo, 0o644).expect("the name is free");
     }
     thread::scope(|scope| {
         let removing = scope.spawn(|| {
-            for name in (0..replacements()).map(removed) {
+            for name in (0..replacements()).map(name_to_remove) {
                 world.mount.unlink(&world.actor, ROOT, &name).expect("the name is removed");
             }
         });
@@ -210,14 +211,14 @@ fn a_listing_is_complete_while_names_are_removed() {
             let mut found = 0;
             let mut after = None;
             loop {
-                let page = world.mount.list(ROOT, after.as_ref(), PAGE).expect("the folder exists");
+                let page = world.mount.list(ROOT, after.as_ref(), PAGE_SIZE).expect("the folder exists");
                 found += page.iter().filter(|entry| entry.name.as_bytes().starts_with(b"b")).count();
                 after = page.last().map(|entry| entry.name.clone());
-                if page.len() < PAGE {
+                if page.len() < PAGE_SIZE {
                     break;
                 }
             }
-            assert_eq!(found, PAGE, "a short page is the last one");
+            assert_eq!(found, PAGE_SIZE, "a short page is the last one");
         }
     });
 }

@@ -1,6 +1,6 @@
-//! Tests files that lose their name while a device has them open. A file that was removed on the device stays
-//! removed, whatever is written to it and uploaded afterwards. No other device writes here, so there must be
-//! no conflicts.
+//! Tests files that are unlinked while a device has them open. A file that was removed on the device stays
+//! removed, whatever is written and uploaded afterwards. No other device writes in these tests, so there must
+//! be no conflicts.
 
 use super::device::{Device, is_missing};
 use super::name;
@@ -28,7 +28,7 @@ fn a_file_removed_while_open_stays_removed() {
         device.unlink("x").expect("the name is removed");
         device.write(handle, b"late");
         device.mount.fsync(handle).expect("there is nothing to publish");
-        device.write_much(handle);
+        device.write_large(handle);
         assert_eq!(device.mount.node(id).expect("the file is open").nlink, 0);
         device.settle(&[handle]);
         assert_eq!(device.names(), [] as [&str; 0]);
@@ -57,13 +57,13 @@ fn a_file_replaced_while_open_stays_replaced() {
 #[test]
 fn replacing_an_unpublished_file_uploads_one_creation() {
     let device = Device::new();
-    let made = device.mount.create(&device.actor, (ROOT, name("file")), 0o644, RDWR);
-    let (_, old) = made.expect("the file is created");
+    let created = device.mount.create(&device.actor, (ROOT, name("file")), 0o644, RDWR);
+    let (_, old) = created.expect("the file is created");
     let (id, new) = device.create("temporary", b"new");
     device.rename("temporary", "file");
     let queued = device.mirror.store.queued(0, 100).expect("outbox is readable");
     let mut steps: Vec<OutboxStep> = queued.into_iter().flat_map(|entry| entry.steps).collect();
-    steps.retain(|step| !step.touches().names.is_empty());
+    steps.retain(|step| !step.touched().names.is_empty());
     let [OutboxStep::Create { at, node }] = &steps[..] else { panic!("expected one creation: {steps:?}") };
     assert_eq!((at, node.node.id), (&(ROOT, name("file")), id));
     device.write(old, b"late");
@@ -79,7 +79,7 @@ fn a_reused_name_belongs_only_to_the_newest_file() {
         let (_, handle) = device.create("s.db-shm", &[round; 100]);
         device.settle(&[]);
         device.unlink("s.db-shm").expect("the name is removed");
-        // As SQLite does: pages of a memory mapping are written after the last close.
+        // Like SQLite, whose memory-mapped pages are written back after the last close.
         device.write(handle, b"late pages");
         open.push(handle);
     }
@@ -94,7 +94,7 @@ fn a_reused_name_belongs_only_to_the_newest_file() {
 fn after_unlinking_one_name_writes_go_to_the_other() {
     let device = Device::new();
     let (id, handle) = device.create("one", b"before");
-    device.mount.link(&device.actor, id, ROOT, name("two")).expect("the link is made");
+    device.mount.link(&device.actor, id, ROOT, name("two")).expect("the link is created");
     device.settle(&[]);
     device.unlink("two").expect("the name is removed");
     device.write(handle, b"after.");
@@ -115,12 +115,12 @@ fn a_removal_during_a_commit_wins() {
         if uploaded == Uploaded::Before {
             device.settle(&[]);
         }
-        device.write_much(handle);
+        device.write_large(handle);
         let removing = device.clone();
         let remove = move || removing.unlink("x").expect("removed during the commit");
-        *device.chunks.meanwhile.lock() = Some(Box::new(remove));
+        *device.chunks.hook.lock() = Some(Box::new(remove));
         device.settle(&[handle]);
-        assert!(device.chunks.meanwhile.lock().is_none(), "the content was stored");
+        assert!(device.chunks.hook.lock().is_none(), "the content was stored");
         assert_eq!(device.names(), [] as [&str; 0]);
     }
 }
@@ -131,11 +131,11 @@ fn attributes_of_a_removed_file_are_not_uploaded() {
     let (id, handle) = device.create("x", b"before");
     device.settle(&[]);
     device.unlink("x").expect("the name is removed");
-    let waiting = device.mirror.queue_len().expect("outbox is readable").len;
+    let queue_len = device.mirror.queue_state().expect("outbox is readable").len;
     let attrs = Attrs { mode: Some(0o600), ..Attrs::default() };
     assert_eq!(device.mount.set_attrs(&device.actor, id, attrs).expect("the attributes are set").mode, 0o600);
     device.mount.set_xattr(&device.actor, id, Xattr::new(b"user.a", b"1")).expect("the attribute is set");
-    assert_eq!(device.mirror.queue_len().expect("outbox is readable").len, waiting);
+    assert_eq!(device.mirror.queue_state().expect("outbox is readable").len, queue_len);
     device.settle(&[handle]);
     assert_eq!(device.names(), [] as [&str; 0]);
 }
@@ -146,16 +146,16 @@ fn saving_a_file_removed_by_the_server_restores_it() {
     let (_, handle) = device.create("x", b"before");
     device.settle(&[]);
     device.write(handle, b"mine");
-    let gone = Op::Unlink { parent: ROOT, name: name("x"), what: Unlink::File };
-    device.server.run(gone).expect("the server removes the name");
-    device.follow();
+    let unlink = Op::Unlink { parent: ROOT, name: name("x"), mode: Unlink::File };
+    device.server.run(unlink).expect("the server removes the name");
+    device.pull();
     assert!(is_missing(&device.mount.lookup(ROOT, &name("x"))));
     device.settle(&[handle]);
     assert_eq!((device.names(), device.uploaded("x")), (vec!["x".to_owned()], b"minere".to_vec()));
 }
 
 #[test]
-fn a_restored_file_gets_a_name_that_the_rules_show() {
+fn revived_file_gets_a_name_that_the_rules_do_not_hide() {
     let device = Device::new();
     let (_, hidden) = device.create("x", b"hidden");
     let mount = device.mount_with("exclude x");
@@ -168,10 +168,10 @@ fn a_restored_file_gets_a_name_that_the_rules_show() {
     mount.fsync(handle).expect("the file is published");
     device.settle(&[hidden]);
     mount.write(handle, 0, b"mine").expect("the file is written");
-    for (parent, text, what) in [(folder, "x", Unlink::File), (ROOT, "folder", Unlink::EmptyFolder)] {
-        device.server.run(Op::Unlink { parent, name: name(text), what }).expect("removed on the server");
+    for (parent, text, mode) in [(folder, "x", Unlink::File), (ROOT, "folder", Unlink::EmptyFolder)] {
+        device.server.run(Op::Unlink { parent, name: name(text), mode }).expect("removed on the server");
     }
-    device.follow();
+    device.pull();
     mount.release(handle).expect("the file is published");
     device.settle(&[]);
     assert_eq!(device.names(), ["x", "x (kept 1)"]);
@@ -185,25 +185,25 @@ fn a_file_removed_by_the_server_during_a_commit_is_restored() {
     device.settle(&[]);
     device.write(handle, b"mine");
     let removing = device.clone();
-    *device.chunks.meanwhile.lock() = Some(Box::new(move || {
-        let gone = Op::Unlink { parent: ROOT, name: name("x"), what: Unlink::File };
-        removing.server.run(gone).expect("the server removes the name");
-        removing.follow();
+    *device.chunks.hook.lock() = Some(Box::new(move || {
+        let unlink = Op::Unlink { parent: ROOT, name: name("x"), mode: Unlink::File };
+        removing.server.run(unlink).expect("the server removes the name");
+        removing.pull();
     }));
     device.settle(&[handle]);
     assert_eq!((device.names(), device.uploaded("x")), (vec!["x".to_owned()], b"minere".to_vec()));
 }
 
 #[test]
-fn a_restored_file_removed_here_stays_removed() {
+fn revived_file_removed_locally_stays_removed() {
     let device = Device::new();
     let (id, handle) = device.create("x", b"before");
     device.settle(&[]);
-    for again in ["mine", "once more"] {
-        let gone = Op::Unlink { parent: ROOT, name: name("x"), what: Unlink::File };
-        device.server.run(gone).expect("the server removes the name");
-        device.follow();
-        device.write(handle, again.as_bytes());
+    for text_to_write in ["mine", "once more"] {
+        let unlink = Op::Unlink { parent: ROOT, name: name("x"), mode: Unlink::File };
+        device.server.run(unlink).expect("the server removes the name");
+        device.pull();
+        device.write(handle, text_to_write.as_bytes());
         device.mount.fsync(handle).expect("file is restored");
         device.settle(&[]);
         assert_eq!(device.names(), ["x"]);
@@ -216,7 +216,7 @@ fn a_restored_file_removed_here_stays_removed() {
 }
 
 #[test]
-fn a_file_restored_by_another_door_gets_later_writes() {
+fn a_file_restored_by_another_frontend_gets_later_writes() {
     let device = Device::new();
     let (id, handle) = device.create("x", b"before");
     device.settle(&[]);
@@ -224,7 +224,7 @@ fn a_file_restored_by_another_door_gets_later_writes() {
     device.settle(&[]);
     device.write(handle, b"after.");
     device.server.run(Op::Undelete { node: id, to: (ROOT, name("back")) }).expect("restored on the server");
-    device.follow();
+    device.pull();
     device.settle(&[handle]);
     assert_eq!((device.names(), device.uploaded("back")), (vec!["back".to_owned()], b"after.".to_vec()));
 }
@@ -244,33 +244,34 @@ fn a_reader_of_a_removed_file_sees_later_writes() {
 
 #[test]
 fn writes_in_a_removed_folder_survive_its_purge() {
-    for (is_new, kept) in [(true, "top"), (false, "file (kept 1)")] {
+    for (is_new, recovered_name) in [(true, "top"), (false, "file (kept 1)")] {
         let device = Device::new();
-        let top = device.server.make(ROOT, "top", NodeKind::Folder);
-        let folder = device.server.make(top, "folder", NodeKind::Folder);
-        let file = device.server.make(folder, "file", NodeKind::File);
-        device.follow();
+        let top = device.server.create(ROOT, "top", NodeKind::Folder);
+        let folder = device.server.create(top, "folder", NodeKind::Folder);
+        let file = device.server.create(folder, "file", NodeKind::File);
+        device.pull();
         for (parent, text) in [(ROOT, "top"), (top, "folder"), (folder, "file")] {
             device.mount.lookup(parent, &name(text)).expect("the name is there");
         }
         device.server.remove(ROOT, "top");
-        device.follow();
-        device.pass();
-        // It is still the working directory of a process.
+        device.pull();
+        device.tick();
+        // The removed folder is still the working directory of a process.
         let opened = if is_new {
-            device.mount.create(&device.actor, (folder, name("new")), 0o644, RDWR).map(|made| made.1)
+            device.mount.create(&device.actor, (folder, name("new")), 0o644, RDWR).map(|created| created.1)
         } else {
             device.mount.open(&device.actor, file, RDWR)
         };
         let handle = opened.expect("the file is opened");
-        device.pass();
+        device.tick();
         device.purge();
         device.write(handle, b"late");
         device.settle(&[handle]);
-        let mut node = device.server.catalog.lookup(ROOT, &name(kept)).expect("the content is kept");
+        let mut node =
+            device.server.catalog.lookup(ROOT, &name(recovered_name)).expect("the content is kept");
         for text in ["folder", "new"].into_iter().filter(|_| is_new) {
             node = device.server.catalog.lookup(node.id, &name(text)).expect("the content is kept");
         }
-        assert_eq!(node.head().expect("node is a file").size_bytes, 4);
+        assert_eq!(node.manifest_root().expect("node is a file").size_bytes, 4);
     }
 }

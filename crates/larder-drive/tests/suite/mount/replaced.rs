@@ -1,25 +1,25 @@
-//! Tests what processes on a device see of an open file when another device replaces it.
+//! Tests what local processes see when another device replaces a file that they have open.
 
 use super::device::Device;
 use super::name;
 use super::world::{RDONLY, RDWR, ROOT};
-use larder_core::{ChunkId, Extent, Head, NodeId, Timestamp};
+use larder_core::{ChunkId, Extent, ManifestRoot, NodeId, Timestamp};
 use larder_drive::{Handle, Inode, InodeTarget, OpenFlags};
 use larder_store::{Catalog, ChunkStore, Op};
 
 const OLD: &[u8] = b"the old content";
 const NEW: &[u8] = b"the new content, which is longer";
 
-/// Replaces the content of a file at the server, and applies the change to the device.
+/// Replaces the content of a file on the server, and applies the change to the device.
 fn replace(device: &Device, id: NodeId, content: &[u8]) {
     let chunk = ChunkId::from_body(content);
     let size_bytes = content.len() as u64;
     device.chunks.put(&device.chunks.lease(), &chunk, content).expect("the content is stored");
     let extents = vec![Extent { id: chunk, len_bytes: size_bytes }];
-    let head = Head { size_bytes, allocated_bytes: size_bytes, depth: 0, extents };
-    let op = Op::SetContent { node: id, head, mtime: Timestamp(9), interim: None, base: None };
+    let root = ManifestRoot { size_bytes, allocated_bytes: size_bytes, depth: 0, extents };
+    let op = Op::SetContent { node: id, root, mtime: Timestamp(9), interim: None, base: None };
     device.server.run(op).expect("replaced on the server");
-    device.follow();
+    device.pull();
 }
 
 /// Creates a published file that is not open.
@@ -37,7 +37,7 @@ fn read(device: &Device, handle: Handle) -> Vec<u8> {
     device.mount.read(handle, 0, 1 << 20).expect("the file is read").concat()
 }
 
-/// Returns the files in the root folder with the content that the server has for them.
+/// Returns the name and content of each file in the server's root folder.
 fn uploaded(device: &Device) -> Vec<(String, Vec<u8>)> {
     let listed = device.server.catalog.list(ROOT, None, 100).expect("the folder is listed");
     let names = listed.into_iter().map(|entry| entry.name.to_string());
@@ -49,7 +49,7 @@ fn file(name: &str, content: &[u8]) -> (String, Vec<u8>) {
 }
 
 #[test]
-fn a_replaced_file_stays_whole_for_readers_and_writers() {
+fn open_handles_keep_the_old_content_of_a_replaced_file() {
     let device = Device::new();
     let id = published(&device);
     let inode = device.mount.inodes().current(id);
@@ -63,20 +63,20 @@ fn a_replaced_file_stays_whole_for_readers_and_writers() {
         "the rest of the old content"
     );
     assert_eq!(device.mount.lookup(ROOT, &name("file")).expect("name exists").size_bytes(), NEW.len() as u64);
-    let late = open(&device, id, RDWR);
-    assert_eq!((read(&device, late), read(&device, writer)), (NEW.to_vec(), OLD.to_vec()));
+    let new_handle = open(&device, id, RDWR);
+    assert_eq!((read(&device, new_handle), read(&device, writer)), (NEW.to_vec(), OLD.to_vec()));
 
     device.write(writer, b"THE");
     assert_eq!(read(&device, reader), b"THE old content", "older handles see each other's writes");
-    assert_eq!(read(&device, late), NEW);
+    assert_eq!(read(&device, new_handle), NEW);
     device.mount.fsync(writer).expect("the file is synced");
     assert_eq!(device.mount.lookup(ROOT, &name("file")).expect("name exists").size_bytes(), NEW.len() as u64);
     let copy = device.mount.lookup(ROOT, &name("file (kept 1)")).expect("the copy is published").id;
-    assert!(device.is_busy(copy), "other doors cannot remove a file that is being written");
+    assert!(device.is_busy(copy), "other frontends cannot remove a file that is being written");
     device.mount.append(writer, b" and more").expect("the file is written");
-    let stat = device.mount.node_at(inode).expect("the file is open");
+    let stat = device.mount.inode_node(inode).expect("the file is open");
     assert_eq!((stat.size_bytes(), stat.nlink), (OLD.len() as u64 + 9, 0), "fstat(2) of the old content");
-    device.settle(&[writer, reader, late]);
+    device.settle(&[writer, reader, new_handle]);
     assert!(!device.is_busy(copy) && !device.is_busy(id));
     assert_eq!(uploaded(&device), [file("file", NEW), file("file (kept 1)", b"THE old content and more")]);
     let conflicts = device.mirror.conflicts().expect("conflicts are readable");
@@ -90,7 +90,7 @@ fn late_writes_are_published_by_the_last_close() {
     let writer = open(&device, id, RDWR);
     replace(&device, id, NEW);
     device.mount.flush(writer).expect("there is nothing to publish");
-    // Pages of a memory mapping are written like this, after close(2).
+    // Memory-mapped pages are written back like this, after close(2).
     device.write(writer, b"THE");
     device.mount.release(writer).expect("the handle is released");
     device.settle(&[]);
@@ -117,12 +117,12 @@ fn a_file_that_only_this_device_writes_is_never_replaced() {
         let text = format!("{round:04}");
         device.write(writer, text.as_bytes());
         device.mount.fsync(writer).expect("the file is synced");
-        // Before, between and after the replies of the server.
+        // Vary whether the check happens before, between or after the server's responses.
         if round % 3 > 0 {
             device.push();
         }
         if round % 2 > 0 {
-            device.follow();
+            device.pull();
         }
         device.mount.refresh(id);
         assert_eq!(device.mount.inodes().find(Inode(id.0)), InodeTarget::Current(id));
@@ -144,7 +144,7 @@ fn after_a_conflict_an_open_file_continues_in_its_copy() {
     replace(&device, id, NEW);
     device.mount.fsync(writer).expect("the file is synced");
     device.push();
-    device.follow();
+    device.pull();
     assert_eq!(uploaded(&device), [file("file", NEW), file("file (conflict)", b"THE old content")]);
     device.mount.append(writer, b" and more").expect("the file is written");
     device.settle(&[writer]);

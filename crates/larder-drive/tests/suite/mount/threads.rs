@@ -6,9 +6,9 @@ use larder_store::catalog::Attrs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-const RECORD: usize = 1000;
+const RECORD_BYTES: usize = 1000;
 const RECORDS: u64 = 400;
-/// The files that are created while others are saved.
+/// The number of files to create while another thread saves all files.
 const FILES: u32 = 500;
 
 #[test]
@@ -55,8 +55,8 @@ fn a_truncation_during_a_commit_is_kept() {
         let commit = scope.spawn(|| world.mount.flush(handle));
         world.chunks.wait_for_blocked_writer();
         for size in [50, 200] {
-            let set = world.mount.set_size(&world.actor, id, size, Some(handle));
-            set.expect("the file is truncated");
+            let result = world.mount.set_size(&world.actor, id, size, Some(handle));
+            result.expect("the file is truncated");
         }
         world.chunks.open_gate();
         commit.join().expect("no panic").expect("the change is published");
@@ -68,7 +68,7 @@ fn a_truncation_during_a_commit_is_kept() {
 }
 
 #[test]
-fn a_new_file_gets_a_mode_while_its_content_is_stored() {
+fn chmod_of_a_new_file_does_not_wait_for_its_commit() {
     let world = World::new(Backend::Memory);
     let (id, handle) = world.create("file");
     world.mount.write(handle, 0, &noise(1, 3_000_000)).expect("the file is written");
@@ -77,12 +77,12 @@ fn a_new_file_gets_a_mode_while_its_content_is_stored() {
         world.chunks.close_gate();
         let commit = scope.spawn(|| world.mount.flush(handle));
         world.chunks.wait_for_blocked_writer();
-        let set = world.mount.set_attrs(&world.actor, id, attrs);
-        set.expect("a new mode does not wait for the commit");
+        let result = world.mount.set_attrs(&world.actor, id, attrs);
+        result.expect("a new mode does not wait for the commit");
         world.chunks.open_gate();
         commit.join().expect("no panic").expect("the file is published");
     });
-    assert_eq!(world.drive.node(id).expect("other doors see the file").mode, 0o600);
+    assert_eq!(world.drive.node(id).expect("other frontends see the file").mode, 0o600);
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn files_saved_while_they_are_created_get_their_mode() {
 }
 
 #[test]
-fn a_failed_commit_returns_its_changes() {
+fn failed_commit_keeps_its_changes() {
     let world = World::new(Backend::Memory);
     let (_, handle) = world.create("file");
     let mut expected = noise(1, 200_000);
@@ -131,7 +131,7 @@ fn a_failed_commit_returns_its_changes() {
 }
 
 /// Runs `work` on a thread with this name, for [`super::faults::FaultyChunks::block_thread`].
-fn named<'scope, T: Send + 'scope>(
+fn spawn_named<'scope, T: Send + 'scope>(
     scope: &'scope thread::Scope<'scope, '_>,
     name: &str,
     work: impl FnOnce() -> T + Send + 'scope,
@@ -148,7 +148,7 @@ fn a_commit_during_chunking_leaves_the_block_to_its_writer() {
     for other in 0..5 {
         let (_, handle) = world.create(&format!("other{other}"));
         world.mount.write(handle, 0, &block).expect("the file is written");
-        // The worker has the first block, and the others fill its queue.
+        // The worker holds the first block, and the other blocks fill its queue.
         chunks.wait_until_blocked("larder-cut");
     }
     let (_, handle) = world.create("file");
@@ -156,9 +156,10 @@ fn a_commit_during_chunking_leaves_the_block_to_its_writer() {
     world.mount.write(handle, 0, &block[..filled]).expect("the file is written");
     thread::scope(|scope| {
         ["committer", "writer"].into_iter().for_each(|name| chunks.block_thread(name));
-        let commit = named(scope, "committer", || world.mount.fsync(handle));
+        let commit = spawn_named(scope, "committer", || world.mount.fsync(handle));
         chunks.wait_until_blocked("committer");
-        let write = named(scope, "writer", || world.mount.write(handle, filled as u64, &block[filled..]));
+        let write =
+            spawn_named(scope, "writer", || world.mount.write(handle, filled as u64, &block[filled..]));
         chunks.wait_until_blocked("writer");
         chunks.release_thread("committer");
         commit.join().expect("no panic").expect("the change is published");
@@ -204,16 +205,16 @@ fn a_copy_protects_its_source_chunks_from_the_start() {
         // The copy has to wait for this block.
         world.mount.write(to, 0, &noise(2, 3 << 20)).expect("the file is written");
         world.chunks.wait_until_blocked("larder-cut");
-        let (done, is_done) = std::sync::mpsc::channel();
+        let (done, done_receiver) = std::sync::mpsc::channel();
         let mount = &world.mount;
         scope.spawn(move || done.send(mount.copy_range(from.at(0), to.at(4 << 20), 1 << 20)));
-        let _ = is_done.recv_timeout(std::time::Duration::from_millis(100));
-        let empty = world.mount.set_size(&world.actor, from_id, 0, Some(from));
-        empty.expect("the file is truncated");
+        let _ = done_receiver.recv_timeout(std::time::Duration::from_millis(100));
+        let truncated = world.mount.set_size(&world.actor, from_id, 0, Some(from));
+        truncated.expect("the file is truncated");
         world.mount.flush(from).expect("the file is published");
         world.chunks.memory.sweep(|_| false);
         world.chunks.release_thread("larder-cut");
-        let copied = is_done.recv().expect("copy ends").expect("the range is copied");
+        let copied = done_receiver.recv().expect("the copy finishes").expect("the range is copied");
         assert_eq!(world.read(to, 4 << 20, copied as usize), bytes[..copied as usize]);
     });
 }
@@ -227,15 +228,15 @@ fn explicit_times_set_during_a_commit_survive() {
         world.chunks.close_gate();
         let commit = scope.spawn(|| world.mount.flush(handle));
         world.chunks.wait_for_blocked_writer();
-        let (done, is_done) = std::sync::mpsc::channel();
+        let (done, done_receiver) = std::sync::mpsc::channel();
         let world = &world;
         scope.spawn(move || {
             let attrs = Attrs { mtime: Some(Timestamp(7)), ..Attrs::default() };
             world.mount.set_attrs(&world.actor, id, attrs).expect("the attributes are set");
             let _ = done.send(());
         });
-        // It may wait for the commit.
-        let _ = is_done.recv_timeout(std::time::Duration::from_millis(100));
+        // `set_attrs` may block until the commit finishes.
+        let _ = done_receiver.recv_timeout(std::time::Duration::from_millis(100));
         world.chunks.open_gate();
         commit.join().expect("no panic").expect("the change is published");
     });
@@ -256,8 +257,8 @@ fn a_truncation_during_the_last_close_is_published() {
         thread::scope(|scope| {
             let world = &world;
             scope.spawn(move || world.mount.release(handle).expect("the handle is released"));
-            let set = world.mount.set_size(&world.actor, id, size, None);
-            set.expect("the file is truncated");
+            let result = world.mount.set_size(&world.actor, id, size, None);
+            result.expect("the file is truncated");
         });
         assert_eq!(world.committed("file").expect("file is committed").len() as u64, size, "round {round}");
         assert!(!world.drive.files_in_use().is_busy(id));
@@ -266,16 +267,17 @@ fn a_truncation_during_the_last_close_is_published() {
 
 /// Returns a record that repeats its writer and number throughout.
 fn record(writer: u64, number: u64) -> Vec<u8> {
-    [writer.to_le_bytes(), number.to_le_bytes()].concat().repeat(RECORD / 16 + 1)[..RECORD].to_vec()
+    [writer.to_le_bytes(), number.to_le_bytes()].concat().repeat(RECORD_BYTES / 16 + 1)[..RECORD_BYTES]
+        .to_vec()
 }
 
-fn owner(record: &[u8]) -> (u64, u64) {
+fn parse_record(record: &[u8]) -> (u64, u64) {
     let number = |from: usize| u64::from_le_bytes(record[from..from + 8].try_into().expect("8 bytes"));
     (number(0), number(8))
 }
 
 #[test]
-fn concurrent_appends_all_arrive_whole() {
+fn concurrent_appends_are_atomic() {
     for backend in [Backend::Memory, Backend::Log] {
         let world = World::new(backend);
         let (id, handle) = world.create("log");
@@ -287,9 +289,9 @@ fn concurrent_appends_all_arrive_whole() {
                     scope.spawn(move || {
                         let handle = world.open(id, RDWR);
                         for number in 0..RECORDS {
-                            // Some are longer than the unused part of the stream's block.
-                            let many = if number % 50 == 0 { 900 } else { 1 };
-                            let bytes = record(writer, number).repeat(many);
+                            // Some appends are longer than the unused part of the stream's block.
+                            let repeats = if number % 50 == 0 { 900 } else { 1 };
+                            let bytes = record(writer, number).repeat(repeats);
                             world.mount.append(handle, &bytes).expect("the file is written");
                         }
                         world.mount.release(handle).expect("the handle is released");
@@ -305,8 +307,11 @@ fn concurrent_appends_all_arrive_whole() {
                 let handle = world.open(id, RDONLY);
                 while !done.load(Ordering::Acquire) {
                     let bytes = world.read_all(handle);
-                    let records = bytes.chunks_exact(RECORD);
-                    assert!(records.clone().all(|r| r == record(owner(r).0, owner(r).1)), "a torn record");
+                    let records = bytes.chunks_exact(RECORD_BYTES);
+                    assert!(
+                        records.clone().all(|r| r == record(parse_record(r).0, parse_record(r).1)),
+                        "a torn record"
+                    );
                     assert!(records.remainder().is_empty(), "half a record");
                 }
             });
@@ -317,8 +322,8 @@ fn concurrent_appends_all_arrive_whole() {
         let bytes = world.read_all(handle);
         let mut last = [None; 4];
         let mut count = 0;
-        for r in bytes.chunks(RECORD) {
-            let (writer, number) = owner(r);
+        for r in bytes.chunks(RECORD_BYTES) {
+            let (writer, number) = parse_record(r);
             assert_eq!(r, record(writer, number));
             assert!(last[writer as usize] <= Some(number), "in order");
             last[writer as usize] = Some(number);
@@ -335,31 +340,31 @@ fn writers_in_separate_ranges_do_not_interfere() {
     for backend in [Backend::Memory, Backend::Log] {
         let world = World::new(backend);
         let (id, handle) = world.create("file");
-        let range = 1_500_000;
+        let range_len = 1_500_000;
         thread::scope(|scope| {
             for writer in 0..4u64 {
                 let world = &world;
                 scope.spawn(move || {
                     let handle = world.open(id, RDWR);
                     for round in 0..6 {
-                        let bytes = noise(writer * 100 + round, range);
-                        let at = writer * range as u64;
+                        let bytes = noise(writer * 100 + round, range_len);
+                        let at = writer * range_len as u64;
                         let step = [4096, 100_000, 999, 1 << 20, 65_536, 7000][round as usize];
-                        for (i, piece) in bytes.chunks(step).enumerate() {
+                        for (i, part) in bytes.chunks(step).enumerate() {
                             world
                                 .mount
-                                .write(handle, at + (i * step) as u64, piece)
+                                .write(handle, at + (i * step) as u64, part)
                                 .expect("the file is written");
                         }
-                        assert!(world.read(handle, at, range) == bytes, "writer {writer} round {round}");
+                        assert!(world.read(handle, at, range_len) == bytes, "writer {writer} round {round}");
                         world.mount.flush(handle).expect("the file is published");
-                        assert!(world.read(handle, at, range) == bytes, "writer {writer} round {round}");
+                        assert!(world.read(handle, at, range_len) == bytes, "writer {writer} round {round}");
                     }
                     world.mount.release(handle).expect("the handle is released");
                 });
             }
         });
-        let expected = [0, 1, 2, 3].map(|writer| noise(writer * 100 + 5, range)).concat();
+        let expected = [0, 1, 2, 3].map(|writer| noise(writer * 100 + 5, range_len)).concat();
         assert!(world.read_all(handle) == expected);
         world.mount.flush(handle).expect("the file is published");
         assert!(world.committed("file").expect("file is committed") == expected);
@@ -367,7 +372,7 @@ fn writers_in_separate_ranges_do_not_interfere() {
 }
 
 #[test]
-fn files_open_and_close_under_load_from_another_door() {
+fn files_open_and_close_under_load_from_another_frontend() {
     let world = World::new(Backend::Memory);
     let id = world.put("file", &noise(0, 100_000)).expect("the content is stored");
     let done = AtomicBool::new(false);

@@ -1,9 +1,9 @@
-//! A drive over either backend with one mount, and shortcuts for tests.
+//! A test drive with one mount on either backend, and helper methods.
 
 use super::faults::FaultyChunks;
 use larder_core::{DrivePath, Name, NodeId, Result, Timestamp};
 use larder_drive::{
-    Actor, Clock, Door, Drive, DriveParts, DriveSettings, Handle, Mount, OpenFlags, WriteTarget,
+    Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend, Handle, Mount, OpenFlags, WriteTarget,
 };
 use larder_store::KvCatalog;
 use larder_store::log::{self, LogStore};
@@ -45,47 +45,50 @@ impl World {
                 let chunks = Arc::new(FaultyChunks::default());
                 let kv = MemoryKv::default();
                 let catalog = KvCatalog::open(kv, clock.now(), (0, 0)).expect("catalog opens");
-                let parts = DriveParts { chunks: chunks.clone(), catalog: Arc::new(catalog), clock, random };
-                Self { chunks, ..Self::over(parts, settings) }
+                let deps = DriveDeps { chunks: chunks.clone(), catalog: Arc::new(catalog), clock, random };
+                Self { chunks, ..Self::from_deps(deps, settings) }
             }
             Backend::Log => {
                 let folder = tempfile::tempdir().expect("the temporary folder is created");
-                let parts = log::LogParts { boot_id: "test".to_owned(), random, key: None, trace: None };
+                let deps = log::LogDeps { boot_id: "test".to_owned(), random, key: None, trace: None };
                 let store =
-                    LogStore::open(folder.path(), log::LogSettings::default(), &parts).expect("store opens");
+                    LogStore::open(folder.path(), log::LogSettings::default(), &deps).expect("store opens");
                 let catalog = KvCatalog::open(store.kv(), clock.now(), (0, 0)).expect("catalog opens");
-                let settings = DriveSettings { data: Some(folder.path().to_owned()), ..settings };
-                let parts = DriveParts { chunks: store, catalog: Arc::new(catalog), clock, random };
-                Self { _folder: Some(folder), ..Self::over(parts, settings) }
+                let settings = DriveSettings { data_dir: Some(folder.path().to_owned()), ..settings };
+                let deps = DriveDeps { chunks: store, catalog: Arc::new(catalog), clock, random };
+                Self { _folder: Some(folder), ..Self::from_deps(deps, settings) }
             }
         }
     }
 
-    /// Creates a drive in memory whose staging files are in `folder`.
-    pub fn staging_in(folder: &std::path::Path) -> Self {
-        Self::with(DriveSettings { staging: Some(folder.to_owned()), ..DriveSettings::default() })
+    /// Creates an in-memory drive whose staging files are in `folder`.
+    pub fn with_staging_dir(folder: &std::path::Path) -> Self {
+        Self::with_settings(DriveSettings {
+            staging_dir: Some(folder.to_owned()),
+            ..DriveSettings::default()
+        })
     }
 
-    /// Creates a drive in memory.
-    pub fn with(settings: DriveSettings) -> Self {
+    /// Creates an in-memory drive.
+    pub fn with_settings(settings: DriveSettings) -> Self {
         let clock = Clock::manual(Timestamp(1_000_000_000));
         let chunks = Arc::new(FaultyChunks::default());
         let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
-        let parts = DriveParts { chunks: chunks.clone(), catalog: Arc::new(catalog), clock, random };
-        Self { chunks, ..Self::over(parts, settings) }
+        let deps = DriveDeps { chunks: chunks.clone(), catalog: Arc::new(catalog), clock, random };
+        Self { chunks, ..Self::from_deps(deps, settings) }
     }
 
-    /// Creates a drive over `parts`, and its mount.
-    pub fn over(parts: DriveParts, settings: DriveSettings) -> Self {
-        let clock = parts.clock.clone();
-        let drive = Drive::open(parts, settings).expect("drive opens");
+    /// Creates a drive from `deps` and mounts it.
+    pub fn from_deps(deps: DriveDeps, settings: DriveSettings) -> Self {
+        let clock = deps.clock.clone();
+        let drive = Drive::open(deps, settings).expect("drive opens");
         Self {
             mount: drive.mount(),
             drive,
             chunks: Arc::default(),
             clock,
-            actor: Actor::new(Door::Mount, 0, 0, ""),
-            dav: Actor::new(Door::Dav, 0, 0, "ann"),
+            actor: Actor::new(Frontend::Mount, 0, 0, ""),
+            dav: Actor::new(Frontend::Dav, 0, 0, "ann"),
             _folder: None,
         }
     }
@@ -113,15 +116,15 @@ impl World {
         self.mount.read(handle, offset, len).expect("the file is read").concat()
     }
 
-    /// Returns the content that other doors read.
+    /// Returns the committed content of a file, which is what other frontends see.
     pub fn committed(&self, text: &str) -> Result<Vec<u8>> {
         let path = DrivePath::parse(text).expect("the path is valid");
         let reader = self.drive.reader(&self.drive.resolve(&path)?)?;
         let mut bytes = Vec::new();
         loop {
             match reader.read(bytes.len() as u64, usize::MAX)? {
-                piece if piece.is_empty() => return Ok(bytes),
-                piece => bytes.extend_from_slice(&piece),
+                block if block.is_empty() => return Ok(bytes),
+                block => bytes.extend_from_slice(&block),
             }
         }
     }
@@ -140,7 +143,7 @@ pub fn name(text: &str) -> Name {
     Name::new(text).expect("the name is valid")
 }
 
-/// Returns bytes that do not repeat. The same seed gives the same bytes.
+/// Returns pseudorandom bytes determined by `seed`.
 pub fn noise(seed: u64, len: usize) -> Vec<u8> {
     larder_testkit::Random::new(seed).bytes(len)
 }

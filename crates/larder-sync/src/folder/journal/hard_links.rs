@@ -1,26 +1,27 @@
-//! The other names of a file that has several.
+//! Finds the other hard links of a file.
 
 use super::Journal;
-use larder_policy::folder_sync::{ItemId, Synced, TreePath};
+use larder_policy::folder_sync::{CommonState, ItemId, TreePath};
 
-/// Maximum number of names that are compared. Some files have thousands.
-const NAMES_MAX: usize = 16;
+/// Maximum number of links to compare. Some files have thousands.
+const MAX_LINKS: usize = 16;
 
 impl Journal {
-    /// Returns another path than `path` that leads to the file `id` on either side, if its common state
-    /// `is_wanted`: a side may have another file there by now.
-    pub(crate) fn twin(
+    /// Returns a path other than `path` that refers to the file `id` on either side, and whose common state
+    /// satisfies `is_wanted`. That predicate is needed because, by now, one side may have a different file at
+    /// the path.
+    pub(crate) fn find_hard_link(
         &mut self,
         id: ItemId,
         path: &[u8],
-        is_wanted: impl Fn(&Synced) -> bool,
-    ) -> Option<(&TreePath, &Synced)> {
+        is_wanted: impl Fn(&CommonState) -> bool,
+    ) -> Option<(&TreePath, &CommonState)> {
         if id.number == 0 {
             return None;
         }
         let synced = &self.synced;
         let by_id = self.by_id.get_or_insert_with(|| {
-            let ids = |(path, synced): (&TreePath, &Synced)| {
+            let ids = |(path, synced): (&TreePath, &CommonState)| {
                 [synced.local.id, synced.remote.id].map(|id| (id, path.clone()))
             };
             synced.iter().flat_map(ids).collect()
@@ -28,7 +29,7 @@ impl Journal {
         let names = by_id.range((id, TreePath::new())..).take_while(|(other, _)| *other == id);
         let others =
             names.filter(|(_, name)| name != path).filter_map(|(_, name)| synced.get_key_value(name));
-        let twins = others.filter(|(_, synced)| synced.local.id == id || synced.remote.id == id);
-        twins.take(NAMES_MAX).find(|(_, synced)| is_wanted(synced))
+        let links = others.filter(|(_, synced)| synced.local.id == id || synced.remote.id == id);
+        links.take(MAX_LINKS).find(|(_, synced)| is_wanted(synced))
     }
 }

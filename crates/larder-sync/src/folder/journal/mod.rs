@@ -1,24 +1,24 @@
-//! The last common state of a synchronised folder and its server, in a file that only grows until it is
-//! rewritten.
+//! The journal, which stores the last common state of a synced folder and its server in an append-only file
+//! that is compacted from time to time.
 //!
-//! A transaction applies completely or not at all: after a crash, the first incomplete one ends the file. The
-//! caller has made the described changes durable before. `record` has the format.
+//! Transactions are atomic: after a crash, the file is truncated at the first incomplete transaction. Callers
+//! must make changes durable before recording them. The file format is defined in `record`.
 //!
-//! See `docs/decisions/0291-the-common-state-is-an-append-only-file.md`.
+//! See `docs/decisions/0291-append-only-sync-state.md`.
 
+mod hard_links;
 mod record;
 mod times;
-mod twins;
 
-pub(super) use record::{BegunStep, JournalRecord, Pair, Position, StepKind, TimedFolder};
-pub(super) use times::LateFolder;
+pub(super) use record::{FeedPosition, FolderTimeRecord, JournalRecord, Pair, PendingStep, StepKind};
+pub(super) use times::PendingFolderTime;
 
 use larder_core::{Error, NodeId, Result};
-use larder_policy::folder_sync::path::{after, below, rename, take};
-use larder_policy::folder_sync::{ItemCounts, ItemId, SecondNames, SideState, Synced, TreePath};
+use larder_policy::folder_sync::path::{below, remove_subtree, rename, subtree_end};
+use larder_policy::folder_sync::{CommonState, ItemCounts, ItemId, LocalAliases, SideState, TreePath};
 use larder_store::log::Disk;
 use parking_lot::RwLock;
-use record::{encoded, transaction};
+use record::{decode_transaction, encode_transaction};
 use rustix::fs::{FlockOperation, flock};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{File, OpenOptions};
@@ -27,128 +27,130 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The file in the folder of a pair.
-const FILE: &str = "journal";
-/// The file that a running process has locked.
-const LOCK: &str = "lock";
-/// The file is rewritten once its outdated records outnumber the others by more than this.
-const SPARE_RECORDS: usize = 10_000;
-/// The file is rewritten once its positions take more bytes than this. Each position lists everything that
-/// still differs, which may be much.
-const SPARE_BYTES: u64 = 64 << 20;
-/// Records in a transaction of a rewritten file.
-const PART: usize = 1000;
+/// The name of the journal file in a synced folder's data directory.
+const JOURNAL_FILE: &str = "journal";
+/// The name of the lock file held by a running process.
+const LOCK_FILE: &str = "lock";
+/// The file is compacted once stale records outnumber live ones by more than this.
+const STALE_RECORD_SLACK: usize = 10_000;
+/// The file is compacted once its change feed positions take up more than this many bytes. A position can be
+/// large, because it lists every server-side change that has not been synced yet.
+const MAX_POSITION_BYTES: u64 = 64 << 20;
+/// Records per transaction in a compacted file.
+const RECORDS_PER_TRANSACTION: usize = 1000;
 
-/// The last common state.
+/// The last common state of a synced folder and its server, and the file that stores it.
 pub(super) struct Journal {
     folder: PathBuf,
     file: File,
     length: u64,
-    /// Records in the file.
-    records: usize,
-    /// Bytes of the transactions with a position.
+    /// The number of records in the file.
+    record_count: usize,
+    /// Total size of the transactions that contain a position.
     position_bytes: u64,
-    /// Transactions of this process, except those that only begin or end steps.
-    commits: u64,
-    synced: BTreeMap<TreePath, Synced>,
+    /// The number of transactions by this process, excluding those that only begin or end steps.
+    commit_count: u64,
+    synced: BTreeMap<TreePath, CommonState>,
     pair: Pair,
-    position: Position,
-    times: HashMap<NodeId, TimedFolder>,
+    position: FeedPosition,
+    times: HashMap<NodeId, FolderTimeRecord>,
     /// Steps without a recorded outcome.
-    begun: BTreeMap<TreePath, BegunStep>,
-    /// The local folder finds items by them, also while the journal is locked.
-    second_names: Arc<RwLock<SecondNames>>,
-    /// The paths of each id on either side, once one was looked up. Some may have another id by now.
+    pending_steps: BTreeMap<TreePath, PendingStep>,
+    /// Local aliases, shared with the local folder so that it can resolve paths while the journal is locked.
+    aliases: Arc<RwLock<LocalAliases>>,
+    /// An index from item id, on either side, to paths. Built on first use, and may contain stale entries.
     by_id: Option<BTreeSet<(ItemId, TreePath)>>,
     _lock: File,
 }
 
-/// Returns true if a process synchronises the pair that has its state in `folder`.
-pub fn is_synchronising(folder: &Path) -> bool {
-    let lock = File::open(folder.join(LOCK));
+/// Returns true if a process is syncing the local folder whose data directory is `folder`.
+pub fn is_syncing(folder: &Path) -> bool {
+    let lock = File::open(folder.join(LOCK_FILE));
     lock.is_ok_and(|lock| flock(&lock, FlockOperation::NonBlockingLockShared).is_err())
 }
 
 impl Journal {
-    /// Opens the journal in `folder`, and creates both if they do not exist.
+    /// Opens the journal in `folder`, creating the folder and the journal if necessary.
     ///
     /// # Errors
-    /// `Conflict` if another process uses it; errors of the disk.
+    /// `Conflict` if another process is using the journal, or any local I/O error.
     pub(super) fn open(folder: &Path) -> Result<Self> {
-        let failed = |e| Error::io(folder.display().to_string(), e);
-        let made = Disk::new(folder.to_owned(), None).make_root();
-        made.map_err(|error| error.about(folder.display()))?;
+        let io_error = |e| Error::io(folder.display().to_string(), e);
+        let created = Disk::new(folder.to_owned(), None).create_root();
+        created.map_err(|error| error.context(folder.display()))?;
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let lock = options.open(folder.join(LOCK)).map_err(failed)?;
+        let lock = options.open(folder.join(LOCK_FILE)).map_err(io_error)?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)
-            .map_err(|_| Error::conflict("another `larder sync` is synchronising this folder"))?;
-        let bytes = match std::fs::read(folder.join(FILE)) {
+            .map_err(|_| Error::conflict("another `larder sync` is syncing this folder"))?;
+        let bytes = match std::fs::read(folder.join(JOURNAL_FILE)) {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Vec::new(),
-            read => read.map_err(failed)?,
+            read => read.map_err(io_error)?,
         };
         let mut journal = Self {
             folder: folder.to_owned(),
-            file: options.open(folder.join(FILE)).map_err(failed)?,
+            file: options.open(folder.join(JOURNAL_FILE)).map_err(io_error)?,
             length: 0,
-            records: 0,
+            record_count: 0,
             position_bytes: 0,
-            commits: 0,
+            commit_count: 0,
             synced: BTreeMap::new(),
             pair: Pair::default(),
-            position: Position::default(),
+            position: FeedPosition::default(),
             times: HashMap::new(),
-            begun: BTreeMap::new(),
-            second_names: Arc::default(),
+            pending_steps: BTreeMap::new(),
+            aliases: Arc::default(),
             by_id: None,
             _lock: lock,
         };
         let mut rest = &bytes[..];
-        while let Some((records, behind)) = transaction(rest) {
-            journal.add(records, (rest.len() - behind.len()) as u64);
-            rest = behind;
+        while let Some((record_count, tail)) = decode_transaction(rest) {
+            journal.apply_transaction(record_count, (rest.len() - tail.len()) as u64);
+            rest = tail;
         }
         if !rest.is_empty() {
-            // After a new transaction, the incomplete one could count again.
-            journal.file.set_len(journal.length).map_err(failed)?;
+            // Cut off the invalid tail. Otherwise a new transaction could overwrite just its first part, and
+            // make the old transactions behind that part readable again.
+            journal.file.set_len(journal.length).map_err(io_error)?;
         }
-        journal.shrink()?;
+        journal.compact_if_stale()?;
         Ok(journal)
     }
 
-    /// Adds a transaction. It is durable when this returns.
+    /// Appends a transaction and makes it durable.
     ///
     /// # Errors
-    /// `NoSpace` and other errors of the disk; then nothing changes.
-    pub(super) fn commit(&mut self, records: Vec<JournalRecord>) -> Result<()> {
-        if records.is_empty() {
+    /// `NoSpace` or another I/O error. The transaction is not applied if writing it fails.
+    pub(super) fn commit(&mut self, record_count: Vec<JournalRecord>) -> Result<()> {
+        if record_count.is_empty() {
             return Ok(());
         }
-        let bytes = encoded(&records);
+        let bytes = encode_transaction(&record_count);
         let written = self.file.write_all_at(&bytes, self.length).and_then(|()| self.file.sync_data());
-        // The next transaction overwrites the written part of a failed one.
-        written.map_err(|e| Error::io("the journal of synchronised folders", e))?;
+        // If the write fails partway, the next transaction overwrites the partial data.
+        written.map_err(|e| Error::io("the folder sync journal", e))?;
         let is_change =
             |record: &JournalRecord| !matches!(record, JournalRecord::Begun(..) | JournalRecord::Ended(_));
-        self.commits += u64::from(records.iter().any(is_change));
-        self.add(records, bytes.len() as u64);
-        self.shrink()
+        self.commit_count += u64::from(record_count.iter().any(is_change));
+        self.apply_transaction(record_count, bytes.len() as u64);
+        self.compact_if_stale()
     }
 
     /// Applies the next transaction of the file.
-    fn add(&mut self, records: Vec<JournalRecord>, bytes: u64) {
+    fn apply_transaction(&mut self, record_count: Vec<JournalRecord>, bytes: u64) {
         self.length += bytes;
-        self.records += records.len();
-        if records.iter().any(|record| matches!(record, JournalRecord::Position(_))) {
+        self.record_count += record_count.len();
+        if record_count.iter().any(|record| matches!(record, JournalRecord::FeedPosition(_))) {
             self.position_bytes += bytes;
         }
-        records.into_iter().for_each(|record| self.apply(record));
+        record_count.into_iter().for_each(|record| self.apply(record));
     }
 
-    /// Rewrites the file if most of it is outdated.
-    fn shrink(&mut self) -> Result<()> {
-        let is_outdated = self.records > 2 * (self.synced.len() + self.times.len()) + SPARE_RECORDS;
-        if is_outdated || self.position_bytes > SPARE_BYTES { self.rewrite() } else { Ok(()) }
+    /// Compacts the file if most of it is stale.
+    fn compact_if_stale(&mut self) -> Result<()> {
+        let is_mostly_stale =
+            self.record_count > 2 * (self.synced.len() + self.times.len()) + STALE_RECORD_SLACK;
+        if is_mostly_stale || self.position_bytes > MAX_POSITION_BYTES { self.rewrite() } else { Ok(()) }
     }
 
     fn apply(&mut self, record: JournalRecord) {
@@ -160,109 +162,118 @@ impl Journal {
                 self.synced.insert(path, synced);
             }
             JournalRecord::Forgotten(path) => {
-                for (path, known) in take(&mut self.synced, &path) {
-                    // The server may still have it. If not, the feed reports that.
-                    self.position.left.entry(path).or_insert_with(|| SideState::Is(known.into_remote()));
+                for (path, common_state) in remove_subtree(&mut self.synced, &path) {
+                    // The server may still have the item, so record it as an unsynced server-side item. If
+                    // the server has deleted it, the change feed will report that.
+                    self.position
+                        .unsynced_changes
+                        .entry(path)
+                        .or_insert_with(|| SideState::Is(common_state.into_remote()));
                 }
                 self.by_id = None;
             }
             JournalRecord::Moved { from, to } => {
                 rename(&mut self.synced, &from, &to);
-                self.rename_left(&from, &to);
-                self.second_names.write().rename(&from, &to);
+                self.rename_pending(&from, &to);
+                self.aliases.write().rename(&from, &to);
                 self.by_id = None;
             }
             JournalRecord::Pair(pair) => self.pair = pair,
-            JournalRecord::Position(position) => self.position = position,
+            JournalRecord::FeedPosition(position) => self.position = position,
             JournalRecord::Blocks(_) => {}
-            JournalRecord::SecondName(path, name) => self.second_names.write().set(path, name),
-            JournalRecord::Times(node, times) => self.expect_times(node, times),
-            JournalRecord::Begun(path, step) => drop(self.begun.insert(path, step)),
-            JournalRecord::Ended(path) => drop(self.begun.remove(&path)),
+            JournalRecord::SecondName(path, name) => self.aliases.write().set(path, name),
+            JournalRecord::Times(node, times) => self.set_times(node, times),
+            JournalRecord::Begun(path, step) => drop(self.pending_steps.insert(path, step)),
+            JournalRecord::Ended(path) => drop(self.pending_steps.remove(&path)),
         }
     }
 
-    /// Applies a rename to what differed at the server.
-    fn rename_left(&mut self, from: &[u8], to: &[u8]) {
-        let left = &mut self.position.left;
-        if left.get(from) != Some(&SideState::Gone) {
-            return rename(left, from, to);
+    /// Applies a rename to the pending server-side differences.
+    fn rename_pending(&mut self, from: &[u8], to: &[u8]) {
+        let pending = &mut self.position.unsynced_changes;
+        if pending.get(from) != Some(&SideState::Gone) {
+            return rename(pending, from, to);
         }
-        // The server had the item at its new path then. Items that are not listed there were deleted.
-        take(left, from);
+        // The server already had the item at its new path. Descendants that are not listed there were
+        // deleted.
+        remove_subtree(pending, from);
         for path in self.synced.range(below(to)).map(|(path, _)| &path[..]).chain([to]) {
-            left.entry(path.to_vec()).or_insert(SideState::Gone);
+            pending.entry(path.to_vec()).or_insert(SideState::Gone);
         }
     }
 
-    /// Forgets the common state of all paths. The local items keep their second names.
-    pub(super) fn start_over(&mut self, pair: Pair) -> Result<()> {
+    /// Drops the common state of all paths. Local aliases are kept.
+    pub(super) fn reset(&mut self, pair: Pair) -> Result<()> {
         self.synced.clear();
         self.times.clear();
-        self.begun.clear();
+        self.pending_steps.clear();
         self.by_id = None;
-        self.position = Position::default();
+        self.position = FeedPosition::default();
         self.pair = pair;
         self.rewrite()
     }
 
-    /// Replaces the file by one without outdated records.
+    /// Rewrites the file without stale records.
     fn rewrite(&mut self) -> Result<()> {
-        let mut records =
-            vec![JournalRecord::Pair(self.pair.clone()), JournalRecord::Position(self.position.clone())];
-        records.extend(
+        let mut record_count =
+            vec![JournalRecord::Pair(self.pair.clone()), JournalRecord::FeedPosition(self.position.clone())];
+        record_count.extend(
             self.synced.iter().map(|(path, synced)| JournalRecord::Synced(path.clone(), synced.clone())),
         );
-        let second_names = self.second_names.read();
-        let named = second_names.iter();
-        records.extend(named.map(|(path, name)| JournalRecord::SecondName(path.clone(), Some(name.clone()))));
-        drop(second_names);
-        // Also the times of folders that do not exist yet.
-        records.extend(self.times.iter().map(|(node, times)| JournalRecord::Times(*node, *times)));
-        records
-            .extend(self.begun.iter().map(|(path, step)| JournalRecord::Begun(path.clone(), step.clone())));
-        let bytes = records.chunks(PART).map(encoded).collect::<Vec<_>>().concat();
-        Disk::new(self.folder.clone(), None).replace(FILE, &bytes)?;
-        let file = OpenOptions::new().read(true).write(true).open(self.folder.join(FILE));
+        let aliases = self.aliases.read();
+        let alias_entries = aliases.iter();
+        record_count.extend(
+            alias_entries.map(|(path, name)| JournalRecord::SecondName(path.clone(), Some(name.clone()))),
+        );
+        drop(aliases);
+        // This includes the times of folders that do not exist yet.
+        record_count.extend(self.times.iter().map(|(node, times)| JournalRecord::Times(*node, *times)));
+        record_count.extend(
+            self.pending_steps.iter().map(|(path, step)| JournalRecord::Begun(path.clone(), step.clone())),
+        );
+        let bytes =
+            record_count.chunks(RECORDS_PER_TRANSACTION).map(encode_transaction).collect::<Vec<_>>().concat();
+        Disk::new(self.folder.clone(), None).replace(JOURNAL_FILE, &bytes)?;
+        let file = OpenOptions::new().read(true).write(true).open(self.folder.join(JOURNAL_FILE));
         self.file = file.map_err(|e| Error::io(self.folder.display().to_string(), e))?;
         self.length = bytes.len() as u64;
-        self.records = records.len();
+        self.record_count = record_count.len();
         self.position_bytes = 0;
         Ok(())
     }
 
     /// Returns a number that grows with each commit.
-    pub(super) fn commits(&self) -> u64 {
-        self.commits
+    pub(super) fn commit_count(&self) -> u64 {
+        self.commit_count
     }
 
-    /// Returns which folders are synchronised.
+    /// Returns the identity of the two synced folders.
     pub(super) fn pair(&self) -> &Pair {
         &self.pair
     }
 
-    /// Returns how far the server's changes were read.
-    pub(super) fn position(&self) -> &Position {
+    /// Returns the position reached in the server's change feed.
+    pub(super) fn position(&self) -> &FeedPosition {
         &self.position
     }
 
     /// Returns the steps without a recorded outcome, by path.
-    pub(super) fn begun(&self) -> &BTreeMap<TreePath, BegunStep> {
-        &self.begun
+    pub(super) fn pending_steps(&self) -> &BTreeMap<TreePath, PendingStep> {
+        &self.pending_steps
     }
 
-    /// Returns the second names of local items.
-    pub(super) fn second_names(&self) -> &Arc<RwLock<SecondNames>> {
-        &self.second_names
+    /// Returns the aliases of local items.
+    pub(super) fn aliases(&self) -> &Arc<RwLock<LocalAliases>> {
+        &self.aliases
     }
 
     /// Returns the common state of `path`.
-    pub(super) fn synced(&self, path: &[u8]) -> Option<&Synced> {
+    pub(super) fn synced(&self, path: &[u8]) -> Option<&CommonState> {
         self.synced.get(path)
     }
 
     /// Returns all paths with a common state, in byte order.
-    pub(super) fn all(&self) -> impl Iterator<Item = (&TreePath, &Synced)> {
+    pub(super) fn all(&self) -> impl Iterator<Item = (&TreePath, &CommonState)> {
         self.synced.iter()
     }
 
@@ -272,13 +283,13 @@ impl Journal {
     }
 
     /// Returns the number of items and of files with a common state.
-    pub(super) fn known(&self) -> ItemCounts {
+    pub(super) fn counts(&self) -> ItemCounts {
         let files = self.synced.values().filter(|synced| !synced.remote.content.is_folder()).count();
         ItemCounts { items: self.synced.len() as u64, files: files as u64 }
     }
 
     /// Returns the entries of `folder` that have a common state, in the order of their names.
-    pub(super) fn entries(&self, folder: &[u8]) -> Vec<(&[u8], &Synced)> {
+    pub(super) fn entries(&self, folder: &[u8]) -> Vec<(&[u8], &CommonState)> {
         let start = if folder.is_empty() { 0 } else { folder.len() + 1 };
         let (from, end) = below(folder);
         let mut rest = self.synced.range((from, end.clone()));
@@ -287,8 +298,8 @@ impl Journal {
             match path[start..].iter().position(|byte| *byte == b'/') {
                 None => entries.push((&path[start..], synced)),
                 Some(slash) => {
-                    // Skips other entries of that folder.
-                    let next = Bound::Included(after(&path[..start + slash]));
+                    // Skip the rest of that subfolder.
+                    let next = Bound::Included(subtree_end(&path[..start + slash]));
                     rest = self.synced.range((next, end.clone()));
                 }
             }
@@ -301,12 +312,12 @@ impl Journal {
 mod tests {
     use super::*;
     use larder_core::ErrorKind;
-    use larder_policy::folder_sync::{Attributes, Item, ItemContent, Stamp};
+    use larder_policy::folder_sync::{Attributes, ChangeToken, Item, ItemContent};
 
     fn synced(path: &str) -> JournalRecord {
         let (id, content) = (ItemId::default(), ItemContent::Folder);
-        let remote = Item { id, content, attributes: Attributes::default(), is_linked: false };
-        JournalRecord::Synced(path.into(), Synced { local: Stamp::default(), remote })
+        let remote = Item { id, content, attributes: Attributes::default(), has_hard_links: false };
+        JournalRecord::Synced(path.into(), CommonState { local: ChangeToken::default(), remote })
     }
 
     fn paths(journal: &Journal) -> Vec<String> {
@@ -314,10 +325,10 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_transaction_never_applies() {
+    fn torn_transaction_is_never_applied() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let open = || Journal::open(folder.path()).expect("the journal opens");
-        let file = folder.path().join(FILE);
+        let file = folder.path().join(JOURNAL_FILE);
         let mut journal = open();
         journal.commit(vec![synced("a")]).expect("the change is committed");
         let first = std::fs::read(&file).expect("the file is read").len();
@@ -334,7 +345,7 @@ mod tests {
             drop(journal);
             assert_eq!(paths(&open()), ["a", "c"], "{length} bytes");
         }
-        // Neither do those behind a damaged one, once another has its place.
+        // Transactions after a corrupt one are not applied either, even once it has been overwritten.
         let end = std::fs::read(&file).expect("the file is read").len();
         ["d", "e"]
             .into_iter()
@@ -353,8 +364,8 @@ mod tests {
         // Every write to it fails with ENOSPC. Source: full(4).
         let full = File::options().write(true).open("/dev/full").expect("the device opens");
         let file = std::mem::replace(&mut journal.file, full);
-        let refused = journal.commit(vec![synced("a")]).expect_err("the disk is full");
-        assert_eq!(refused.kind(), ErrorKind::NoSpace);
+        let rejected = journal.commit(vec![synced("a")]).expect_err("the disk is full");
+        assert_eq!(rejected.kind(), ErrorKind::NoSpace);
         journal.file = file;
         journal.commit(vec![synced("b")]).expect("the change is committed");
         assert_eq!(paths(&journal), ["b"]);
@@ -366,7 +377,7 @@ mod tests {
     fn a_renamed_folder_keeps_its_entries() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let mut journal = Journal::open(folder.path()).expect("the journal opens");
-        journal.start_over(Pair::default()).expect("the journal is written");
+        journal.reset(Pair::default()).expect("the journal is written");
         journal
             .commit(["a", "a!", "a/b", "a/b/c", "a/d"].map(synced).into())
             .expect("the change is committed");
@@ -379,8 +390,8 @@ mod tests {
         for _ in 0..2 {
             let mut journal = Journal::open(folder.path()).expect("the journal opens");
             assert_eq!(paths(&journal), ["a!", "x", "x/y", "x/y/b", "x/y/b/c", "x/y/d"]);
-            assert_eq!(&*journal.second_names().read().place(b"x/y/b/c"), b"x/y/B/c");
-            // The next one reads this file.
+            assert_eq!(&*journal.aliases().read().disk_path(b"x/y/b/c"), b"x/y/B/c");
+            // The second iteration reads the compacted file.
             journal.rewrite().expect("the journal is written");
         }
     }

@@ -7,110 +7,113 @@
 //! | | the transaction: a list of [`JournalRecord`], in the format of postcard |
 
 use larder_core::{Cursor, NodeId, OpId, OutboxStep, Timestamp};
-use larder_policy::folder_sync::{FolderTimes, ItemId, SideState, Stamp, Synced, TreePath};
+use larder_policy::folder_sync::{ChangeToken, CommonState, FolderTimes, ItemId, SideState, TreePath};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A change of the last common state. The file has the numbers of the variants, so new ones come last.
+/// A change to the last common state. Variants are stored by index, so new ones must be added at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum JournalRecord {
     /// Both sides agree about a path.
-    Synced(TreePath, Synced),
+    Synced(TreePath, CommonState),
     /// Neither side has the path.
     Forgotten(TreePath),
-    /// An item and everything below it got another path.
+    /// An item was moved, along with its descendants.
     Moved { from: TreePath, to: TreePath },
-    /// Which folders are synchronised.
+    /// The identity of the two synced folders.
     Pair(Pair),
     /// The position up to which the server's changes were read.
-    Position(Position),
-    /// Ids that earlier versions have taken. These are no longer used.
+    FeedPosition(FeedPosition),
+    /// Ids reserved by older releases. No longer used.
     Blocks(Vec<u8>),
-    /// The name that the disk has for a path in place of its last one; `None` if it has that again.
+    /// The on-disk alias for the last component of a path, or `None` if the real name is in use again.
     SecondName(TreePath, Option<Vec<u8>>),
-    /// The times of a folder, by the server's node. These stay when it gets another path.
-    Times(NodeId, TimedFolder),
-    /// A step that begins now, by the path that it concerns. If the run is interrupted, the next one finds
-    /// out whether it was done.
-    Begun(TreePath, BegunStep),
+    /// The times of a folder, keyed by the server's node id so that they survive renames.
+    Times(NodeId, FolderTimeRecord),
+    /// An intent record for a step that is about to start, keyed by path. If the run is interrupted, the next
+    /// run determines whether the step completed.
+    Begun(TreePath, PendingStep),
     /// The step is done or has failed, and the journal has its outcome.
     Ended(TreePath),
 }
 
-/// A step that an interruption may leave done, but not recorded.
+/// A step that may have completed without being recorded if the run was interrupted.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct BegunStep {
+pub(crate) struct PendingStep {
     pub(crate) kind: StepKind,
-    /// The records that follow if it was done.
-    pub(crate) then: Vec<JournalRecord>,
+    /// The records to commit if the step completed.
+    pub(crate) on_completion: Vec<JournalRecord>,
 }
 
-/// What shows whether a step was done.
+/// The information needed to tell whether a step completed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum StepKind {
-    /// A commit at the server, which applies an entry only once, and says so when it gets it again.
+    /// A commit on the server. The server applies each entry only once, and recognizes a resent entry.
     Commit(OpId, Vec<OutboxStep>),
-    /// A local item gets the path.
+    /// A local item is moved to the path.
     Place {
-        /// What identifies the item.
+        /// The identity of the item.
         id: ItemId,
-        /// The path that it has until then, and the folder of that path.
+        /// The item's previous path. `folder` identifies the parent of that path.
         from: TreePath,
         folder: ItemId,
         /// The item that it replaces.
-        over: Option<Stamp>,
-        /// Identifies the start of the machine.
-        boot: String,
+        replaces: Option<ChangeToken>,
+        /// The machine's boot id.
+        boot_id: String,
     },
 }
 
-/// The folders that the state belongs to.
+/// Identifies the local folder and the server's folder that the common state belongs to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Pair {
-    /// The content of the mark in the local folder.
-    pub(crate) mark: String,
+    /// The content of the marker file in the local folder.
+    pub(crate) marker: String,
     /// The project's id.
     pub(crate) project: String,
-    /// The number of the folder's node, and when it was created: other servers use the same numbers.
+    /// The node id and creation time of the server's folder. The time is needed because other servers use the
+    /// same ids.
     pub(crate) folder: ItemId,
-    /// Extended attributes are synchronised, too.
+    /// Whether extended attributes are synced.
     pub(crate) with_xattrs: bool,
-    /// A hash of the patterns that leave out paths.
-    pub(crate) patterns: u64,
+    /// A hash of the exclude patterns.
+    pub(crate) patterns_hash: u64,
 }
 
 /// A position in the server's change feed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Position {
+pub(crate) struct FeedPosition {
     /// The cursor; `None` if all folders have to be listed.
     pub(crate) cursor: Option<Cursor>,
-    /// Differences from the common state at this position that are not synchronised yet.
-    pub(crate) left: BTreeMap<TreePath, SideState>,
+    /// The server's differences from the common state, as of this position, that have not been synced yet.
+    pub(crate) unsynced_changes: BTreeMap<TreePath, SideState>,
 }
 
-/// The times of a folder, and the state of the server's that has them.
+/// The mtimes of a folder, and the server state that they were read from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct TimedFolder {
-    /// The last change on both sides.
+pub(crate) struct FolderTimeRecord {
+    /// The mtime on both sides.
     pub(crate) times: FolderTimes,
-    /// The ctime at the server. With it, a device shows that it knows the present state.
+    /// The folder's ctime on the server. A device sends this to prove that it knows the folder's current
+    /// state.
     pub(crate) ctime: Timestamp,
 }
 
 /// Encodes a transaction.
-pub(super) fn encoded(records: &[JournalRecord]) -> Vec<u8> {
-    let plain = postcard::to_stdvec(records).expect("plain values always serialize");
-    let length = (plain.len() as u32).to_le_bytes();
-    [&length[..], &crc32c::crc32c(&plain).to_le_bytes(), &plain].concat()
+pub(super) fn encode_transaction(records: &[JournalRecord]) -> Vec<u8> {
+    let payload = postcard::to_stdvec(records).expect("plain values always serialize");
+    let length = (payload.len() as u32).to_le_bytes();
+    [&length[..], &crc32c::crc32c(&payload).to_le_bytes(), &payload].concat()
 }
 
-/// Returns the first transaction and what follows it; `None` if there is no complete one.
-pub(super) fn transaction(bytes: &[u8]) -> Option<(Vec<JournalRecord>, &[u8])> {
+/// Decodes the first transaction and returns it with the remaining bytes, or `None` if it is incomplete or
+/// corrupt.
+pub(super) fn decode_transaction(bytes: &[u8]) -> Option<(Vec<JournalRecord>, &[u8])> {
     let (length, rest) = bytes.split_first_chunk::<4>()?;
     let (checksum, rest) = rest.split_first_chunk::<4>()?;
-    let (plain, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-    if crc32c::crc32c(plain) != u32::from_le_bytes(*checksum) {
+    let (payload, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+    if crc32c::crc32c(payload) != u32::from_le_bytes(*checksum) {
         return None;
     }
-    Some((postcard::from_bytes(plain).ok()?, rest))
+    Some((postcard::from_bytes(payload).ok()?, rest))
 }

@@ -1,122 +1,129 @@
-//! Carries out the steps of a plan: first renames that free a path, then new folders and other renames, then
-//! files, and deletions last. Only files that have other names at the server are deleted before that. `begun`
-//! finds out which steps an interrupted run has done.
+//! Executes a sync plan.
+//!
+//! The order is: renames that free up a path, then new folders and other renames, then file copies, and
+//! finally deletions. As an exception, files that are hard-linked on the server are deleted before the
+//! copies. `intents` determines which steps an interrupted run completed.
 
-mod begun;
+mod intents;
 
-pub(super) use begun::Change;
+pub(super) use intents::ServerChange;
 
 use super::entry::LocalEntry;
 use super::filter::is_ignore_file;
-use super::journal::{BegunStep, JournalRecord, StepKind};
-use super::root::Root;
+use super::journal::{JournalRecord, PendingStep, StepKind};
+use super::root::LocalRoot;
 use super::round::Round;
-use super::summary::concerns_server;
+use super::summary::is_server_failure;
 use super::writer::node_name;
 use larder_core::{Error, ErrorKind, Location, NodeId, OutboxStep, Removal, Result, Timestamp};
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::parent;
 use larder_policy::folder_sync::{
-    Attributes, Item, ItemContent, ItemId, SideState, Stamp, SyncAction, SyncPlan, Synced, TreePath,
+    Attributes, ChangeToken, CommonState, Item, ItemContent, ItemId, SideState, SyncAction, SyncPlan,
+    TreePath,
 };
 use std::collections::{HashMap, HashSet};
 
 /// The server's folders that are created in this round.
-type Made = HashMap<TreePath, NodeId>;
+type CreatedFolders = HashMap<TreePath, NodeId>;
 
 impl Round<'_> {
-    /// Carries out a plan.
-    pub(super) fn carry_out(&self, plan: SyncPlan) -> Result<()> {
+    /// Executes a plan.
+    pub(super) fn execute(&self, plan: SyncPlan) -> Result<()> {
         let mut records = Vec::new();
-        let mut arranged = Vec::new();
+        let mut creates_and_renames = Vec::new();
         let mut copies = [Vec::new(), Vec::new()];
         let mut deletions = [Vec::new(), Vec::new()];
         for action in plan.actions {
             match action {
-                SyncAction::Adopt(path) => records.extend(self.adopted(path)),
+                SyncAction::Adopt(path) => records.extend(self.adoption_record(path)),
                 SyncAction::Forget(path) => records.push(JournalRecord::Forgotten(path)),
                 SyncAction::SetAside { path, to } => self.set_aside(&path, &to)?,
-                SyncAction::MakeFolder(..) | SyncAction::Rename { .. } => arranged.push(action),
-                SyncAction::Copy(on, path) => copies[on as usize].push(path),
-                SyncAction::Delete(on, path) => deletions[on as usize].push(path),
+                SyncAction::MakeFolder(..) | SyncAction::Rename { .. } => creates_and_renames.push(action),
+                SyncAction::Copy(side, path) => copies[side as usize].push(path),
+                SyncAction::Delete(side, path) => deletions[side as usize].push(path),
             }
         }
-        self.note(records)?;
-        self.arrange(arranged)?;
+        self.record(records)?;
+        self.create_and_rename(creates_and_renames)?;
         for side in Side::BOTH {
-            self.note_conflicts(side, &copies[side as usize], &plan.conflicts)?;
+            self.record_conflicts(side, &copies[side as usize], &plan.conflicts)?;
             let size =
                 |path: &TreePath| self.rows[path].content(side.other()).map_or(0, ItemContent::size_bytes);
-            self.tally.plan_bytes(copies[side as usize].iter().map(size).fold(0, u64::saturating_add));
+            self.tracker
+                .add_planned_bytes(copies[side as usize].iter().map(size).fold(0, u64::saturating_add));
         }
         let [local, remote] = deletions;
-        // These come first: a change of the file under another name would count as one of the deleted item.
-        let is_linked = |path: &TreePath| self.rows[path].remote_item().is_some_and(|item| item.is_linked);
+        // Delete hard links first. Otherwise a change made through another link would look like a change to
+        // the deleted item.
+        let is_linked =
+            |path: &TreePath| self.rows[path].remote_item().is_some_and(|item| item.has_hard_links);
         let (linked, remote): (Vec<_>, Vec<_>) = remote.into_iter().partition(is_linked);
         self.delete_remote(linked)?;
-        let [received, sent] = copies;
-        self.note_gone(Side::Remote, &received)?;
-        self.note_gone(Side::Local, &sent)?;
-        self.send(sent)?;
-        self.receive(received)?;
+        let [to_receive, to_send] = copies;
+        self.record_gone(Side::Remote, &to_receive)?;
+        self.record_gone(Side::Local, &to_send)?;
+        self.send(to_send)?;
+        self.receive(to_receive)?;
         self.delete_remote(remote)?;
         self.delete_local(local)
     }
 
-    fn adopted(&self, path: TreePath) -> Option<JournalRecord> {
+    fn adoption_record(&self, path: TreePath) -> Option<JournalRecord> {
         let row = &self.rows[&path];
-        let local = row.local_stamp()?;
+        let local = row.local_change_token()?;
         let remote = row.remote_item()?.clone();
-        Some(JournalRecord::Synced(path, Synced { local, remote }))
+        Some(JournalRecord::Synced(path, CommonState { local, remote }))
     }
 
-    /// Creates folders and renames items, in this order on each side.
-    fn arrange(&self, actions: Vec<SyncAction>) -> Result<()> {
-        let mut made = Made::new();
+    /// Creates folders and renames items, preserving the order of `actions` on each side.
+    fn create_and_rename(&self, actions: Vec<SyncAction>) -> Result<()> {
+        let mut created = CreatedFolders::new();
         let mut changes = Vec::new();
         for action in &actions {
             let (path, planned) = match action {
-                SyncAction::MakeFolder(Side::Remote, path) => (path, self.remote_folder_at(path, &mut made)),
-                SyncAction::Rename { on: Side::Remote, was, to, .. } => {
-                    (to, self.remote_rename(was, to, &mut made))
+                SyncAction::MakeFolder(Side::Remote, path) => (path, self.remote_mkdir(path, &mut created)),
+                SyncAction::Rename { on: Side::Remote, base_path, to, .. } => {
+                    (to, self.remote_rename(base_path, to, &mut created))
                 }
                 _ => continue,
             };
             match planned {
                 Ok(change) => changes.extend(change),
-                Err(error) => self.tally.failed(path, error)?,
+                Err(error) => self.tracker.record_failure(path, error)?,
             }
         }
-        self.change_remote(changes)?;
-        self.arrange_local(actions)
+        self.commit_remote(changes)?;
+        self.create_and_rename_local(actions)
     }
 
-    fn arrange_local(&self, actions: Vec<SyncAction>) -> Result<()> {
+    fn create_and_rename_local(&self, actions: Vec<SyncAction>) -> Result<()> {
         let mut paths: HashSet<TreePath> = HashSet::new();
-        let begun: Vec<JournalRecord> = actions.iter().filter_map(|action| self.renaming(action)).collect();
-        let ended = begun.iter().filter_map(|record| match record {
+        let intents: Vec<JournalRecord> =
+            actions.iter().filter_map(|action| self.rename_intent(action)).collect();
+        let ended = intents.iter().filter_map(|record| match record {
             JournalRecord::Begun(path, _) => Some(JournalRecord::Ended(path.clone())),
             _ => None,
         });
         let mut records: Vec<JournalRecord> = ended.collect();
-        self.note(begun)?;
+        self.record(intents)?;
         for action in actions {
-            let has_folder = |path: &[u8]| paths.contains(parent(path)) || self.has_folder(path);
+            let has_folder = |path: &[u8]| paths.contains(parent(path)) || self.has_local_parent(path);
             match action {
                 SyncAction::MakeFolder(Side::Local, path) if has_folder(&path) => {
                     match self.make_local_folder(&path) {
-                        Ok(made) => {
-                            self.tally.count(|summary| summary.received += 1);
-                            records.extend(made);
+                        Ok(created) => {
+                            self.tracker.update(|summary| summary.received += 1);
+                            records.extend(created);
                             paths.insert(path);
                         }
-                        Err(error) => self.tally.failed(&path, error)?,
+                        Err(error) => self.tracker.record_failure(&path, error)?,
                     }
                 }
-                SyncAction::Rename { on: Side::Local, was, from, to } if has_folder(&to) => {
-                    // An item that cannot be renamed is copied.
-                    if let Ok(renamed) = self.rename_local(&was, &from, &to) {
-                        self.tally.count(|summary| summary.renamed += 1);
+                SyncAction::Rename { on: Side::Local, base_path, from, to } if has_folder(&to) => {
+                    // If the rename fails, the item is copied instead.
+                    if let Ok(renamed) = self.rename_local(&base_path, &from, &to) {
+                        self.tracker.update(|summary| summary.renamed += 1);
                         records.extend(renamed);
                         paths.extend([from, to]);
                     }
@@ -124,214 +131,244 @@ impl Round<'_> {
                 _ => {}
             }
         }
-        self.root.sync_names(paths.iter()).map_err(|e| Root::failed(b"the folder", e))?;
-        self.note(records)
+        self.root.sync_names(paths.iter()).map_err(|e| LocalRoot::io_error(b"the folder", e))?;
+        self.record(records)
     }
 
-    /// Returns the record that a local item is about to be renamed. `None` if the new name leads to
-    /// something: on a disk that ignores case, that may be the item itself, which has a third name in
-    /// between.
-    fn renaming(&self, action: &SyncAction) -> Option<JournalRecord> {
-        let SyncAction::Rename { on: Side::Local, was, from, to } = action else { return None };
-        let is_taken = || self.root.entry(to).and_then(|new| new.find()).is_ok();
-        let id = self.rows[was].base.as_ref()?.local.id;
+    /// Returns the intent record for a local rename. Returns `None` if the new name already exists. On a
+    /// case-insensitive file system that may be the item itself, which is then renamed through an
+    /// intermediate name.
+    fn rename_intent(&self, action: &SyncAction) -> Option<JournalRecord> {
+        let SyncAction::Rename { on: Side::Local, base_path, from, to } = action else { return None };
+        let is_taken = || self.root.entry(to).and_then(|new_entry| new_entry.stat()).is_ok();
+        let id = self.rows[base_path].base.as_ref()?.local.id;
         let folder = self.root.folder_id(parent(from)).ok()?;
-        let boot = self.boot.to_owned();
-        let kind = StepKind::Place { id, from: from.clone(), folder, over: None, boot };
-        let then = vec![JournalRecord::Moved { from: was.clone(), to: to.clone() }];
-        (from != to && !is_taken()).then(|| JournalRecord::Begun(to.clone(), BegunStep { kind, then }))
+        let boot_id = self.boot_id.to_owned();
+        let kind = StepKind::Place { id, from: from.clone(), folder, replaces: None, boot_id };
+        let on_completion = vec![JournalRecord::Moved { from: base_path.clone(), to: to.clone() }];
+        (from != to && !is_taken())
+            .then(|| JournalRecord::Begun(to.clone(), PendingStep { kind, on_completion }))
     }
 
-    /// Returns where `path` is at the server; `None` if its folder is not there yet.
-    fn location(&self, path: &[u8], made: &Made) -> Result<Option<Location>> {
-        let folder = self.remote_folder(parent(path), made);
+    /// Returns the server location of `path`, or `None` if its parent folder does not exist there yet.
+    fn location(&self, path: &[u8], created: &CreatedFolders) -> Result<Option<Location>> {
+        let folder = self.remote_folder(parent(path), created);
         folder.map(|folder| Ok((folder, node_name(path)?))).transpose()
     }
 
-    /// Returns the change that creates a folder at the server.
-    fn remote_folder_at(&self, path: &TreePath, made: &mut Made) -> Result<Option<Change>> {
-        let Some(at) = self.location(path, made)? else { return Ok(None) };
+    /// Returns the change that creates a folder on the server.
+    fn remote_mkdir(&self, path: &TreePath, created: &mut CreatedFolders) -> Result<Option<ServerChange>> {
+        let Some(at) = self.location(path, created)? else { return Ok(None) };
         let row = &self.rows[path];
         let found =
-            self.root.entry(path).and_then(|place| place.find()).map_err(|e| Root::failed(path, e))?;
+            self.root.entry(path).and_then(|entry| entry.stat()).map_err(|e| LocalRoot::io_error(path, e))?;
         let attributes = Attributes { mtime: found.mtime, ..row.wanted_attributes(Side::Remote) };
         let mut remote =
-            Item { id: ItemId::default(), content: ItemContent::Folder, attributes, is_linked: false };
+            Item { id: ItemId::default(), content: ItemContent::Folder, attributes, has_hard_links: false };
         let (node, step) = self.writer.create(at, &remote)?;
-        self.expect_time(node, found.mtime);
-        made.insert(path.clone(), node);
-        remote.id = ItemId { number: node.0, born: self.writer.now };
+        self.record_new_folder_time(node, found.mtime);
+        created.insert(path.clone(), node);
+        remote.id = ItemId { number: node.0, birth_time: self.writer.now };
         remote.attributes.mtime = Timestamp::default();
-        let synced = Synced { local: row.local_stamp().unwrap_or_default(), remote };
+        let synced = CommonState { local: row.local_change_token().unwrap_or_default(), remote };
         let times = self.journal.lock().times(node);
         let times = times.map(|times| JournalRecord::Times(node, times));
-        let then = [JournalRecord::Synced(path.clone(), synced)].into_iter().chain(times).collect();
-        Ok(Some(Change { path: path.clone(), entry: self.writer.entry(vec![step]), then }))
+        let on_success = [JournalRecord::Synced(path.clone(), synced)].into_iter().chain(times).collect();
+        Ok(Some(ServerChange { path: path.clone(), entry: self.writer.entry(vec![step]), on_success }))
     }
 
-    /// Returns the change that renames an item at the server.
-    fn remote_rename(&self, was: &TreePath, to: &TreePath, made: &mut Made) -> Result<Option<Change>> {
-        let locations = [self.location(was, made)?, self.location(to, made)?];
-        let ([Some(from), Some(at)], Some(base)) = (locations, &self.rows[was].base) else { return Ok(None) };
+    /// Returns the change that renames an item on the server.
+    fn remote_rename(
+        &self,
+        base_path: &TreePath,
+        to: &TreePath,
+        created: &mut CreatedFolders,
+    ) -> Result<Option<ServerChange>> {
+        let locations = [self.location(base_path, created)?, self.location(to, created)?];
+        let ([Some(from), Some(at)], Some(base)) = (locations, &self.rows[base_path].base) else {
+            return Ok(None);
+        };
         let node = NodeId(base.remote.id.number);
         if base.remote.content.is_folder() {
-            made.insert(to.clone(), node);
+            created.insert(to.clone(), node);
         }
         let entry = self.writer.entry(vec![OutboxStep::Rename { node, from, to: at, over: None }]);
-        let then = vec![JournalRecord::Moved { from: was.clone(), to: to.clone() }];
-        Ok(Some(Change { path: to.clone(), entry, then }))
+        let on_success = vec![JournalRecord::Moved { from: base_path.clone(), to: to.clone() }];
+        Ok(Some(ServerChange { path: to.clone(), entry, on_success }))
     }
 
-    /// Deletes files and empty folders at the server.
+    /// Deletes files and empty folders on the server.
     fn delete_remote(&self, paths: Vec<TreePath>) -> Result<()> {
-        self.note_gone(Side::Local, &paths)?;
+        self.record_gone(Side::Local, &paths)?;
         let mut changes = Vec::new();
         for path in paths {
             let Some(item) = self.rows[&path].remote_item() else { continue };
-            let Some(at) = self.location(&path, &Made::new())? else { continue };
-            let (was, what) = match &item.content {
-                ItemContent::File(head) => (Some(head.clone()), Removal::File),
+            let Some(at) = self.location(&path, &CreatedFolders::new())? else { continue };
+            let (expected_content, removal) = match &item.content {
+                ItemContent::File(manifest_root) => (Some(manifest_root.clone()), Removal::File),
                 ItemContent::Folder => (None, Removal::Folder),
                 ItemContent::Symlink(_) | ItemContent::Unread(_) => (None, Removal::File),
             };
             let node = NodeId(item.id.number);
-            let entry = self.writer.entry(vec![OutboxStep::Unlink { at, node, was, what }]);
-            changes.push(Change { entry, then: vec![JournalRecord::Forgotten(path.clone())], path });
+            let entry = self.writer.entry(vec![OutboxStep::Unlink {
+                at,
+                node,
+                was: expected_content,
+                what: removal,
+            }]);
+            changes.push(ServerChange {
+                entry,
+                on_success: vec![JournalRecord::Forgotten(path.clone())],
+                path,
+            });
         }
-        self.change_remote(changes)
+        self.commit_remote(changes)
     }
 
-    /// Records that the items of the common state are gone on `side`, before the other side follows. If this
-    /// run is interrupted, and a user brings one of them back, the next run keeps it.
-    fn note_gone(&self, side: Side, paths: &[TreePath]) -> Result<()> {
+    /// Records that the items of the common state are gone on `side`, before propagating that to the other
+    /// side. If this run is interrupted and the user restores one of the items, the next run keeps it.
+    fn record_gone(&self, side: Side, paths: &[TreePath]) -> Result<()> {
         let mut records = Vec::new();
         let journal = self.journal.lock();
         for path in paths {
             let Some(base) = journal.synced(path) else { continue };
             let row = &self.rows[path];
             let is_kept = |item: &Item| item.id == base.id(side) && item.content == base.remote.content;
-            // Only its attributes differ.
-            if matches!(row.now(side), SideState::Is(item) if is_kept(item)) {
+            // The item is still there, and only its attributes differ.
+            if matches!(row.state(side), SideState::Is(item) if is_kept(item)) {
                 continue;
             }
-            let mut gone = base.clone().gone_on(side);
+            let mut gone = base.clone().mark_gone(side);
             if side == Side::Local {
-                gone.local.ctime = row.stamp.ctime;
+                gone.local.ctime = row.change_token.ctime;
             }
-            // A folder in which something is left out stays, and is met again in each round.
+            // Avoid duplicate records. A folder with excluded contents is never deleted, so it comes up in
+            // every round.
             if gone != *base {
                 records.push(JournalRecord::Synced(path.clone(), gone));
             }
         }
         drop(journal);
-        self.note(records)
+        self.record(records)
     }
 
-    /// Makes changes at the server, and counts them.
-    fn change_remote(&self, changes: Vec<Change>) -> Result<()> {
+    /// Commits changes on the server and adds them to the summary.
+    fn commit_remote(&self, changes: Vec<ServerChange>) -> Result<()> {
         let outcomes = match self.commit(&changes) {
             Ok(outcomes) => outcomes,
-            // It concerns all of them, such as a missing permission.
+            // The error applies to the whole batch, for example a missing permission.
             Err(error) => {
-                let again = || Error::new(error.kind(), error.to_string());
-                return changes.iter().try_for_each(|change| self.refuse(change, again()));
+                let copy_error = || Error::new(error.kind(), error.to_string());
+                return changes.iter().try_for_each(|change| self.handle_rejection(change, copy_error()));
             }
         };
         for (change, outcome) in changes.iter().zip(outcomes) {
             match outcome {
-                Ok(()) => self.tally.count(|summary| match change.then[0] {
+                Ok(()) => self.tracker.update(|summary| match change.on_success[0] {
                     JournalRecord::Moved { .. } => summary.renamed += 1,
                     JournalRecord::Forgotten(_) => summary.deleted += 1,
                     _ => summary.sent += 1,
                 }),
-                Err(error) => self.refuse(change, error)?,
+                Err(error) => self.handle_rejection(change, error)?,
             }
         }
         Ok(())
     }
 
-    /// Handles a change that the server has refused. An item that cannot be renamed is copied. A deleted
-    /// folder stays if it contains items that are left out.
-    fn refuse(&self, change: &Change, error: Error) -> Result<()> {
-        let is_rename = matches!(change.then[..], [JournalRecord::Moved { .. }]);
-        let stays = error.kind() == ErrorKind::NotEmpty && self.rows[&change.path].local == SideState::Gone;
-        if stays || (is_rename && !concerns_server(&error)) {
+    /// Handles a change that the server rejected. A failed rename falls back to a copy. A deleted folder is
+    /// kept if it still contains excluded items.
+    fn handle_rejection(&self, change: &ServerChange, error: Error) -> Result<()> {
+        let is_rename = matches!(change.on_success[..], [JournalRecord::Moved { .. }]);
+        let keeps_folder =
+            error.kind() == ErrorKind::NotEmpty && self.rows[&change.path].local == SideState::Gone;
+        if keeps_folder || (is_rename && !is_server_failure(&error)) {
             return Ok(());
         }
-        self.tally.failed(&change.path, error)
+        self.tracker.record_failure(&change.path, error)
     }
 
     fn make_local_folder(&self, path: &TreePath) -> Result<Vec<JournalRecord>> {
-        let failed = |e| Root::failed(path, e);
+        let io_error = |e| LocalRoot::io_error(path, e);
         let row = &self.rows[path];
-        let remote = row.remote_item().ok_or_else(|| Error::conflict("it was changed meanwhile"))?;
+        let remote = row.remote_item().ok_or_else(|| Error::conflict("it changed during the sync"))?;
         let wanted = row.wanted_attributes(Side::Local);
-        // It is never open to more users, not even if the run ends before the next step.
-        let make = || self.make_new(path, |place| place.make_folder(wanted.mode));
-        let place = self.root.keep_times([path], make)?;
-        place.set(&wanted).map_err(failed)?;
-        let times = self.give_time(&place, NodeId(remote.id.number));
-        let local = place.find().map_err(failed)?.stamp;
-        let made = JournalRecord::Synced(path.clone(), Synced { local, remote: remote.clone() });
-        Ok(times.into_iter().chain([made]).collect())
+        // Create the folder with its final permissions, so that it is never too permissive, even if the run
+        // stops here.
+        let create = || self.create_new(path, |entry| entry.make_folder(wanted.mode));
+        let entry = self.root.preserving_times([path], create)?;
+        entry.set_attributes(&wanted).map_err(io_error)?;
+        let times = self.apply_local_time(&entry, NodeId(remote.id.number));
+        let local = entry.stat().map_err(io_error)?.change_token;
+        let created = JournalRecord::Synced(path.clone(), CommonState { local, remote: remote.clone() });
+        Ok(times.into_iter().chain([created]).collect())
     }
 
-    /// Renames a local item as the server did. If `from` equals `to`, it has the right path already.
-    fn rename_local(&self, was: &TreePath, from: &TreePath, to: &TreePath) -> Result<Vec<JournalRecord>> {
-        let mut records = vec![JournalRecord::Moved { from: was.clone(), to: to.clone() }];
-        let Some(base) = self.rows[was].base.as_ref().filter(|_| from != to) else { return Ok(records) };
+    /// Renames a local item to match a rename on the server. If `from` equals `to`, the item already has the
+    /// right path, and only the journal needs updating.
+    fn rename_local(
+        &self,
+        base_path: &TreePath,
+        from: &TreePath,
+        to: &TreePath,
+    ) -> Result<Vec<JournalRecord>> {
+        let mut records = vec![JournalRecord::Moved { from: base_path.clone(), to: to.clone() }];
+        let Some(base) = self.rows[base_path].base.as_ref().filter(|_| from != to) else {
+            return Ok(records);
+        };
         if is_ignore_file(to) {
             return Err(Error::conflict("its patterns are checked when it is copied"));
         }
-        let failed = |e| Root::failed(to, e);
-        let place = self.root.entry(from).map_err(failed)?;
-        let found = place.find().map_err(failed)?;
-        let before = found.stamp;
+        let io_error = |e| LocalRoot::io_error(to, e);
+        let entry = self.root.entry(from).map_err(io_error)?;
+        let found = entry.stat().map_err(io_error)?;
+        let before = found.change_token;
         if before.id != base.local.id {
-            return Err(Error::conflict("it was changed meanwhile"));
+            return Err(Error::conflict("it changed during the sync"));
         }
-        let rename = |new: &LocalEntry| {
-            // On a disk that ignores case, both names may lead to it.
-            let is_same = !found.is_linked && new.find().is_ok_and(|other| other == found);
-            if is_same { place.respell(new) } else { place.rename(new) }
+        let rename = |new_entry: &LocalEntry| {
+            // On a case-insensitive file system, both names may refer to the same item.
+            let is_same = !found.is_linked && new_entry.stat().is_ok_and(|other| other == found);
+            if is_same { entry.respell(new_entry) } else { entry.rename(new_entry) }
         };
-        let new = self.root.keep_times([from, to], || self.make_new(to, rename))?;
-        let local = new.find().map_err(failed)?.stamp;
-        // The rename has changed its ctime. Otherwise the next round must find the difference.
-        if before == base.local && local == (Stamp { ctime: local.ctime, ..before }) {
-            records.push(JournalRecord::Synced(to.clone(), Synced { local, remote: base.remote.clone() }));
+        let new_entry = self.root.preserving_times([from, to], || self.create_new(to, rename))?;
+        let local = new_entry.stat().map_err(io_error)?.change_token;
+        // The rename should have changed only the ctime. If anything else differs, the next round must detect
+        // it.
+        if before == base.local && local == (ChangeToken { ctime: local.ctime, ..before }) {
+            records
+                .push(JournalRecord::Synced(to.clone(), CommonState { local, remote: base.remote.clone() }));
         }
         Ok(records)
     }
 
     /// Moves local files into the trash, and removes empty folders.
     fn delete_local(&self, paths: Vec<TreePath>) -> Result<()> {
-        self.note_gone(Side::Remote, &paths)?;
+        self.record_gone(Side::Remote, &paths)?;
         let mut deleted = Vec::new();
         for path in paths {
-            let failed = |e| Root::failed(&path, e);
+            let io_error = |e| LocalRoot::io_error(&path, e);
             let row = &self.rows[&path];
             let delete = || {
-                let place = self.root.entry(&path).map_err(failed)?;
+                let entry = self.root.entry(&path).map_err(io_error)?;
                 if row.content(Side::Local).is_some_and(ItemContent::is_folder) {
-                    return place.remove_folder().map_err(failed);
+                    return entry.remove_folder().map_err(io_error);
                 }
-                let stamp = row.local_stamp().unwrap_or_default();
-                self.root.check(&place, &stamp)?;
-                let old = self.root.place_in_trash(&path).map_err(failed)?;
-                place.rename_expected(&old, &stamp).map_err(failed)?;
-                self.root.note_renamed(&stamp, &old);
+                let change_token = row.local_change_token().unwrap_or_default();
+                self.root.check_unchanged(&entry, &change_token)?;
+                let old = self.root.trash_entry(&path).map_err(io_error)?;
+                entry.rename_if_unchanged(&old, &change_token).map_err(io_error)?;
+                self.root.record_rename(&change_token, &old);
                 Ok(())
             };
-            match self.root.keep_times([&path], delete) {
+            match self.root.preserving_times([&path], delete) {
                 Ok(()) => deleted.push(path),
-                // It stays, with the items in it that are left out.
+                // Keep the folder, because it still contains excluded items.
                 Err(error) if error.kind() == ErrorKind::NotEmpty && row.remote == SideState::Gone => {}
-                Err(error) => self.tally.failed(&path, error)?,
+                Err(error) => self.tracker.record_failure(&path, error)?,
             }
         }
-        self.root.sync_names(deleted.iter()).map_err(|e| Root::failed(b"the folder", e))?;
-        self.tally.count(|summary| summary.deleted += deleted.len() as u64);
-        self.note(deleted.into_iter().map(JournalRecord::Forgotten).collect())
+        self.root.sync_names(deleted.iter()).map_err(|e| LocalRoot::io_error(b"the folder", e))?;
+        self.tracker.update(|summary| summary.deleted += deleted.len() as u64);
+        self.record(deleted.into_iter().map(JournalRecord::Forgotten).collect())
     }
 }

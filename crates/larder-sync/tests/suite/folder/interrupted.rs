@@ -1,5 +1,5 @@
-//! What an interrupted run has done is never taken for a change of another client: there are no conflicts, no
-//! file returns, and none is doubled, whatever its user has done since.
+//! Tests that the work of an interrupted sync run is never mistaken for another client's change. Whatever the
+//! user has done since, there are no conflicts, no deleted file reappears, and no file is duplicated.
 
 use super::{Device, devices};
 use larder_core::Error;
@@ -8,28 +8,29 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::sync::atomic::Ordering;
 
-/// Steps in a history, and the most changes of a user in each.
+/// The number of steps in one history. `CHANGES` bounds the user's changes per step.
 const STEPS: u64 = 30;
 const CHANGES: u64 = 6;
 const FOLDERS: [&str; 3] = ["a", "b", "a/c"];
-/// The length of a transaction, and its checksum, before it in the journal.
+/// The size of the header (length and checksum) that precedes each transaction in the journal.
 const HEADER_BYTES: usize = 8;
-/// The number of the record with the position in the server's feed.
-const POSITION: u8 = 4;
-/// The folder of received files that have no names yet.
-const PARTS: &[u8] = b".larder-trash/incoming";
+/// The tag of the journal record that holds the position in the server's change feed.
+const POSITION_TAG: u8 = 4;
+/// The staging directory for downloaded files that have not been moved into place yet.
+const INCOMING: &[u8] = b".larder-trash/incoming";
 
-/// Lets the server be lost after `requests` more.
-fn lose_server(server: &Server, mut requests: u64) {
+/// Makes the server unreachable, starting with the `requests`-th request from now.
+fn disconnect_after(server: &Server, mut requests: u64) {
     *server.fault.lock() = Some(Box::new(move |_: Request<'_>| {
         requests = requests.saturating_sub(1);
         if requests == 0 { Err(Error::unavailable("the server")) } else { Ok(()) }
     }));
 }
 
-/// Returns the journal of a device, and where each of its transactions begins and the last one ends.
+/// Returns a device's journal and the offset of each transaction, followed by the end offset of the last
+/// transaction.
 fn transactions(device: &Device) -> (Vec<u8>, Vec<usize>) {
-    let journal = fs::read(device.data.path().join("journal")).expect("the journal is read");
+    let journal = fs::read(device.data_dir.path().join("journal")).expect("the journal is read");
     let mut starts = vec![0];
     while let Some(length) = journal[starts[starts.len() - 1]..].first_chunk::<4>() {
         starts.push(starts[starts.len() - 1] + HEADER_BYTES + u32::from_le_bytes(*length) as usize);
@@ -37,64 +38,72 @@ fn transactions(device: &Device) -> (Vec<u8>, Vec<usize>) {
     (journal, starts)
 }
 
-/// Removes the last outcome of a run that has done nothing since, as if it had been killed just before it
-/// recorded that.
-fn forget_last_outcome(device: &Device) {
+/// Truncates the journal before the last recorded outcome, as if the run had been killed just before
+/// recording it. The run must have changed nothing since that outcome.
+fn truncate_last_outcome(device: &Device) {
     let (journal, starts) = transactions(device);
-    // Behind the last change, a run only notes what it has read.
-    let is_change = |at: &&usize| journal.get(**at + HEADER_BYTES + 1).is_some_and(|kind| *kind != POSITION);
+    // After its last change, a run only records its position in the change feed.
+    let is_change =
+        |at: &&usize| journal.get(**at + HEADER_BYTES + 1).is_some_and(|kind| *kind != POSITION_TAG);
     let last = starts.iter().rev().find(is_change).expect("there is a change");
-    fs::write(device.data.path().join("journal"), &journal[..*last]).expect("the journal is written");
+    fs::write(device.data_dir.path().join("journal"), &journal[..*last]).expect("the journal is written");
 }
 
-/// Removes all that a run has recorded since it last began to give received files their names.
-fn forget_since_placing(device: &Device) {
+/// Discards everything that a run has recorded since it last started moving downloaded files into place.
+fn truncate_after_move_intent(device: &Device) {
     let (journal, starts) = transactions(device);
-    let place = journal.windows(PARTS.len()).rposition(|bytes| bytes == PARTS).expect("a file was received");
-    let end = starts.into_iter().find(|start| *start > place).expect("the transaction is complete");
-    fs::write(device.data.path().join("journal"), &journal[..end]).expect("the journal is written");
+    let offset =
+        journal.windows(INCOMING.len()).rposition(|bytes| bytes == INCOMING).expect("a file was received");
+    let end = starts.into_iter().find(|start| *start > offset).expect("the transaction is complete");
+    fs::write(device.data_dir.path().join("journal"), &journal[..end]).expect("the journal is written");
 }
 
-/// The contents that the user of both devices wants, by path. Each path is used once, and a file is changed
-/// only where its last content is. So nothing is in conflict.
+/// A simulated user of both devices, with the expected file contents by path. No conflicts can arise, because
+/// each path is used only once and a file is changed only on a device that has its latest content.
 struct User {
     random: Random,
-    wanted: BTreeMap<String, String>,
+    expected_contents: BTreeMap<String, String>,
 }
 
 impl User {
     fn change(&mut self, device: &Device) {
-        let new = self.random.next();
-        let path = format!("{}/{new}", self.random.one_of(&FOLDERS));
-        let here = |(path, text): &(&String, &String)| {
+        let unique_number = self.random.next();
+        let path = format!("{}/{unique_number}", self.random.choose(&FOLDERS));
+        let is_current_on_device = |(path, text): &(&String, &String)| {
             fs::read_to_string(device.path(path)).is_ok_and(|found| found == **text)
         };
-        let known: Vec<String> = self.wanted.iter().filter(here).map(|(path, _)| path.clone()).collect();
-        let old = if known.is_empty() { None } else { Some(self.random.one_of(&known).clone()) };
+        let current_paths: Vec<String> = self
+            .expected_contents
+            .iter()
+            .filter(is_current_on_device)
+            .map(|(path, _)| path.clone())
+            .collect();
+        let old =
+            if current_paths.is_empty() { None } else { Some(self.random.choose(&current_paths).clone()) };
         match (self.random.below(5), old) {
             (0, Some(old)) => {
                 device.remove(&old);
-                self.wanted.remove(&old);
+                self.expected_contents.remove(&old);
             }
             (1, Some(old)) => {
                 fs::create_dir_all(device.path(&path).parent().expect("there is a parent"))
-                    .expect("it is made");
+                    .expect("it is created");
                 device.rename(&old, &path);
-                let text = self.wanted.remove(&old).expect("it is wanted");
-                self.wanted.insert(path, text);
+                let text = self.expected_contents.remove(&old).expect("it is wanted");
+                self.expected_contents.insert(path, text);
             }
             (kind, old) => {
                 let path = old.filter(|_| kind < 4).unwrap_or(path);
-                device.write(&path, format!("content {new}"));
-                self.wanted.insert(path, format!("content {new}"));
+                device.write(&path, format!("content {unique_number}"));
+                self.expected_contents.insert(path, format!("content {unique_number}"));
             }
         }
     }
 }
 
-/// Returns the contents of all files that are synchronised, by path.
+/// Returns the contents of all synced files, by path.
 fn contents(device: &Device) -> BTreeMap<String, String> {
-    let files = device.shown().into_keys().filter(|path| device.local.path().join(path).is_file());
+    let files = device.snapshot().into_keys().filter(|path| device.local.path().join(path).is_file());
     files
         .map(|path| path.to_string_lossy().into_owned())
         .map(|path| (path.clone(), device.read(&path)))
@@ -102,47 +111,50 @@ fn contents(device: &Device) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn interrupted_runs_are_not_taken_for_changes_of_others() {
-    let mut user = User { random: Random::seeded(), wanted: BTreeMap::new() };
+fn interrupted_runs_are_not_mistaken_for_remote_changes() {
+    let mut user = User { random: Random::seeded(), expected_contents: BTreeMap::new() };
     for _ in 0..scaled(2) {
-        user.wanted.clear();
-        user.wanted.insert("a/first".to_owned(), "a/first".to_owned());
+        user.expected_contents.clear();
+        user.expected_contents.insert("a/first".to_owned(), "a/first".to_owned());
         let (server, devices) = devices(["a/first"]);
         for _ in 0..STEPS {
             let device = &devices[user.random.below(2) as usize];
             (0..user.random.below(CHANGES)).for_each(|_| user.change(device));
             match user.random.below(4) {
                 0 => {
-                    lose_server(&server, 1 + user.random.below(8));
+                    disconnect_after(&server, 1 + user.random.below(8));
                     drop(device.try_sync());
                 }
                 1 => {
-                    server.loses_answer.store(true, Ordering::Relaxed);
+                    server.loses_response.store(true, Ordering::Relaxed);
                     drop(device.try_sync());
                 }
                 2 => {
                     device.sync();
-                    forget_last_outcome(device);
+                    truncate_last_outcome(device);
                 }
                 _ => drop(device.sync()),
             }
             *server.fault.lock() = None;
-            server.loses_answer.store(false, Ordering::Relaxed);
+            server.loses_response.store(false, Ordering::Relaxed);
         }
         for device in devices.iter().chain(&devices) {
             let summary = device.sync();
             assert!(summary.conflicts.is_empty(), "{summary:?}");
         }
-        assert_eq!(devices.each_ref().map(contents), [user.wanted.clone(), user.wanted.clone()]);
+        assert_eq!(
+            devices.each_ref().map(contents),
+            [user.expected_contents.clone(), user.expected_contents.clone()]
+        );
     }
 }
 
 #[test]
-fn a_lost_answer_makes_no_conflict_and_brings_nothing_back() {
+fn lost_response_causes_no_conflict_or_resurrection() {
     let (server, [one, other]) = devices(["letter", "list"]);
     one.write("letter", "two");
     ["draft", "idea"].into_iter().for_each(|path| one.write(path, "new"));
-    server.loses_answer.store(true, Ordering::Relaxed);
+    server.loses_response.store(true, Ordering::Relaxed);
     assert!(one.try_sync().is_err());
     one.write("letter", "three");
     one.remove("draft");
@@ -156,13 +168,13 @@ fn a_lost_answer_makes_no_conflict_and_brings_nothing_back() {
 }
 
 #[test]
-fn files_that_a_killed_run_has_placed_are_not_new() {
+fn files_downloaded_by_a_killed_run_are_not_new() {
     let (_, [one, other]) = devices(["letter", "list"]);
     one.write("letter", "two");
     ["draft", "idea"].into_iter().for_each(|path| one.write(path, "new"));
     one.sync();
     other.sync();
-    forget_last_outcome(&other);
+    truncate_last_outcome(&other);
     other.write("letter", "three");
     other.remove("draft");
     other.rename("idea", "thought");
@@ -181,9 +193,9 @@ fn a_run_killed_while_it_replaces_a_file_loses_no_version() {
     one.write("letter", "two");
     one.sync();
     other.sync();
-    forget_since_placing(&other);
-    // The received file was in the trash, from where it changes places with the old one. Then a program has
-    // saved the old one.
+    truncate_after_move_intent(&other);
+    // The downloaded file was still in the trash, waiting to be swapped with the old file. Then an
+    // application saved the old file.
     other.write("new", "mine");
     other.rename("letter", ".larder-trash/today/letter");
     other.rename("new", "letter");

@@ -1,4 +1,4 @@
-//! Changes of one file that meet: different attributes of it, and its other names.
+//! Tests concurrent changes to one file that affect different attributes or different hard links.
 
 use super::{Device, devices, name, server};
 use larder_core::{Error, OutboxStep};
@@ -23,26 +23,26 @@ impl Device {
     fn link(&self, from: &str, to: &str) {
         std::fs::create_dir_all(self.path(to).parent().expect("the path has a parent"))
             .expect("the folders are created");
-        std::fs::hard_link(self.path(from), self.path(to)).expect("the link is made");
+        std::fs::hard_link(self.path(from), self.path(to)).expect("the link is created");
     }
 
-    /// Saves a file as most editors do: a new one gets the name.
+    /// Saves a file the way most editors do, by renaming a new file over it.
     fn save(&self, path: &str, text: &str) {
         self.write("new", text);
         self.rename("new", path);
     }
 }
 
-/// Synchronises both devices until each has the changes of the other.
-fn settle(devices: &[Device; 2]) {
+/// Syncs both devices until each has the other's changes.
+fn sync_both(devices: &[Device; 2]) {
     for device in devices.iter().cycle().take(6) {
         device.sync();
     }
-    assert_eq!(devices[0].shown(), devices[1].shown());
+    assert_eq!(devices[0].snapshot(), devices[1].snapshot());
 }
 
 #[test]
-fn each_side_keeps_the_attribute_that_it_has_changed() {
+fn changes_to_different_attributes_are_merged() {
     for first in [0, 1] {
         let (_server, devices) = devices(["a", "b"]);
         let [one, other] = &devices;
@@ -51,9 +51,9 @@ fn each_side_keeps_the_attribute_that_it_has_changed() {
         one.write("b", "new");
         other.set_mode("b", 0o700);
         devices[first].sync();
-        settle(&devices);
-        let found = other.path("a").metadata().expect("the file exists");
-        assert_eq!((found.mode() & 0o777, found.mtime()), (0o600, 1_000_000));
+        sync_both(&devices);
+        let metadata = other.path("a").metadata().expect("the file exists");
+        assert_eq!((metadata.mode() & 0o777, metadata.mtime()), (0o600, 1_000_000));
         assert_eq!(
             (other.read("b"), one.path("b").metadata().expect("the file exists").mode() & 0o777),
             ("new".into(), 0o700)
@@ -65,7 +65,8 @@ fn mode_of_a(device: &Device) -> u32 {
     device.path("a").metadata().expect("the file exists").mode() & 0o777
 }
 
-/// Writes the same content with different modes on both devices, and synchronises them.
+/// Writes the same content with different modes on both devices, syncs them, and asserts that each keeps its
+/// mode.
 #[track_caller]
 fn assert_equal_files_keep_their_modes(devices: &[Device; 2]) {
     let modes = [0o600, 0o644];
@@ -83,7 +84,7 @@ fn equal_files_keep_their_attributes_on_the_first_run() {
     let server = server();
     let devices = [(); 2].map(|()| Device::new(&server));
     assert_equal_files_keep_their_modes(&devices);
-    // A change of one side goes to the other, as always.
+    // A later change on one side propagates to the other as usual.
     devices[1].set_mode("a", 0o755);
     devices[1].sync();
     devices[0].sync();
@@ -93,7 +94,7 @@ fn equal_files_keep_their_attributes_on_the_first_run() {
 #[test]
 fn equal_files_keep_their_attributes_in_a_replaced_folder() {
     let (_server, devices) = devices([]);
-    // Nothing was synchronised yet, so the next run begins again.
+    // Nothing has been synced yet, so the next run starts over.
     devices[1].remove(".larder-sync");
     assert_equal_files_keep_their_modes(&devices);
 }
@@ -101,10 +102,10 @@ fn equal_files_keep_their_attributes_in_a_replaced_folder() {
 #[test]
 fn starting_over_removes_no_extended_attribute() {
     let (server, [mut one, _]) = devices(["a"]);
-    // The server has none of the file, because the runs so far did not send any.
+    // The server has no extended attributes for the file, because earlier runs did not sync them.
     setxattr(one.path("a"), "user.colour", b"green", XattrFlags::empty()).expect("the attribute is set");
     one.settings.with_xattrs = true;
-    one.settings.starts_over = true;
+    one.settings.start_over = true;
     one.sync();
     let mut other = Device::new(&server);
     other.settings.with_xattrs = true;
@@ -117,97 +118,97 @@ fn starting_over_removes_no_extended_attribute() {
 }
 
 #[test]
-fn a_saved_file_leaves_its_snapshot_as_it_was() {
+fn saving_a_file_leaves_its_hard_linked_snapshot_unchanged() {
     let (_server, devices) = devices(["today/a"]);
     let [one, other] = &devices;
     one.link("today/a", "yesterday/a");
-    settle(&devices);
+    sync_both(&devices);
     for device in [one, other] {
         let text = format!("{:?}", device.path("today"));
         device.save("today/a", &text);
-        settle(&devices);
+        sync_both(&devices);
         assert_eq!([one.read("today/a"), one.read("yesterday/a")], [&text, "today/a"]);
         std::fs::remove_file(device.path("yesterday/a")).expect("the file is removed");
         device.link("today/a", "yesterday/a");
-        settle(&devices);
+        sync_both(&devices);
         device.save("today/a", "today/a");
-        settle(&devices);
+        sync_both(&devices);
         assert_eq!([one.read("today/a"), one.read("yesterday/a")], ["today/a", &text]);
         one.save("yesterday/a", "today/a");
         one.remove("yesterday/a");
         one.link("today/a", "yesterday/a");
-        settle(&devices);
+        sync_both(&devices);
     }
 }
 
 #[test]
-fn an_older_snapshot_is_linked_to_the_last_one() {
+fn link_to_a_snapshot_shares_its_file_rather_than_the_saved_one() {
     let (_server, devices) = devices(["today/a"]);
     let [one, other] = &devices;
     one.link("today/a", "yesterday/a");
-    settle(&devices);
+    sync_both(&devices);
     one.save("today/a", "changed");
     one.link("yesterday/a", "earlier/a");
-    settle(&devices);
+    sync_both(&devices);
     let inode = |path: &str| other.path(path).metadata().expect("the file exists").ino();
     assert_eq!(inode("earlier/a"), inode("yesterday/a"));
     assert_eq!([other.read("today/a"), other.read("earlier/a")], ["changed", "today/a"]);
 }
 
 #[test]
-fn a_change_spares_the_names_that_have_left_the_file() {
+fn change_does_not_affect_replaced_or_removed_links() {
     let (_server, devices) = devices(["a"]);
     let [one, other] = &devices;
     ["b", "c", "d"].iter().for_each(|name| one.link("a", name));
-    settle(&devices);
+    sync_both(&devices);
     one.save("b", "another file");
     one.remove("c");
     one.write("a", "changed");
     assert!(one.sync().conflicts.is_empty());
-    settle(&devices);
+    sync_both(&devices);
     assert_eq!(["a", "b", "d"].map(|name| other.read(name)), ["changed", "another file", "changed"]);
     assert!(!one.path("c").exists());
 }
 
 #[test]
-fn a_run_changes_and_deletes_all_names_of_a_file() {
+fn one_run_updates_or_deletes_all_hard_links() {
     let (_server, devices) = devices(["0"]);
     let [one, other] = &devices;
     let names = ["1", "2", "3", "4", "5", "6", "7", "8", "9"];
     names.iter().for_each(|name| one.link("0", name));
-    settle(&devices);
+    sync_both(&devices);
     one.write("0", "changed");
     one.sync();
-    // No name waits for a later run.
+    // A single run updates every hard link.
     other.sync();
     assert!(names.iter().all(|name| other.read(name) == "changed"));
-    settle(&devices);
+    sync_both(&devices);
     names.iter().for_each(|name| one.remove(name));
     one.sync();
     other.sync();
-    assert_eq!(other.shown().len(), 1);
+    assert_eq!(other.snapshot().len(), 1);
 }
 
 #[test]
-fn a_taken_name_holds_up_no_other_name_of_its_file() {
+fn taken_name_does_not_block_other_hard_links() {
     let (_server, [one, other]) = devices([]);
-    // What is not synchronised has the name.
+    // The name is taken by a socket, which is not synced.
     let _taken = UnixListener::bind(one.path("a")).expect("the socket is created");
     other.write("a", "text");
     other.link("a", "b");
     other.sync();
-    let summary = one.try_sync().expect("the folder is synchronised");
+    let summary = one.try_sync().expect("the folder syncs");
     assert_eq!(summary.failed.keys().collect::<Vec<_>>(), ["a"]);
     assert_eq!(one.read("b"), "text");
 }
 
 #[test]
-fn a_refused_name_holds_up_no_other_name_of_its_file() {
+fn rejected_name_does_not_block_other_hard_links() {
     for first in ["a", "a/in a refused folder"] {
         let (server, [one, other]) = devices([]);
         let folder = one.open();
-        let run = || folder.run(ChangedFolders::All, &|_| {}).expect("the server answers");
-        // It takes ids for new items, which the next run has then.
+        let run = || folder.run(ChangedFolders::All, &|_| {}).expect("the server responds");
+        // This run reserves ids for new items, so the next run already has them.
         one.write("known", "");
         run();
         one.write(first, "text");
@@ -226,41 +227,41 @@ fn a_refused_name_holds_up_no_other_name_of_its_file() {
 }
 
 #[test]
-fn a_changed_file_arrives_that_also_got_a_name_in_a_new_folder() {
+fn changed_file_linked_into_a_new_folder_arrives() {
     let (_server, devices) = devices(["today/a"]);
     let [one, other] = &devices;
     one.write("today/a", "changed");
     one.link("today/a", "snapshot/a");
-    settle(&devices);
+    sync_both(&devices);
     assert_eq!([other.read("today/a"), other.read("snapshot/a")], ["changed"; 2]);
 }
 
 #[test]
-fn a_link_to_a_file_elsewhere_keeps_that_one_as_it_is() {
+fn hard_link_outside_the_folder_is_not_modified() {
     let (_server, devices) = devices(["a"]);
     let [one, other] = &devices;
     let elsewhere = tempfile::tempdir().expect("the temporary folder is created");
     let outside = elsewhere.path().join("a");
-    std::fs::hard_link(one.path("a"), &outside).expect("the link is made");
+    std::fs::hard_link(one.path("a"), &outside).expect("the link is created");
     let before = outside.metadata().expect("the file exists").mode();
     other.set_mode("a", 0o700);
-    settle(&devices);
+    sync_both(&devices);
     assert_eq!(outside.metadata().expect("the file exists").mode(), before);
 }
 
 #[test]
-fn a_file_takes_the_place_of_a_folder_again_and_again() {
+fn file_repeatedly_replaces_a_folder() {
     let (_server, devices) = devices(["a/1"]);
     let [one, other] = &devices;
     for round in 0..3 {
         std::fs::remove_dir_all(one.path("a")).expect("the folder is removed");
         one.write("a", format!("file {round}"));
         other.write(&format!("a/new {round}"), "");
-        settle(&devices);
+        sync_both(&devices);
         if other.path("a").is_file() {
             other.remove("a");
         }
         other.write("a/1", format!("{round}"));
-        settle(&devices);
+        sync_both(&devices);
     }
 }

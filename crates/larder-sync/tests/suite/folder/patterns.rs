@@ -1,119 +1,122 @@
-//! Patterns at the server that devices cannot use. Other clients than `larder sync` can write them.
+//! Tests ignore patterns on the server that devices cannot use. Clients other than `larder sync` can write
+//! such patterns.
 
-use super::{Device, devices, name, node, server, top};
+use super::{Device, devices, name, node, remote_root, server};
 use larder_core::{Attrs, ErrorKind, NodeContent, NodeKind, Timestamp};
 use larder_store::catalog::{NewNode, Replace};
 use larder_store::{Catalog, Op};
 use larder_testkit::Server;
 use std::os::unix::fs::PermissionsExt;
 
-const PATTERNS: &str = ".larderignore";
-/// A file with valid patterns, and one with the wrong ones.
+const IGNORE_FILE: &str = ".larderignore";
+/// One file with valid patterns and one with invalid patterns.
 const FILES: [(&str, &[u8]); 2] = [("right", b"*.log\n"), ("wrong", b"*.log\n*.{tmp\n")];
 
-/// Gives the patterns at the server the content of another file there.
+/// Overwrites the server's ignore file with the content of the server's file `from`.
 fn put_patterns(server: &Server, from: &str) {
-    put(server, from, PATTERNS);
+    copy_content(server, from, IGNORE_FILE);
 }
 
-/// Gives the file `to` at the server the content of `from`.
-fn put(server: &Server, from: &str, to: &str) {
-    let head = node(server, from).head().expect("it is a file").clone();
+/// Overwrites the server's file `to` with the content of `from`.
+fn copy_content(server: &Server, from: &str, to: &str) {
+    let root = node(server, from).manifest_root().expect("it is a file").clone();
     let node = node(server, to).id;
-    let write = Op::SetContent { node, head, mtime: Timestamp(1), interim: None, base: None };
+    let write = Op::SetContent { node, root, mtime: Timestamp(1), interim: None, base: None };
     server.run(write).expect("the change is committed");
 }
 
-/// Synchronises all but the patterns.
-fn sync_others(device: &Device) {
-    let summary = device.try_sync().expect("the folder is synchronised");
-    assert_eq!(summary.failed.keys().collect::<Vec<_>>(), [PATTERNS]);
+/// Syncs a device and asserts that only the ignore file fails.
+fn sync_all_but_ignore_file(device: &Device) {
+    let summary = device.try_sync().expect("the folder syncs");
+    assert_eq!(summary.failed.keys().collect::<Vec<_>>(), [IGNORE_FILE]);
 }
 
 #[test]
-fn wrong_patterns_at_the_server_hold_up_nothing_else() {
+fn invalid_server_patterns_block_nothing_else() {
     let (server, [one, _]) = devices(["a"]);
-    one.write(PATTERNS, "*.tmp\n");
+    one.write(IGNORE_FILE, "*.tmp\n");
     FILES.iter().for_each(|(path, text)| one.write(path, text));
-    // As Windows writes text.
+    // UTF-16, as written on Windows.
     one.write("binary", b"\xff\xfe*\0");
     one.sync();
     for wrong in ["wrong", "binary"] {
         put_patterns(&server, wrong);
         one.write("a", wrong);
-        sync_others(&one);
+        sync_all_but_ignore_file(&one);
         assert_eq!(node(&server, "a").size_bytes(), wrong.len() as u64);
-        assert_eq!(one.read(PATTERNS), "*.tmp\n");
+        assert_eq!(one.read(IGNORE_FILE), "*.tmp\n");
     }
     put_patterns(&server, "right");
     one.sync();
-    assert_eq!(one.read(PATTERNS), "*.log\n");
+    assert_eq!(one.read(IGNORE_FILE), "*.log\n");
 
-    // A device can always read them.
+    // The ignore file always stays readable on a device.
     let attrs = Attrs { mode: Some(0), ..Attrs::default() };
-    let hide = Op::SetAttrs { node: node(&server, PATTERNS).id, attrs };
-    server.run(hide).expect("the change is committed");
+    let make_unreadable = Op::SetAttrs { node: node(&server, IGNORE_FILE).id, attrs };
+    server.run(make_unreadable).expect("the change is committed");
     one.sync();
-    let found = std::fs::metadata(one.path(PATTERNS)).expect("the file exists");
-    assert_eq!(found.permissions().mode() & 0o777, 0o400);
+    let metadata = std::fs::metadata(one.path(IGNORE_FILE)).expect("the file exists");
+    assert_eq!(metadata.permissions().mode() & 0o777, 0o400);
 }
 
 #[test]
-fn nothing_is_sent_without_the_patterns_of_the_server() {
+fn nothing_is_uploaded_until_server_patterns_arrive() {
     let server = server();
-    let [one, new] = [Device::new(&server), Device::new(&server)];
+    let [one, new_device] = [Device::new(&server), Device::new(&server)];
     FILES.iter().for_each(|(path, text)| one.write(path, text));
     one.sync();
-    let parent = top(&server);
-    let [from, to] = ["wrong", PATTERNS].map(|path| (parent, name(path)));
+    let parent = remote_root(&server);
+    let [from, to] = ["wrong", IGNORE_FILE].map(|path| (parent, name(path)));
     server.run(Op::Rename { from, to, replace: Replace::Nothing }).expect("the change is committed");
-    new.write("b.log", "private");
-    for device in [&one, &new] {
-        sync_others(device);
-        assert!(!device.path(PATTERNS).exists());
+    new_device.write("b.log", "private");
+    for device in [&one, &new_device] {
+        sync_all_but_ignore_file(device);
+        assert!(!device.path(IGNORE_FILE).exists());
     }
     put_patterns(&server, "right");
-    for device in [&one, &new] {
+    for device in [&one, &new_device] {
         device.sync();
     }
-    assert_eq!(new.read(PATTERNS), "*.log\n");
-    assert!(server.named(parent, &name("b.log")).expect("the catalog answers").is_none());
+    assert_eq!(new_device.read(IGNORE_FILE), "*.log\n");
+    assert!(server.lookup(parent, &name("b.log")).expect("the catalog is readable").is_none());
 }
 
 #[test]
-fn a_symlink_in_place_of_patterns_leads_nowhere() {
+fn symlinked_ignore_file_is_not_followed() {
     let (server, [one, _]) = devices(["a"]);
-    let secret = one.data.path().join("netrc");
+    let secret = one.data_dir.path().join("netrc");
     std::fs::write(&secret, "password ab{cd-hunter2\n").expect("the file is written");
     let id = server.catalog.new_id().expect("an id is reserved");
     let content = NodeContent::Target(secret.as_os_str().as_encoded_bytes().to_vec());
     let kind = NodeKind::Symlink;
     let node = NewNode { id, kind, mode: 0o777, uid: 1, gid: 2, content, mtime: None, draft: false };
     let node = Box::new(node);
-    server.run(Op::Create { parent: top(&server), name: name(PATTERNS), node }).expect("the name is free");
-    sync_others(&one);
-    assert!(one.path(PATTERNS).symlink_metadata().is_err());
+    server
+        .run(Op::Create { parent: remote_root(&server), name: name(IGNORE_FILE), node })
+        .expect("the name is free");
+    sync_all_but_ignore_file(&one);
+    assert!(one.path(IGNORE_FILE).symlink_metadata().is_err());
 
-    std::os::unix::fs::symlink(&secret, one.path(PATTERNS)).expect("the symlink is made");
+    std::os::unix::fs::symlink(&secret, one.path(IGNORE_FILE)).expect("the symlink is made");
     let error = one.try_sync().expect_err("it is not a file");
     assert_eq!(error.kind(), ErrorKind::Invalid);
 }
 
 #[test]
-fn an_error_in_patterns_names_the_line_and_not_its_text() {
+fn pattern_error_gives_the_line_number_but_not_the_text() {
     let (_, [one, _]) = devices([]);
-    one.write(PATTERNS, "*.log\npassword ab{cd-hunter2\n");
+    one.write(IGNORE_FILE, "*.log\npassword ab{cd-hunter2\n");
     let error = one.try_sync().expect_err("a pattern is wrong");
     assert_eq!(error.to_string(), ".larderignore has an invalid pattern in line 2");
     assert!(!format!("{error:?}").contains("hunter2"));
 }
 
 #[test]
-fn new_patterns_of_others_say_what_they_leave_out() {
+fn new_remote_patterns_warn_about_excluded_items() {
     let (_, [one, other]) = devices(["a.txt", "b.txt"]);
-    one.write(PATTERNS, "*.txt\n");
+    one.write(IGNORE_FILE, "*.txt\n");
     assert!(!one.sync().needs_user(), "its user has written them");
-    let summary = other.try_sync().expect("the folder is synchronised");
+    let summary = other.try_sync().expect("the folder syncs");
     assert!(matches!(&summary.warnings[..], [warning] if warning.contains("2 items")), "{summary:?}");
     other.write("c.txt", "new");
     let summary = other.sync();

@@ -1,6 +1,6 @@
-//! Nothing is lost: neither in conflicts, nor because something looks deleted that is not.
+//! Tests that no data is lost, either in conflicts or because a file only appears to be deleted.
 
-use super::{Device, TRASHED, devices, name, node, server, top};
+use super::{Device, TRASH_DIR, devices, name, node, remote_root, server};
 use larder_core::ChunkId;
 use larder_drive::Clock;
 use larder_store::{Catalog, Op};
@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 #[test]
-fn each_policy_keeps_both_contents() {
-    let all = [
+fn every_conflict_policy_keeps_both_versions() {
+    let policies = [
         ConflictPolicy::KeepBoth,
         ConflictPolicy::KeepNewest,
         ConflictPolicy::KeepLocal,
         ConflictPolicy::KeepServer,
     ];
-    for (policy, expected) in all.into_iter().zip(["server", "device", "device", "server"]) {
+    for (policy, expected) in policies.into_iter().zip(["server", "device", "device", "server"]) {
         let (_, [one, mut other]) = devices(["a.txt"]);
         other.settings.options.policy = policy;
         one.write("a.txt", "server");
@@ -34,20 +34,22 @@ fn each_policy_keeps_both_contents() {
         assert!(summary.conflicts.contains("a.txt"), "{policy:?}: {summary:?}");
         assert_eq!(other.read("a.txt"), expected, "{policy:?}");
 
-        let listed = folder_conflicts(other.data.path(), other.local.path(), Clock::system().now());
+        let listed = folder_conflicts(other.data_dir.path(), other.local.path(), Clock::system().now());
         assert_eq!(listed.len(), 1, "{policy:?}");
-        let [_, copy] = listed[0].places(other.local.path());
+        let [_, copy] = listed[0].local_paths(other.local.path());
         match policy {
-            ConflictPolicy::KeepBoth => assert!(copy.starts_with(other.path("")) && other.shown().len() == 2),
-            ConflictPolicy::KeepServer => assert_eq!(copy, other.path(TRASHED).join("a.txt")),
-            // It is a version at the server.
+            ConflictPolicy::KeepBoth => {
+                assert!(copy.starts_with(other.path("")) && other.snapshot().len() == 2)
+            }
+            ConflictPolicy::KeepServer => assert_eq!(copy, other.path(TRASH_DIR).join("a.txt")),
+            // The losing content is kept as a version on the server.
             ConflictPolicy::KeepNewest | ConflictPolicy::KeepLocal => assert!(listed[0].copy.is_empty()),
         }
         if expected == "server" {
             assert_eq!(std::fs::read(copy).expect("the file is read"), b"device");
         }
         one.sync();
-        assert_eq!(one.shown(), other.shown(), "{policy:?}");
+        assert_eq!(one.snapshot(), other.snapshot(), "{policy:?}");
     }
 }
 
@@ -61,8 +63,8 @@ fn changes_during_a_run_are_kept() {
     one.write("there", "device");
     let file = one.path("here");
     let user = other.clone();
-    // The run lists the new folder after it has compared everything else.
-    *server.meanwhile.lock() = Some(Box::new(move |_| {
+    // The run lists the new folder only after it has compared everything else.
+    *server.after_listing.lock() = Some(Box::new(move |_| {
         std::fs::write(file, "device").expect("the file is written");
         user.write("there", "server");
         user.sync();
@@ -70,13 +72,13 @@ fn changes_during_a_run_are_kept() {
     let summary = one.sync();
     assert!(["here", "there"].iter().all(|path| summary.conflicts.contains(*path)), "{summary:?}");
     other.sync();
-    assert_eq!(one.shown(), other.shown());
+    assert_eq!(one.snapshot(), other.snapshot());
     // The two files, a conflict copy of each, and the new folder with its file.
-    assert_eq!(one.shown().len(), 6);
+    assert_eq!(one.snapshot().len(), 6);
 }
 
 #[test]
-fn other_patterns_delete_nothing() {
+fn changing_ignore_patterns_deletes_nothing() {
     let (_, [one, other]) = devices(["a.log", "b.txt"]);
     one.write(".larderignore", "*.log\n");
     one.sync();
@@ -86,32 +88,32 @@ fn other_patterns_delete_nothing() {
         other.sync();
     }
     assert_eq!(other.read("a.log"), "a.log");
-    // What is no longer left out comes back.
+    // A file that is no longer excluded is downloaded again.
     one.remove(".larderignore");
     one.sync();
     assert_eq!(one.read("a.log"), "a.log");
 }
 
 #[test]
-fn patterns_of_the_server_apply_at_once() {
+fn remote_ignore_patterns_apply_immediately() {
     let (server, [one, other]) = devices(["a.txt"]);
     one.write(".larderignore", "*.log\n");
     one.sync();
-    // On its first run, this device does not have them yet.
-    let new = Device::new(&server);
-    new.write("b.log", "private");
-    new.sync();
-    new.remove(".larderignore");
+    // On its first run, this device does not have the patterns yet.
+    let new_device = Device::new(&server);
+    new_device.write("b.log", "private");
+    new_device.sync();
+    new_device.remove(".larderignore");
     other.sync();
     assert!(other.path(".larderignore").exists() && !other.path("b.log").exists());
-    // What they no longer leave out arrives with their deletion.
-    new.sync();
+    // The run that syncs the deletion of the ignore file also syncs the files that it had excluded.
+    new_device.sync();
     other.sync();
     assert_eq!(other.read("b.log"), "private");
 }
 
 #[test]
-fn other_patterns_keep_what_was_renamed() {
+fn changing_ignore_patterns_preserves_renames() {
     let (_, [one, other]) = devices(["a", "in/b", "in/deleted"]);
     other.rename("a", "c");
     other.rename("in", "out");
@@ -121,11 +123,11 @@ fn other_patterns_keep_what_was_renamed() {
     one.sync();
     other.sync();
     assert_eq!([one.read("c"), one.read("out/b")], ["a", "in/b"]);
-    assert_eq!(one.shown(), other.shown());
+    assert_eq!(one.snapshot(), other.snapshot());
 }
 
 #[test]
-fn what_is_left_out_keeps_its_folder() {
+fn excluded_file_keeps_its_folder_alive() {
     let (_, [mut one, other]) = devices(["in/a"]);
     one.settings.excluded = "*.tmp\n".to_owned();
     one.write("in/b.tmp", "b");
@@ -136,13 +138,13 @@ fn what_is_left_out_keeps_its_folder() {
 }
 
 #[test]
-fn a_locked_file_stops_no_other() {
+fn locked_file_does_not_block_other_files() {
     let (server, [one, other]) = devices(["a", "b"]);
     let locked = node(&server, "a").id;
     server.locked.lock().push(locked);
     one.write("a", "1");
     one.write("b", "2");
-    let summary = one.try_sync().expect("the folder is synchronised");
+    let summary = one.try_sync().expect("the folder syncs");
     assert_eq!((summary.waiting.len(), summary.failed.len()), (1, 0), "{summary:?}");
     other.sync();
     assert_eq!([other.read("a"), other.read("b")], ["a", "2"]);
@@ -153,14 +155,14 @@ fn a_locked_file_stops_no_other() {
 }
 
 #[test]
-fn permissions_that_could_not_be_sent_cause_no_conflict() {
+fn unsent_mode_change_causes_no_conflict() {
     let (server, [one, other]) = devices(["a", "in/1", "in/2"]);
     let id = |text: &str| node(&server, text).id;
     server.locked.lock().extend(["a", "in"].map(id));
     for (path, mode) in [("a", 0o600), ("in", 0o700)] {
         std::fs::set_permissions(one.path(path), Permissions::from_mode(mode)).expect("the mode is changed");
     }
-    assert_eq!(one.try_sync().expect("the folder is synchronised").waiting.len(), 2);
+    assert_eq!(one.try_sync().expect("the folder syncs").waiting.len(), 2);
     server.locked.lock().clear();
     other.write("a", "changed");
     other.sync();
@@ -173,13 +175,13 @@ fn permissions_that_could_not_be_sent_cause_no_conflict() {
 }
 
 #[test]
-fn permissions_here_outlast_a_failed_transfer() {
+fn local_mode_survives_a_failed_download() {
     let (server, [one, other]) = devices(["a"]);
     one.write("a", "changed");
     one.sync();
     std::fs::set_permissions(other.path("a"), Permissions::from_mode(0o600)).expect("the mode is changed");
     let lost = server.chunks.lose(&ChunkId::from_body(b"changed")).expect("the chunk is removed");
-    assert_eq!(other.try_sync().expect("the server answers").waiting.len(), 1);
+    assert_eq!(other.try_sync().expect("the server responds").waiting.len(), 1);
     server.chunks.add(lost);
     other.sync();
     assert_eq!(other.read("a"), "changed");
@@ -187,12 +189,12 @@ fn permissions_here_outlast_a_failed_transfer() {
 }
 
 #[test]
-fn a_folder_never_takes_the_place_of_a_conflict_copy() {
+fn folder_never_overwrites_a_conflict_copy() {
     let (_, [one, other]) = devices(["a/x"]);
     std::fs::remove_dir_all(one.path("a")).expect("the folder is removed");
     one.write("a", "a file");
     one.sync();
-    // As after an earlier conflict.
+    // Simulates a conflict copy left by an earlier conflict.
     other.write("a (conflict from laptop)/y", "y");
     other.write("a/new", "new");
     other.sync();
@@ -202,46 +204,48 @@ fn a_folder_never_takes_the_place_of_a_conflict_copy() {
 }
 
 #[test]
-fn what_was_purged_before_its_folder_returned_is_deleted() {
+fn file_purged_before_its_folder_is_restored_is_deleted_locally() {
     let (server, [one, _]) = devices(["in/1", "in/2", "in/3"]);
-    let at = (top(&server), name("in"));
-    let folder = server.named(at.0, &at.1).expect("the catalog answers").expect("the node exists").node.id;
-    // Otherwise, the second purge would delete an old version.
+    let at = (remote_root(&server), name("in"));
+    let folder =
+        server.lookup(at.0, &at.1).expect("the catalog is readable").expect("the node exists").node.id;
+    // Purge the existing history first, because otherwise the purge below would delete an old version instead
+    // of a file in the folder.
     server.purge(99);
     server.remove(at.0, "in");
     server.purge(1);
     server.run(Op::Undelete { node: folder, to: at }).expect("the folder is restored");
     one.sync();
-    let left = server.catalog.list(folder, None, 9).expect("the folder is listed");
-    assert_eq!(left.len(), 2);
+    let remaining = server.catalog.list(folder, None, 9).expect("the folder is listed");
+    assert_eq!(remaining.len(), 2);
     assert_eq!(one.path("in").read_dir().expect("the folder is listed").count(), 2);
 }
 
 #[test]
-fn a_folder_gives_way_to_a_file_and_keeps_its_new_files() {
+fn folder_replaced_by_a_file_keeps_its_new_files() {
     let (_, [one, other]) = devices(["a/x"]);
     std::fs::remove_dir_all(one.path("a")).expect("the folder is removed");
     one.write("a", "a file");
     one.sync();
     other.write("a/new", "new");
     other.sync();
-    assert!(other.sync().is_quiet());
+    assert!(other.sync().is_empty());
     assert_eq!([other.read("a"), other.read("a (conflict from laptop)/new")], ["a file", "new"]);
-    assert!(!other.path("a (conflict from laptop)/x").exists(), "it was not changed");
+    assert!(!other.path("a (conflict from laptop)/x").exists(), "an unchanged file needs no copy");
     one.sync();
-    assert_eq!(one.shown(), other.shown());
+    assert_eq!(one.snapshot(), other.snapshot());
 }
 
 #[test]
-fn a_taken_name_is_reported() {
+fn reports_names_taken_by_special_files() {
     let (_, [one, other]) = devices([]);
-    // What is not synchronised has the names.
-    let _taken = ["a", "folder"].map(|name| UnixListener::bind(one.path(name)).expect("a socket"));
+    // The names are taken by sockets, which are not synced.
+    let _taken = ["a", "folder"].map(|name| UnixListener::bind(one.path(name)).expect("the socket binds"));
     other.write("a", "1");
     other.write("b", "2");
     other.write("folder/c", "3");
     other.sync();
-    let summary = one.try_sync().expect("the folder is synchronised");
+    let summary = one.try_sync().expect("the folder syncs");
     assert_eq!(summary.failed.keys().collect::<Vec<_>>(), ["a", "folder"]);
     assert_eq!((summary.received, summary.received_bytes), (1, 1), "only b is fetched");
     assert_eq!(one.read("b"), "2");
@@ -250,18 +254,18 @@ fn a_taken_name_is_reported() {
 }
 
 #[test]
-fn a_file_that_may_be_incomplete_waits() {
+fn recently_modified_file_is_deferred() {
     let mut device = Device::new(&server());
-    device.settings.quiet = Duration::from_secs(3600);
+    device.settings.quiet_period = Duration::from_secs(3600);
     device.write("a", "half");
-    let summary = device.try_sync().expect("the folder is synchronised");
+    let summary = device.try_sync().expect("the folder syncs");
     assert_eq!((summary.waiting.len(), summary.sent), (1, 0));
-    device.settings.quiet = Duration::ZERO;
+    device.settings.quiet_period = Duration::ZERO;
     assert_eq!(device.sync().sent, 1);
 }
 
 #[test]
-fn a_file_that_is_being_written_delays_what_replaces_it() {
+fn file_being_written_is_not_replaced() {
     let (_, [mut one, other]) = devices(["changed", "folder/in"]);
     ["changed", "new"].into_iter().for_each(|path| other.write(path, "there"));
     other.remove("folder/in");
@@ -269,25 +273,25 @@ fn a_file_that_is_being_written_delays_what_replaces_it() {
     std::fs::remove_dir_all(one.path("folder")).expect("the folder is removed");
     let written = ["changed", "new", "folder"];
     written.into_iter().for_each(|path| one.write(path, "half"));
-    one.settings.quiet = Duration::from_secs(3600);
-    let summary = one.try_sync().expect("the folder is synchronised");
+    one.settings.quiet_period = Duration::from_secs(3600);
+    let summary = one.try_sync().expect("the folder syncs");
     assert!(summary.failed.is_empty(), "{summary:?}");
     assert_eq!((summary.waiting.len(), summary.received_bytes), (3, 0));
     assert_eq!(written.map(|path| one.read(path)), ["half"; 3]);
-    one.settings.quiet = Duration::ZERO;
+    one.settings.quiet_period = Duration::ZERO;
     one.sync();
     other.sync();
-    assert_eq!(one.shown(), other.shown());
+    assert_eq!(one.snapshot(), other.snapshot());
 }
 
 #[test]
-fn a_file_that_is_open_for_writing_waits() {
+fn file_open_for_writing_is_deferred() {
     let device = Device::new(&server());
-    let mut film = File::create(device.path("film")).expect("the file is created");
-    film.write_all(b"half").expect("the data is written");
+    let mut video = File::create(device.path("film")).expect("the file is created");
+    video.write_all(b"half").expect("the data is written");
     device.write("other", "complete");
-    let summary = device.try_sync().expect("the folder is synchronised");
+    let summary = device.try_sync().expect("the folder syncs");
     assert_eq!((summary.waiting.keys().collect::<Vec<_>>(), summary.sent), (vec![&"film".to_owned()], 1));
-    drop(film);
+    drop(video);
     assert_eq!(device.sync().sent, 1);
 }

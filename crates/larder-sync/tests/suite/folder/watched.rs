@@ -1,39 +1,39 @@
-//! Runs that compare only the local folders with a reported change.
+//! Tests incremental sync runs, which compare only the local folders that the watcher reported as changed.
 
-use super::times::{set_time, time};
+use super::times::{mtime_ns, set_mtime};
 use super::{Device, devices};
 use larder_core::{Error, Timestamp};
 use larder_drive::Clock;
 use larder_sync::ChangedFolders;
-use larder_sync::folder::{FolderSync, Summary, TIMES_DELAY};
+use larder_sync::folder::{FolderSync, SyncSummary, TIMES_DELAY};
 use larder_testkit::Request;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// Starts to watch the folder of a device, and compares all of it once.
-fn watched(device: &Device) -> FolderSync {
+/// Starts watching a device's folder and runs one full comparison.
+fn start_watching(device: &Device) -> FolderSync {
     let sync = device.open();
     sync.watcher();
     run(&sync, ChangedFolders::All);
     sync
 }
 
-/// Returns the folders at `paths` as changed ones.
+/// Returns a `ChangedFolders` that lists the folders at `paths`.
 fn changed<const N: usize>(device: &Device, paths: [&str; N]) -> ChangedFolders {
     ChangedFolders::Some(paths.into_iter().map(|path| device.path(path)).collect())
 }
 
-fn run(sync: &FolderSync, changed: ChangedFolders) -> Summary {
-    let summary = sync.run(changed, &|_| {}).expect("the folder is synchronised");
+fn run(sync: &FolderSync, changed: ChangedFolders) -> SyncSummary {
+    let summary = sync.run(changed, &|_| {}).expect("the folder syncs");
     assert!(summary.failed.is_empty(), "{summary:?}");
     summary
 }
 
 #[test]
-fn a_run_compares_only_folders_with_changes_and_new_ones() {
+fn run_scans_only_changed_and_new_folders() {
     let (_, [one, other]) = devices(["a/x", "b/y"]);
-    let sync = watched(&one);
+    let sync = start_watching(&one);
     for path in ["a/x", "a/new/deeper/z", "b/y"] {
         one.write(path, "changed");
     }
@@ -42,15 +42,15 @@ fn a_run_compares_only_folders_with_changes_and_new_ones() {
     assert_eq!(["a/x", "a/new/deeper/z", "b/y"].map(|path| other.read(path)), ["changed", "changed", "b/y"]);
     run(&sync, ChangedFolders::All);
     other.sync();
-    assert_eq!(one.shown(), other.shown());
+    assert_eq!(one.snapshot(), other.snapshot());
 }
 
 #[test]
-fn what_still_differs_is_compared_in_later_runs() {
+fn unresolved_differences_are_rescanned_in_later_runs() {
     let (_, [mut one, _]) = devices(["a/x", "b/y"]);
     one.settings.options.sync_deletions = false;
-    one.settings.quiet = Duration::from_secs(3600);
-    let sync = watched(&one);
+    one.settings.quiet_period = Duration::from_secs(3600);
+    let sync = start_watching(&one);
     one.remove("a/x");
     one.write("b/y", "half");
     for changed in [changed(&one, ["a", "b"]), changed(&one, []), changed(&one, [])] {
@@ -60,9 +60,9 @@ fn what_still_differs_is_compared_in_later_runs() {
 }
 
 #[test]
-fn a_file_from_a_clock_that_was_ahead_does_not_wait() {
+fn file_with_a_future_timestamp_is_not_deferred() {
     let (_, [mut one, other]) = devices(["a"]);
-    one.settings.quiet = Duration::from_secs(1);
+    one.settings.quiet_period = Duration::from_secs(1);
     one.write("a", "changed");
     // The clock is set back by an hour.
     let behind_ns = 3_600_000_000_000;
@@ -73,9 +73,9 @@ fn a_file_from_a_clock_that_was_ahead_does_not_wait() {
 }
 
 #[test]
-fn a_change_that_was_not_reported_yet_is_kept() {
+fn unreported_local_change_is_kept() {
     let (_, [one, other]) = devices(["in/a", "in/deleted"]);
-    let sync = watched(&one);
+    let sync = start_watching(&one);
     for path in ["in/a", "in/new", "in/deleted"] {
         one.write(path, "here");
     }
@@ -88,31 +88,31 @@ fn a_change_that_was_not_reported_yet_is_kept() {
     assert_eq!(summary.conflicts.iter().collect::<Vec<_>>(), ["in/a", "in/new"]);
     assert_eq!(one.read("in/deleted"), "here");
     other.sync();
-    assert_eq!(one.shown(), other.shown());
-    assert_eq!(one.shown().len(), 6);
+    assert_eq!(one.snapshot(), other.snapshot());
+    assert_eq!(one.snapshot().len(), 6);
 }
 
 #[test]
-fn a_file_is_renamed_even_if_half_of_it_was_reported() {
+fn detects_a_rename_when_only_the_source_was_reported() {
     let (_, [one, other]) = devices(["a/x", "b/y"]);
-    let sync = watched(&one);
+    let sync = start_watching(&one);
     one.rename("a/x", "b/x");
     let summary = run(&sync, changed(&one, ["a"]));
     assert_eq!([summary.renamed, summary.deleted, summary.sent_bytes], [1, 0, 0]);
     other.sync();
-    assert_eq!(one.shown(), other.shown());
+    assert_eq!(one.snapshot(), other.snapshot());
 }
 
 #[test]
-fn a_change_of_a_file_with_two_names_reads_all_folders_once() {
-    const OTHERS: [&str; 3] = ["c", "d", "e"];
+fn changing_a_hard_linked_file_triggers_one_full_scan() {
+    const OTHER_FOLDERS: [&str; 3] = ["c", "d", "e"];
     let (server, [one, other]) = devices(["a/x", "b/y", "c/z", "d/z", "e/z"]);
-    std::fs::hard_link(one.path("a/x"), one.path("b/x")).expect("the link is made");
+    std::fs::hard_link(one.path("a/x"), one.path("b/x")).expect("the link is created");
     one.sync();
-    let sync = watched(&one);
+    let sync = start_watching(&one);
     one.write("a/x", "changed");
-    // These are created after the first comparison. Another one of all folders would find them.
-    let late = OTHERS.map(|folder| one.path(&format!("{folder}/late")));
+    // These files are created after the first comparison, so only a second full scan would find them.
+    let late = OTHER_FOLDERS.map(|folder| one.path(&format!("{folder}/late")));
     *server.fault.lock() = Some(Box::new(move |request: Request<'_>| {
         if matches!(request, Request::Entry(_)) {
             late.iter().for_each(|file| std::fs::write(file, "late").expect("the file is written"));
@@ -121,74 +121,74 @@ fn a_change_of_a_file_with_two_names_reads_all_folders_once() {
     }));
     run(&sync, changed(&one, ["a"]));
     *server.fault.lock() = None;
-    let found = || {
+    let count_synced = || {
         other.sync();
-        OTHERS.into_iter().filter(|folder| other.path(&format!("{folder}/late")).exists()).count()
+        OTHER_FOLDERS.into_iter().filter(|folder| other.path(&format!("{folder}/late")).exists()).count()
     };
-    assert_eq!(found(), 0, "folders were read again");
+    assert_eq!(count_synced(), 0, "folders were rescanned");
     assert_eq!(["a/x", "b/x"].map(|path| other.read(path)), ["changed", "changed"]);
-    run(&sync, changed(&one, OTHERS));
-    assert_eq!(found(), OTHERS.len());
+    run(&sync, changed(&one, OTHER_FOLDERS));
+    assert_eq!(count_synced(), OTHER_FOLDERS.len());
 }
 
 #[test]
-fn the_time_of_a_folder_outlasts_a_failed_run() {
+fn folder_mtime_survives_a_failed_run() {
     let (server, [mut one, other]) = devices(["in/a"]);
     one.clock = Clock::manual(Clock::system().now());
-    let sync = watched(&one);
-    set_time(&one, "in", 1000);
-    // The server stops answering while the folders are compared.
-    *server.forgotten.lock() = sync.cursor();
-    let mut asked = 0;
+    let sync = start_watching(&one);
+    set_mtime(&one, "in", 1000);
+    // The server stops responding while the folders are being compared.
+    *server.expired_cursor.lock() = sync.cursor();
+    let mut requests = 0;
     *server.fault.lock() = Some(Box::new(move |_: Request<'_>| {
-        asked += 1;
-        if asked > 1 { Err(Error::unavailable("the server")) } else { Ok(()) }
+        requests += 1;
+        if requests > 1 { Err(Error::unavailable("the server")) } else { Ok(()) }
     }));
     assert!(sync.run(changed(&one, ["in"]), &|_| {}).is_err());
-    *server.forgotten.lock() = None;
+    *server.expired_cursor.lock() = None;
     *server.fault.lock() = None;
     run(&sync, changed(&one, []));
-    assert!(sync.has_late_times());
+    assert!(sync.has_pending_times());
     one.clock.advance(TIMES_DELAY.as_nanos() as i64);
     run(&sync, changed(&one, []));
-    assert!(!sync.has_late_times());
+    assert!(!sync.has_pending_times());
     other.sync();
-    assert_eq!(time(&other, "in"), 1_000_000_000_000);
+    assert_eq!(mtime_ns(&other, "in"), 1_000_000_000_000);
 }
 
 #[test]
-fn temporary_files_cause_one_commit_in_30_s() {
+fn temporary_files_cause_at_most_one_commit_every_30_seconds() {
     let (server, [mut one, other]) = devices(["in/a"]);
     one.clock = Clock::manual(Clock::system().now());
-    let sync = watched(&one);
+    let sync = start_watching(&one);
     let commits = Arc::new(AtomicUsize::new(0));
-    let counted = commits.clone();
+    let counter = commits.clone();
     *server.fault.lock() = Some(Box::new(move |request: Request<'_>| {
-        counted.fetch_add(usize::from(matches!(request, Request::Entry(_))), Ordering::Relaxed);
+        counter.fetch_add(usize::from(matches!(request, Request::Entry(_))), Ordering::Relaxed);
         Ok(())
     }));
-    // All that remains of a file that was made and deleted between two runs.
-    let change = |secs| set_time(&one, "in", secs);
+    // A file that is created and deleted between two runs leaves only a new folder mtime behind.
+    let touch_folder = |secs| set_mtime(&one, "in", secs);
     for secs in 1..=100 {
-        change(secs);
+        touch_folder(secs);
         run(&sync, changed(&one, ["in"]));
         one.clock.advance(1_000_000_000);
     }
     assert_eq!(commits.load(Ordering::Relaxed), 3);
 
-    // The time of the folder does not wait if a file is sent.
+    // The folder's mtime is not delayed if a file is uploaded anyway.
     one.write("in/a", "changed");
-    change(200);
+    touch_folder(200);
     run(&sync, changed(&one, ["in"]));
     other.sync();
-    assert_eq!((other.read("in/a").as_str(), time(&other, "in")), ("changed", 200_000_000_000));
+    assert_eq!((other.read("in/a").as_str(), mtime_ns(&other, "in")), ("changed", 200_000_000_000));
 
-    // Without the watcher, the next run sends what has waited.
-    change(300);
+    // Without the watcher, the next run sends the delayed mtime.
+    touch_folder(300);
     run(&sync, changed(&one, ["in"]));
-    assert!(sync.has_late_times());
+    assert!(sync.has_pending_times());
     drop(sync);
     one.sync();
     other.sync();
-    assert_eq!(time(&other, "in"), 300_000_000_000);
+    assert_eq!(mtime_ns(&other, "in"), 300_000_000_000);
 }

@@ -1,6 +1,6 @@
-//! Records of conflicts.
+//! Tests the records that tell the user about conflicts: when they are listed, and when they are pruned.
 
-use super::device::{Device, head};
+use super::device::{Device, manifest_root};
 use super::{ROOT, commit, tree};
 use larder_core::Timestamp;
 use larder_drive::conflict::ConflictSubject;
@@ -14,20 +14,20 @@ fn conflicts_are_listed_while_both_sides_exist() {
     let server = Server::new();
     let one = Device::new(&server);
     let two = Device::new(&server);
-    let file = one.make(ROOT, "file", Some(0)).expect("file was created");
+    let file = one.create_node(ROOT, "file", Some(0)).expect("file was created");
     one.settle();
-    assert_eq!(two.look(ROOT, "file"), file);
+    assert_eq!(two.lookup(ROOT, "file"), file);
     one.write(file, 1).expect("the file is written");
     one.settle();
     two.write(file, 2).expect("the file is written");
-    let first = two.mirror.take(0, 9).expect("outbox is readable");
+    let first = two.mirror.claim_from(0, 9).expect("outbox is readable");
     two.write_at(file, 3, 7).expect("the data is written");
     assert_eq!(first.len(), 1, "the second content has its own entry");
-    assert!(two.push(1), "the first is refused");
-    let noted = two.mirror.conflicts().expect("records are readable");
-    let [conflict] = &noted[..] else { panic!("expected one conflict") };
+    assert!(two.push(1), "the first entry is rejected");
+    let conflicts = two.mirror.conflicts().expect("records are readable");
+    let [conflict] = &conflicts[..] else { panic!("expected one conflict") };
     assert_eq!((conflict.theirs, conflict.over), (file, ConflictSubject::Content));
-    // The conflict copy has the latest local content at once.
+    // The conflict copy immediately has the latest local content.
     let copy = two.mirror.node(conflict.ours).expect("the node exists");
     assert_eq!((copy.size_bytes(), copy.mtime), (4, Timestamp(7)));
     two.settle();
@@ -38,20 +38,20 @@ fn conflicts_are_listed_while_both_sides_exist() {
 }
 
 #[test]
-fn records_of_ended_conflicts_make_space_for_new_ones() {
+fn resolved_conflict_records_are_pruned_to_make_room() {
     let server = Server::new();
     let one = Device::new(&server);
     let two = Device::new(&server);
-    // More than the limit, all of nodes that no longer exist.
-    let old = |number: u64| {
+    // More records than the limit, all for nodes that no longer exist.
+    let stale_record = |number: u64| {
         let key = (1000 + number).to_be_bytes().to_vec();
-        let note = format!(r#"{{"theirs":{0},"ours":{0},"over":"Name","at":1}}"#, 1000 + number);
-        Op::SetRecord { table: RawTable::Conflicts, key, value: Some(note.into_bytes()) }
+        let record = format!(r#"{{"theirs":{0},"ours":{0},"over":"Name","at":1}}"#, 1000 + number);
+        Op::SetRecord { table: RawTable::Conflicts, key, value: Some(record.into_bytes()) }
     };
-    commit(&two.mirror, (0..10_000).map(old).collect()).expect("the change is committed");
+    commit(&two.mirror, (0..10_000).map(stale_record).collect()).expect("the change is committed");
     for (device, content) in [(&one, 1), (&two, 2)] {
         for text in ["a", "b"] {
-            device.make(ROOT, text, Some(content)).expect("file was created");
+            device.create_node(ROOT, text, Some(content)).expect("file was created");
         }
         device.settle();
     }
@@ -67,11 +67,11 @@ fn records_of_ended_conflicts_make_space_for_new_ones() {
 }
 
 #[test]
-fn files_in_conflict_show_the_content_of_the_server() {
+fn conflicted_file_shows_the_remote_content() {
     let server = Server::new();
     let one = Device::new(&server);
     let two = Device::new(&server);
-    let file = one.make(ROOT, "a", Some(1)).expect("file was created");
+    let file = one.create_node(ROOT, "a", Some(1)).expect("file was created");
     one.settle();
     two.settle();
     two.write(file, 2).expect("the file is written");
@@ -80,12 +80,13 @@ fn files_in_conflict_show_the_content_of_the_server() {
     let attrs = Attrs { mode: Some(0o600), ..Attrs::default() };
     one.run(Op::SetAttrs { node: file, attrs }).expect("the change is committed");
     one.push(1);
-    let content = |name: &str| one.mirror.node(one.look(ROOT, name)).expect("node exists").head().cloned();
-    assert_eq!(content("a"), Some(head(2)));
-    assert_eq!(content("a (conflict)"), Some(head(3)));
-    // Content written from now on is based on the server's, so there is no conflict.
+    let content =
+        |name: &str| one.mirror.node(one.lookup(ROOT, name)).expect("node exists").manifest_root().cloned();
+    assert_eq!(content("a"), Some(manifest_root(2)));
+    assert_eq!(content("a (conflict)"), Some(manifest_root(3)));
+    // Later writes are based on the server's content, so they do not conflict.
     one.write(file, 4).expect("the file is written");
     one.settle();
-    assert_eq!(content("a"), Some(head(4)));
+    assert_eq!(content("a"), Some(manifest_root(4)));
     assert_eq!(tree(&one.mirror).len(), 2);
 }

@@ -1,9 +1,11 @@
-//! A device in the test process: its mirror, and the actions of its user.
+//! An in-process test device, with its mirror and the actions that its user can take.
 
-use super::{follow, mirror_over, name, tree};
-use larder_core::{ChunkId, Extent, Head, NodeContent, NodeId, NodeKind, QueuedEntry, Result, Timestamp};
+use super::{follow, name, open_mirror, tree};
+use larder_core::{
+    ChunkId, Extent, ManifestRoot, NodeContent, NodeId, NodeKind, QueuedEntry, Result, Timestamp,
+};
+use larder_device_proto::PushRejection;
 use larder_policy::push::DeferredEntries;
-use larder_protocol::Refused;
 use larder_store::catalog::{NewNode, Replace, Unlink};
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::memory::MemoryKv;
@@ -14,24 +16,24 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-/// The most pushes after which the outbox must be empty.
-const ROUNDS_MAX: usize = 2000;
+/// The maximum number of pushes that emptying the outbox may take.
+const MAX_ROUNDS: usize = 2000;
 
-/// A device.
+/// A test device.
 pub struct Device {
-    /// The catalog that its user sees.
+    /// The catalog that the device's user sees.
     pub mirror: Mirror,
     store: Arc<KvCatalog>,
-    /// How it resolves conflicts.
+    /// How the device resolves conflicts.
     pub policy: ConflictPolicy,
-    /// The next time of its clock; the server's begins at 1.
+    /// The next timestamp of the device's clock. The server's clock starts at 1.
     pub clock: AtomicI64,
 }
 
 impl Device {
     /// Returns a new device of `server`.
     pub fn new(server: &Arc<Server>) -> Self {
-        Self::over(MemoryKv::default(), server)
+        Self::with_index(MemoryKv::default(), server)
     }
 
     /// Returns a copy of the device's index.
@@ -43,9 +45,9 @@ impl Device {
         copy
     }
 
-    /// Returns a device with the index `kv`.
-    pub fn over(kv: impl Kv + 'static, server: &Arc<Server>) -> Self {
-        let (mirror, store) = mirror_over(kv, server);
+    /// Returns a device that uses the index `kv`.
+    pub fn with_index(kv: impl Kv + 'static, server: &Arc<Server>) -> Self {
+        let (mirror, store) = open_mirror(kv, server);
         let clock = AtomicI64::new(1_000_000);
         Self { mirror, store, policy: ConflictPolicy::KeepBoth, clock }
     }
@@ -54,16 +56,16 @@ impl Device {
     pub fn run(&self, op: Op) -> Result<()> {
         let at = Timestamp(self.clock.fetch_add(1, Ordering::Relaxed));
         let commit =
-            Commit { at, op_id: None, expect: vec![], ops: vec![op], durability: Durability::Process };
+            Commit { at, op_id: None, preconditions: vec![], ops: vec![op], durability: Durability::Process };
         self.mirror.prepare(&commit.ops)?;
         self.mirror.commit(commit).map(drop)
     }
 
-    /// Creates a file, or a folder if there is no content.
-    pub fn make(&self, parent: NodeId, text: &str, content: Option<u8>) -> Result<NodeId> {
+    /// Creates a file whose content is derived from the number `content`, or a folder if `content` is `None`.
+    pub fn create_node(&self, parent: NodeId, text: &str, content: Option<u8>) -> Result<NodeId> {
         let id = self.mirror.new_id().expect("an id is reserved");
         let (kind, content) = match content {
-            Some(content) => (NodeKind::File, NodeContent::File(head(content))),
+            Some(content) => (NodeKind::File, NodeContent::File(manifest_root(content))),
             None => (NodeKind::Folder, NodeContent::None),
         };
         let node =
@@ -71,10 +73,10 @@ impl Device {
         self.run(Op::Create { parent, name: name(text), node }).map(|()| id)
     }
 
-    /// Creates an empty draft, as a program that has just created a file in a mount.
-    pub fn draft(&self, parent: NodeId, text: &str) -> Result<()> {
+    /// Creates an empty draft, as when an application has just created a file in a mount.
+    pub fn create_draft(&self, parent: NodeId, text: &str) -> Result<()> {
         let id = self.mirror.new_id().expect("an id is reserved");
-        let content = NodeContent::File(Head::default());
+        let content = NodeContent::File(ManifestRoot::default());
         let kind = NodeKind::File;
         let node =
             Box::new(NewNode { id, kind, mode: 0o644, uid: 1, gid: 2, content, mtime: None, draft: true });
@@ -89,7 +91,7 @@ impl Device {
     /// Sets the content and mtime of a file.
     pub fn write_at(&self, node: NodeId, content: u8, mtime: i64) -> Result<()> {
         let mtime = Timestamp(mtime);
-        self.run(Op::SetContent { node, head: head(content), mtime, interim: None, base: None })
+        self.run(Op::SetContent { node, root: manifest_root(content), mtime, interim: None, base: None })
     }
 
     /// Renames a node.
@@ -101,84 +103,88 @@ impl Device {
 
     /// Removes a file.
     pub fn remove(&self, parent: NodeId, text: &str) -> Result<()> {
-        self.run(Op::Unlink { parent, name: name(text), what: Unlink::File })
+        self.run(Op::Unlink { parent, name: name(text), mode: Unlink::File })
     }
 
-    /// Returns the node that a name leads to.
-    pub fn look(&self, parent: NodeId, text: &str) -> NodeId {
+    /// Looks up a name and returns the id of its node.
+    pub fn lookup(&self, parent: NodeId, text: &str) -> NodeId {
         self.mirror.lookup(parent, &name(text)).expect("node exists").id
     }
 
-    /// Pushes up to `limit` entries to the server; returns true if there were any.
+    /// Pushes up to `limit` entries to the server. Returns true if there were any.
     pub fn push(&self, limit: usize) -> bool {
-        self.push_past(limit, None)
+        self.push_deferring(limit, None)
     }
 
-    /// Does the same while the entry at position `held` is deferred.
-    pub fn push_past(&self, limit: usize, held: Option<usize>) -> bool {
-        let mut waiting = DeferredEntries::default();
-        let entries = self.mirror.take(0, limit).expect("outbox is readable").into_iter().enumerate();
-        let entries = entries.filter(|(place, entry)| {
-            let waits = held == Some(*place) || waiting.blocks(entry);
-            if waits {
-                waiting.add(entry);
+    /// Pushes up to `limit` entries, deferring the entry at position `deferred_index` and the entries that it
+    /// blocks. Returns true if any entries were sent.
+    pub fn push_deferring(&self, limit: usize, deferred_index: Option<usize>) -> bool {
+        let mut deferred = DeferredEntries::default();
+        let entries = self.mirror.claim_from(0, limit).expect("outbox is readable").into_iter().enumerate();
+        let entries = entries.filter(|(index, entry)| {
+            let is_deferred = deferred_index == Some(*index) || deferred.blocks(entry);
+            if is_deferred {
+                deferred.add(entry);
             }
-            !waits
+            !is_deferred
         });
         let entries: Vec<QueuedEntry> = entries.map(|(_, entry)| entry).collect();
-        let answer = self.mirror.push(&entries).expect("push succeeded");
-        if let Some((refused, news)) = answer.refused {
-            let Refused::Failed(why) = refused else { panic!("this server has every chunk") };
-            let entry = &entries[answer.done];
+        let response = self.mirror.push(&entries).expect("push succeeded");
+        if let Some((rejected, changes)) = response.rejected {
+            let PushRejection::Failed(error) = rejected else { panic!("this server has every chunk") };
+            let entry = &entries[response.applied];
             let policy = self.policy;
             let label = "conflict";
-            let recovered = "Recovered";
-            let how = |stage| ResolveOptions { label, recovered, policy, stage, at: Timestamp(1) };
-            let resolve =
-                |last| self.mirror.resolve(entry, &why, &news, &how(last)).expect("the refusal is resolved");
-            let restated = resolve(RetryStage::Some).or_else(|| resolve(RetryStage::None));
-            let restated = restated.unwrap_or_else(|| panic!("{entry:?} cannot be resolved: {why:?}"));
-            self.mirror.rewrite(restated, news).expect("the entry is rewritten");
+            let recovery_folder = "Recovered";
+            let options = |stage| ResolveOptions { label, recovery_folder, policy, stage, at: Timestamp(1) };
+            let resolve = |stage| {
+                self.mirror
+                    .resolve(entry, &error, &changes, &options(stage))
+                    .expect("the rejection is resolved")
+            };
+            let rewritten = resolve(RetryStage::Retry).or_else(|| resolve(RetryStage::GiveUp));
+            let rewritten = rewritten.unwrap_or_else(|| panic!("{entry:?} cannot be resolved: {error:?}"));
+            self.mirror.rewrite(rewritten, changes).expect("the entry is rewritten");
         }
-        self.compare_some(1);
+        self.reconcile_some(1);
         !entries.is_empty()
     }
 
-    /// Continues the comparison with the server by up to `pages` pages; returns true if nothing is left for
-    /// now.
-    pub fn compare_some(&self, pages: usize) -> bool {
-        self.mirror.compare_some(pages).expect("the pages are compared")
+    /// Continues reconciling with the server for up to `pages` pages. Returns true if there is nothing more
+    /// to do for now.
+    pub fn reconcile_some(&self, pages: usize) -> bool {
+        self.mirror.reconcile_some(pages).expect("the pages are reconciled")
     }
 
     /// Pushes the whole outbox.
     pub fn push_all(&self) {
-        let rounds = (0..ROUNDS_MAX).take_while(|_| self.push(3)).count();
-        assert!(rounds < ROUNDS_MAX, "the queue does not end: {:?}", self.mirror.take(0, 9));
+        let rounds = (0..MAX_ROUNDS).take_while(|_| self.push(3)).count();
+        assert!(rounds < MAX_ROUNDS, "the outbox never drains: {:?}", self.mirror.claim_from(0, 9));
     }
 
-    /// Pushes the whole outbox, completes the comparison and applies the change feed.
+    /// Pushes the whole outbox, finishes reconciling and applies the change feed.
     pub fn settle(&self) {
         self.push_all();
-        while !self.compare_some(2) {}
+        while !self.reconcile_some(2) {}
         assert!(
-            !self.mirror.queue_len().expect("outbox is readable").in_doubt,
+            !self.mirror.queue_state().expect("outbox is readable").needs_reconcile,
             "everything is sent and reconciled"
         );
         follow(&self.mirror);
     }
 
-    /// Returns the contents of all files, by their sizes.
+    /// Returns the sizes of all files, which identify their contents.
     pub fn contents(&self) -> BTreeSet<u64> {
         tree(&self.mirror)
             .into_values()
-            .filter_map(|described| described.node.head().map(|h| h.size_bytes))
+            .filter_map(|entry| entry.node.manifest_root().map(|root| root.size_bytes))
             .collect()
     }
 }
 
-/// Returns a content that is distinguished from others by its size.
-pub fn head(content: u8) -> Head {
+/// Returns a manifest root whose size is unique to `content`.
+pub fn manifest_root(content: u8) -> ManifestRoot {
     let size = u64::from(content) + 1;
     let extents = vec![Extent { id: ChunkId([content; 32]), len_bytes: size }];
-    Head { size_bytes: size, allocated_bytes: size, depth: 0, extents }
+    ManifestRoot { size_bytes: size, allocated_bytes: size, depth: 0, extents }
 }

@@ -1,6 +1,6 @@
-//! Random histories of a server and a mirror.
+//! Property tests with random histories of a server and a mirror.
 
-use super::{ROOT, compare, follow, mirror_of, name, tree};
+use super::{ROOT, follow, name, new_mirror, reconcile, tree};
 use larder_core::{NodeKind, NodeWithXattrs};
 use larder_store::catalog::{Attrs, Replace, Unlink, XattrMode};
 use larder_store::{Catalog, Op};
@@ -9,76 +9,76 @@ use larder_testkit::property_config;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-/// Everything below the root, by path.
+/// Every node below the root, by path.
 type Tree = BTreeMap<String, NodeWithXattrs>;
 
 /// An action on the server or on the mirror.
 #[derive(Clone, Debug)]
 enum Step {
-    Make { parent: usize, name: usize, folder: bool },
+    Create { parent: usize, name: usize, folder: bool },
     Remove { parent: usize, name: usize },
     Rename { from: (usize, usize), to: (usize, usize) },
     Link { node: usize, parent: usize, name: usize },
     Attribute { node: usize, value: Option<u8> },
     Mode { node: usize, mode: u16 },
     Follow,
-    Compare,
-    Look { parent: usize, name: usize },
+    Reconcile,
+    Lookup { parent: usize, name: usize },
     List { parent: usize, limit: usize },
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let place = 0..8_usize;
-    let label = 0..6_usize;
+    let index = 0..8_usize;
+    let name_index = 0..6_usize;
     prop_oneof![
-        4 => (place.clone(), label.clone(), any::<bool>())
-            .prop_map(|(parent, name, folder)| Step::Make { parent, name, folder }),
-        2 => (place.clone(), label.clone()).prop_map(|(parent, name)| Step::Remove { parent, name }),
-        3 => ((place.clone(), label.clone()), (place.clone(), label.clone()))
+        4 => (index.clone(), name_index.clone(), any::<bool>())
+            .prop_map(|(parent, name, folder)| Step::Create { parent, name, folder }),
+        2 => (index.clone(), name_index.clone()).prop_map(|(parent, name)| Step::Remove { parent, name }),
+        3 => ((index.clone(), name_index.clone()), (index.clone(), name_index.clone()))
             .prop_map(|(from, to)| Step::Rename { from, to }),
-        1 => (place.clone(), place.clone(), label.clone())
+        1 => (index.clone(), index.clone(), name_index.clone())
             .prop_map(|(node, parent, name)| Step::Link { node, parent, name }),
-        1 => (place.clone(), any::<Option<u8>>()).prop_map(|(node, value)| Step::Attribute { node, value }),
-        1 => (place.clone(), 0..0o7777_u16).prop_map(|(node, mode)| Step::Mode { node, mode }),
+        1 => (index.clone(), any::<Option<u8>>()).prop_map(|(node, value)| Step::Attribute { node, value }),
+        1 => (index.clone(), 0..0o7777_u16).prop_map(|(node, mode)| Step::Mode { node, mode }),
         2 => Just(Step::Follow),
-        1 => Just(Step::Compare),
-        2 => (place.clone(), label).prop_map(|(parent, name)| Step::Look { parent, name }),
-        2 => (place, 1..5_usize).prop_map(|(parent, limit)| Step::List { parent, limit }),
+        1 => Just(Step::Reconcile),
+        2 => (index.clone(), name_index).prop_map(|(parent, name)| Step::Lookup { parent, name }),
+        2 => (index, 1..5_usize).prop_map(|(parent, limit)| Step::List { parent, limit }),
     ]
 }
 
-/// Applies `steps` to a server and its mirror, which then follows the feed to its end. Returns the tree that
-/// the mirror shows, and that of the server.
+/// Applies `steps` to a server and its mirror, then has the mirror catch up with the change feed. Returns the
+/// mirror's tree and the server's tree.
 fn trees_after(steps: impl IntoIterator<Item = Step>) -> [Tree; 2] {
     let server = Server::new();
-    let mirror = mirror_of(&server);
+    let mirror = new_mirror(&server);
     let mut nodes = vec![ROOT];
-    let label = |i: usize| name(&format!("n{i}"));
+    let nth_name = |i: usize| name(&format!("n{i}"));
     for step in steps {
         let node = |i: usize| nodes[i % nodes.len()];
         // Impossible actions fail and change nothing.
         let _ = match step {
-            Step::Make { parent, name, folder } => {
+            Step::Create { parent, name, folder } => {
                 let parent = node(parent);
                 let kind = if folder { NodeKind::Folder } else { NodeKind::File };
                 let is_free = server.is_alive(parent)
                     && server.catalog.node(parent).is_ok_and(|n| n.is_folder())
-                    && server.catalog.lookup(parent, &label(name)).is_err();
+                    && server.catalog.lookup(parent, &nth_name(name)).is_err();
                 if is_free {
-                    nodes.push(server.make(parent, &format!("n{name}"), kind));
+                    nodes.push(server.create(parent, &format!("n{name}"), kind));
                 }
                 Ok(())
             }
             Step::Remove { parent, name } => {
-                server.run(Op::Unlink { parent: node(parent), name: label(name), what: Unlink::Tree })
+                server.run(Op::Unlink { parent: node(parent), name: nth_name(name), mode: Unlink::Tree })
             }
             Step::Rename { from, to } => server.run(Op::Rename {
-                from: (node(from.0), label(from.1)),
-                to: (node(to.0), label(to.1)),
+                from: (node(from.0), nth_name(from.1)),
+                to: (node(to.0), nth_name(to.1)),
                 replace: Replace::Tree,
             }),
             Step::Link { node: id, parent, name } => {
-                server.run(Op::Link { node: node(id), parent: node(parent), name: label(name) })
+                server.run(Op::Link { node: node(id), parent: node(parent), name: nth_name(name) })
             }
             Step::Attribute { node: id, value } => server.run(Op::SetXattr {
                 node: node(id),
@@ -94,35 +94,36 @@ fn trees_after(steps: impl IntoIterator<Item = Step>) -> [Tree; 2] {
                 follow(&mirror);
                 Ok(())
             }
-            Step::Compare => {
-                compare(&mirror);
+            Step::Reconcile => {
+                reconcile(&mirror);
                 Ok(())
             }
-            Step::Look { parent, name } => mirror.lookup(node(parent), &label(name)).map(drop),
+            Step::Lookup { parent, name } => mirror.lookup(node(parent), &nth_name(name)).map(drop),
             Step::List { parent, limit } => mirror.list(node(parent), None, limit).map(drop),
         };
     }
     follow(&mirror);
-    // A file with several names is up to date once the folders of all of them are listed.
+    // A file with several hard links is up to date only after all of their folders have been listed.
     tree(&mirror);
-    let mut here = tree(&mirror);
-    let there = tree(&server.catalog);
-    replace_stale_versions(&mut here, &there);
-    [here, there]
+    let mut local = tree(&mirror);
+    let remote = tree(&server.catalog);
+    replace_stale_versions(&mut local, &remote);
+    [local, remote]
 }
 
-/// Gives files that the mirror has marked as stale, by version 0, their version at the server. Only files
-/// with another name outside the tree may have this mark.
+/// Copies the server's version to files that the mirror has marked as stale (version 0). Only files with
+/// another hard link outside the tree may be marked this way.
 ///
-/// A mirror marks everything below a folder that returns, because it may have been created again, with lower
-/// versions. Listing the folder ends that. If the folder is deleted before, a file keeps the mark under its
-/// other names. Its state is current, because the feed reports all changes of it.
-fn replace_stale_versions(here: &mut Tree, there: &Tree) {
-    for (path, shown) in here {
-        let Some(known) = there.get(path).map(|known| &known.node) else { continue };
-        let names = there.values().filter(|other| other.node.id == known.id).count();
-        if shown.node.version == 0 && !known.is_folder() && known.nlink as usize > names {
-            shown.node.version = known.version;
+/// When a deleted folder reappears, the mirror marks everything below it as stale, because those nodes may
+/// have been recreated with lower versions. Listing the folder clears the marks. If the folder is deleted
+/// before it is listed, a file stays marked under its other names. The file's state is still current, because
+/// the change feed reports all of its changes.
+fn replace_stale_versions(local: &mut Tree, remote: &Tree) {
+    for (path, local_node) in local {
+        let Some(remote_node) = remote.get(path).map(|remote_node| &remote_node.node) else { continue };
+        let names = remote.values().filter(|other| other.node.id == remote_node.id).count();
+        if local_node.node.version == 0 && !remote_node.is_folder() && remote_node.nlink as usize > names {
+            local_node.node.version = remote_node.version;
         }
     }
 }
@@ -132,33 +133,33 @@ proptest! {
 
     #[test]
     fn mirror_equals_its_server_after_following(steps in proptest::collection::vec(step(), 1..60)) {
-        let [here, there] = trees_after(steps);
-        prop_assert_eq!(here, there);
+        let [local, remote] = trees_after(steps);
+        prop_assert_eq!(local, remote);
     }
 }
 
 #[test]
-fn a_file_stays_current_while_a_folder_with_it_comes_and_goes() {
+fn linked_file_stays_current_when_its_folder_disappears_and_returns() {
     let steps = [
-        Step::Make { parent: 0, name: 0, folder: true },
-        Step::Make { parent: 0, name: 3, folder: false },
-        Step::Make { parent: 3, name: 4, folder: false },
+        Step::Create { parent: 0, name: 0, folder: true },
+        Step::Create { parent: 0, name: 3, folder: false },
+        Step::Create { parent: 3, name: 4, folder: false },
         Step::List { parent: 0, limit: 1 },
-        Step::Make { parent: 0, name: 2, folder: true },
-        // The file `/n4` is also `/n0/n0`.
+        Step::Create { parent: 0, name: 2, folder: true },
+        // The file `/n4` is also linked as `/n0/n0`.
         Step::Link { node: 3, parent: 6, name: 0 },
-        // The mirror does not know the other folder, so `/n0` counts as deleted after the comparison.
+        // The mirror does not know the target folder, so it considers `/n0` deleted after reconciling.
         Step::Rename { from: (5, 0), to: (4, 2) },
-        Step::Make { parent: 0, name: 0, folder: false },
-        Step::Compare,
-        // It returns as `/n3`.
+        Step::Create { parent: 0, name: 0, folder: false },
+        Step::Reconcile,
+        // The folder reappears as `/n3`.
         Step::Rename { from: (4, 2), to: (6, 3) },
         Step::List { parent: 7, limit: 1 },
         Step::Follow,
         Step::Remove { parent: 6, name: 3 },
     ];
     for last in [Step::Follow, Step::Mode { node: 3, mode: 0o600 }] {
-        let [here, there] = trees_after(steps.iter().cloned().chain([last]));
-        assert_eq!(here, there);
+        let [local, remote] = trees_after(steps.iter().cloned().chain([last]));
+        assert_eq!(local, remote);
     }
 }

@@ -1,4 +1,5 @@
-//! Equal trees that are created on two devices are merged, at a cost that grows with the size of the tree.
+//! Tests that identical trees created on two devices are merged, at a cost that is linear in the size of the
+//! tree.
 
 use super::device::Device;
 use super::{ROOT, name, tree};
@@ -12,12 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The number of files in each folder.
-const FILES: usize = 20;
+const FILES_PER_FOLDER: usize = 20;
 
-/// An index that counts the pairs that are read.
-struct Counted(MemoryKv, Arc<AtomicU64>);
+/// An index that counts the key-value pairs read from it.
+struct CountingKv(MemoryKv, Arc<AtomicU64>);
 
-impl Kv for Counted {
+impl Kv for CountingKv {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         self.1.fetch_add(1, Ordering::Relaxed);
         self.0.get(key)
@@ -29,26 +30,26 @@ impl Kv for Counted {
         Ok(pairs)
     }
 
-    larder_store::forward_kv!(this => this.0; apply, wait_durable, changes, now);
+    larder_store::forward_kv!(this => this.0; apply, wait_durable, changes, latest_cursor);
 }
 
-/// Creates `folders` folders with files that have the content `content`.
+/// Creates `folders` folders whose files all have the content `content`.
 fn fill(device: &Device, folders: usize, content: u8) {
     for number in 0..folders {
-        let folder = device.make(ROOT, &format!("folder {number}"), None).expect("folder was created");
-        for file in 0..FILES {
-            device.make(folder, &format!("file {file}"), Some(content)).expect("file was created");
+        let folder = device.create_node(ROOT, &format!("folder {number}"), None).expect("folder was created");
+        for file in 0..FILES_PER_FOLDER {
+            device.create_node(folder, &format!("file {file}"), Some(content)).expect("file was created");
         }
     }
 }
 
-/// Returns how many pairs a device reads while it pushes a tree that another device has pushed before, with
-/// `content` in its files.
-fn read(folders: usize, content: u8) -> u64 {
+/// Returns the number of key-value pairs that a device reads while pushing a tree that another device has
+/// already pushed. The second device's files contain `content`.
+fn count_reads(folders: usize, content: u8) -> u64 {
     let server = Server::new();
     let count = Arc::new(AtomicU64::new(0));
     let one = Device::new(&server);
-    let two = Device::over(Counted(MemoryKv::default(), count.clone()), &server);
+    let two = Device::with_index(CountingKv(MemoryKv::default(), count.clone()), &server);
     fill(&one, folders, 1);
     fill(&two, folders, content);
     one.settle();
@@ -56,35 +57,42 @@ fn read(folders: usize, content: u8) -> u64 {
     two.push_all();
     let read = count.load(Ordering::Relaxed);
     two.settle();
-    let there = tree(&server.catalog);
-    assert_eq!(there.len(), folders * if content == 1 { 1 + FILES } else { 1 + 2 * FILES });
-    assert_eq!(tree(&two.mirror), there);
+    let server_tree = tree(&server.catalog);
+    assert_eq!(
+        server_tree.len(),
+        folders * if content == 1 { 1 + FILES_PER_FOLDER } else { 1 + 2 * FILES_PER_FOLDER }
+    );
+    assert_eq!(tree(&two.mirror), server_tree);
     read
 }
 
 #[test]
 fn the_cost_of_merging_equal_trees_is_linear() {
     for content in [1, 2] {
-        let small = read(3, content);
-        let large = read(12, content);
-        println!("{small} pairs of 63 nodes, {large} of 252, content {content}");
-        assert!(large < 6 * small, "{small} and {large} of four times as many, content {content}");
+        let small = count_reads(3, content);
+        let large = count_reads(12, content);
+        println!("{small} reads for 63 nodes, {large} for 252 nodes, content {content}");
+        assert!(
+            large < 6 * small,
+            "{small} reads, but {large} for four times as many nodes, content {content}"
+        );
     }
 }
 
-/// Lets two devices save the same file under a temporary name and rename it. If `is_known`, it replaces one
-/// that both know. If `is_sent`, the server gets the temporary names.
-fn save_by_renaming(is_known: bool, is_sent: bool) {
+/// Has two devices save the same file by writing it under a temporary name and renaming it. If
+/// `replaces_existing`, the rename replaces a file that both devices know. If `sends_temporary_names`, the
+/// temporary names reach the server.
+fn save_by_renaming(replaces_existing: bool, sends_temporary_names: bool) {
     let server = Server::new();
     let devices = [Device::new(&server), Device::new(&server)];
-    if is_known {
-        let old = devices[0].make(ROOT, "file", Some(1)).expect("file was created");
+    if replaces_existing {
+        let old = devices[0].create_node(ROOT, "file", Some(1)).expect("file was created");
         devices[0].settle();
-        assert_eq!(devices[1].look(ROOT, "file"), old);
+        assert_eq!(devices[1].lookup(ROOT, "file"), old);
     }
     for (device, temporary) in devices.iter().zip(["one", "two"]) {
-        device.make(ROOT, temporary, Some(2)).expect("file was created");
-        if is_sent {
+        device.create_node(ROOT, temporary, Some(2)).expect("file was created");
+        if sends_temporary_names {
             device.push_all();
         }
         device.rename((ROOT, temporary), (ROOT, "file")).expect("the file is renamed");
@@ -92,30 +100,41 @@ fn save_by_renaming(is_known: bool, is_sent: bool) {
     for device in [&devices[0], &devices[1], &devices[0]] {
         device.settle();
     }
-    let there = tree(&server.catalog);
-    assert_eq!(there.keys().collect::<Vec<_>>(), ["/file"], "known: {is_known}, sent: {is_sent}");
+    let server_tree = tree(&server.catalog);
+    assert_eq!(
+        server_tree.keys().collect::<Vec<_>>(),
+        ["/file"],
+        "known: {replaces_existing}, sent: {sends_temporary_names}"
+    );
     for device in &devices {
-        assert_eq!(tree(&device.mirror), there, "known: {is_known}, sent: {is_sent}");
+        assert_eq!(
+            tree(&device.mirror),
+            server_tree,
+            "known: {replaces_existing}, sent: {sends_temporary_names}"
+        );
         assert_eq!(device.mirror.conflicts().expect("records are readable"), []);
     }
 }
 
 #[test]
-fn equal_files_merge_whatever_their_first_names() {
-    for is_known in [false, true] {
-        [false, true].into_iter().for_each(|is_sent| save_by_renaming(is_known, is_sent));
+fn identical_files_merge_regardless_of_their_temporary_names() {
+    for replaces_existing in [false, true] {
+        [false, true]
+            .into_iter()
+            .for_each(|sends_temporary_names| save_by_renaming(replaces_existing, sends_temporary_names));
     }
 }
 
 #[test]
-fn a_copy_is_kept_if_the_equal_file_changes() {
+fn copy_is_kept_if_the_identical_file_changes() {
     let server = Server::new();
     let [one, two] = [(); 2].map(|()| Device::new(&server));
-    let letter = one.make(ROOT, "letter", Some(1)).expect("file was created");
+    let letter = one.create_node(ROOT, "letter", Some(1)).expect("file was created");
     one.settle();
-    assert_eq!(two.look(ROOT, "letter"), letter);
-    // Both users keep the old content under the same name. One moves the file, the other copies it.
-    two.make(ROOT, "backup", Some(1)).expect("the copy is created");
+    assert_eq!(two.lookup(ROOT, "letter"), letter);
+    // Both users keep the old content under the same name, one by moving the file and the other by copying
+    // it.
+    two.create_node(ROOT, "backup", Some(1)).expect("the copy is created");
     two.write(letter, 2).expect("the original is written");
     one.rename((ROOT, "letter"), (ROOT, "backup")).expect("the file is renamed");
     one.settle();
@@ -125,27 +144,27 @@ fn a_copy_is_kept_if_the_equal_file_changes() {
 }
 
 #[test]
-fn an_old_file_that_is_renamed_is_not_merged() {
+fn renamed_old_file_is_not_merged() {
     let server = Server::new();
     let [one, two] = [(); 2].map(|()| Device::new(&server));
-    let old = one.make(ROOT, "old", Some(1)).expect("file was created");
+    let old = one.create_node(ROOT, "old", Some(1)).expect("file was created");
     one.settle();
-    assert_eq!(two.look(ROOT, "old"), old);
+    assert_eq!(two.lookup(ROOT, "old"), old);
     two.clock.fetch_add(2 * DAY_NS, Ordering::Relaxed);
     two.rename((ROOT, "old"), (ROOT, "new")).expect("the file is renamed");
-    one.make(ROOT, "new", Some(1)).expect("an equal file is created");
+    one.create_node(ROOT, "new", Some(1)).expect("an equal file is created");
     one.settle();
     two.settle();
-    assert!(server.is_alive(old), "share links and favourites refer to it");
+    assert!(server.is_alive(old), "share links and favorites refer to it");
     assert_eq!(tree(&server.catalog).into_keys().collect::<Vec<_>>(), ["/new", "/new (conflict)"]);
 }
 
 #[test]
-fn equal_symlinks_of_one_name_merge() {
+fn identical_symlinks_with_the_same_name_merge() {
     let server = Server::new();
     let devices = [Device::new(&server), Device::new(&server)];
-    for (device, own) in devices.iter().zip(["one", "two"]) {
-        for (text, target) in [("same", "file"), ("other", own)] {
+    for (device, own_target) in devices.iter().zip(["one", "two"]) {
+        for (text, target) in [("same", "file"), ("other", own_target)] {
             let id = device.mirror.new_id().expect("an id is reserved");
             let kind = NodeKind::Symlink;
             let content = NodeContent::Target(target.into());

@@ -1,7 +1,7 @@
-//! Devices that are restored from a backup with unsent changes, which the server has received since. The
-//! backup does not show that.
+//! Tests devices that are restored from a backup whose outbox holds changes that the server has since
+//! received. The backup has no record that they were sent.
 
-use super::device::{Device, head};
+use super::device::{Device, manifest_root};
 use super::{ROOT, name, tree};
 use larder_core::OpId;
 use larder_store::Catalog;
@@ -9,28 +9,31 @@ use larder_testkit::Server;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Returns a device that is restored to the moment after it had created `file`, with the content 1. Since
-/// then, it has written `later`, if there is any, and sent everything.
-fn restored(server: &Arc<Server>, later: Option<u8>) -> Device {
+/// Returns a device restored from a backup that was taken just after it created `file` with content 1. After
+/// the backup, the device wrote `later_content`, if given, and sent everything.
+fn restored_device(server: &Arc<Server>, later_content: Option<u8>) -> Device {
     let device = Device::new(server);
-    let file = device.make(ROOT, "file", Some(1)).expect("file was created");
+    let file = device.create_node(ROOT, "file", Some(1)).expect("file was created");
     let backup = device.backup();
-    if let Some(content) = later {
+    if let Some(content) = later_content {
         device.write(file, content).expect("the file is written");
     }
     device.settle();
-    assert_eq!(server.catalog.node(file).expect("the file arrives").head(), Some(&head(later.unwrap_or(1))));
-    Device::over(backup, server)
+    assert_eq!(
+        server.catalog.node(file).expect("the file arrives").manifest_root(),
+        Some(&manifest_root(later_content.unwrap_or(1)))
+    );
+    Device::with_index(backup, server)
 }
 
 #[test]
-fn changes_after_a_restore_are_not_taken_for_repeated_ones() {
+fn changes_after_a_restore_are_not_mistaken_for_duplicates() {
     let server = Server::new();
-    let device = restored(&server, None);
-    let file = device.look(ROOT, "file");
+    let device = restored_device(&server, None);
+    let file = device.lookup(ROOT, "file");
     device.write(file, 2).expect("the file is written");
     device.settle();
-    assert_eq!(server.catalog.node(file).expect("node exists").head(), Some(&head(2)));
+    assert_eq!(server.catalog.node(file).expect("node exists").manifest_root(), Some(&manifest_root(2)));
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
     assert_eq!(device.mirror.conflicts().expect("records are readable"), []);
 }
@@ -38,7 +41,7 @@ fn changes_after_a_restore_are_not_taken_for_repeated_ones() {
 #[test]
 fn files_deleted_after_a_restore_stay_deleted() {
     let server = Server::new();
-    let device = restored(&server, None);
+    let device = restored_device(&server, None);
     device.remove(ROOT, "file").expect("the name is removed");
     device.settle();
     assert!(server.catalog.lookup(ROOT, &name("file")).is_err(), "the server has deleted it, too");
@@ -46,51 +49,51 @@ fn files_deleted_after_a_restore_stay_deleted() {
 }
 
 #[test]
-fn a_restored_device_overwrites_nothing_that_it_had_sent() {
+fn restored_device_does_not_overwrite_its_later_uploads() {
     let server = Server::new();
-    let device = restored(&server, Some(3));
-    device.write(device.look(ROOT, "file"), 2).expect("the file is written");
+    let device = restored_device(&server, Some(3));
+    device.write(device.lookup(ROOT, "file"), 2).expect("the file is written");
     device.settle();
-    assert_eq!(device.contents(), BTreeSet::from([3, 4]), "one more byte than the number of the content");
+    assert_eq!(device.contents(), BTreeSet::from([3, 4]), "each size is the content number plus one");
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
     assert_eq!(device.mirror.conflicts().expect("records are readable").len(), 1);
 }
 
 #[test]
-fn a_start_after_a_restore_reuses_no_ids_for_lost_drafts() {
+fn draft_cleanup_after_a_restore_does_not_reuse_op_ids() {
     let server = Server::new();
     let device = Device::new(&server);
-    device.draft(ROOT, "draft").expect("the draft is created");
+    device.create_draft(ROOT, "draft").expect("the draft is created");
     let backup = device.backup();
-    device.make(ROOT, "file", Some(1)).expect("file was created");
+    device.create_node(ROOT, "file", Some(1)).expect("file was created");
     let ids = |device: &Device| -> Vec<OpId> {
-        let queued = device.mirror.take(0, 9).expect("outbox is readable");
+        let queued = device.mirror.claim_from(0, 9).expect("outbox is readable");
         queued.into_iter().map(|entry| entry.op_id).collect()
     };
     let used = ids(&device);
-    // The start removes the draft, and queues the new mtime of its folder.
-    let added = ids(&Device::over(backup, &server));
+    // On startup, the device removes the draft and queues the new mtime of its folder.
+    let added = ids(&Device::with_index(backup, &server));
     assert_eq!(added.len(), 1);
     assert!(!used.contains(&added[0]), "the server would ignore {added:?} after {used:?}");
 }
 
 #[test]
-fn an_unsent_file_can_be_changed_again_once_it_was_refused() {
+fn entries_coalesce_again_after_a_rejection() {
     let server = Server::new();
     let device = Device::new(&server);
-    let file = device.make(ROOT, "file", Some(1)).expect("file was created");
-    let device = Device::over(device.backup(), &server);
+    let file = device.create_node(ROOT, "file", Some(1)).expect("file was created");
+    let device = Device::with_index(device.backup(), &server);
     device.write(file, 2).expect("the file is written");
-    let device = Device::over(device.backup(), &server);
+    let device = Device::with_index(device.backup(), &server);
     device.write(file, 3).expect("the file is written");
-    let len = || device.mirror.queue_len().expect("outbox is readable").len;
+    let len = || device.mirror.queue_state().expect("outbox is readable").len;
     assert_eq!(len(), 3, "the server may have the first two contents");
-    let first = device.mirror.take(0, 1).expect("outbox is readable");
-    device.mirror.reopen(&first[..1]).expect("the server had no room for it");
+    let first = device.mirror.claim_from(0, 1).expect("outbox is readable");
+    device.mirror.reopen(&first[..1]).expect("the entry is reopened");
     assert_eq!(len(), 1, "the server has none of them");
     device.write(file, 4).expect("the file is written");
     assert_eq!(len(), 1);
     device.settle();
-    assert_eq!(server.catalog.node(file).expect("node exists").head(), Some(&head(4)));
+    assert_eq!(server.catalog.node(file).expect("node exists").manifest_root(), Some(&manifest_root(4)));
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
 }

@@ -1,8 +1,8 @@
-//! Two devices and the server change the same tree, with and without exchanging changes in between.
+//! Tests in which two devices and the server change the same tree, with and without syncing in between.
 
-use super::device::{Device, head};
-use super::{ROOT, compare, follow, name, tree};
-use larder_core::{ErrorKind, Head, NodeContent, NodeKind};
+use super::device::{Device, manifest_root};
+use super::{ROOT, follow, name, reconcile, tree};
+use larder_core::{ErrorKind, ManifestRoot, NodeContent, NodeKind};
 use larder_store::catalog::{Attrs, CatalogHistory, NewNode, Replace, Unlink, XattrMode};
 use larder_store::{Catalog, Op};
 use larder_sync::ConflictPolicy;
@@ -17,32 +17,32 @@ fn names(catalog: &dyn Catalog) -> Vec<String> {
 fn local_changes_reach_the_server() {
     let server = Server::new();
     let device = Device::new(&server);
-    let folder = device.make(ROOT, "folder", None).expect("folder was created");
-    let file = device.make(folder, "file", Some(1)).expect("file was created");
+    let folder = device.create_node(ROOT, "folder", None).expect("folder was created");
+    let file = device.create_node(folder, "file", Some(1)).expect("file was created");
     device.write(file, 2).expect("the file is written");
     device.rename((folder, "file"), (ROOT, "moved")).expect("the file is renamed");
     assert_eq!(names(&device.mirror), ["/folder", "/moved"]);
     device.settle();
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
-    assert_eq!(server.catalog.node(file).expect("the file arrives").head(), Some(&head(2)));
-    assert_eq!(device.mirror.queue_len().expect("outbox is readable").len, 0);
+    assert_eq!(server.catalog.node(file).expect("the file arrives").manifest_root(), Some(&manifest_root(2)));
+    assert_eq!(device.mirror.queue_state().expect("outbox is readable").len, 0);
 }
 
 #[test]
 fn coalesced_changes_are_sent_once() {
     let server = Server::new();
     let device = Device::new(&server);
-    let file = device.make(ROOT, "file", Some(1)).expect("file was created");
+    let file = device.create_node(ROOT, "file", Some(1)).expect("file was created");
     for content in 2..9 {
         device.write(file, content).expect("the file is written");
     }
     let attrs = Attrs { mode: Some(0o600), ..Attrs::default() };
     device.run(Op::SetAttrs { node: file, attrs }).expect("the change is committed");
-    assert_eq!(device.mirror.queue_len().expect("outbox is readable").len, 1);
-    device.make(ROOT, "passing", Some(1)).expect("file was created");
+    assert_eq!(device.mirror.queue_state().expect("outbox is readable").len, 1);
+    device.create_node(ROOT, "passing", Some(1)).expect("file was created");
     device.remove(ROOT, "passing").expect("the name is removed");
-    // Only the folder's mtime is left of a file that was never sent.
-    assert_eq!(device.mirror.queue_len().expect("outbox is readable").len, 2);
+    // A file that was never sent leaves only the folder's mtime change in the outbox.
+    assert_eq!(device.mirror.queue_state().expect("outbox is readable").len, 2);
     device.settle();
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
     assert_eq!(server.catalog.node(file).expect("the file arrives").mode, 0o600);
@@ -53,9 +53,9 @@ fn both_contents_survive_when_two_devices_write_a_file() {
     let server = Server::new();
     let one = Device::new(&server);
     let two = Device::new(&server);
-    let file = one.make(ROOT, "file.txt", Some(0)).expect("file was created");
+    let file = one.create_node(ROOT, "file.txt", Some(0)).expect("file was created");
     one.settle();
-    assert_eq!(two.look(ROOT, "file.txt"), file);
+    assert_eq!(two.lookup(ROOT, "file.txt"), file);
     one.write(file, 1).expect("the file is written");
     two.write(file, 2).expect("the file is written");
     for device in [&one, &two, &one] {
@@ -69,13 +69,13 @@ fn both_contents_survive_when_two_devices_write_a_file() {
 }
 
 #[test]
-fn both_files_survive_when_two_devices_use_one_name() {
+fn both_files_survive_when_two_devices_create_the_same_name() {
     let server = Server::new();
     let one = Device::new(&server);
     let two = Device::new(&server);
     for (device, content) in [(&one, 1), (&two, 2)] {
-        let file = device.make(ROOT, "name", Some(content)).expect("file was created");
-        // Later changes refer to the same file, whatever its name.
+        let file = device.create_node(ROOT, "name", Some(content)).expect("file was created");
+        // Later changes refer to the same file, whatever name it ends up with.
         device.rename((ROOT, "name"), (ROOT, "other")).expect("the file is renamed");
         device.rename((ROOT, "other"), (ROOT, "name")).expect("the file is renamed");
         device.write(file, content + 2).expect("the file is written");
@@ -89,15 +89,15 @@ fn both_files_survive_when_two_devices_use_one_name() {
 }
 
 #[test]
-fn folders_of_one_name_from_two_devices_merge() {
+fn same_named_folders_from_two_devices_merge() {
     let server = Server::new();
     let one = Device::new(&server);
     let two = Device::new(&server);
     for (device, text) in [(&one, "from one"), (&two, "from two")] {
-        let folder = device.make(ROOT, "photographs", None).expect("folder was created");
-        let below = device.make(folder, "2026", None).expect("folder was created");
-        device.make(below, text, Some(1)).expect("file was created");
-        device.rename((below, text), (folder, text)).expect("the file is renamed");
+        let folder = device.create_node(ROOT, "photographs", None).expect("folder was created");
+        let subfolder = device.create_node(folder, "2026", None).expect("folder was created");
+        device.create_node(subfolder, text, Some(1)).expect("file was created");
+        device.rename((subfolder, text), (folder, text)).expect("the file is renamed");
     }
     for device in [&one, &two, &one] {
         device.settle();
@@ -112,13 +112,13 @@ fn folders_of_one_name_from_two_devices_merge() {
 fn local_writes_survive_a_removal_on_the_server() {
     let server = Server::new();
     let device = Device::new(&server);
-    let folder = server.make(ROOT, "folder", NodeKind::Folder);
-    let file = server.make(folder, "file", NodeKind::File);
-    assert_eq!(device.look(device.look(ROOT, "folder"), "file"), file);
+    let folder = server.create(ROOT, "folder", NodeKind::Folder);
+    let file = server.create(folder, "file", NodeKind::File);
+    assert_eq!(device.lookup(device.lookup(ROOT, "folder"), "file"), file);
     device.write(file, 1).expect("the file is written");
-    device.make(folder, "new", Some(2)).expect("file was created");
+    device.create_node(folder, "new", Some(2)).expect("file was created");
     server
-        .run(Op::Unlink { parent: ROOT, name: name("folder"), what: Unlink::Tree })
+        .run(Op::Unlink { parent: ROOT, name: name("folder"), mode: Unlink::Tree })
         .expect("the change is committed");
     follow(&device.mirror);
     device.settle();
@@ -130,13 +130,13 @@ fn local_writes_survive_a_removal_on_the_server() {
 fn writes_deep_in_a_removed_tree_restore_its_folders() {
     let server = Server::new();
     let device = Device::new(&server);
-    let folder = server.make(ROOT, "folder", NodeKind::Folder);
-    let below = server.make(folder, "below", NodeKind::Folder);
-    let file = server.make(below, "file", NodeKind::File);
+    let folder = server.create(ROOT, "folder", NodeKind::Folder);
+    let subfolder = server.create(folder, "below", NodeKind::Folder);
+    let file = server.create(subfolder, "file", NodeKind::File);
     assert_eq!(tree(&device.mirror).len(), 3);
     device.write(file, 1).expect("the file is written");
     server
-        .run(Op::Unlink { parent: ROOT, name: name("folder"), what: Unlink::Tree })
+        .run(Op::Unlink { parent: ROOT, name: name("folder"), mode: Unlink::Tree })
         .expect("the change is committed");
     device.settle();
     assert_eq!(names(&server.catalog), ["/folder", "/folder/below", "/folder/below/file"]);
@@ -148,9 +148,9 @@ fn server_writes_survive_a_local_removal() {
     let server = Server::new();
     let one = Device::new(&server);
     let two = Device::new(&server);
-    let file = one.make(ROOT, "file", Some(0)).expect("file was created");
+    let file = one.create_node(ROOT, "file", Some(0)).expect("file was created");
     one.settle();
-    assert_eq!(two.look(ROOT, "file"), file);
+    assert_eq!(two.lookup(ROOT, "file"), file);
     two.remove(ROOT, "file").expect("the name is removed");
     one.write(file, 1).expect("the file is written");
     one.settle();
@@ -160,10 +160,10 @@ fn server_writes_survive_a_local_removal() {
 }
 
 #[test]
-fn refused_entries_do_not_block_others() {
+fn rejected_entries_do_not_block_others() {
     let server = Server::new();
     let device = Device::new(&server);
-    let file = device.make(ROOT, "file", Some(1)).expect("file was created");
+    let file = device.create_node(ROOT, "file", Some(1)).expect("file was created");
     let set = |value: Option<&[u8]>| Op::SetXattr {
         node: file,
         name: b"user.colour".to_vec(),
@@ -172,7 +172,7 @@ fn refused_entries_do_not_block_others() {
     };
     device.run(set(Some(b"green"))).expect("the change is committed");
     device.settle();
-    // Both remove the same attribute; the second removal finds none.
+    // Both sides remove the same attribute, so the second removal finds nothing.
     server.run(set(None)).expect("the change is committed");
     device.run(set(None)).expect("the change is committed");
     device.write(file, 2).expect("the file is written");
@@ -185,12 +185,12 @@ fn refused_entries_do_not_block_others() {
 fn entries_in_flight_do_not_change() {
     let server = Server::new();
     let device = Device::new(&server);
-    device.make(ROOT, "passing", Some(1)).expect("file was created");
-    let written = device.make(ROOT, "written", Some(1)).expect("file was created");
-    let entries = device.mirror.take(0, 9).expect("outbox is readable");
+    device.create_node(ROOT, "passing", Some(1)).expect("file was created");
+    let written = device.create_node(ROOT, "written", Some(1)).expect("file was created");
+    let entries = device.mirror.claim_from(0, 9).expect("outbox is readable");
     device.remove(ROOT, "passing").expect("the name is removed");
     device.write(written, 2).expect("the file is written");
-    assert_eq!(device.mirror.push(&entries).expect("push succeeded").done, 2);
+    assert_eq!(device.mirror.push(&entries).expect("push succeeded").applied, 2);
     device.settle();
     assert_eq!(names(&server.catalog), ["/written"]);
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
@@ -201,16 +201,16 @@ fn entries_in_flight_do_not_change() {
 fn older_server_changes_do_not_undo_local_ones() {
     let server = Server::new();
     let device = Device::new(&server);
-    let file = server.make(ROOT, "file", NodeKind::File);
-    assert_eq!(device.look(ROOT, "file"), file);
+    let file = server.create(ROOT, "file", NodeKind::File);
+    assert_eq!(device.lookup(ROOT, "file"), file);
     let from = (ROOT, name("file"));
     let to = (ROOT, name("renamed there"));
     device.write(file, 7).expect("the file is written");
     server.run(Op::Rename { from, to, replace: Replace::Nothing }).expect("the change is committed");
     follow(&device.mirror);
     assert_eq!(names(&device.mirror), ["/renamed there"]);
-    assert_eq!(device.mirror.node(file).expect("node exists").head(), Some(&head(7)));
-    compare(&device.mirror);
+    assert_eq!(device.mirror.node(file).expect("node exists").manifest_root(), Some(&manifest_root(7)));
+    reconcile(&device.mirror);
     device.settle();
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
     assert_eq!(device.contents(), BTreeSet::from([8]));
@@ -221,7 +221,7 @@ fn drafts_are_not_sent() {
     let server = Server::new();
     let device = Device::new(&server);
     let id = device.mirror.new_id().expect("an id is reserved");
-    let content = NodeContent::File(Head::default());
+    let content = NodeContent::File(ManifestRoot::default());
     let node = Box::new(NewNode {
         id,
         kind: NodeKind::File,
@@ -235,9 +235,9 @@ fn drafts_are_not_sent() {
     device.run(Op::Create { parent: ROOT, name: name("draft"), node }).expect("node was created");
     device.push_all();
     assert_eq!(names(&server.catalog), Vec::<String>::new());
-    server.make(ROOT, "draft", NodeKind::Folder);
+    server.create(ROOT, "draft", NodeKind::Folder);
     follow(&device.mirror);
-    assert_eq!(device.look(ROOT, "draft"), id, "the draft keeps its id");
+    assert_eq!(device.lookup(ROOT, "draft"), id, "the draft keeps its id");
     device.write(id, 1).expect("the file is published");
     device.settle();
     assert_eq!(names(&server.catalog), ["/draft", "/draft (conflict)"]);
@@ -248,23 +248,23 @@ fn drafts_are_not_sent() {
 fn unlisted_folders_do_not_count_as_empty() {
     let server = Server::new();
     let device = Device::new(&server);
-    let folder = server.make(ROOT, "folder", NodeKind::Folder);
-    server.make(folder, "file", NodeKind::File);
-    assert_eq!(device.look(ROOT, "folder"), folder);
-    let removal = Op::Unlink { parent: ROOT, name: name("folder"), what: Unlink::EmptyFolder };
+    let folder = server.create(ROOT, "folder", NodeKind::Folder);
+    server.create(folder, "file", NodeKind::File);
+    assert_eq!(device.lookup(ROOT, "folder"), folder);
+    let removal = Op::Unlink { parent: ROOT, name: name("folder"), mode: Unlink::EmptyFolder };
     assert_eq!(device.run(removal).expect_err("the folder is not empty").kind(), ErrorKind::NotEmpty);
 }
 
-/// Lets two devices write one file, the second one with this policy and mtime. Returns the resulting names,
-/// the size of the file's content and the sizes of all its contents.
+/// Has two devices write the same file, the second with the given policy and mtime. Returns the resulting
+/// names, the file's current size and the sizes of all its versions.
 fn after_both_write(policy: ConflictPolicy, mtime: i64) -> (Vec<String>, u64, BTreeSet<u64>) {
     let server = Server::new();
     let one = Device::new(&server);
     let mut two = Device::new(&server);
     two.policy = policy;
-    let file = one.make(ROOT, "file", Some(0)).expect("file was created");
+    let file = one.create_node(ROOT, "file", Some(0)).expect("file was created");
     one.settle();
-    assert_eq!(two.look(ROOT, "file"), file);
+    assert_eq!(two.lookup(ROOT, "file"), file);
     one.write_at(file, 1, 5).expect("the data is written");
     two.write_at(file, 2, mtime).expect("the data is written");
     for device in [&one, &two, &one] {
@@ -273,37 +273,37 @@ fn after_both_write(policy: ConflictPolicy, mtime: i64) -> (Vec<String>, u64, BT
     assert_eq!(tree(&one.mirror), tree(&server.catalog));
     assert_eq!(tree(&two.mirror), tree(&server.catalog));
     let versions = server.catalog.versions(file).expect("there are versions");
-    let now = server.catalog.node(file).expect("node exists").size_bytes();
-    let contents = versions.iter().map(|old| old.node.size_bytes()).chain([now]).collect();
-    (names(&server.catalog), now, contents)
+    let current_size = server.catalog.node(file).expect("node exists").size_bytes();
+    let contents = versions.iter().map(|old| old.node.size_bytes()).chain([current_size]).collect();
+    (names(&server.catalog), current_size, contents)
 }
 
 #[test]
-fn conflict_policies_choose_a_content_and_keep_the_other() {
-    for (policy, mtime, wins) in [
+fn conflict_policies_pick_a_winner_and_keep_the_loser_as_a_version() {
+    for (policy, mtime, winner_size) in [
         (ConflictPolicy::KeepLocal, 1, 3),
         (ConflictPolicy::KeepServer, 9, 2),
         (ConflictPolicy::KeepNewest, 9, 3),
         (ConflictPolicy::KeepNewest, 1, 2),
     ] {
-        let (names, now, contents) = after_both_write(policy, mtime);
-        assert_eq!((names, now), (vec!["/file".to_owned()], wins), "{policy:?}");
+        let (names, current_size, contents) = after_both_write(policy, mtime);
+        assert_eq!((names, current_size), (vec!["/file".to_owned()], winner_size), "{policy:?}");
         assert_eq!(contents, BTreeSet::from([1, 2, 3]), "{policy:?}");
     }
-    let (names, now, _) = after_both_write(ConflictPolicy::KeepBoth, 9);
-    assert_eq!((names, now), (vec!["/file".to_owned(), "/file (conflict)".to_owned()], 2));
+    let (names, current_size, _) = after_both_write(ConflictPolicy::KeepBoth, 9);
+    assert_eq!((names, current_size), (vec!["/file".to_owned(), "/file (conflict)".to_owned()], 2));
 }
 
 #[test]
-fn equal_files_of_one_name_merge() {
+fn identical_files_with_the_same_name_merge() {
     let server = Server::new();
     let one = Device::new(&server);
     let two = Device::new(&server);
     for device in [&one, &two] {
-        let folder = device.make(ROOT, "clone", None).expect("folder was created");
-        device.make(folder, "same", Some(1)).expect("file was created");
+        let folder = device.create_node(ROOT, "clone", None).expect("folder was created");
+        device.create_node(folder, "same", Some(1)).expect("file was created");
         device
-            .make(folder, "other", Some(if std::ptr::eq(device, &one) { 2 } else { 3 }))
+            .create_node(folder, "other", Some(if std::ptr::eq(device, &one) { 2 } else { 3 }))
             .expect("file was created");
     }
     for device in [&one, &two, &one] {
@@ -319,14 +319,14 @@ fn equal_files_of_one_name_merge() {
 fn deferred_entries_do_not_block_others() {
     let server = Server::new();
     let device = Device::new(&server);
-    let locked = device.make(ROOT, "locked", Some(1)).expect("file was created");
+    let locked = device.create_node(ROOT, "locked", Some(1)).expect("file was created");
     device.settle();
     device.write(locked, 2).expect("the file is written");
-    device.make(ROOT, "new", Some(3)).expect("file was created");
+    device.create_node(ROOT, "new", Some(3)).expect("file was created");
     device.rename((ROOT, "locked"), (ROOT, "renamed")).expect("the file is renamed");
-    device.push_past(9, Some(0));
+    device.push_deferring(9, Some(0));
     assert_eq!(names(&server.catalog), ["/locked", "/new"]);
-    assert_eq!(device.mirror.queue_len().expect("outbox is readable").len, 2);
+    assert_eq!(device.mirror.queue_state().expect("outbox is readable").len, 2);
     assert_eq!(names(&device.mirror), ["/new", "/renamed"]);
     device.settle();
     assert_eq!(names(&server.catalog), ["/new", "/renamed"]);
@@ -337,18 +337,18 @@ fn deferred_entries_do_not_block_others() {
 fn devices_restored_from_a_backup_send_new_changes() {
     let server = Server::new();
     let device = Device::new(&server);
-    let file = device.make(ROOT, "before", Some(1)).expect("file was created");
+    let file = device.create_node(ROOT, "before", Some(1)).expect("file was created");
     device.settle();
     let backup = device.backup();
-    // Only the server has what the device does from now on.
-    device.make(ROOT, "forgotten", Some(2)).expect("file was created");
+    // The backup lacks the following changes, so only the server has them after the restore.
+    device.create_node(ROOT, "forgotten", Some(2)).expect("file was created");
     device.write(file, 3).expect("the file is written");
     device.settle();
-    let device = Device::over(backup, &server);
-    device.make(ROOT, "offline", Some(4)).expect("file was created");
+    let device = Device::with_index(backup, &server);
+    device.create_node(ROOT, "offline", Some(4)).expect("file was created");
     follow(&device.mirror);
-    device.make(ROOT, "new", Some(5)).expect("file was created");
-    device.make(ROOT, "new too", Some(6)).expect("file was created");
+    device.create_node(ROOT, "new", Some(5)).expect("file was created");
+    device.create_node(ROOT, "new too", Some(6)).expect("file was created");
     device.settle();
     assert_eq!(names(&server.catalog), ["/before", "/forgotten", "/new", "/new too", "/offline"]);
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
@@ -359,27 +359,27 @@ fn devices_restored_from_a_backup_send_new_changes() {
 fn restored_servers_override_newer_mirrored_versions() {
     let server = Server::new();
     let device = Device::new(&server);
-    let file = server.make(ROOT, "file", NodeKind::File);
+    let file = server.create(ROOT, "file", NodeKind::File);
     for mode in [0o600, 0o640, 0o644] {
         let attrs = Attrs { mode: Some(mode), ..Attrs::default() };
         server.run(Op::SetAttrs { node: file, attrs }).expect("the change is committed");
     }
-    assert_eq!(device.look(ROOT, "file"), file);
-    // As if the device had received newer states than the server has.
-    let mut newer = server.named(ROOT, &name("file")).expect("server responds").expect("node exists");
+    assert_eq!(device.lookup(ROOT, "file"), file);
+    // Simulates a device that has received newer versions than the server now has.
+    let mut newer = server.lookup(ROOT, &name("file")).expect("server responds").expect("node exists");
     (newer.node.version, newer.node.mode) = (newer.node.version + 5, 0o777);
-    super::adopt(&device.mirror, larder_protocol::RemoteChange::Node(Box::new(newer)));
+    super::apply_remote(&device.mirror, larder_device_proto::RemoteChange::Node(Box::new(newer)));
     follow(&device.mirror);
     assert_eq!(device.mirror.node(file).expect("the file is kept").mode, 0o777);
-    compare(&device.mirror);
+    reconcile(&device.mirror);
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
 }
 
 #[test]
-fn folders_moved_on_both_sides_have_one_parent_at_any_time() {
+fn folder_moved_on_both_sides_never_has_two_parents() {
     let server = Server::new();
     let device = Device::new(&server);
-    let [one, two] = ["one", "two"].map(|text| server.make(ROOT, text, NodeKind::Folder));
+    let [one, two] = ["one", "two"].map(|text| server.create(ROOT, text, NodeKind::Folder));
     assert_eq!(names(&device.mirror), ["/one", "/two"]);
     device.rename((ROOT, "one"), (ROOT, "here")).expect("the file is renamed");
     let from = (ROOT, name("one"));
@@ -390,5 +390,5 @@ fn folders_moved_on_both_sides_have_one_parent_at_any_time() {
     device.settle();
     assert_eq!(names(&server.catalog), ["/two", "/two/there"]);
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
-    assert_eq!(device.look(two, "there"), one);
+    assert_eq!(device.lookup(two, "there"), one);
 }

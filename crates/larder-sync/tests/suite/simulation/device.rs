@@ -1,23 +1,24 @@
-//! A simulated device: a drive on a mirror on its stores. Each of them may fail, and the device may crash.
+//! A simulated device, made up of a drive on top of a mirror and its stores. Each store can fail, and the
+//! device can crash.
 
-use super::content::{is_damaged, number_of};
+use super::content::{content_number, is_damaged};
 use super::disk::Disk;
+use super::link::{Link, manifest_roots};
 use super::user::User;
-use super::way::{Way, heads};
 use super::{RANDOM, time};
 use larder_core::{ChunkId, Error, ErrorKind, Node, NodeId, Result};
-use larder_drive::{Actor, Clock, Door, Drive, DriveParts, DriveSettings};
-use larder_protocol::{Cancel, Origin};
-use larder_store::faulty::{Faults, Faulty, StoreCall};
+use larder_device_proto::{Cancel, Origin};
+use larder_drive::{Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend};
 use larder_store::memory::MemoryChunks;
 use larder_store::{ChunkStore, KvCatalog};
-use larder_sync::{ConflictPolicy, ConflictSettings, Mirror, StepOutcome, SyncParts, Uploader, catch_up};
+use larder_sync::{ConflictPolicy, ConflictSettings, Mirror, StepOutcome, SyncDeps, Uploader, catch_up};
 use larder_testkit::Random;
+use larder_testkit::faulty::{Faults, Faulty, StoreCall};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// What a device still has after a crash.
+/// The state of a device that survives a crash.
 #[derive(Default)]
 struct Stores {
     disk: Disk,
@@ -26,29 +27,29 @@ struct Stores {
 
 /// A simulated device.
 pub struct Device {
-    /// Its connection to the server.
-    pub way: Arc<Way>,
-    /// Its mirror of the server.
+    /// The device's connection to the server.
+    pub link: Arc<Link>,
+    /// The device's mirror of the server.
     pub mirror: Arc<Mirror>,
-    /// Its user.
+    /// The device's user.
     pub user: User,
-    /// Its clock.
+    /// The device's clock.
     pub clock: Clock,
     drive: Arc<Drive>,
-    steps: Uploader,
+    uploader: Uploader,
     disk: Disk,
     chunks: Arc<MemoryChunks>,
     faults: Faults,
     policy: ConflictPolicy,
-    begun: Instant,
-    /// When it may upload again.
+    started: Instant,
+    /// The time at which the device may upload again.
     wakes_at: Duration,
 }
 
-/// Calls `act` when the outbox has been read once, and then `reads` times more.
+/// Calls `act` after the outbox has been read `reads + 1` times.
 fn after_reads(faults: Faults, reads: u64, act: Box<dyn FnOnce() + Send>) {
     let next = faults.clone();
-    faults.after_next_queued(Box::new(move || match reads.checked_sub(1) {
+    faults.after_next_outbox_read(Box::new(move || match reads.checked_sub(1) {
         Some(reads) => after_reads(next, reads, act),
         None => act(),
     }));
@@ -60,139 +61,139 @@ fn random(bytes: &mut [u8]) {
 
 impl Device {
     /// Creates a device that is logged in.
-    pub fn new(way: Arc<Way>, policy: ConflictPolicy, run: u64) -> Self {
-        Self::over(Stores::default(), way, policy, run)
+    pub fn new(link: Arc<Link>, policy: ConflictPolicy, session: u64) -> Self {
+        Self::with_stores(Stores::default(), link, policy, session)
     }
 
-    fn over(stores: Stores, way: Arc<Way>, policy: ConflictPolicy, run: u64) -> Self {
+    fn with_stores(stores: Stores, link: Arc<Link>, policy: ConflictPolicy, session: u64) -> Self {
         let Stores { disk, chunks } = stores;
         let faults = Faults::default();
         let clock = Clock::manual(time());
-        let begun = Instant::now();
-        let store = KvCatalog::open(disk.clone(), time(), (run as u32, 7)).expect("catalog opens");
-        let kept = Arc::new(Faulty::new(store, faults.clone()));
-        let origin: Arc<dyn Origin> = way.clone();
-        let mirror = Mirror::open(kept, origin.clone(), time, run).expect("mirror opens");
+        let started = Instant::now();
+        let store = KvCatalog::open(disk.clone(), time(), (session as u32, 7)).expect("catalog opens");
+        let faulty_catalog = Arc::new(Faulty::new(store, faults.clone()));
+        let origin: Arc<dyn Origin> = link.clone();
+        let mirror = Mirror::open(faulty_catalog, origin.clone(), time, session).expect("mirror opens");
         let mirror = Arc::new(mirror);
         let faulty =
-            Arc::new(Faulty::new(Log { chunks: chunks.clone(), disk: disk.clone() }, faults.clone()));
-        let parts = DriveParts { chunks: faulty, catalog: mirror.clone(), clock: clock.clone(), random };
-        let drive = Drive::open(parts, DriveSettings::default()).expect("drive opens");
+            Arc::new(Faulty::new(SharedLog { chunks: chunks.clone(), disk: disk.clone() }, faults.clone()));
+        let deps = DriveDeps { chunks: faulty, catalog: mirror.clone(), clock: clock.clone(), random };
+        let drive = Drive::open(deps, DriveSettings::default()).expect("drive opens");
         let label = Box::new(|_| "conflict".into());
-        let recovered = Box::new(|_| "Recovered".into());
-        let conflicts = ConflictSettings { label, recovered, policy };
-        let actor = Actor::new(Door::Api, 0, 0, "larder");
-        let parts = SyncParts::new(drive.clone(), mirror.clone(), origin, actor);
-        let steps = Uploader::new(parts, conflicts, begun);
+        let recovery_folder = Box::new(|_| "Recovered".into());
+        let conflicts = ConflictSettings { label, recovery_folder, policy };
+        let actor = Actor::new(Frontend::Api, 0, 0, "larder");
+        let deps = SyncDeps::new(drive.clone(), mirror.clone(), origin, actor);
+        let uploader = Uploader::new(deps, conflicts, started);
         let wakes_at = Duration::ZERO;
-        let user = User::new(way.clone(), mirror.clone(), drive.clone(), faults.clone());
-        Self { way, mirror, user, clock, drive, steps, disk, chunks, faults, policy, begun, wakes_at }
+        let user = User::new(link.clone(), mirror.clone(), drive.clone(), faults.clone());
+        Self { link, mirror, user, clock, drive, uploader, disk, chunks, faults, policy, started, wakes_at }
     }
 
-    /// Kills the device, or cuts its power, and starts it again.
-    pub fn dies(self, power: bool, run: u64) -> Self {
-        let disk = if power { self.disk.after_power_cut() } else { self.disk.after_death() };
-        self.starts_over(disk, run)
+    /// Kills the device, or cuts its power if `power_cut` is true, and restarts it.
+    pub fn crash(self, power_cut: bool, session: u64) -> Self {
+        let disk = if power_cut { self.disk.after_power_cut() } else { self.disk.after_crash() };
+        self.restart_with(disk, session)
     }
 
-    /// Returns a copy of its index.
+    /// Returns a copy of the device's index.
     pub fn backup(&self) -> Disk {
-        self.disk.after_death()
+        self.disk.after_crash()
     }
 
-    /// Kills the device, and starts it again with the index from its backup.
-    pub fn restored(self, backup: &Disk, run: u64) -> Self {
-        self.starts_over(backup.after_death(), run)
+    /// Kills the device and restarts it with the index from `backup`.
+    pub fn restore(self, backup: &Disk, session: u64) -> Self {
+        self.restart_with(backup.after_crash(), session)
     }
 
-    fn starts_over(self, disk: Disk, run: u64) -> Self {
-        let Self { way, chunks, policy, .. } = self;
-        Self::over(Stores { disk, chunks }, way, policy, run)
+    fn restart_with(self, disk: Disk, session: u64) -> Self {
+        let Self { link, chunks, policy, .. } = self;
+        Self::with_stores(Stores { disk, chunks }, link, policy, session)
     }
 
-    /// Makes some of the next calls to its stores fail.
-    pub fn break_stores(&self, dice: &mut Random) {
+    /// Makes some of the next calls to the device's stores fail.
+    pub fn break_stores(&self, rng: &mut Random) {
         let calls = [
             StoreCall::Get,
             StoreCall::Put,
             StoreCall::Sync,
             StoreCall::Commit,
-            StoreCall::CommitAnswer,
+            StoreCall::CommitResponse,
             StoreCall::Read,
         ];
-        let call = calls[dice.below(calls.len() as u64) as usize];
-        let kind = if dice.once_in(2) { ErrorKind::NoSpace } else { ErrorKind::Unavailable };
-        if matches!(call, StoreCall::CommitAnswer | StoreCall::Sync) {
-            self.user.loses_answers.store(true, Ordering::Relaxed);
+        let call = calls[rng.below(calls.len() as u64) as usize];
+        let kind = if rng.one_in(2) { ErrorKind::NoSpace } else { ErrorKind::Unavailable };
+        if matches!(call, StoreCall::CommitResponse | StoreCall::Sync) {
+            self.user.may_lose_responses.store(true, Ordering::Relaxed);
         }
-        self.faults.fail(call, dice.below(4), 1 + dice.below(3), kind);
+        self.faults.fail(call, rng.below(4), 1 + rng.below(3), kind);
     }
 
-    /// Drops an eighth of its chunks, as a damaged disk does.
-    pub fn lose_chunks(&self, dice: &mut Random) {
-        let part = dice.below(8) as u8;
+    /// Drops an eighth of the device's chunks, to simulate a damaged disk.
+    pub fn lose_chunks(&self, rng: &mut Random) {
+        let part = rng.below(8) as u8;
         self.chunks.sweep(|id| id.0[0] % 8 != part);
     }
 
-    /// Purges its history, as it does when its disk or cache has no room.
+    /// Purges the device's history, as happens when its disk or cache is full.
     pub fn purge(&self) -> Result<()> {
-        self.drive.retention().purge_history_older(0).map(drop)
+        self.drive.retention().purge_history_older_than(0).map(drop)
     }
 
-    /// Ends the faults of its stores.
-    pub fn heal(&self) {
-        self.faults.heal();
+    /// Clears the faults of the device's stores.
+    pub fn clear_faults(&self) {
+        self.faults.clear();
     }
 
-    /// Calls `act` in the middle of the next upload step, as if from another thread: when the step has read
-    /// the outbox once, and then `reads` times more.
-    pub fn meanwhile(&self, reads: u64, act: impl FnOnce() + Send + 'static) {
+    /// Calls `act` in the middle of the next upload step, as if from another thread, after the step has read
+    /// the outbox `reads + 1` times.
+    pub fn during_upload(&self, reads: u64, act: impl FnOnce() + Send + 'static) {
         after_reads(self.faults.clone(), reads, Box::new(act));
     }
 
-    /// Drops an action from [`Device::meanwhile`] that was not carried out.
-    pub fn meanwhile_nothing(&self) {
-        self.faults.after_next_queued(Box::new(|| ()));
+    /// Discards an action from [`Device::during_upload`] that has not run.
+    pub fn clear_upload_hook(&self) {
+        self.faults.after_next_outbox_read(Box::new(|| ()));
     }
 
-    /// Reads a random file, fetching what is missing. Returns the number of its content.
-    pub fn read(&self, dice: &mut Random) -> Result<Option<u64>> {
+    /// Reads a random file, fetching any missing chunks. Returns the number of its content.
+    pub fn read(&self, rng: &mut Random) -> Result<Option<u64>> {
         let files: Vec<Node> = self
             .user
-            .seen()?
+            .visible_nodes()?
             .into_iter()
             .map(|seen| seen.0)
             .filter(|node| node.is_file() && !node.draft)
             .collect();
-        let Some(node) = files.get(dice.below(files.len() as u64) as usize) else { return Ok(None) };
-        let head = node.head().expect("node is a file");
-        if is_damaged(head) {
+        let Some(node) = files.get(rng.below(files.len() as u64) as usize) else { return Ok(None) };
+        let manifest_root = node.manifest_root().expect("node is a file");
+        if is_damaged(manifest_root) {
             return Ok(None);
         }
-        let ids: Vec<ChunkId> = head.extents.iter().map(|extent| extent.id).collect();
+        let ids: Vec<ChunkId> = manifest_root.extents.iter().map(|extent| extent.id).collect();
         let missing = self.drive.chunks().missing(&ids)?;
         let lease = self.drive.chunks().lease();
-        self.way.chunks(node.id, &missing, &Cancel::default(), &mut |place, body| {
+        self.link.chunks(node.id, &missing, &Cancel::default(), &mut |index, body| {
             let body = body.ok_or_else(|| Error::unavailable("the server lacks a chunk"))?;
-            if ChunkId::from_body(&body) != missing[place] {
+            if ChunkId::from_body(&body) != missing[index] {
                 return Err(Error::unavailable("wrong bytes"));
             }
-            self.drive.chunks().put(&lease, &missing[place], &body).map(drop)
+            self.drive.chunks().put(&lease, &missing[index], &body).map(drop)
         })?;
         let bytes = self.drive.reader(node)?.read(0, usize::MAX)?;
-        let mut whole = bytes.to_vec();
-        while (whole.len() as u64) < head.size_bytes {
-            whole.extend_from_slice(&self.drive.reader(node)?.read(whole.len() as u64, usize::MAX)?);
+        let mut content = bytes.to_vec();
+        while (content.len() as u64) < manifest_root.size_bytes {
+            content.extend_from_slice(&self.drive.reader(node)?.read(content.len() as u64, usize::MAX)?);
         }
-        Ok(Some(number_of(&whole).expect("content was written by a user")))
+        Ok(Some(content_number(&content).expect("content was written by a user")))
     }
 
-    /// Carries out the next upload step if it is due. Returns true if there was something to send.
+    /// Runs the next upload step if it is due. Returns true if there was something to send.
     pub fn upload(&mut self, now: Duration) -> bool {
         if now < self.wakes_at {
             return false;
         }
-        match self.steps.step(self.begun + now) {
+        match self.uploader.step(self.started + now) {
             StepOutcome::Sent | StepOutcome::Skipped => true,
             StepOutcome::Idle => false,
             StepOutcome::Deferred(wait) | StepOutcome::Failed(_, wait) => {
@@ -203,34 +204,34 @@ impl Device {
         }
     }
 
-    /// Returns the number of bytes of content that the server has accepted since the start.
+    /// Returns the number of content bytes that the server has accepted since the device started.
     pub fn sent_bytes(&self) -> u64 {
-        self.steps.sent_bytes()
+        self.uploader.sent_bytes()
     }
 
-    /// Applies new changes of the server.
+    /// Applies new changes from the server.
     pub fn follow(&self) -> Result<()> {
         catch_up(&self.drive, &self.mirror, |_| ())
     }
 
-    /// Returns the numbers of the contents, present and former, that the device has completely of these
-    /// nodes.
-    pub fn kept(&self, nodes: &[NodeId]) -> Vec<u64> {
-        let whole = |head: &larder_core::Head| {
-            let bodies = head.extents.iter().map(|extent| self.chunks.get(&extent.id));
-            bodies.collect::<Result<Vec<_>>>().ok().and_then(|bodies| number_of(&bodies.concat()))
+    /// Returns the numbers of the current and former contents of `nodes` for which the device has every
+    /// chunk.
+    pub fn stored_contents(&self, nodes: &[NodeId]) -> Vec<u64> {
+        let number_if_complete = |manifest_root: &larder_core::ManifestRoot| {
+            let bodies = manifest_root.extents.iter().map(|extent| self.chunks.get(&extent.id));
+            bodies.collect::<Result<Vec<_>>>().ok().and_then(|bodies| content_number(&bodies.concat()))
         };
-        heads(self.mirror.local(), nodes).iter().filter_map(whole).collect()
+        manifest_roots(self.mirror.local(), nodes).iter().filter_map(number_if_complete).collect()
     }
 }
 
-/// The device's chunks and index, which one log stores.
-struct Log {
+/// The device's chunks and index, which share one log.
+struct SharedLog {
     chunks: Arc<MemoryChunks>,
     disk: Disk,
 }
 
-impl ChunkStore for Log {
+impl ChunkStore for SharedLog {
     fn get(&self, id: &ChunkId) -> Result<bytes::Bytes> {
         self.chunks.get(id)
     }
@@ -243,7 +244,12 @@ impl ChunkStore for Log {
         self.chunks.prefetch(ids);
     }
 
-    fn put(&self, lease: &larder_store::Lease, id: &ChunkId, body: &[u8]) -> Result<larder_store::Put> {
+    fn put(
+        &self,
+        lease: &larder_store::Lease,
+        id: &ChunkId,
+        body: &[u8],
+    ) -> Result<larder_store::PutOutcome> {
         self.chunks.put(lease, id, body)
     }
 

@@ -1,4 +1,5 @@
-//! A device's disk: its present state, and the state of the last sync, to which a power cut returns.
+//! A simulated disk. It keeps its current state and its state at the last sync, and a power cut reverts it to
+//! the latter.
 
 use larder_core::Result;
 use larder_store::kv::{KeyValue, Kv, WriteBatch};
@@ -6,42 +7,43 @@ use larder_store::memory::MemoryKv;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// An index that knows which part of it is durable.
+/// An index that tracks which of its data is durable.
 #[derive(Clone, Default)]
 pub struct Disk(Arc<State>);
 
 #[derive(Default)]
 struct State {
-    now: MemoryKv,
+    current: MemoryKv,
     durable: Mutex<Vec<KeyValue>>,
 }
 
 impl Disk {
-    fn of(pairs: Vec<KeyValue>) -> Self {
+    fn from_pairs(pairs: Vec<KeyValue>) -> Self {
         let edits = pairs.iter().cloned().map(|(key, value)| (key, Some(value))).collect();
         let disk = Self::default();
-        disk.0.now.apply(WriteBatch { edits, changes: Vec::new() }).expect("state was copied");
+        disk.0.current.apply(WriteBatch { edits, changes: Vec::new() }).expect("state was copied");
         *disk.0.durable.lock() = pairs;
         disk
     }
 
-    fn all(&self) -> Vec<KeyValue> {
-        self.0.now.scan(b"", None, usize::MAX).expect("disk is readable")
+    fn snapshot(&self) -> Vec<KeyValue> {
+        self.0.current.scan(b"", None, usize::MAX).expect("disk is readable")
     }
 
-    /// Makes everything durable: chunks and index share one log.
+    /// Makes the whole index durable. Syncing the chunks calls this too, because the chunks and the index
+    /// share one log.
     pub fn sync(&self) {
-        *self.0.durable.lock() = self.all();
+        *self.0.durable.lock() = self.snapshot();
     }
 
     /// Returns the disk as it is after the process was killed.
-    pub fn after_death(&self) -> Self {
-        Self::of(self.all())
+    pub fn after_crash(&self) -> Self {
+        Self::from_pairs(self.snapshot())
     }
 
     /// Returns the disk as it is after a power cut.
     pub fn after_power_cut(&self) -> Self {
-        Self::of(self.0.durable.lock().clone())
+        Self::from_pairs(self.0.durable.lock().clone())
     }
 }
 
@@ -51,5 +53,5 @@ impl Kv for Disk {
         Ok(())
     }
 
-    larder_store::forward_kv!(this => this.0.now; get, scan, apply, changes, now);
+    larder_store::forward_kv!(this => this.0.current; get, scan, apply, changes, latest_cursor);
 }

@@ -1,11 +1,11 @@
-//! The connection of a device to the server, and the server's chunks. Requests and answers get lost, some
-//! requests arrive twice, and bytes change.
+//! A device's simulated connection to the server, and the server's chunks. Requests and responses are lost,
+//! some requests arrive twice, and bytes are corrupted.
 
 use bytes::Bytes;
-use larder_core::{ChunkId, Error, ErrorKind, Head, Name, NodeId, NodeWithXattrs, Result};
-use larder_protocol::{
-    Cancel, ChunkCallback, FeedPage, FolderPage, Origin, Pushed, Refused, RemoteProject, RulesRecord,
-    WaitOutcome,
+use larder_core::{ChunkId, Error, ErrorKind, ManifestRoot, Name, NodeId, NodeWithXattrs, Result};
+use larder_device_proto::{
+    Cancel, ChunkCallback, FeedPage, FolderPage, Origin, PushOutcome, PushRejection, RemoteProject,
+    RulesRecord, WaitOutcome,
 };
 use larder_store::Catalog;
 use larder_store::catalog::{Cursor, OutboxEntry, OutboxStep};
@@ -16,133 +16,146 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// One in this many requests is lost. The same holds for lost answers, and for requests that arrive twice.
-const FAULT_IN: u64 = 12;
-/// In one of this many pushes, the server refuses an entry for now, as if another user had locked its file.
-const LOCKED_IN: u64 = 6;
-/// One in this many requests with chunks finds the server's disk full.
-const FULL_IN: u64 = 12;
+/// One in this many requests is lost. Lost responses and duplicated requests occur at the same rate.
+const FAULT_ODDS: u64 = 12;
+/// In one in this many pushes, the server temporarily rejects an entry, as if another user had locked its
+/// file.
+const LOCKED_ODDS: u64 = 6;
+/// One in this many chunk uploads finds the server's disk full.
+const DISK_FULL_ODDS: u64 = 12;
 
 /// The server's chunks.
 #[derive(Default)]
-pub struct Bodies(Mutex<BTreeMap<ChunkId, Bytes>>);
+pub struct ServerChunks(Mutex<BTreeMap<ChunkId, Bytes>>);
 
-impl Bodies {
+impl ServerChunks {
     /// Returns a chunk.
     pub fn get(&self, id: &ChunkId) -> Option<Bytes> {
         self.0.lock().get(id).cloned()
     }
 
-    /// Restarts the server: chunks that no content refers to were only kept for the devices that sent them,
-    /// and are dropped.
+    /// Simulates a server restart by dropping unreferenced chunks, which were kept only for the devices that
+    /// uploaded them.
     pub fn sweep(&self, server: &Server) {
-        let used: BTreeSet<ChunkId> = heads(&server.catalog, &server.made.lock())
+        let used: BTreeSet<ChunkId> = manifest_roots(&server.catalog, &server.created.lock())
             .iter()
-            .flat_map(|head| head.extents.iter().map(|extent| extent.id))
+            .flat_map(|manifest_root| manifest_root.extents.iter().map(|extent| extent.id))
             .collect();
         self.0.lock().retain(|id, _| used.contains(id));
     }
 }
 
-/// Returns the contents of these nodes in a catalog, present and former.
-pub fn heads(catalog: &dyn Catalog, nodes: &[NodeId]) -> Vec<Head> {
-    let mut found = Vec::new();
+/// Returns the current and former manifest roots of `nodes` in a catalog.
+pub fn manifest_roots(catalog: &dyn Catalog, nodes: &[NodeId]) -> Vec<ManifestRoot> {
+    let mut roots = Vec::new();
     for id in nodes {
-        let now = catalog.node(*id).ok();
-        let before = catalog.versions(*id).unwrap_or_default().into_iter().map(|old| old.node);
-        found.extend(now.into_iter().chain(before).filter_map(|node| node.head().cloned()));
+        let current = catalog.node(*id).ok();
+        let former = catalog.versions(*id).unwrap_or_default().into_iter().map(|old| old.node);
+        roots.extend(current.into_iter().chain(former).filter_map(|node| node.manifest_root().cloned()));
     }
-    found
+    roots
 }
 
-/// The connection of a device to the server.
-pub struct Way {
+/// A device's connection to the server.
+pub struct Link {
     server: Arc<Server>,
-    bodies: Arc<Bodies>,
-    dice: Mutex<Random>,
-    /// No faults occur.
-    pub is_calm: AtomicBool,
-    /// The device is offline.
-    pub is_cut: AtomicBool,
-    meanwhile: Mutex<Option<Box<dyn FnOnce() + Send>>>,
+    server_chunks: Arc<ServerChunks>,
+    rng: Mutex<Random>,
+    /// True if random faults are disabled.
+    pub is_reliable: AtomicBool,
+    /// True if the device is offline.
+    pub is_offline: AtomicBool,
+    hook: Mutex<Option<Box<dyn FnOnce() + Send>>>,
 }
 
-impl Way {
+impl Link {
     /// Creates a connection without faults.
-    pub fn new(server: Arc<Server>, bodies: Arc<Bodies>, seed: u64) -> Arc<Self> {
-        let is_calm = AtomicBool::new(true);
-        let is_cut = AtomicBool::new(false);
-        let meanwhile = Mutex::default();
-        Arc::new(Self { server, bodies, dice: Mutex::new(Random::new(seed)), is_calm, is_cut, meanwhile })
+    pub fn new(server: Arc<Server>, server_chunks: Arc<ServerChunks>, seed: u64) -> Arc<Self> {
+        let is_reliable = AtomicBool::new(true);
+        let is_offline = AtomicBool::new(false);
+        let hook = Mutex::default();
+        Arc::new(Self {
+            server,
+            server_chunks,
+            rng: Mutex::new(Random::new(seed)),
+            is_reliable,
+            is_offline,
+            hook,
+        })
     }
 
-    /// Calls `act` before the device gets the answer to its next request. It must not make a request itself.
+    /// Calls `act` before the device receives the response to its next request. `act` must not send a request
+    /// itself.
     pub fn during_request(&self, act: impl FnOnce() + Send + 'static) {
-        *self.meanwhile.lock() = Some(Box::new(act));
+        *self.hook.lock() = Some(Box::new(act));
     }
 
     fn fault(&self) -> u64 {
-        if self.is_cut.load(Ordering::Relaxed) {
+        if self.is_offline.load(Ordering::Relaxed) {
             return 0;
         }
-        if self.is_calm.load(Ordering::Relaxed) { FAULT_IN } else { self.dice.lock().below(FAULT_IN) }
+        if self.is_reliable.load(Ordering::Relaxed) { FAULT_ODDS } else { self.rng.lock().below(FAULT_ODDS) }
     }
 
     fn call<T>(&self, call: impl Fn() -> Result<T>) -> Result<T> {
-        let answer = match self.fault() {
+        let response = match self.fault() {
             0 => Err(Error::unavailable("the request is lost")),
             1 => call().and(Err(Error::unavailable("the answer is lost"))),
             2 => call().and_then(|_| call()),
             _ => call(),
         };
-        let meanwhile = self.meanwhile.lock().take();
-        if let Some(act) = meanwhile {
+        let hook = self.hook.lock().take();
+        if let Some(act) = hook {
             act();
         }
-        answer
+        response
     }
 
-    /// Returns the chunks of an entry that the server lacks. Returns none for an entry that was carried out,
-    /// because it is not checked again.
-    fn lacks(&self, entry: &OutboxEntry) -> Vec<ChunkId> {
-        if self.is_done(entry) {
+    /// Returns the chunks of an entry that the server is missing. Returns none for an entry that was already
+    /// applied, because such an entry is not checked again.
+    fn missing_chunks(&self, entry: &OutboxEntry) -> Vec<ChunkId> {
+        if self.is_applied(entry) {
             return Vec::new();
         }
-        let extents = entry.steps.iter().filter_map(OutboxStep::head).flat_map(|head| &head.extents);
+        let extents = entry
+            .steps
+            .iter()
+            .filter_map(OutboxStep::manifest_root)
+            .flat_map(|manifest_root| &manifest_root.extents);
         let ids = extents.map(|extent| extent.id).filter(|id| !id.is_hole());
-        ids.filter(|id| self.bodies.get(id).is_none()).collect()
+        ids.filter(|id| self.server_chunks.get(id).is_none()).collect()
     }
 
-    fn is_done(&self, entry: &OutboxEntry) -> bool {
-        self.server.catalog.is_done(entry.op_id).expect("index is readable")
+    fn is_applied(&self, entry: &OutboxEntry) -> bool {
+        self.server.catalog.is_applied(entry.op_id).expect("index is readable")
     }
 
-    /// Returns true once in `times` on average, unless faults are off.
-    fn happens(&self, times: u64) -> bool {
-        !self.is_calm.load(Ordering::Relaxed) && self.dice.lock().once_in(times)
+    /// Returns true once in `odds` on average, unless faults are off.
+    fn one_in(&self, odds: u64) -> bool {
+        !self.is_reliable.load(Ordering::Relaxed) && self.rng.lock().one_in(odds)
     }
 
-    fn carry_out(&self, entries: &[OutboxEntry]) -> Result<Pushed> {
-        let locked = self.dice.lock().below(entries.len() as u64) as usize;
-        if self.happens(LOCKED_IN) && !self.is_done(&entries[locked]) {
-            let mut pushed = self.carry_out_whole(&entries[..locked])?;
-            pushed.refused.get_or_insert_with(|| Refused::Failed(Error::unavailable("locked")));
+    fn apply(&self, entries: &[OutboxEntry]) -> Result<PushOutcome> {
+        let locked = self.rng.lock().below(entries.len() as u64) as usize;
+        if self.one_in(LOCKED_ODDS) && !self.is_applied(&entries[locked]) {
+            let mut pushed = self.apply_until_missing_chunks(&entries[..locked])?;
+            pushed.rejected.get_or_insert_with(|| PushRejection::Failed(Error::unavailable("locked")));
             return Ok(pushed);
         }
-        self.carry_out_whole(entries)
+        self.apply_until_missing_chunks(entries)
     }
 
-    fn carry_out_whole(&self, entries: &[OutboxEntry]) -> Result<Pushed> {
-        let whole = entries.iter().take_while(|entry| self.lacks(entry).is_empty()).count();
-        let mut pushed = self.server.push(&entries[..whole])?;
-        if pushed.refused.is_none() && whole < entries.len() {
-            pushed.refused = Some(Refused::Lacks(self.lacks(&entries[whole])));
+    fn apply_until_missing_chunks(&self, entries: &[OutboxEntry]) -> Result<PushOutcome> {
+        let complete = entries.iter().take_while(|entry| self.missing_chunks(entry).is_empty()).count();
+        let mut pushed = self.server.push(&entries[..complete])?;
+        if pushed.rejected.is_none() && complete < entries.len() {
+            pushed.rejected = Some(PushRejection::MissingChunks(self.missing_chunks(&entries[complete])));
         }
         Ok(pushed)
     }
 }
 
-impl Origin for Way {
+impl Origin for Link {
     fn project(&self) -> Result<RemoteProject> {
         self.call(|| self.server.project())
     }
@@ -151,14 +164,14 @@ impl Origin for Way {
         self.call(|| self.server.entries(folder, after, limit))
     }
 
-    fn find(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {
-        self.call(|| self.server.find(folder, name))
+    fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {
+        self.call(|| self.server.lookup(folder, name))
     }
 
-    fn chunks(&self, _: NodeId, ids: &[ChunkId], _: &Cancel, arrived: ChunkCallback<'_>) -> Result<()> {
+    fn chunks(&self, _: NodeId, ids: &[ChunkId], _: &Cancel, on_chunk: ChunkCallback<'_>) -> Result<()> {
         let fault = self.fault();
-        for (place, id) in ids.iter().enumerate() {
-            let body = self.bodies.get(id);
+        for (index, id) in ids.iter().enumerate() {
+            let body = self.server_chunks.get(id);
             let body = match fault {
                 0 => return Err(Error::unavailable("the answer ends early")),
                 1 => body.map(|body| {
@@ -168,13 +181,13 @@ impl Origin for Way {
                 }),
                 _ => body,
             };
-            arrived(place, body)?;
+            on_chunk(index, body)?;
         }
         Ok(())
     }
 
-    fn received(&self) -> u64 {
-        self.server.received()
+    fn received_counter(&self) -> u64 {
+        self.server.received_counter()
     }
 
     fn changes(&self, after: &Cursor, limit: usize) -> Result<FeedPage> {
@@ -182,38 +195,41 @@ impl Origin for Way {
     }
 
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {
-        self.call(|| Ok(ids.iter().filter(|id| self.bodies.get(id).is_none()).copied().collect()))
+        self.call(|| Ok(ids.iter().filter(|id| self.server_chunks.get(id).is_none()).copied().collect()))
     }
 
-    fn send(&self, bodies: &[Bytes]) -> Result<()> {
+    fn upload(&self, server_chunks: &[Bytes]) -> Result<()> {
         self.call(|| {
-            if self.happens(FULL_IN) {
+            if self.one_in(DISK_FULL_ODDS) {
                 return Err(Error::new(ErrorKind::NoSpace, "the server's disk is full"));
             }
-            self.bodies.0.lock().extend(bodies.iter().map(|body| (ChunkId::from_body(body), body.clone())));
+            self.server_chunks
+                .0
+                .lock()
+                .extend(server_chunks.iter().map(|body| (ChunkId::from_body(body), body.clone())));
             Ok(())
         })
     }
 
-    fn push(&self, entries: &[OutboxEntry]) -> Result<Pushed> {
-        self.call(|| self.carry_out(entries))
+    fn push(&self, entries: &[OutboxEntry]) -> Result<PushOutcome> {
+        self.call(|| self.apply(entries))
     }
 
-    fn range(&self) -> Result<u32> {
-        self.call(|| self.server.range())
+    fn reserve_id_range(&self) -> Result<u32> {
+        self.call(|| self.server.reserve_id_range())
     }
 
-    fn end(&self) {}
+    fn shut_down(&self) {}
 
-    fn wait(&self, after: &Cursor, rules: u64, limit: Duration) -> Result<WaitOutcome> {
-        self.server.wait(after, rules, limit)
+    fn wait(&self, after: &Cursor, rules_version: u64, timeout: Duration) -> Result<WaitOutcome> {
+        self.server.wait(after, rules_version, timeout)
     }
 
     fn rules(&self, device: Option<&str>) -> Result<RulesRecord> {
         self.server.rules(device)
     }
 
-    fn set_rules(&self, device: Option<&str>, was: u64, text: &str) -> Result<RulesRecord> {
-        self.server.set_rules(device, was, text)
+    fn set_rules(&self, device: Option<&str>, expected_version: u64, text: &str) -> Result<RulesRecord> {
+        self.server.set_rules(device, expected_version, text)
     }
 }

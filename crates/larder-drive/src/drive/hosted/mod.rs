@@ -1,0 +1,303 @@
+//! Server-side support for device-hosted content, whose chunks live on devices and may be absent from the
+//! server.
+//!
+//! The manifest of such content does not prove that the project may read a chunk, because a chunk with the
+//! same id may belong to another project. The drive therefore reads only chunks that its project possesses,
+//! and fetches all others from a host device.
+//!
+//! See `docs/design/published-folders.md` and `docs/decisions/0320-device-hosted-content.md`.
+
+mod availability;
+mod claims;
+
+pub use availability::AvailabilityEstimator;
+
+use super::tree::is_concurrent_change;
+use crate::fetch::{self, ChunkSource, Chunks, Fetcher, MissingChunks, ReadContext};
+use crate::{DriveDeps, retry_on_conflict};
+use bytes::Bytes;
+use larder_core::{
+    ChunkId, KeepHosted, ManifestRoot, Node, NodeId, PageWalk, Result, chunker, existing, stop,
+};
+use larder_policy::plan::Priority;
+use larder_store::catalog::{HostDevice, HostedContent, MAX_HOSTS};
+use larder_store::{Commit, Durability, HostedCache, Lease, Op};
+use std::cell::Cell;
+use std::collections::{BTreeSet, HashSet};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// Deadline for a read that waits for a device, allowing time for the device's client to restart.
+const READ_DEADLINE: Duration = Duration::from_secs(30);
+/// How long the server keeps trying to fetch the rest of a modified file. Devices may be off over a weekend.
+const REMAINDER_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Assumed chunk length in bytes (the average chunk size).
+const ASSUMED_CHUNK_BYTES: u32 = chunker::AVG_BYTES as u32;
+
+/// Requests a chunk from the caches of the project's devices. May block for a few seconds.
+pub type ChunkFinder = Box<dyn Fn(&ChunkId) -> Option<Bytes> + Send + Sync>;
+
+/// A project's device-hosted content. Always empty on a device.
+pub struct HostedContents {
+    deps: DriveDeps,
+    /// Fetches chunks from devices. Unset while the project has no device-hosted content.
+    fetcher: OnceLock<Fetcher>,
+    /// Finds chunks that this server has lost.
+    chunk_finder: OnceLock<ChunkFinder>,
+}
+
+impl HostedContents {
+    pub(super) fn new(deps: DriveDeps) -> Self {
+        Self { deps, fetcher: OnceLock::new(), chunk_finder: OnceLock::new() }
+    }
+
+    /// Enables repairing lost chunks with the data that `find` returns. Does nothing if already enabled.
+    pub fn enable_healing(&self, find: ChunkFinder) {
+        drop(self.chunk_finder.set(find));
+    }
+
+    /// Replaces a damaged or missing chunk with a copy from a device. Returns `None` if no device has the
+    /// chunk. The chunk is returned even if storing it fails.
+    pub fn heal(&self, id: &ChunkId) -> Option<Bytes> {
+        let body = self.chunk_finder.get()?(id).filter(|body| ChunkId::from_body(body) == *id)?;
+        let chunks = &self.deps.chunks;
+        match chunks.repair(&chunks.lease(), id, &body).and_then(|()| chunks.sync()) {
+            Ok(()) => tracing::warn!(chunk = %id, "recovered a lost chunk from a device"),
+            Err(error) => tracing::error!(chunk = %id, %error, "failed to store a fetched chunk"),
+        }
+        Some(body)
+    }
+
+    /// Enables fetching missing chunks from `source`. `cache` limits how many fetched chunks are stored. Does
+    /// nothing if a source is already set.
+    pub fn enable_fetching(&self, source: Arc<dyn ChunkSource>, cache: &Arc<HostedCache>) -> Result<()> {
+        if self.fetcher.get().is_none() {
+            let deps = DriveDeps { chunks: cache.wrap(self.deps.chunks.clone()), ..self.deps.clone() };
+            let settings = fetch::FetchSettings { deadline: READ_DEADLINE, pause_blocks_readers: false };
+            // If another thread won the race, dropping this fetcher stops its threads.
+            drop(self.fetcher.set(Fetcher::start_from(source, &deps, settings)?));
+        }
+        Ok(())
+    }
+
+    /// Returns the fetcher for device-hosted chunks, or `None` if the project has no such content.
+    pub(super) fn fetcher(&self) -> Option<&Fetcher> {
+        self.fetcher.get()
+    }
+
+    /// Returns true if the project has device-hosted content.
+    pub fn is_enabled(&self) -> bool {
+        self.fetcher().is_some()
+    }
+
+    /// Returns the record of a file's content, if the content is device-hosted.
+    pub fn record(&self, file: &Node) -> Result<Option<HostedContent>> {
+        match file.manifest_root().filter(|_| self.is_enabled()) {
+            Some(root) => HostedContent::read(&*self.deps.catalog, root),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns the name of a host device, or an empty string if the device has been removed.
+    pub fn device_name(&self, id: &str) -> Result<String> {
+        self.fetcher().map_or_else(|| Ok(String::new()), |fetcher| fetcher.source().device_name(id))
+    }
+
+    /// Returns the names of the devices that published a file, omitting removed devices.
+    pub(super) fn device_names(&self, file: &Node) -> Result<Vec<String>> {
+        let hosts = self.record(file)?.map(|hosted| hosted.hosts).unwrap_or_default();
+        let devices: BTreeSet<String> = hosts.into_iter().map(|host| host.device).collect();
+        let names = devices.iter().map(|device| self.device_name(device));
+        let mut names = names.collect::<Result<Vec<String>>>()?;
+        names.retain(|name| !name.is_empty());
+        Ok(names)
+    }
+
+    /// Returns true if the project possesses the chunk. The lookup is only needed with device-hosted content,
+    /// whose manifests may list other projects' chunks.
+    pub(super) fn possesses(&self, id: &ChunkId) -> bool {
+        !self.is_enabled()
+            || self.deps.chunks.missing(std::slice::from_ref(id)).is_ok_and(|missing| missing.is_empty())
+    }
+
+    /// Checks that a file is currently readable: either a host device is online, or every chunk is available
+    /// locally or in other devices' caches.
+    ///
+    /// # Errors
+    /// `Unavailable`, naming the host devices; index errors.
+    pub fn check_reachable(&self, file: &Node) -> Result<()> {
+        let Some((fetcher, root)) = self.fetcher().zip(file.manifest_root()) else { return Ok(()) };
+        if self.record(file)?.is_none() {
+            return Ok(());
+        }
+        let Some(rejection) = fetcher.source().rejection(file.id) else { return Ok(()) };
+        if self.needs_host(root)? { Err(rejection) } else { Ok(()) }
+    }
+
+    /// Like [`HostedContents::check_reachable`], for specific chunks of file `file`.
+    pub fn check_chunks(&self, file: NodeId, ids: &[ChunkId]) -> Result<()> {
+        match self.fetcher() {
+            Some(fetcher) if !fetcher.source().are_cached_on_devices(&self.deps.chunks.missing(ids)?) => {
+                fetcher.source().rejection(file).map_or(Ok(()), Err)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns true if part of the content is not available locally.
+    ///
+    /// # Errors
+    /// Index errors; `Corrupt` for an invalid manifest; `Unavailable` if this thread's work was canceled.
+    pub fn is_incomplete(&self, root: &ManifestRoot) -> Result<bool> {
+        self.has_missing_chunks(root, PageWalk::default(), None, &|_| true)
+    }
+
+    /// Returns true if part of the content is neither local nor, as far as is known, in any device's cache.
+    ///
+    /// # Errors
+    /// Same as [`HostedContents::is_incomplete`].
+    pub fn needs_host(&self, root: &ManifestRoot) -> Result<bool> {
+        let has_copies = |ids: &[ChunkId]| {
+            self.fetcher().is_some_and(|fetcher| fetcher.source().are_cached_on_devices(ids))
+        };
+        self.has_missing_chunks(root, PageWalk::default(), None, &|missing| !has_copies(missing))
+    }
+
+    /// Like [`HostedContents::is_incomplete`], but ignores the manifest pages that the walk `pages` skips. If
+    /// `lease` is given, it is extended to all local chunks of the content. A batch of missing chunks is
+    /// ignored unless `is_relevant` returns true for it.
+    fn has_missing_chunks(
+        &self,
+        root: &ManifestRoot,
+        mut pages: PageWalk,
+        lease: Option<&Lease>,
+        is_relevant: &dyn Fn(&[ChunkId]) -> bool,
+    ) -> Result<bool> {
+        let found_missing = Cell::new(false);
+        let read = |page: &ChunkId| {
+            let body = fetch::local_page(&*self.deps.chunks, page)?;
+            found_missing.set(found_missing.get() || body.is_none());
+            Ok(body)
+        };
+        pages.visit(root, read, |extents, _| {
+            let ids = extents.iter().map(|extent| extent.id).filter(|id| !id.is_hole());
+            let ids: Vec<ChunkId> = ids.collect();
+            if let Some(lease) = lease {
+                // Lease before the lookup, so that chunks found to be present stay present.
+                ids.iter().for_each(|id| lease.protect(id));
+            }
+            if !found_missing.get() {
+                let missing = self.deps.chunks.missing(&ids)?;
+                found_missing.set(!missing.is_empty() && is_relevant(&missing));
+            }
+            Ok(lease.is_some() || !found_missing.get())
+        })?;
+        Ok(found_missing.get())
+    }
+
+    /// Returns true if some chunks may exist only on a device or in the backup, which makes
+    /// [`HostedContents::fetch_missing`] worth calling.
+    pub fn may_fetch(&self) -> bool {
+        self.is_enabled() || self.deps.chunks.has_offloaded()
+    }
+
+    /// Fetches the missing chunks in `needed` and then calls `on_done`, so that a subsequent read does not
+    /// block. The chunks in `upcoming` are prefetched afterward. Returns false without calling `on_done` if
+    /// nothing in `needed` has to be fetched from a device or the backup.
+    ///
+    /// # Errors
+    /// `on_done` receives `Unavailable` on timeout, or `Corrupt`.
+    pub fn fetch_missing(
+        &self,
+        file: NodeId,
+        needed: &[ChunkId],
+        upcoming: &[ChunkId],
+        on_done: impl FnOnce(Result<()>) + Send + 'static,
+    ) -> bool {
+        let Some(on_done) = self.deps.chunks.fetch(needed, Box::new(on_done)) else {
+            self.deps.chunks.prefetch(upcoming);
+            return true;
+        };
+        let Some(fetcher) = self.fetcher().filter(|_| self.is_enabled()) else { return false };
+        // Ignore index errors here, because the read itself will report them.
+        let mut missing = self.deps.chunks.missing(needed).unwrap_or_default();
+        missing.retain(|id| fetcher.take_fetched(id, 0).is_none());
+        if missing.is_empty() {
+            return false;
+        }
+        let mut seen = HashSet::new();
+        let mut deduplicate = |ids: &[ChunkId]| -> Chunks {
+            ids.iter().filter(|id| seen.insert(**id)).map(|id| (*id, ASSUMED_CHUNK_BYTES)).collect()
+        };
+        let chunks = deduplicate(&missing);
+        // The request filters out chunks that are already local.
+        let wanted =
+            MissingChunks { file, chunks, upcoming: deduplicate(upcoming), context: ReadContext::default() };
+        fetcher.request(wanted, Box::new(move |bodies| on_done(bodies.map(drop))));
+        true
+    }
+
+    /// Returns the record of a file's current content, or else of its newest device-hosted version. Returns
+    /// `None` if there is no such record or the file no longer exists.
+    pub fn newest_record(&self, file: NodeId) -> Result<Option<HostedContent>> {
+        Ok(existing(HostedContent::read_for_file(&*self.deps.catalog, file))?.flatten())
+    }
+
+    /// Allows commits to reference `root`, which was derived from device-hosted content and has chunks that
+    /// only the host devices have. The first such commit requests the missing chunks.
+    ///
+    /// Does nothing if the content is fully local, already has a record, or has no host devices. `hosts` is
+    /// called only if needed.
+    pub fn register_derived(
+        &self,
+        root: &ManifestRoot,
+        hosts: impl Fn() -> Result<Vec<HostDevice>>,
+    ) -> Result<()> {
+        // As in a commit, finish the scan even if the client gives up.
+        if !self.is_enabled() || !stop::finish(|| self.is_incomplete(root))? {
+            return Ok(());
+        }
+        retry_on_conflict(is_concurrent_change, || {
+            let (existing_record, precondition) =
+                HostedContent::read_with_precondition(&*self.deps.catalog, root)?;
+            let mut hosts = if existing_record.is_none() { hosts()? } else { Vec::new() };
+            if hosts.is_empty() {
+                return Ok(());
+            }
+            hosts.truncate(MAX_HOSTS);
+            let keep = KeepHosted::Always;
+            let record =
+                HostedContent { is_derived: true, ..HostedContent::new(self.deps.clock.now(), keep, hosts) };
+            let preconditions = vec![precondition];
+            let ops = vec![record.to_op(root)];
+            let commit = Commit {
+                at: record.last_referenced_at,
+                op_id: None,
+                preconditions,
+                ops,
+                durability: Durability::Process,
+            };
+            self.deps.catalog.commit(commit).map(drop)
+        })
+    }
+
+    /// Fetches and stores the missing chunks of files that were modified on the server, and of their copies.
+    /// The host devices do not know about the modification and may drop those chunks. Runs in the background,
+    /// and gives up if no host device is reachable for a week.
+    fn fetch_remainder(&self, files: &[NodeId]) {
+        let Some(fetcher) = self.fetcher().filter(|_| !files.is_empty()) else { return };
+        if let Err(error) = fetcher.request_without_survey(files, lowest_priority(), REMAINDER_TIMEOUT) {
+            tracing::warn!(files = files.len(), %error, "failed to request the remaining chunks of modified files");
+        }
+    }
+
+    /// Returns the operation that persists the request made by `fetch_remainder`, so that it survives a
+    /// restart.
+    fn remainder_request_op(&self, file: NodeId) -> Option<Op> {
+        self.fetcher().map(|fetcher| fetcher.request_op(file, lowest_priority(), REMAINDER_TIMEOUT))
+    }
+}
+
+fn lowest_priority() -> Priority {
+    Priority::new(1).expect("1 is the lowest priority")
+}
