@@ -1,5 +1,5 @@
-//! Compresses and lists the built files of the web app, so that the library contains them. They then take a
-//! third of the space, and no request has to compress them.
+//! Compresses the built files of the web app, and generates the list through which the library embeds them.
+//! Compressed, they take a third of the space, and no request has to compress them.
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -7,11 +7,11 @@ use std::fs;
 use std::io::{Result, Write};
 use std::path::Path;
 
-#[expect(clippy::disallowed_methods, reason = "cargo names the folder for the output in the environment")]
+#[expect(clippy::disallowed_methods, reason = "Cargo passes the output directory in the environment")]
 fn main() -> Result<()> {
-    println!("cargo::rerun-if-changed=dist");
-    let dist = Path::new(env!("CARGO_MANIFEST_DIR")).join("dist");
-    let out = std::env::var("OUT_DIR").expect("cargo sets it");
+    println!("cargo::rerun-if-changed=../../web/dist");
+    let dist = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../web/dist");
+    let out = std::env::var("OUT_DIR").expect("Cargo sets OUT_DIR");
     let mut list = String::from("[\n");
     for folder in ["", "assets/"] {
         let mut names = Vec::new();

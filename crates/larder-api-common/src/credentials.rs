@@ -1,64 +1,67 @@
-//! The credentials that a call accepts, and the reasons for a refusal. Secrets in the paths of invitations
-//! and share links are kept out of the log.
+//! The kinds of credentials that an endpoint accepts, and the reasons that authentication can fail. Also
+//! redacts the secrets in invitation and share link paths for logging.
 
-use larder_team::{RequestClient, is_token};
+use larder_services::{RequestClient, looks_like_token};
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// The reason why a request has no authenticated caller.
+/// Why a request could not be authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuthError {
     /// The credentials are missing or wrong.
     Unknown,
     /// Too many attempts; retry after this many seconds.
-    TooMany(u64),
+    RateLimited(u64),
     /// Too busy to check the credentials; retry after this many seconds.
     Busy(u64),
-    /// The password is right, but its user has a second factor, and the request has no code.
+    /// The password is correct, but the user has two-factor authentication and the request has no code.
     NeedsCode,
-    /// The request came with the cookie of a session, and would change something without its CSRF token.
+    /// The request uses a session cookie and would modify something, but lacks the session's CSRF token.
     NeedsCsrfToken,
 }
 
-/// The secret in the cookie of a session. The server above this API reads and writes the cookies. In the
-/// extensions of a request, this is the secret that came with it. In those of a response, it is the secret to
-/// set, and `None` deletes the cookie.
+/// The secret in a session cookie, passed as an HTTP extension. The server layer above the API reads and
+/// writes the cookie itself.
+///
+/// On a request, this is the secret that the client sent. On a response, it is the secret to set, and `None`
+/// deletes the cookie.
 #[derive(Clone)]
 pub struct SessionCookie(pub Option<String>);
 
-/// Leaves out the secret, so that no log contains it.
+/// Omits the secret, so that it never ends up in a log.
 impl std::fmt::Debug for SessionCookie {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("SessionCookie").finish_non_exhaustive()
     }
 }
 
-/// A client without an authenticated caller, as an extension of its request. The audit log names it if it
-/// signs up.
+/// A request extension that describes an unauthenticated client, so that the audit log can identify the
+/// client if it signs up.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UnknownClient(pub Arc<RequestClient>);
+pub struct UnauthenticatedClient(pub Arc<RequestClient>);
 
-/// The credentials that a call accepts.
+/// The kinds of credentials that an endpoint accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AcceptedCredentials {
-    /// The name and the password of a user.
+    /// A user name and password.
     Password,
     /// A token.
     Token,
-    /// One of the two.
+    /// Either a password or a token.
     Either,
 }
 
-/// The paths before the secrets of links that people pass on. With a letter too many, such as the dot behind
-/// a sentence, a secret has another form.
-const BEFORE_SECRETS: [&str; 3] = ["/s/", "/invite/", "/index.php/login/v2/flow/"];
+/// Path prefixes that are followed by the secret of a shareable link. These secrets are redacted based on
+/// their position in the path. Recognizing them by their form is not enough, because an extra character, such
+/// as a sentence's final period, would stop a secret from looking like a token.
+const SECRET_PREFIXES: [&str; 3] = ["/s/", "/invite/", "/index.php/login/v2/flow/"];
 
-/// Returns the path of a URL for the log. The secrets of links are left out, and so are parts that have the
-/// form of a secret, except in the paths of files.
-pub fn without_secrets(path: &str) -> Cow<'_, str> {
-    let before = BEFORE_SECRETS.iter().find(|before| path.starts_with(**before));
-    let place = before.map(|before| before.matches('/').count());
-    let is_secret = |(at, part): (usize, &str)| Some(at) == place || is_token(part);
+/// Redacts a URL path for logging. Removes the secrets of links, and any segment that looks like a token.
+/// WebDAV file paths are left unchanged.
+pub fn redact_secrets(path: &str) -> Cow<'_, str> {
+    let prefix = SECRET_PREFIXES.iter().find(|prefix| path.starts_with(**prefix));
+    let secret_index = prefix.map(|prefix| prefix.matches('/').count());
+    let is_secret = |(index, part): (usize, &str)| Some(index) == secret_index || looks_like_token(part);
     if path.starts_with("/dav/") || !path.split('/').enumerate().any(is_secret) {
         return Cow::Borrowed(path);
     }
@@ -72,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_contains_no_secret_of_a_path() {
+    fn redacts_secrets_in_paths() {
         let secret = "A".repeat(43);
         for (path, logged) in [
             (format!("/api/invites/{secret}/accept"), "/api/invites/…/accept".to_owned()),
@@ -82,7 +85,7 @@ mod tests {
             (format!("/dav/home/{secret}"), format!("/dav/home/{secret}")),
             ("/api/projects/home".to_owned(), "/api/projects/home".to_owned()),
         ] {
-            assert_eq!(without_secrets(&path), logged);
+            assert_eq!(redact_secrets(&path), logged);
         }
     }
 }

@@ -1,37 +1,39 @@
-//! Detects cursors of the change feed that a restore from a backup made invalid.
+//! Detects change feed cursors that were invalidated by a restore from backup.
 //!
-//! A restored server continues its feed from an earlier position, with different changes after it. A device
-//! that continued from a newer cursor would combine lost changes with the new ones.
+//! A restored server resumes its feed from an earlier position, and different changes follow that position. A
+//! device that resumed from a newer cursor would mix lost changes with the new ones.
 //!
-//! Each start of a server therefore begins an *epoch*: a random number, stored with the feed position at that
-//! time. A cursor contains the number of the epoch that issued it. It is valid while that number is stored
-//! and the cursor's position is not after the start of the next epoch.
+//! To detect this, every server start begins an *epoch*: a random number that is stored together with the
+//! current feed position. (This is not the epoch of a cluster's primary.) Each cursor contains the number of
+//! the epoch that issued it. A cursor is valid as long as that epoch is still stored and the cursor's
+//! position is not past the start of the next epoch.
 //!
-//! Each project has epochs of its own, and stores a new one at its first request after a start. That epoch
-//! still begins at the position of the start: the log may have grown since then, beyond the positions of
-//! invalid cursors. For the same reason, the next start ends an epoch even if no request for the project
-//! followed it. `home` has an epoch for each start.
+//! Each project has its own epochs, and only stores a new one on its first request after a server start. That
+//! epoch nevertheless begins at the position that the feed had when the server started, because by the time
+//! of the request the log may have grown past the positions of invalid cursors. For the same reason, an epoch
+//! ends at the next server start, even if the project received no request while the server ran that time. The
+//! positions of such starts come from `home`, which has an epoch for every start.
 //!
-//! | offset | bytes | field of a cursor |
+//! | offset | bytes | cursor field |
 //! |---|---|---|
 //! | 0 | 8 | the epoch's number |
 //! | 8 | | the store's cursor |
 //!
-//! The store's cursor is a position in the log, which all projects share. Clients must receive it only in
-//! sealed form. Otherwise, the members of a project could see how much is written in all others.
+//! The store's cursor is a position in the log, which all projects share. It must be encrypted before it is
+//! given to clients. Otherwise a project's members could see how much is being written in all other projects.
 
 use crate::ProjectAccess;
-use larder_core::{Error, ErrorKind, Result, Sealer, hex};
-use larder_drive::{Actor, Door, Drive};
-use larder_protocol::cursor_text;
+use larder_core::{DeterministicCipher, Error, ErrorKind, Result, hex};
+use larder_device_proto::encode_cursor;
+use larder_drive::{Actor, Drive, Frontend};
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{Cursor, RawTable};
 use larder_store::{Durability, Op};
 use serde::{Deserialize, Serialize};
 
-/// The most epochs stored. A device with an older cursor reconciles once.
-const EPOCHS_MAX: usize = 400;
-/// Bytes of an epoch's number.
+/// Maximum number of stored epochs. A device with an older cursor has to reconcile once.
+const MAX_EPOCHS: usize = 400;
+/// Size of an epoch number in bytes.
 const NUMBER_BYTES: usize = 8;
 
 /// An epoch, and the position of the feed at its start.
@@ -39,54 +41,58 @@ const NUMBER_BYTES: usize = 8;
 struct Epoch {
     number: [u8; NUMBER_BYTES],
     began: Vec<u8>,
-    /// True if devices received sealed cursors. Earlier versions did not seal them.
-    #[serde(default)]
-    is_sealed: bool,
 }
 
 /// The epochs of a drive. The last one is current.
 pub struct Epochs(Vec<Epoch>);
 
 impl Epochs {
-    /// Begins the epoch of this start of the server, when the feed ended at `start`. Continues it if it has
-    /// begun already. `known` are the positions of all starts that `home` has recorded, oldest first. It is
-    /// empty for `home` itself.
+    /// Begins the epoch for the current run of the server, or resumes that epoch if it has already begun.
+    /// `start` is the position at which the feed ended when the server started.
+    ///
+    /// `known_starts` holds the positions of all server starts recorded by `home`, oldest first. It is empty
+    /// for `home` itself.
     ///
     /// # Errors
-    /// `Corrupt` if the record is damaged; errors from the catalog, except `NoSpace`.
+    /// `Corrupt` if the record is damaged, and catalog errors other than `NoSpace`.
     pub(crate) fn begin(
         drive: &Drive,
         start: &Cursor,
-        known: &[Cursor],
+        known_starts: &[Cursor],
         random: fn(&mut [u8]),
     ) -> Result<Self> {
         let catalog = drive.catalog();
         let record = catalog.record(RawTable::Settings, settings::EPOCHS)?;
         let stored = record.map(|json| serde_json::from_slice::<Vec<Epoch>>(&json)).transpose();
         let mut epochs = stored
-            .map_err(|e| Error::corrupt("damaged record of the change feed's epochs").with_source(e))?
+            .map_err(|e| Error::corrupt("damaged change feed epoch record").with_source(e))?
             .unwrap_or_default();
-        // Each stored epoch makes the log longer, so those of earlier starts began before `start`.
-        if epochs.last().is_some_and(|last| last.is_sealed && last.began >= start.0) {
+        // Storing an epoch makes the log longer, so the epochs of earlier server starts all began before
+        // `start`. An epoch that did not must belong to the current run.
+        if epochs.last().is_some_and(|last| last.began >= start.0) {
             return Ok(Self(epochs));
         }
-        let next = epochs.last().and_then(|last| known.iter().find(|known| known.0 > last.began));
-        if let Some(missed) = next.filter(|next| next.0 < start.0) {
-            // The server may have been restored before that start. No cursor has this number.
-            epochs.push(Epoch { number: [0; NUMBER_BYTES], began: missed.0.clone(), is_sealed: true });
+        let next_start = epochs
+            .last()
+            .and_then(|last| known_starts.iter().find(|known_starts| known_starts.0 > last.began));
+        if let Some(missed_start) = next_start.filter(|next_start| next_start.0 < start.0) {
+            // The server started at least once without this project storing an epoch. It may have been
+            // restored before that start, so end the last epoch there, with a placeholder whose number no
+            // cursor has.
+            epochs.push(Epoch { number: [0; NUMBER_BYTES], began: missed_start.0.clone() });
         }
-        epochs.drain(..epochs.len().saturating_sub(EPOCHS_MAX - 1));
+        epochs.drain(..epochs.len().saturating_sub(MAX_EPOCHS - 1));
         let mut number = [0; NUMBER_BYTES];
         random(&mut number);
-        epochs.push(Epoch { number, began: start.0.clone(), is_sealed: true });
-        let value = Some(serde_json::to_vec(&epochs).expect("numbers become JSON"));
+        epochs.push(Epoch { number, began: start.0.clone() });
+        let value = Some(serde_json::to_vec(&epochs).expect("epochs always serialize"));
         let ops = vec![Op::SetRecord { table: RawTable::Settings, key: settings::EPOCHS.to_vec(), value }];
-        // Devices receive the number in cursors, so it must survive a power cut.
-        match drive.commit(&Actor::new(Door::Api, 0, 0, ""), Vec::new(), ops, Durability::Power) {
-            // A full disk must not prevent reading and deleting. Cursors of this epoch become invalid at the
-            // next start, and devices that have one reconcile once.
+        // The number is handed to devices in cursors, so it must survive a power failure.
+        match drive.commit(&Actor::new(Frontend::Api, 0, 0, ""), Vec::new(), ops, Durability::Power) {
+            // A full disk must not prevent reading and deleting. This epoch's cursors become invalid at the
+            // next start, and devices that hold one reconcile once.
             Err(error) if error.kind().is_full() => {
-                tracing::warn!(%error, "epoch of the change feed not stored");
+                tracing::warn!(%error, "failed to store the change feed epoch");
             }
             outcome => drop(outcome?),
         }
@@ -103,146 +109,161 @@ impl Epochs {
         self.0.last().map_or([0; NUMBER_BYTES], |epoch| epoch.number)
     }
 
-    /// Returns a cursor of the store with the number of the current epoch. The caller has to seal it.
+    /// Prefixes a store cursor with the current epoch number. The caller must encrypt the result before
+    /// giving it to a client.
     pub fn with_epoch(&self, cursor: &Cursor) -> Cursor {
         Cursor([&self.number()[..], &cursor.0].concat())
     }
 
-    /// Returns the cursor that devices receive for a cursor of the store. The number of the epoch stays
-    /// readable, because devices compare it.
-    fn seal(&self, sealer: &Sealer, cursor: &Cursor) -> Cursor {
+    /// Encrypts a store cursor for a device. The epoch number stays in plaintext, because devices compare it.
+    fn encrypt(&self, cipher: &DeterministicCipher, cursor: &Cursor) -> Cursor {
         let number = self.number();
-        let sealed = sealer.seal_bytes(&context(&number), &cursor.0);
-        Cursor([&number[..], &sealed].concat())
+        let encrypted = cipher.encrypt_bytes(&context(&number), &cursor.0);
+        Cursor([&number[..], &encrypted].concat())
     }
 
-    /// Returns the store's cursor for a cursor from a device.
+    /// Decrypts and validates a cursor from a device, and returns the store cursor.
     ///
     /// # Errors
-    /// Those of [`Epochs::read`]. `Conflict` also if the cursor was sealed with another key.
-    fn open(&self, sealer: &Sealer, given: &Cursor) -> Result<Cursor> {
-        let Some((number, sealed)) = given.0.split_first_chunk::<NUMBER_BYTES>() else {
-            return self.read(given);
+    /// The same as [`Epochs::validate`], and `Conflict` if the cursor was encrypted with a different key.
+    fn decrypt(&self, cipher: &DeterministicCipher, client_cursor: &Cursor) -> Result<Cursor> {
+        let Some((number, encrypted)) = client_cursor.0.split_first_chunk::<NUMBER_BYTES>() else {
+            return self.validate(client_cursor);
         };
-        // Only epochs of earlier versions accept a cursor that is not sealed. In the current one, a client
-        // could try positions until it finds the end of the log.
-        if !self.0.iter().any(|epoch| epoch.is_sealed && epoch.number == *number) {
-            return self.read(given);
-        }
-        let cursor = sealer.open_bytes(&context(number), sealed.to_vec()).ok_or_else(lost)?;
-        self.read(&Cursor([&number[..], &cursor].concat()))
+        let cursor =
+            cipher.decrypt_bytes(&context(number), encrypted.to_vec()).ok_or_else(cursor_lost_error)?;
+        self.validate(&Cursor([&number[..], &cursor].concat()))
     }
 
-    /// Returns the store's cursor for the result of [`Epochs::with_epoch`]. An empty cursor is the beginning
-    /// of the feed.
+    /// Validates a cursor produced by [`Epochs::with_epoch`], and returns the store cursor. An empty cursor
+    /// means the beginning of the feed.
     ///
     /// # Errors
-    /// `Conflict` if a restore removed its changes; `Invalid` if it is malformed.
-    pub fn read(&self, given: &Cursor) -> Result<Cursor> {
-        if given.0.is_empty() {
+    /// `Conflict` if a restore removed the changes before the cursor, and `Invalid` if it is malformed.
+    pub fn validate(&self, client_cursor: &Cursor) -> Result<Cursor> {
+        if client_cursor.0.is_empty() {
             return Ok(Cursor::default());
         }
-        let Some((number, cursor)) = given.0.split_first_chunk::<NUMBER_BYTES>() else {
-            return Err(Error::invalid("malformed cursor of the change feed"));
+        let Some((number, cursor)) = client_cursor.0.split_first_chunk::<NUMBER_BYTES>() else {
+            return Err(Error::invalid("malformed change feed cursor"));
         };
-        let at = self.0.iter().position(|epoch| epoch.number == *number).ok_or_else(lost)?;
-        match self.0.get(at + 1) {
-            Some(next) if cursor > &next.began[..] => Err(lost()),
+        let index = self.0.iter().position(|epoch| epoch.number == *number).ok_or_else(cursor_lost_error)?;
+        match self.0.get(index + 1) {
+            Some(next) if cursor > &next.began[..] => Err(cursor_lost_error()),
             _ => Ok(Cursor(cursor.to_vec())),
         }
     }
 }
 
 impl ProjectAccess {
-    /// Returns the text of the cursor that devices receive for a position in the project's feed. Blocks like
-    /// [`ProjectAccess::position_of`], unless that was called before.
+    /// Encodes a position in the project's feed as the cursor string that devices receive. May block like
+    /// [`ProjectAccess::decode_cursor`], unless that has already been called.
     ///
     /// # Errors
-    /// Those of [`larder_team::Team::sealer`].
-    pub fn cursor_at(&self, position: &Cursor) -> Result<String> {
-        Ok(cursor_text(&self.epochs().seal(self.team().sealer()?, position)))
+    /// Errors from [`larder_services::Services::cipher`].
+    pub fn encode_cursor(&self, position: &Cursor) -> Result<String> {
+        Ok(encode_cursor(&self.epochs().encrypt(self.services().cipher()?, position)))
     }
 
-    /// Returns the position in the project's feed for a cursor from a device. Must run on a thread that may
-    /// block: the first call generates the server's key.
+    /// Decodes a device's cursor to a position in the project's feed. Must be called on a blocking thread,
+    /// because the first call generates the server's key.
     ///
     /// # Errors
-    /// `Conflict` if a restore removed the changes before it; `Invalid` if it is malformed; those of
-    /// [`larder_team::Team::sealer`].
-    pub fn position_of(&self, given: &Cursor) -> Result<Cursor> {
-        self.epochs().open(self.team().sealer()?, given)
+    /// `Conflict` if a restore removed the changes before the cursor, `Invalid` if it is malformed, and
+    /// errors from [`larder_services::Services::cipher`].
+    pub fn decode_cursor(&self, client_cursor: &Cursor) -> Result<Cursor> {
+        self.epochs().decrypt(self.services().cipher()?, client_cursor)
     }
 }
 
-fn lost() -> Error {
+fn cursor_lost_error() -> Error {
     Error::new(ErrorKind::Conflict, "the change feed no longer reaches back to this cursor")
 }
 
-/// Returns the context in which the cursors of an epoch are sealed, so that none is valid in another epoch.
+/// Returns the encryption context for an epoch's cursors, which prevents a cursor from being valid in another
+/// epoch.
 fn context(number: &[u8; NUMBER_BYTES]) -> String {
-    format!("cursor of epoch {}", hex::digits(number))
+    format!("cursor of epoch {}", hex::encode(number))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use larder_core::Timestamp;
-    use larder_drive::{Clock, DriveParts, DriveSettings};
+    use larder_drive::{Clock, DriveDeps, DriveSettings};
     use larder_store::KvCatalog;
     use larder_store::memory::{MemoryChunks, MemoryKv};
     use std::sync::Arc;
 
     fn epochs(list: &[(u8, u8)]) -> Epochs {
-        let epoch = |(number, began): &(u8, u8)| Epoch {
-            number: [*number; NUMBER_BYTES],
-            began: vec![*began],
-            is_sealed: true,
-        };
+        let epoch =
+            |(number, began): &(u8, u8)| Epoch { number: [*number; NUMBER_BYTES], began: vec![*began] };
         Epochs(list.iter().map(epoch).collect())
     }
 
     #[test]
     fn a_cursor_is_valid_until_a_restore_removes_its_changes() {
         let before = epochs(&[(1, 0), (2, 5)]);
-        let given = before.with_epoch(&Cursor(vec![9]));
-        assert_eq!(before.read(&given).expect("the cursor is of this epoch"), Cursor(vec![9]));
+        let client_cursor = before.with_epoch(&Cursor(vec![9]));
+        assert_eq!(
+            before.validate(&client_cursor).expect("the cursor belongs to this epoch"),
+            Cursor(vec![9])
+        );
         // The server started again, and was restored from a backup at position 7.
-        assert_eq!(epochs(&[(1, 0), (2, 5), (3, 9)]).read(&given).expect("still there"), Cursor(vec![9]));
-        for lost in [epochs(&[(1, 0), (2, 5), (4, 7)]), epochs(&[(1, 0), (4, 4)])] {
-            assert_eq!(lost.read(&given).expect_err("the changes are lost").kind(), ErrorKind::Conflict);
+        assert_eq!(
+            epochs(&[(1, 0), (2, 5), (3, 9)]).validate(&client_cursor).expect("still there"),
+            Cursor(vec![9])
+        );
+        for restored in [epochs(&[(1, 0), (2, 5), (4, 7)]), epochs(&[(1, 0), (4, 4)])] {
+            assert_eq!(
+                restored.validate(&client_cursor).expect_err("the changes are lost").kind(),
+                ErrorKind::Conflict
+            );
         }
         assert_eq!(
-            before.read(&Cursor(vec![1])).expect_err("too short for a cursor").kind(),
+            before.validate(&Cursor(vec![1])).expect_err("too short for a cursor").kind(),
             ErrorKind::Invalid
         );
     }
 
     #[test]
-    fn a_late_first_request_hides_no_restore() {
+    fn restore_is_detected_even_if_the_first_request_is_late() {
         let clock = Clock::manual(Timestamp(1));
         let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
         let catalog = Arc::new(catalog);
         let chunks = Arc::new(MemoryChunks::default());
-        let parts = DriveParts { chunks, catalog, clock, random: |bytes| bytes.fill(7) };
-        let drive = Drive::open(parts, DriveSettings::default()).expect("the drive opens");
+        let deps = DriveDeps { chunks, catalog, clock, random: |bytes| bytes.fill(7) };
+        let drive = Drive::open(deps, DriveSettings::default()).expect("the drive opens");
         let begin = |starts: &[u8], random: fn(&mut [u8])| {
             let starts: Vec<Cursor> = starts.iter().map(|start| Cursor(vec![*start])).collect();
             let now = starts.last().expect("there is a start");
             Epochs::begin(&drive, now, &starts, random).expect("the epoch is stored")
         };
-        let given = begin(&[1], |bytes| bytes.fill(1)).with_epoch(&Cursor(vec![9]));
+        let client_cursor = begin(&[1], |bytes| bytes.fill(1)).with_epoch(&Cursor(vec![9]));
         // The server was restored to position 5. Other projects may have grown the log before this request.
         let restored = begin(&[1, 5], |bytes| bytes.fill(2));
-        assert_eq!(restored.read(&given).expect_err("the changes are lost").kind(), ErrorKind::Conflict);
+        assert_eq!(
+            restored.validate(&client_cursor).expect_err("the changes are lost").kind(),
+            ErrorKind::Conflict
+        );
 
-        let given = restored.with_epoch(&Cursor(vec![9]));
+        let client_cursor = restored.with_epoch(&Cursor(vec![9]));
         let continued = begin(&[1, 5], |bytes| bytes.fill(3));
-        assert_eq!(continued.read(&given).expect("the server still runs"), Cursor(vec![9]));
+        assert_eq!(
+            continued.validate(&client_cursor).expect("the server has not restarted"),
+            Cursor(vec![9])
+        );
 
         // The server was restored to position 7, and started once more before the next request.
         let later = begin(&[1, 5, 7, 20], |bytes| bytes.fill(4));
-        assert_eq!(later.read(&given).expect_err("the changes are lost").kind(), ErrorKind::Conflict);
-        let given = later.with_epoch(&Cursor(vec![30]));
-        assert_eq!(later.read(&given).expect("the cursor is of this epoch"), Cursor(vec![30]));
+        assert_eq!(
+            later.validate(&client_cursor).expect_err("the changes are lost").kind(),
+            ErrorKind::Conflict
+        );
+        let client_cursor = later.with_epoch(&Cursor(vec![30]));
+        assert_eq!(
+            later.validate(&client_cursor).expect("the cursor belongs to this epoch"),
+            Cursor(vec![30])
+        );
     }
 }

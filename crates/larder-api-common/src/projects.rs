@@ -1,121 +1,122 @@
-//! Enters projects, and keeps the state of each that the APIs need between requests.
-//! `larder-team` decides who may enter. All of that state may be dropped at any time, so it must contain
-//! nothing that cannot be created again.
+//! Opens projects for callers, and keeps the per-project state that the APIs need between requests.
+//! `larder-services` decides who has access.
+//!
+//! The state can be dropped at any time, so it must not contain anything that cannot be recreated.
 
 use crate::Api;
 use crate::epochs::Epochs;
-use crate::news::{News, Streams};
+use crate::notifications::{CommitNotifier, Streams};
 use larder_core::{Cursor, ErrorKind, ProjectNumber, Result};
 use larder_drive::Drive;
-use larder_gate::Reservation;
-use larder_team::{Caller, ProjectAction, ProjectHandle, Team};
+use larder_http::Reservation;
+use larder_services::{Caller, ProjectAction, ProjectHandle, Services};
 use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The most projects besides `home` whose state is kept. Beyond that, the state of all is dropped, and
-/// created again at the next request for each project.
-const KEPT_MAX: usize = 10_000;
-/// The most projects whose state begins at the same time.
-const BEGINNING_MAX: usize = 16;
+/// Maximum number of projects besides `home` whose state is cached. When the limit is reached, the whole
+/// cache is cleared, and each project's state is recreated on its next request.
+const MAX_CACHED_PROJECTS: usize = 10_000;
+/// Maximum number of projects whose state can be initialized concurrently.
+const INIT_LOCK_STRIPES: usize = 16;
 
 impl Api {
-    /// Enters a project as [`larder_team::Access::enter`] does. The first caller waits on a thread of the
-    /// user until the drive is open.
+    /// Authorizes `caller` for a project and opens it, like [`larder_services::Access::open_project`]. If the
+    /// drive is not open yet, waits while it is opened on the user's queue.
     ///
     /// # Errors
-    /// `NotFound` and `Denied`, as for [`larder_team::Access::enter`]; errors of the store.
+    /// `NotFound` and `Denied` as for [`larder_services::Access::open_project`], and store errors.
     pub async fn enter(
         &self,
         caller: &Caller,
         project: &str,
         action: ProjectAction,
     ) -> Result<ProjectHandle> {
-        let team = &self.0.team;
-        if let Some(entered) = team.access().try_enter(caller, project, action)? {
-            return Ok(entered);
+        let services = &self.0.services;
+        if let Some(handle) = services.access().try_open_project(caller, project, action)? {
+            return Ok(handle);
         }
-        let lane = self.0.gate.lane(&caller.user);
-        let team = team.clone();
+        let queue = self.0.pool.queue(&caller.user);
+        let services = services.clone();
         let caller = caller.clone();
         let project = project.to_owned();
         // Boxed, so that it does not enlarge the futures of other requests.
-        Box::pin(lane.call(move || team.access().enter(&caller, &project, action))).await
+        Box::pin(queue.call(move || services.access().open_project(&caller, &project, action))).await
     }
 
-    /// Runs a call that blocks, on a thread of the caller's user.
+    /// Runs a blocking call on the per-user queue of `caller`.
     ///
     /// # Errors
-    /// Errors of `call`; `Denied` if the user or the token was removed.
+    /// Errors from `call`, and `Denied` if the user or token has been removed.
     ///
     /// # Cancel safety
-    /// Dropping the future stops the call at its next check.
+    /// Dropping the future stops the call at its next cancellation check.
     pub async fn run<T: Send + 'static>(
         &self,
         caller: &Caller,
-        call: impl FnOnce(&Team, &Caller) -> Result<T> + Send + 'static,
+        call: impl FnOnce(&Services, &Caller) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let lane = self.lane(caller);
-        let team = self.0.team.clone();
+        let queue = self.queue(caller);
+        let services = self.0.services.clone();
         let caller = caller.clone();
-        lane.change(move || call(&team, &caller)).await
+        queue.call_checked(move || call(&services, &caller)).await
     }
 
-    /// Reserves `bytes` of the memory budget for an answer to `caller`.
+    /// Reserves `bytes` of the memory budget for a response to `caller`.
     ///
     /// # Errors
-    /// `Unavailable` if they do not become free within 30 s.
-    pub async fn room(&self, caller: &Caller, bytes: usize) -> Result<Reservation> {
-        self.0.gate.lane(&caller.user).room(bytes).await
+    /// `Unavailable` if the memory does not become available within 30 s.
+    pub async fn reserve(&self, caller: &Caller, bytes: usize) -> Result<Reservation> {
+        self.0.pool.queue(&caller.user).reserve(bytes).await
     }
 
-    /// Enters all projects that `caller` can read, in the order of their names.
+    /// Opens all projects that `caller` can read, sorted by name.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged project: without it, the list would look as if it had been deleted. Other
-    /// errors of [`larder_team::Access::enter`].
+    /// `Corrupt` if a project is damaged, because omitting it from the list would make it look deleted. Also
+    /// other errors from [`larder_services::Access::open_project`].
     pub async fn enter_all(&self, caller: &Caller) -> Result<Vec<ProjectHandle>> {
-        let lane = self.0.gate.lane(&caller.user);
-        let team = self.0.team.clone();
+        let queue = self.0.pool.queue(&caller.user);
+        let services = self.0.services.clone();
         let caller = caller.clone();
         let enter = move || -> Result<Vec<ProjectHandle>> {
-            let mut all = Vec::new();
-            for project in team.access().visible_projects(&caller)?.iter() {
-                match team.access().enter(&caller, &project.id, ProjectAction::Read) {
-                    Ok(entered) => all.push(entered),
-                    // The caller has left it meanwhile, or the credentials do not open it.
+            let mut handles = Vec::new();
+            for project in services.access().visible_projects(&caller)?.iter() {
+                match services.access().open_project(&caller, &project.id, ProjectAction::Read) {
+                    Ok(handle) => handles.push(handle),
+                    // The caller has since left the project, or these credentials do not cover it.
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
                     Err(error) => return Err(error),
                 }
             }
-            Ok(all)
+            Ok(handles)
         };
-        lane.call(enter).await
+        queue.call(enter).await
     }
 }
 
-/// The state of a project that all requests share.
+/// Per-project state shared by all requests.
 pub(crate) struct ProjectState {
     pub(crate) drive: Arc<Drive>,
-    pub(crate) news: News,
+    pub(crate) notifications: CommitNotifier,
     pub(crate) epochs: Epochs,
 }
 
 impl ProjectState {
-    fn begin(drive: &Arc<Drive>, shared: &SharedState) -> Result<Arc<Self>> {
-        let news = News::new(drive, &shared.home);
-        let epochs = Epochs::begin(drive, &shared.start, &shared.known_starts, shared.random)?;
-        Ok(Arc::new(Self { drive: drive.clone(), news, epochs }))
+    fn init(drive: &Arc<Drive>, shared: &SharedState) -> Result<Arc<Self>> {
+        let notifications = CommitNotifier::new(drive, &shared.home);
+        let epochs = Epochs::begin(drive, &shared.start_position, &shared.known_starts, shared.random)?;
+        Ok(Arc::new(Self { drive: drive.clone(), notifications, epochs }))
     }
 }
 
 /// The state that all projects share.
 struct SharedState {
-    /// The drive of the first project.
+    /// The drive of the `home` project.
     home: Arc<Drive>,
-    /// The end of the change feed when the server started. All projects have one log.
-    start: Cursor,
-    /// The same for each start that `home` has recorded, oldest first.
+    /// The end of the change feed when the server started. All projects share one log.
+    start_position: Cursor,
+    /// The end of the feed at each start that `home` has recorded, oldest first.
     known_starts: Vec<Cursor>,
     streams: Streams,
     /// Fills a slice with unpredictable bytes.
@@ -126,55 +127,56 @@ struct SharedState {
 pub(crate) struct ProjectStates {
     home: Arc<ProjectState>,
     others: RwLock<HashMap<ProjectNumber, Arc<ProjectState>>>,
-    /// Locks, chosen by the number of a project. One is held while the state of a project is created, which
-    /// takes a commit: no project may have two states.
-    beginning: [Mutex<()>; BEGINNING_MAX],
+    /// Striped locks, indexed by project number. One is held while a project's state is created, which
+    /// involves a commit, so that no project ends up with two states.
+    init_locks: [Mutex<()>; INIT_LOCK_STRIPES],
     shared: SharedState,
 }
 
 impl ProjectStates {
-    /// Begins with the state of `home`.
+    /// Creates the cache and initializes the state of `home`.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record of epochs; errors of the catalog.
+    /// `Corrupt` if the epoch record is damaged, and catalog errors.
     pub(crate) fn new(home: &Arc<Drive>, random: fn(&mut [u8])) -> Result<Self> {
         let streams = Streams::default();
-        let start = home.catalog().now()?;
-        let mut shared = SharedState { home: home.clone(), start, known_starts: Vec::new(), streams, random };
-        let home = ProjectState::begin(home, &shared)?;
+        let start_position = home.catalog().latest_cursor()?;
+        let mut shared =
+            SharedState { home: home.clone(), start_position, known_starts: Vec::new(), streams, random };
+        let home = ProjectState::init(home, &shared)?;
         shared.known_starts = home.epochs.starts();
-        Ok(Self { home, others: RwLock::default(), beginning: Default::default(), shared })
+        Ok(Self { home, others: RwLock::default(), init_locks: Default::default(), shared })
     }
 
     pub(crate) fn streams(&self) -> &Streams {
         &self.shared.streams
     }
 
-    /// Returns the state of a project, if it has one. Never waits for the disk.
-    pub(crate) fn find(&self, entered: &ProjectHandle) -> Option<Arc<ProjectState>> {
-        if entered.number == ProjectNumber::HOME {
+    /// Returns a project's state if it is cached. Never waits for the disk.
+    pub(crate) fn find(&self, handle: &ProjectHandle) -> Option<Arc<ProjectState>> {
+        if handle.number == ProjectNumber::HOME {
             return Some(self.home.clone());
         }
-        let known = self.others.read().get(&entered.number).cloned();
+        let cached = self.others.read().get(&handle.number).cloned();
         // A project that was deleted and restored may have a new drive.
-        known.filter(|state| Arc::ptr_eq(&state.drive, &entered.drive))
+        cached.filter(|state| Arc::ptr_eq(&state.drive, &handle.drive))
     }
 
-    /// Returns the state of a project, which begins with the first request.
+    /// Returns a project's state, initializing it on the first request.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record of epochs; errors of the catalog.
-    pub(crate) fn find_or_begin(&self, entered: &ProjectHandle) -> Result<Arc<ProjectState>> {
-        let _beginning = self.beginning[entered.number.0 as usize % BEGINNING_MAX].lock();
-        if let Some(state) = self.find(entered) {
+    /// `Corrupt` if the epoch record is damaged, and catalog errors.
+    pub(crate) fn find_or_init(&self, handle: &ProjectHandle) -> Result<Arc<ProjectState>> {
+        let _guard = self.init_locks[handle.number.0 as usize % INIT_LOCK_STRIPES].lock();
+        if let Some(state) = self.find(handle) {
             return Ok(state);
         }
-        let state = ProjectState::begin(&entered.drive, &self.shared)?;
+        let state = ProjectState::init(&handle.drive, &self.shared)?;
         let mut others = self.others.write();
-        if others.len() >= KEPT_MAX {
+        if others.len() >= MAX_CACHED_PROJECTS {
             others.clear();
         }
-        others.insert(entered.number, state.clone());
+        others.insert(handle.number, state.clone());
         Ok(state)
     }
 }

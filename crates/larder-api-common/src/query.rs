@@ -1,29 +1,30 @@
-//! Parses the query parameters of a URL. The device protocol and the REST API share it.
+//! Parses URL query parameters, for both the device protocol and the REST API.
 
 use crate::failure::Failure;
 use http::Uri;
 use larder_core::Name;
-use larder_core::name::DEPTH_MAX;
-use larder_protocol::{bytes_of, cursor_of};
+use larder_core::name::MAX_PATH_DEPTH;
+use larder_device_proto::{parse_cursor, unescape_bytes};
 use larder_store::catalog::Cursor;
 
-/// The longest query, in bytes of percent-encoded text: enough for a path of about a thousand names.
-const QUERY_MAX_BYTES: usize = 32 << 10;
-/// The longest cursor, in base64 characters. The longest that this server issues has 80.
-const CURSOR_MAX_BYTES: usize = 128;
+/// Maximum length of a percent-encoded query, in bytes. Enough for a path with about a thousand components.
+const MAX_QUERY_BYTES: usize = 32 << 10;
+/// Maximum length of a cursor, in base64 characters. This server's cursors are at most 80 characters long.
+const MAX_CURSOR_BYTES: usize = 128;
 
-/// Returns true if the query of `uri` has the flag `field`. Also true for a wrong value, which the REST API
-/// then refuses.
-pub fn has_flag(uri: &Uri, field: &str) -> bool {
+/// Returns true if the query of `uri` sets the flag `field`. Also returns true for an invalid value, which
+/// the REST API then rejects.
+pub fn is_flag_set_or_invalid(uri: &Uri, field: &str) -> bool {
     Query::from_uri(uri).and_then(|query| query.flag(field)).unwrap_or(true)
 }
 
-/// Returns true if the query of `uri` sets the flag `field`. False for a wrong value.
-pub fn sets_flag(uri: &Uri, field: &str) -> bool {
+/// Returns true if the query of `uri` sets the flag `field`. Unlike [`is_flag_set_or_invalid`], returns false
+/// for an invalid value.
+pub fn is_flag_set(uri: &Uri, field: &str) -> bool {
     Query::from_uri(uri).and_then(|query| query.flag(field)).unwrap_or_default()
 }
 
-/// The query of a URL.
+/// A URL's query string.
 pub struct Query<'a>(&'a str);
 
 impl<'a> Query<'a> {
@@ -33,8 +34,8 @@ impl<'a> Query<'a> {
     /// 400 if it is longer than 32 KiB.
     pub fn from_uri(uri: &'a Uri) -> Result<Self, Failure> {
         let text = uri.query().unwrap_or_default();
-        if text.len() > QUERY_MAX_BYTES {
-            return Err(Failure::invalid("query", format_args!("expected at most {QUERY_MAX_BYTES} bytes")));
+        if text.len() > MAX_QUERY_BYTES {
+            return Err(Failure::invalid("query", format_args!("expected at most {MAX_QUERY_BYTES} bytes")));
         }
         Ok(Query(text))
     }
@@ -54,25 +55,26 @@ impl<'a> Query<'a> {
         let mut values = pairs.filter(|(key, _)| *key == field).map(|(_, value)| value);
         let Some(value) = values.next() else { return Ok(None) };
         if values.next().is_some() {
-            return Err(Failure::invalid(field, "repeated parameter"));
+            return Err(Failure::invalid(field, "parameter given more than once"));
         }
-        let wrong = || Failure::invalid(field, "expected percent-encoded UTF-8");
-        let bytes = bytes_of(value).map_err(|_| wrong())?;
-        String::from_utf8(bytes).map(Some).map_err(|_| wrong())
+        let invalid = || Failure::invalid(field, "expected percent-encoded UTF-8");
+        let bytes = unescape_bytes(value).map_err(|_| invalid())?;
+        String::from_utf8(bytes).map(Some).map_err(|_| invalid())
     }
 
-    /// Does the same, but an empty value counts as none: forms send one for each empty field.
+    /// Like [`Query::text`], but treats an empty value as absent, because forms send one for every blank
+    /// field.
     ///
     /// # Errors
-    /// Same as [`Query::text`].
-    pub fn filled(&self, field: &str) -> Result<Option<String>, Failure> {
+    /// The same as [`Query::text`].
+    pub fn non_empty(&self, field: &str) -> Result<Option<String>, Failure> {
         Ok(self.text(field)?.filter(|value| !value.is_empty()))
     }
 
-    /// Returns true if the flag `field` is set, with the value `true` or without any.
+    /// Returns true if the flag `field` is present, either with the value `true` or with no value.
     ///
     /// # Errors
-    /// 400 for another value than `true` and `false`.
+    /// 400 for any value other than `true` or `false`.
     pub fn flag(&self, field: &str) -> Result<bool, Failure> {
         match self.text(field)?.as_deref() {
             None | Some("false") => Ok(false),
@@ -87,15 +89,15 @@ impl<'a> Query<'a> {
     /// 400 if it is not a number from 1 to `max`.
     pub fn limit(&self, default_limit: usize, max: usize) -> Result<usize, Failure> {
         let Some(text) = self.text("limit")? else { return Ok(default_limit) };
-        let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-        let number = text.parse().ok().filter(|number| digits && (1..=max).contains(number));
+        let is_all_digits = text.bytes().all(|byte| byte.is_ascii_digit());
+        let number = text.parse().ok().filter(|number| is_all_digits && (1..=max).contains(number));
         number.ok_or_else(|| Failure::invalid("limit", format_args!("expected a number from 1 to {max}")))
     }
 
     /// Returns the number in `field`, or `None` if it is absent.
     ///
     /// # Errors
-    /// 400 for other text.
+    /// 400 if it is not a number.
     pub fn number(&self, field: &str) -> Result<Option<usize>, Failure> {
         let Some(text) = self.text(field)? else { return Ok(None) };
         let number = text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
@@ -110,17 +112,20 @@ impl<'a> Query<'a> {
         self.text("after")?.map(|text| name("after", &text)).transpose()
     }
 
-    /// Returns the names in `path`. An empty path has none.
+    /// Returns the components of `path`. An empty path has none.
     ///
     /// # Errors
-    /// 400 if the path is missing or invalid, or has more than [`DEPTH_MAX`] names.
+    /// 400 if the path is missing or invalid, or has more than [`MAX_PATH_DEPTH`] components.
     pub fn path(&self) -> Result<Vec<Name>, Failure> {
         let text = self.text("path")?.ok_or_else(|| Failure::invalid("path", "missing"))?;
         if text.is_empty() {
             return Ok(Vec::new());
         }
-        if text.split('/').count() > DEPTH_MAX {
-            return Err(Failure::invalid("path", format_args!("expected at most {DEPTH_MAX} names")));
+        if text.split('/').count() > MAX_PATH_DEPTH {
+            return Err(Failure::invalid(
+                "path",
+                format_args!("expected at most {MAX_PATH_DEPTH} components"),
+            ));
         }
         text.split('/').map(|part| name("path", part)).collect()
     }
@@ -151,14 +156,14 @@ impl<'a> Query<'a> {
     /// 400 if it is missing or invalid.
     pub fn after_cursor(&self) -> Result<Cursor, Failure> {
         let text = self.text("after")?.ok_or_else(|| Failure::invalid("after", "missing"))?;
-        let cursor = cursor_of(&text).ok().filter(|_| text.len() <= CURSOR_MAX_BYTES);
+        let cursor = parse_cursor(&text).ok().filter(|_| text.len() <= MAX_CURSOR_BYTES);
         cursor.ok_or_else(|| Failure::invalid_cursor("after"))
     }
 }
 
 fn name(field: &str, text: &str) -> Result<Name, Failure> {
-    let bytes =
-        bytes_of(text).map_err(|_| Failure::invalid(field, "expected two hexadecimal digits after `%`"))?;
+    let bytes = unescape_bytes(text)
+        .map_err(|_| Failure::invalid(field, "expected two hexadecimal digits after `%`"))?;
     Name::new(bytes).map_err(|error| Failure::invalid(field, error))
 }
 
@@ -190,15 +195,15 @@ mod tests {
             let uri = uri(query);
             let flag = Query::from_uri(&uri).expect("the query is short").flag("x");
             assert_eq!(flag.ok(), Some(is_set), "{query}");
-            assert_eq!(has_flag(&uri, "x"), is_set, "{query}");
+            assert_eq!(is_flag_set_or_invalid(&uri, "x"), is_set, "{query}");
         }
         let uri = uri("x=1");
         assert!(Query::from_uri(&uri).expect("the query is short").flag("x").is_err());
-        assert!(has_flag(&uri, "x"), "the REST API refuses it");
+        assert!(is_flag_set_or_invalid(&uri, "x"), "the REST API rejects it");
     }
 
     #[test]
-    fn invalid_parameters_are_refused() {
+    fn invalid_parameters_are_rejected() {
         let long = "x".repeat(256);
         for value in ["%", "%zz", "%FF", "..", "%25", "a/b", "%2500", "", &long, "a&after=b"] {
             let uri = uri(&format!("after={value}"));
@@ -208,20 +213,20 @@ mod tests {
             let uri = uri(&format!("limit={value}"));
             assert!(Query::from_uri(&uri).expect("the query is short").limit(5, 10).is_err(), "{value}");
         }
-        for value in ["a/", "/a", "a//b", "a/../b", &"a/".repeat(DEPTH_MAX + 1)] {
+        for value in ["a/", "/a", "a//b", "a/../b", &"a/".repeat(MAX_PATH_DEPTH + 1)] {
             let uri = uri(&format!("path={value}"));
             assert!(Query::from_uri(&uri).expect("the query is short").path().is_err(), "{value}");
         }
-        for value in ["!", "AA==", "A", &"A".repeat(CURSOR_MAX_BYTES + 4)] {
+        for value in ["!", "AA==", "A", &"A".repeat(MAX_CURSOR_BYTES + 4)] {
             let uri = uri(&format!("after={value}"));
             assert!(Query::from_uri(&uri).expect("the query is short").after_cursor().is_err(), "{value}");
         }
-        let long = uri(&"x".repeat(QUERY_MAX_BYTES + 1));
+        let long = uri(&"x".repeat(MAX_QUERY_BYTES + 1));
         assert!(Query::from_uri(&long).is_err());
     }
 
     #[test]
-    fn no_query_panics() {
+    fn parsing_never_panics() {
         fuzz_text(&["after=50%2525%25FF+%C3%A4&limit=5&path=a/b&rules=7", "after=AAEC&path="], |query| {
             let Ok(uri) = format!("/x?{query}").parse::<Uri>() else { return };
             let Ok(query) = Query::from_uri(&uri) else { return };

@@ -1,21 +1,21 @@
-//! Stores the rules of devices as text, and notifies a device when its rules change. The device itself, its
-//! user and admins may change them.
+//! Stores each device's selective sync rules as text, and notifies the device when they change. The rules can
+//! be changed by the device itself, its user, and admins.
 
 use larder_core::{Error, Result};
-use larder_drive::{Actor, Door, Drive, Placements};
-use larder_policy::rules::Rules;
-use larder_protocol::{RulesRecord, WireRulesUpdate};
-use larder_store::catalog::{RECORD_MAX_BYTES, RawTable};
+use larder_device_proto::{RulesRecord, WireRulesUpdate};
+use larder_drive::{Actor, Drive, Frontend, Placements};
+use larder_policy::selective_sync::Rules;
+use larder_services::{Caller, Token};
+use larder_store::catalog::{MAX_RECORD_BYTES, RawTable};
 use larder_store::{Durability, Expect, Op};
-use larder_team::{Caller, Token};
 use std::sync::Arc;
 
-/// The author of a change of rules.
+/// The author of a rule change.
 pub struct RuleAuthor<'a> {
     /// The user's name.
     pub user: &'a str,
     /// The name of the device on which the change was made; empty for the server.
-    pub on: &'a str,
+    pub device: &'a str,
 }
 
 /// Returns the rules of a device.
@@ -26,15 +26,15 @@ pub fn read(drive: &Drive, device: &str) -> Result<RulesRecord> {
     RulesRecord::decode(drive.catalog().record(RawTable::Rules, device.as_bytes())?.as_deref())
 }
 
-/// Returns the files of a project that `caller` sees: for a device with rules, those that they show, as over
-/// WebDAV.
-pub fn filtered(drive: &Arc<Drive>, caller: &Caller) -> Result<Arc<Drive>> {
+/// Returns the view of a project's files that `caller` sees. For a device with rules, the view omits the
+/// files that the rules exclude, just as WebDAV does for that device.
+pub fn filtered_drive(drive: &Arc<Drive>, caller: &Caller) -> Result<Arc<Drive>> {
     let Some(device) = caller.token() else { return Ok(drive.clone()) };
-    let ruled = read(drive, &device.id)?;
-    if ruled.version == 0 {
+    let record = read(drive, &device.id)?;
+    if record.version == 0 {
         return Ok(drive.clone());
     }
-    Ok(drive.filtered_for_request(Arc::new(Placements::fixed(ruled))))
+    Ok(drive.filtered_for_request(Arc::new(Placements::fixed(record))))
 }
 
 /// Replaces the rules of a device, and notifies the device.
@@ -46,34 +46,34 @@ pub fn set(
     drive: &Drive,
     device: &Token,
     update: WireRulesUpdate,
-    by: &RuleAuthor<'_>,
+    author: &RuleAuthor<'_>,
 ) -> Result<RulesRecord> {
-    let WireRulesUpdate { text, version: was } = update;
+    let WireRulesUpdate { text, version: expected_version } = update;
     Rules::parse_checked(&text)?;
-    let before = drive.catalog().record(RawTable::Rules, device.id.as_bytes())?;
-    let there = RulesRecord::decode(before.as_deref())?.version;
-    if there != was {
+    let stored = drive.catalog().record(RawTable::Rules, device.id.as_bytes())?;
+    let current_version = RulesRecord::decode(stored.as_deref())?.version;
+    if current_version != expected_version {
         return Err(Error::conflict(format!(
-            "the rules of {} were changed: expected version {was}, found {there}",
+            "the rules of {} were changed: expected version {expected_version}, found {current_version}",
             device.name
         )));
     }
-    let ruled = RulesRecord {
-        version: was + 1,
+    let record = RulesRecord {
+        version: expected_version + 1,
         text,
-        by: by.user.to_owned(),
-        on: by.on.to_owned(),
+        by: author.user.to_owned(),
+        on: author.device.to_owned(),
         changed: drive.now().0.to_string(),
     };
-    let value = ruled.encode();
-    if value.len() > RECORD_MAX_BYTES {
-        return Err(Error::invalid(format!("rules: more than {RECORD_MAX_BYTES} bytes")));
+    let value = record.encode();
+    if value.len() > MAX_RECORD_BYTES {
+        return Err(Error::invalid(format!("rules: more than {MAX_RECORD_BYTES} bytes")));
     }
     let table = RawTable::Rules;
     let key = device.id.clone().into_bytes();
-    let expect = vec![Expect::Record(table, key.clone(), before)];
+    let expect = vec![Expect::Record(table, key.clone(), stored)];
     let ops = vec![Op::SetRecord { table, key, value: Some(value) }];
-    drive.commit(&Actor::new(Door::Api, 0, 0, by.user), expect, ops, Durability::Power)?;
+    drive.commit(&Actor::new(Frontend::Api, 0, 0, author.user), expect, ops, Durability::Power)?;
     drive.subscribers().notify_records();
-    Ok(ruled)
+    Ok(record)
 }

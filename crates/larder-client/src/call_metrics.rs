@@ -1,38 +1,38 @@
-//! Counts the calls of a device to its server: how many of each kind, how long they took, and how many
-//! failed. It changes neither the calls nor their results.
+//! Metrics for a device's calls to its server: the count, duration and failures of each kind of call. The
+//! calls and their results pass through unchanged.
 
 use bytes::Bytes;
 use larder_core::{
-    ChunkId, Cursor, DrivePath, DurationHistogram, KeepHeld, Name, NodeId, NodeWithXattrs, OutboxEntry,
+    ChunkId, Cursor, DrivePath, DurationHistogram, KeepHosted, Name, NodeId, NodeWithXattrs, OutboxEntry,
     Result,
 };
-use larder_protocol::{
-    Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HeldFile, Origin, Pushed, RemoteProject,
+use larder_device_proto::{
+    Cancel, ChunkCallback, FeedPage, FileChunk, FolderPage, HostedFile, Origin, PushOutcome, RemoteProject,
     RulesRecord, SendingPause, WaitOutcome, WantedSlices,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// A kind of call. Waiting for changes is not among them, because it lasts until something happens.
+/// A kind of call. Waiting for changes is excluded, because it blocks until something happens.
 #[derive(Clone, Copy)]
 enum Call {
     Project,
     Entries,
-    Find,
+    Lookup,
     Chunks,
     Changes,
     Missing,
-    Send,
-    Hold,
+    Upload,
+    RegisterHosted,
     Push,
-    Range,
+    ReserveIdRange,
     Rules,
     SetRules,
 }
 
 /// The names of the calls in metrics, in the order of [`Call`].
-const NAMES: [&str; 12] = [
+const CALL_NAMES: [&str; 12] = [
     "project",
     "entries",
     "find",
@@ -50,40 +50,40 @@ const NAMES: [&str; 12] = [
 /// Counters of one kind of call.
 #[derive(Default)]
 pub struct CallCounts {
-    /// Times until the whole response has arrived, or the call failed.
+    /// The time until the whole response arrived or the call failed.
     pub durations: DurationHistogram,
-    /// Calls that the server did not answer, or refused. Those that this device cancelled do not count.
+    /// The number of calls that got no response or were rejected. Calls canceled by this device do not count.
     pub failed: AtomicU64,
 }
 
-/// A server whose calls are counted.
+/// An `Origin` wrapper that records metrics for each call.
 pub struct CountedOrigin {
     origin: Arc<dyn Origin>,
-    calls: [CallCounts; NAMES.len()],
+    calls: [CallCounts; CALL_NAMES.len()],
 }
 
 impl CountedOrigin {
-    /// Counts the calls to `origin` from now on.
+    /// Wraps `origin`.
     pub fn new(origin: Arc<dyn Origin>) -> Self {
         Self { origin, calls: Default::default() }
     }
 
     /// Returns the name and the counters of each kind of call.
     pub fn calls(&self) -> impl Iterator<Item = (&'static str, &CallCounts)> {
-        NAMES.into_iter().zip(&self.calls)
+        CALL_NAMES.into_iter().zip(&self.calls)
     }
 
-    /// Counts a call that began at `began`.
-    fn record(&self, call: Call, began: Instant, is_failed: bool) {
+    /// Counts a call that began at `start`.
+    fn record(&self, call: Call, start: Instant, failed: bool) {
         let counts = &self.calls[call as usize];
-        counts.durations.record(began.elapsed());
-        counts.failed.fetch_add(u64::from(is_failed), Ordering::Relaxed);
+        counts.durations.record(start.elapsed());
+        counts.failed.fetch_add(u64::from(failed), Ordering::Relaxed);
     }
 
     fn count<T>(&self, call: Call, work: impl FnOnce(&dyn Origin) -> Result<T>) -> Result<T> {
-        let began = Instant::now();
+        let start = Instant::now();
         let result = work(&*self.origin);
-        self.record(call, began, result.is_err());
+        self.record(call, start, result.is_err());
         result
     }
 }
@@ -97,39 +97,45 @@ impl Origin for CountedOrigin {
         self.count(Call::Entries, |origin| origin.entries(folder, after, limit))
     }
 
-    fn find(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {
-        self.count(Call::Find, |origin| origin.find(folder, name))
+    fn lookup(&self, folder: NodeId, name: &Name) -> Result<Option<NodeWithXattrs>> {
+        self.count(Call::Lookup, |origin| origin.lookup(folder, name))
     }
 
-    fn chunks(&self, of: NodeId, ids: &[ChunkId], cancel: &Cancel, arrived: ChunkCallback<'_>) -> Result<()> {
-        let began = Instant::now();
-        let result = self.origin.chunks(of, ids, cancel, arrived);
-        self.record(Call::Chunks, began, result.is_err() && !cancel.is_cancelled());
+    fn chunks(
+        &self,
+        file: NodeId,
+        ids: &[ChunkId],
+        cancel: &Cancel,
+        on_chunk: ChunkCallback<'_>,
+    ) -> Result<()> {
+        let start = Instant::now();
+        let result = self.origin.chunks(file, ids, cancel, on_chunk);
+        self.record(Call::Chunks, start, result.is_err() && !cancel.is_cancelled());
         result
     }
 
-    fn file_chunks(&self, wanted: &[FileChunk], arrived: ChunkCallback<'_>) -> Result<()> {
-        self.count(Call::Chunks, |origin| origin.file_chunks(wanted, arrived))
+    fn file_chunks(&self, wanted: &[FileChunk], on_chunk: ChunkCallback<'_>) -> Result<()> {
+        self.count(Call::Chunks, |origin| origin.file_chunks(wanted, on_chunk))
     }
 
-    fn has_neighbours(&self) -> bool {
-        self.origin.has_neighbours()
+    fn has_peers(&self) -> bool {
+        self.origin.has_peers()
     }
 
-    fn slices(&self, wanted: &WantedSlices<'_>, arrived: ChunkCallback<'_>) -> Result<()> {
-        self.origin.slices(wanted, arrived)
+    fn slices(&self, wanted: &WantedSlices<'_>, on_chunk: ChunkCallback<'_>) -> Result<()> {
+        self.origin.slices(wanted, on_chunk)
     }
 
-    fn held_by(&self, path: &DrivePath) -> Vec<String> {
-        self.origin.held_by(path)
+    fn host_names(&self, path: &DrivePath) -> Vec<String> {
+        self.origin.host_names(path)
     }
 
-    fn prepare(&self) {
-        self.origin.prepare();
+    fn warm_up(&self) {
+        self.origin.warm_up();
     }
 
-    fn received(&self) -> u64 {
-        self.origin.received()
+    fn received_counter(&self) -> u64 {
+        self.origin.received_counter()
     }
 
     fn changes(&self, after: &Cursor, limit: usize) -> Result<FeedPage> {
@@ -140,52 +146,52 @@ impl Origin for CountedOrigin {
         self.count(Call::Missing, |origin| origin.missing(ids))
     }
 
-    fn check_room(&self, growth_bytes: u64) -> Result<()> {
-        self.count(Call::Send, |origin| origin.check_room(growth_bytes))
+    fn check_quota(&self, growth_bytes: u64) -> Result<()> {
+        self.count(Call::Upload, |origin| origin.check_quota(growth_bytes))
     }
 
-    fn send(&self, bodies: &[Bytes]) -> Result<()> {
-        self.count(Call::Send, |origin| origin.send(bodies))
+    fn upload(&self, bodies: &[Bytes]) -> Result<()> {
+        self.count(Call::Upload, |origin| origin.upload(bodies))
     }
 
-    fn hold(&self, files: &[HeldFile], keep: KeepHeld) -> Result<()> {
-        self.count(Call::Hold, |origin| origin.hold(files, keep))
+    fn register_hosted(&self, files: &[HostedFile], keep: KeepHosted) -> Result<()> {
+        self.count(Call::RegisterHosted, |origin| origin.register_hosted(files, keep))
     }
 
-    fn serve(
+    fn serve_hosted(
         &self,
-        find: &mut dyn FnMut(NodeId, &ChunkId, &mut Vec<u8>),
+        read_chunk: &mut dyn FnMut(NodeId, &ChunkId, &mut Vec<u8>),
         pause: &dyn Fn() -> Option<SendingPause>,
     ) -> Result<()> {
-        self.origin.serve(find, pause)
+        self.origin.serve_hosted(read_chunk, pause)
     }
 
-    fn push(&self, entries: &[OutboxEntry]) -> Result<Pushed> {
+    fn push(&self, entries: &[OutboxEntry]) -> Result<PushOutcome> {
         self.count(Call::Push, |origin| origin.push(entries))
     }
 
-    fn push_held(&self, entries: &[OutboxEntry], sources: &[NodeId]) -> Result<Pushed> {
-        self.count(Call::Push, |origin| origin.push_held(entries, sources))
+    fn push_hosted(&self, entries: &[OutboxEntry], sources: &[NodeId]) -> Result<PushOutcome> {
+        self.count(Call::Push, |origin| origin.push_hosted(entries, sources))
     }
 
-    fn range(&self) -> Result<u32> {
-        self.count(Call::Range, |origin| origin.range())
+    fn reserve_id_range(&self) -> Result<u32> {
+        self.count(Call::ReserveIdRange, |origin| origin.reserve_id_range())
     }
 
-    fn end(&self) {
-        self.origin.end();
+    fn shut_down(&self) {
+        self.origin.shut_down();
     }
 
-    fn wait(&self, after: &Cursor, rules: u64, limit: Duration) -> Result<WaitOutcome> {
-        self.origin.wait(after, rules, limit)
+    fn wait(&self, after: &Cursor, rules_version: u64, timeout: Duration) -> Result<WaitOutcome> {
+        self.origin.wait(after, rules_version, timeout)
     }
 
     fn rules(&self, device: Option<&str>) -> Result<RulesRecord> {
         self.count(Call::Rules, |origin| origin.rules(device))
     }
 
-    fn set_rules(&self, device: Option<&str>, was: u64, text: &str) -> Result<RulesRecord> {
-        self.count(Call::SetRules, |origin| origin.set_rules(device, was, text))
+    fn set_rules(&self, device: Option<&str>, expected_version: u64, text: &str) -> Result<RulesRecord> {
+        self.count(Call::SetRules, |origin| origin.set_rules(device, expected_version, text))
     }
 }
 
@@ -199,13 +205,15 @@ mod tests {
         let server = Server::new();
         let counted = CountedOrigin::new(server.clone());
         let name = Name::new("letter").expect("the name is valid");
-        counted.find(NodeId::ROOT, &name).expect("the server answers");
-        server.is_cut_off.store(true, Ordering::Relaxed);
-        counted.find(NodeId::ROOT, &name).expect_err("the server is cut off");
-        counted.project().expect("the server answers this call");
-        let count = |of: &CallCounts| (of.durations.counts().total(), of.failed.load(Ordering::Relaxed));
-        let counts: Vec<_> = counted.calls().map(|(call, of)| (call, count(of))).collect();
-        let made: Vec<_> = counts.into_iter().filter(|(_, (calls, _))| *calls > 0).collect();
-        assert_eq!(made, [("project", (1, 0)), ("find", (2, 1))]);
+        counted.lookup(NodeId::ROOT, &name).expect("the server responds");
+        server.is_unreachable.store(true, Ordering::Relaxed);
+        counted.lookup(NodeId::ROOT, &name).expect_err("the server is unreachable");
+        counted.project().expect("the server responds to this call");
+        let count = |call_counts: &CallCounts| {
+            (call_counts.durations.counts().total(), call_counts.failed.load(Ordering::Relaxed))
+        };
+        let counts: Vec<_> = counted.calls().map(|(call, call_counts)| (call, count(call_counts))).collect();
+        let nonzero: Vec<_> = counts.into_iter().filter(|(_, (calls, _))| *calls > 0).collect();
+        assert_eq!(nonzero, [("project", (1, 0)), ("find", (2, 1))]);
     }
 }

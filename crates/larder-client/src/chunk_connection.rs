@@ -1,42 +1,42 @@
-//! Fetches chunks over connections of their own.
+//! Fetches chunks over dedicated connections.
 //!
-//! The calling thread drives its connection itself, and each chunk is read from the socket into its own
-//! memory. Through the pool of [`ApiClient`], another thread would have to wake for every piece of 32 KiB,
-//! wake the caller, and have it copied.
+//! The calling thread drives its own connection, and each chunk is read from the socket straight into its
+//! final buffer. With the [`ApiClient`] pool, another thread would have to wake up for every 32 KiB, wake the
+//! caller, and have the data copied.
 //!
-//! See `docs/decisions/0131-chunks-have-connections-of-their-own.md`.
+//! See `docs/decisions/0131-dedicated-chunk-connections.md`.
 
 use crate::connection::ApiClient;
-use crate::peer::{PROBLEM, is_of};
 use crate::rate_limits::{Flow, ResponsePacer};
 use crate::response::{Body, read_head};
 use crate::response_timeout::ResponseTimeout;
+use crate::server::{PROBLEM_JSON, has_media_type};
 use bytes::Bytes;
 use http::response::Parts;
 use http::{HeaderValue, StatusCode, Uri, Version, header};
-use larder_core::{ChunkId, Error, NodeId, Result, Sealer};
-use larder_gate::client::{CONNECT_TIMEOUT, Stream};
-use larder_protocol::{ABSENT_CHUNK, CHUNK_MAX_BYTES, Cancel, ChunkCallback};
+use larder_core::{ChunkId, DeterministicCipher, Error, NodeId, Result};
+use larder_device_proto::{ABSENT_CHUNK, Cancel, ChunkCallback, MAX_CHUNK_BYTES};
+use larder_http::client::{CONNECT_TIMEOUT, Stream};
 use parking_lot::Mutex;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::runtime::Runtime;
 
-/// The most connections that are kept for the next call: as many as a device uses at the same time.
-const IDLE_MAX: usize = 8;
-/// Time limit for the start of a response over a kept connection. After that the request is sent again over a
-/// new one, because the network may have changed meanwhile. This has to be shorter than the time between two
-/// attempts of the planner while the server is silent, or none of them would open a new connection.
-const KEPT_WAIT: Duration = Duration::from_secs(2);
-/// Time limit for the end of a response after the last chunk. Without the end, the connection cannot be used
-/// again.
-const END_WAIT: Duration = Duration::from_secs(1);
-/// The buffer for heads and lengths, in bytes. Longer reads bypass it.
+/// The maximum number of idle connections, which matches the number that a device uses concurrently.
+const MAX_IDLE_CONNECTIONS: usize = 8;
+/// How long to wait for a response to start on a reused connection. The request is then resent on a new
+/// connection, because the network may have changed. This must be shorter than the planner's retry interval
+/// while the server is silent, or no attempt would ever open a new connection.
+const REUSED_CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for the end of a response after its last chunk. The connection can be reused only if the
+/// end of the response has been read.
+const BODY_END_TIMEOUT: Duration = Duration::from_secs(1);
+/// The size of the buffer for headers and length prefixes, in bytes. Larger reads bypass it.
 const BUFFER_BYTES: usize = 4 << 10;
-/// The longest response in text.
-const TEXT_MAX_BYTES: usize = 64 << 10;
-/// The media type of ids and chunks.
+/// The maximum length of a text response.
+const MAX_TEXT_BYTES: usize = 64 << 10;
+/// The media type of IDs and chunks.
 const BINARY: &str = "application/octet-stream";
 
 type Socket = BufReader<Box<dyn Stream>>;
@@ -44,32 +44,33 @@ type Socket = BufReader<Box<dyn Stream>>;
 /// Chunks of one file to fetch.
 #[derive(Clone, Copy)]
 pub(crate) struct ChunkFetch<'a> {
-    pub(crate) of: NodeId,
+    pub(crate) file: NodeId,
     pub(crate) ids: &'a [ChunkId],
-    /// Ends the call, and shows whether an application waits for it.
+    /// Cancels the call, and indicates whether an application is waiting for it.
     pub(crate) cancel: &'a Cancel,
     /// In a focused sync, the body that is sent instead of `ids`, and the number of frames in the response.
     pub(crate) slices: Option<(&'a [u8], usize)>,
-    /// The time that a peer has, and the signal that it has lost access; `None` for the server.
-    pub(crate) peer_limit: Option<(Duration, &'a Cancel)>,
+    /// For a request to a peer, the timeout and the signal that fires when the peer's access is revoked.
+    /// `None` for a request to the server.
+    pub(crate) peer_timeout: Option<(Duration, &'a Cancel)>,
 }
 
 impl ChunkFetch<'_> {
-    /// Returns once the request is to end.
+    /// Completes when the request should be aborted.
     async fn cancelled(&self) {
-        let Some((limit, gone)) = self.peer_limit else { return self.cancel.cancelled().await };
+        let Some((timeout, revoked)) = self.peer_timeout else { return self.cancel.cancelled().await };
         tokio::select! {
             () = self.cancel.cancelled() => {}
-            _ = tokio::time::timeout(limit, gone.cancelled()) => {}
+            _ = tokio::time::timeout(timeout, revoked.cancelled()) => {}
         }
     }
 }
 
-/// Open connections that no call uses now.
+/// A pool of idle connections.
 #[derive(Default)]
 pub(crate) struct ChunkConnections(Mutex<Vec<ChunkConnection>>);
 
-/// The connection of an earlier call, if there is one, and the others that no call uses.
+/// A connection to reuse, if any, and the pool of other idle connections.
 struct IdleSockets<'a> {
     socket: Option<Socket>,
     idle: &'a ChunkConnections,
@@ -103,35 +104,35 @@ impl ChunkConnections {
     /// Requests chunks with a POST to `path`, and waits for them.
     ///
     /// # Errors
-    /// Same as [`Origin::chunks`](larder_protocol::Origin::chunks).
+    /// Same as [`Origin::chunks`](larder_device_proto::Origin::chunks).
     pub(crate) fn fetch(
         &self,
         connection: &ApiClient,
         path: &str,
         wanted: &ChunkFetch<'_>,
-        arrived: ChunkCallback<'_>,
+        on_chunk: ChunkCallback<'_>,
     ) -> Result<()> {
         let idle = self.0.lock().pop();
         let mut chunk_connection = idle.map_or_else(ChunkConnection::new, Ok)?;
-        let kept = IdleSockets { socket: chunk_connection.socket.take(), idle: self };
+        let reusable = IdleSockets { socket: chunk_connection.socket.take(), idle: self };
         let work = async {
-            let answer = tokio::select! {
-                answer = connection.fetch(kept, path, wanted, arrived) => answer?,
+            let response = tokio::select! {
+                response = connection.fetch(reusable, path, wanted, on_chunk) => response?,
                 () = wanted.cancelled() => {
-                    return Err(Error::unavailable("the request was cancelled"));
+                    return Err(Error::unavailable("the request was canceled"));
                 }
             };
-            Ok(answer.end().await)
+            Ok(response.finish().await)
         };
         let runtime =
             chunk_connection.runtime.as_ref().expect("a connection has a runtime until it is dropped");
-        let done = runtime.block_on(connection.unless_ended(work));
-        let done = done.map(|socket| chunk_connection.socket = socket);
-        self.put_back(chunk_connection);
-        done
+        let result = runtime.block_on(connection.unless_shut_down(work));
+        let result = result.map(|socket| chunk_connection.socket = socket);
+        self.release(chunk_connection);
+        result
     }
 
-    /// Opens a connection for a later call. If that fails, the call opens one.
+    /// Opens a connection ahead of time. If this fails, the next call opens its own.
     pub(crate) fn prepare(&self, connection: &ApiClient) {
         let open = async {
             let uri = connection.uri("")?;
@@ -139,119 +140,130 @@ impl ChunkConnections {
         };
         if let Ok(mut chunk_connection) = ChunkConnection::new()
             && let Some(runtime) = &chunk_connection.runtime
-            && let Ok(socket) = runtime.block_on(connection.unless_ended(open))
+            && let Ok(socket) = runtime.block_on(connection.unless_shut_down(open))
         {
             chunk_connection.socket = Some(socket);
-            self.put_back(chunk_connection);
+            self.release(chunk_connection);
         }
     }
 
-    /// Drops the connections that no call uses.
+    /// Closes all idle connections.
     pub(crate) fn drop_idle(&self) {
-        let _lost = std::mem::take(&mut *self.0.lock());
+        let _closed = std::mem::take(&mut *self.0.lock());
     }
 
     /// Keeps a connection for the next call, if it is open.
-    fn put_back(&self, chunk_connection: ChunkConnection) {
+    fn release(&self, chunk_connection: ChunkConnection) {
         let mut idle = self.0.lock();
-        if chunk_connection.socket.is_some() && idle.len() < IDLE_MAX {
+        if chunk_connection.socket.is_some() && idle.len() < MAX_IDLE_CONNECTIONS {
             idle.push(chunk_connection);
         }
     }
 }
 
 impl ApiClient {
-    /// Fetches chunks over a kept connection or a new one. Returns the response once all are read.
+    /// Fetches chunks over a reused or new connection. Returns the response once all chunks have been read.
     async fn fetch(
         &self,
-        kept: IdleSockets<'_>,
+        reusable: IdleSockets<'_>,
         path: &str,
         wanted: &ChunkFetch<'_>,
-        arrived: ChunkCallback<'_>,
-    ) -> Result<Answer<'_>> {
-        let authorization = self.peer.authorization();
+        on_chunk: ChunkCallback<'_>,
+    ) -> Result<OpenResponse<'_>> {
+        let authorization = self.server.authorization();
         let uri = self.uri(path)?;
         let ids: Vec<u8> = wanted.ids.iter().flat_map(|id| id.0).collect();
         let (body, frames) = wanted.slices.unwrap_or((&ids, wanted.ids.len()));
-        let request = self.request(&uri, &authorization, body)?;
-        self.paid(Flow::Up, wanted).pay(request.len()).await;
-        let (socket, head) = self.answer(kept, &uri, &request).await?;
-        let body = Body::new(&head, socket).map_err(|e| self.peer.unreachable(e))?;
-        let paid = self.paid(Flow::Down(Some(wanted.of)), wanted);
-        let timeout = ResponseTimeout::of_chunks(self.patience);
+        let request = self.encode_chunk_request(&uri, &authorization, body)?;
+        self.pacer(Flow::Up, wanted).charge(request.len()).await;
+        let (socket, head) = self.send_chunk_request(reusable, &uri, &request).await?;
+        let body = Body::new(&head, socket).map_err(|e| self.server.unreachable(e))?;
+        let pacer = self.pacer(Flow::Down(Some(wanted.file)), wanted);
+        let timeout = ResponseTimeout::for_chunks(self.chunk_timeouts);
         let is_persistent = is_persistent(&head);
-        let mut answer = Answer { connection: self, body, paid, timeout, is_persistent };
-        if !head.status.is_success() || !is_of(&head.headers, BINARY) {
-            let problem = if is_of(&head.headers, PROBLEM) { answer.text().await.ok() } else { None };
-            return Err(self.peer.refusal(&head, problem.as_deref(), &authorization));
+        let mut response = OpenResponse { connection: self, body, pacer, timeout, is_persistent };
+        if !head.status.is_success() || !has_media_type(&head.headers, BINARY) {
+            let problem =
+                if has_media_type(&head.headers, PROBLEM_JSON) { response.text().await.ok() } else { None };
+            return Err(self.server.rejection(&head, problem.as_deref(), &authorization));
         }
-        self.note_received();
+        self.record_received();
         for at in 0..frames {
-            let length = answer.take(4).await?;
-            let length = u32::from_le_bytes(length[..].try_into().expect("four bytes were taken"));
+            let length = response.read_exact(4).await?;
+            let length = u32::from_le_bytes(length[..].try_into().expect("four bytes were read"));
             if length != ABSENT_CHUNK
-                && length as usize > CHUNK_MAX_BYTES + wanted.slices.map_or(0, |_| Sealer::ADDED_BYTES)
+                && length as usize
+                    > MAX_CHUNK_BYTES + wanted.slices.map_or(0, |_| DeterministicCipher::OVERHEAD_BYTES)
             {
-                return Err(self.peer.invalid_response("a chunk that is too long"));
+                return Err(self.server.invalid_response("a chunk that is too long"));
             }
-            let chunk = if length == ABSENT_CHUNK { None } else { Some(answer.take(length as usize).await?) };
-            arrived(at, chunk.map(Bytes::from))?;
+            let chunk =
+                if length == ABSENT_CHUNK { None } else { Some(response.read_exact(length as usize).await?) };
+            on_chunk(at, chunk.map(Bytes::from))?;
         }
-        Ok(answer)
+        Ok(response)
     }
 
     fn uri(&self, path: &str) -> Result<Uri> {
-        Uri::try_from(self.peer.url(path)).map_err(|e| self.peer.invalid_address(e.into()))
+        Uri::try_from(self.server.url(path)).map_err(|e| self.server.invalid_url(e.into()))
     }
 
-    fn paid(&self, flow: Flow, wanted: &ChunkFetch<'_>) -> ResponsePacer {
-        ResponsePacer { meter: self.pace.stream(flow), urgency: Some(wanted.cancel.clone()) }
+    fn pacer(&self, flow: Flow, wanted: &ChunkFetch<'_>) -> ResponsePacer {
+        ResponsePacer { limiter: self.rate_limiter.stream(flow), urgency: Some(wanted.cancel.clone()) }
     }
 
-    /// Returns a request for chunks. Source: RFC 9112 § 3.
-    fn request(&self, uri: &Uri, authorization: &str, body: &[u8]) -> Result<Vec<u8>> {
+    /// Encodes the HTTP/1.1 request for chunks. Source: RFC 9112 § 3.
+    fn encode_chunk_request(&self, uri: &Uri, authorization: &str, body: &[u8]) -> Result<Vec<u8>> {
         let host = uri.authority().map_or("", |authority| authority.as_str());
         let target = uri.path_and_query().map_or("/", |target| target.as_str());
-        // A token with a line break would add headers.
-        HeaderValue::try_from(authorization).map_err(|e| self.peer.invalid_address(e.into()))?;
+        // Validate the token, because a line break in it would inject headers.
+        HeaderValue::try_from(authorization).map_err(|e| self.server.invalid_url(e.into()))?;
         let length = body.len();
-        let mut request = format!(
+        let mut chunk_request = format!(
             "POST {target} HTTP/1.1\r\nHost: {host}\r\nAuthorization: {authorization}\r\n\
              Content-Type: {BINARY}\r\nContent-Length: {length}\r\n\r\n"
         )
         .into_bytes();
-        request.extend_from_slice(body);
-        Ok(request)
+        chunk_request.extend_from_slice(body);
+        Ok(chunk_request)
     }
 
     /// Sends a request and returns the connection with the head of the response.
-    async fn answer(&self, kept: IdleSockets<'_>, uri: &Uri, request: &[u8]) -> Result<(Socket, Parts)> {
-        if let Some(mut socket) = kept.socket {
-            let answered = tokio::time::timeout(KEPT_WAIT, exchange(&mut socket, request)).await;
-            match answered {
+    async fn send_chunk_request(
+        &self,
+        reusable: IdleSockets<'_>,
+        uri: &Uri,
+        request: &[u8],
+    ) -> Result<(Socket, Parts)> {
+        if let Some(mut socket) = reusable.socket {
+            let result =
+                tokio::time::timeout(REUSED_CONNECTION_TIMEOUT, exchange(&mut socket, request)).await;
+            match result {
                 Ok(Ok(head)) if head.status != StatusCode::REQUEST_TIMEOUT => return Ok((socket, head)),
                 // The server has closed this connection.
                 Ok(_) => {}
-                // The network has lost it, and probably all others. During a silence, a read waits no longer
-                // than this, so it would fail for each of them, even if the server is back.
+                // The network has dropped this connection, and probably all the other idle ones, so close
+                // them too. During an outage, a read waits no longer than this timeout, so it would otherwise
+                // fail once for each stale connection even if the server is back.
                 Err(_) => {
-                    kept.idle.drop_idle();
+                    reusable.idle.drop_idle();
                     self.drop_idle();
                 }
             }
         }
         let mut socket = self.open(uri).await?;
-        let head = tokio::time::timeout(self.patience.answer_wait, exchange(&mut socket, request)).await;
-        let head = head.map_err(|_| self.peer.timed_out())?.map_err(|e| self.peer.unreachable(e))?;
+        let head =
+            tokio::time::timeout(self.chunk_timeouts.response_timeout, exchange(&mut socket, request)).await;
+        let head = head.map_err(|_| self.server.timed_out())?.map_err(|e| self.server.unreachable(e))?;
         Ok((socket, head))
     }
 
     /// Opens a connection.
     async fn open(&self, uri: &Uri) -> Result<Socket> {
         let open = self.http.connect(uri.clone());
-        let wait = CONNECT_TIMEOUT.min(self.patience.answer_wait);
-        let stream = tokio::time::timeout(wait, open).await.map_err(|_| self.peer.timed_out())?;
-        let stream = stream.map_err(|e| self.peer.unreachable(e))?;
+        let wait = CONNECT_TIMEOUT.min(self.chunk_timeouts.response_timeout);
+        let stream = tokio::time::timeout(wait, open).await.map_err(|_| self.server.timed_out())?;
+        let stream = stream.map_err(|e| self.server.unreachable(e))?;
         Ok(BufReader::with_capacity(BUFFER_BYTES, stream))
     }
 }
@@ -269,52 +281,52 @@ fn is_persistent(head: &Parts) -> bool {
 }
 
 /// A response that is being read.
-struct Answer<'a> {
+struct OpenResponse<'a> {
     connection: &'a ApiClient,
     body: Body<Socket>,
-    paid: ResponsePacer,
+    pacer: ResponsePacer,
     timeout: ResponseTimeout,
     /// The connection stays open after the response.
     is_persistent: bool,
 }
 
-impl Answer<'_> {
+impl OpenResponse<'_> {
     /// Returns the next `len` bytes.
-    async fn take(&mut self, len: usize) -> Result<Vec<u8>> {
+    async fn read_exact(&mut self, len: usize) -> Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(len);
         while bytes.len() < len {
             if self.read(&mut bytes, len).await? == 0 {
-                return Err(self.connection.peer.unreachable("the response ended early"));
+                return Err(self.connection.server.unreachable("the response ended early"));
             }
         }
         Ok(bytes)
     }
 
     /// Waits for the end of the response. Returns the connection if it can be used again.
-    async fn end(mut self) -> Option<Socket> {
-        let is_over = tokio::time::timeout(END_WAIT, self.body.is_over()).await;
+    async fn finish(mut self) -> Option<Socket> {
+        let has_ended = tokio::time::timeout(BODY_END_TIMEOUT, self.body.is_finished()).await;
         let socket = self.body.into_socket();
-        let is_clean = matches!(is_over, Ok(Ok(true))) && socket.buffer().is_empty();
+        let is_clean = matches!(has_ended, Ok(Ok(true))) && socket.buffer().is_empty();
         (is_clean && self.is_persistent).then_some(socket)
     }
 
-    /// Returns the body of a short response in text.
+    /// Reads the body of a short text response.
     async fn text(&mut self) -> Result<Vec<u8>> {
-        let mut bytes = Vec::with_capacity(TEXT_MAX_BYTES);
-        while bytes.len() < TEXT_MAX_BYTES && self.read(&mut bytes, TEXT_MAX_BYTES).await? > 0 {}
+        let mut bytes = Vec::with_capacity(MAX_TEXT_BYTES);
+        while bytes.len() < MAX_TEXT_BYTES && self.read(&mut bytes, MAX_TEXT_BYTES).await? > 0 {}
         Ok(bytes)
     }
 
-    /// Appends the next bytes until there are `len`, as soon as the rate limit admits some. Returns their
-    /// number; 0 at the end of the body.
-    async fn read(&mut self, into: &mut Vec<u8>, len: usize) -> Result<usize> {
-        let peer = &self.connection.peer;
-        let allowed = self.paid.allowed(len - into.len()).await;
-        let read = self.timeout.wait(self.body.read(into, allowed)).await;
-        let read = read.ok_or_else(|| peer.timed_out())?.map_err(|e| peer.unreachable(e))?;
-        self.connection.note_received();
-        self.paid.meter.moved(read);
-        self.timeout.earned(read);
+    /// Reads more bytes into `buffer`, up to a total of `len`, as soon as the rate limit allows. Returns the
+    /// number of bytes read, or 0 at the end of the body.
+    async fn read(&mut self, buffer: &mut Vec<u8>, len: usize) -> Result<usize> {
+        let server = &self.connection.server;
+        let allowed = self.pacer.acquire(len - buffer.len()).await;
+        let read = self.timeout.wait(self.body.read(buffer, allowed)).await;
+        let read = read.ok_or_else(|| server.timed_out())?.map_err(|e| server.unreachable(e))?;
+        self.connection.record_received();
+        self.pacer.limiter.record_transferred(read);
+        self.timeout.credit(read);
         Ok(read)
     }
 }

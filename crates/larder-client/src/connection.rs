@@ -1,14 +1,14 @@
-//! HTTP requests to a server, each with a timeout.
+//! Sends HTTP requests to a server, each with a timeout.
 //!
-//! Asynchronous inside, so that requests can be cancelled; callers block.
+//! The API is blocking, but the implementation is async so that requests can be canceled.
 
-use crate::peer::{Credentials, PROBLEM, Peer, TokenSource, is_of};
 use crate::rate_limits::{Flow, PacedBody, RateLimiter, ResponsePacer, Unlimited};
 use crate::response_timeout::{RESPONSE_TIMEOUT, ResponseLimits, ResponseTimeout};
+use crate::server::{Credentials, PROBLEM_JSON, RemoteServer, TokenSource, has_media_type};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderName, Method, Request, StatusCode, header};
 use larder_core::{Error, Result};
-use larder_gate::client::{
+use larder_http::client::{
     BodyError, CONNECT_TIMEOUT, ClientOptions, HttpClient, RequestBody, ResponseBody, TrustAnchor,
     TrustSource, Verifier,
 };
@@ -22,18 +22,18 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-/// The longest JSON response.
-const JSON_MAX_BYTES: usize = 64 << 20;
+/// The maximum size of a JSON response.
+const MAX_JSON_BYTES: usize = 64 << 20;
 /// The media type of most requests and responses.
 pub(crate) const JSON: &str = "application/json";
 /// The content coding that a server may use for long listings. Source: RFC 8878.
 const ZSTD: &str = "zstd";
-/// How connections to a server or a peer are used.
+/// The connection options for servers and peers.
 const OPTIONS: ClientOptions = ClientOptions {
     idle_timeout: Duration::from_secs(60),
-    idle_max: usize::MAX,
-    // Up to twice this much is read ahead of the rate limit. With hyper's default of 400 KiB, a call limited
-    // to 8 KiB/s read nothing for 50 s, and a server drops such a client after 30 s.
+    max_idle: usize::MAX,
+    // Up to twice this much is read before the rate limit applies. With hyper's default of 400 KiB, a call
+    // limited to 8 KiB/s read nothing from the socket for 50 s, and a server drops such a client after 30 s.
     buffer_bytes: 32 << 10,
     quick_ack: false,
 };
@@ -42,57 +42,57 @@ const OPTIONS: ClientOptions = ClientOptions {
 pub struct ApiClient {
     pub(crate) http: HttpClient,
     verifier: Arc<Verifier>,
-    pub(crate) peer: Peer,
+    pub(crate) server: RemoteServer,
     runtime: Handle,
-    pub(crate) pace: Arc<dyn RateLimiter>,
+    pub(crate) rate_limiter: Arc<dyn RateLimiter>,
     network_mode: watch::Sender<NetworkMode>,
-    /// Grows with everything that is received.
+    /// A counter that increases whenever data is received.
     received: Arc<AtomicU64>,
-    /// How long this machine may take to send chunks.
-    pub(crate) patience: ResponseLimits,
+    /// The timeouts for receiving chunks from the remote machine.
+    pub(crate) chunk_timeouts: ResponseLimits,
     /// See [`ApiClient::with_body_timeout`].
     body_timeout: Duration,
-    /// Set to true to end all calls.
-    ended: watch::Sender<bool>,
-    /// The thread that drives the connections, and the signal that ends it.
+    /// Set to true to abort all calls.
+    shutdown: watch::Sender<bool>,
+    /// The thread that drives the connections, and the signal that stops it.
     thread: Option<(watch::Sender<bool>, JoinHandle<()>)>,
 }
 
-/// The purpose of a call.
+/// Options that describe how a call is used.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Purpose {
-    /// The call can wait: no application needs its response now.
-    pub(crate) waits: bool,
+pub(crate) struct CallOptions {
+    /// True for a background call, which no application is waiting for.
+    pub(crate) is_background: bool,
     /// The response is a long-lived stream with little data.
-    pub(crate) lasts: bool,
+    pub(crate) is_long_lived: bool,
 }
 
-/// A request to the server. Without other values, it is a GET without a body.
+/// A request to the server. The default is a GET without a body.
 #[derive(Default)]
 pub(crate) struct ApiRequest<'a> {
     pub(crate) method: Method,
-    /// Below `/api/v1/`; with a slash at the start, the whole path of the URL.
+    /// Relative to `/api/v1/`, or the full URL path if it starts with a slash.
     pub(crate) path: &'a str,
-    pub(crate) fields: &'a [(HeaderName, &'a str)],
+    pub(crate) headers: &'a [(HeaderName, &'a str)],
     pub(crate) body: Vec<u8>,
-    pub(crate) purpose: Purpose,
+    pub(crate) options: CallOptions,
 }
 
 /// A response whose header has arrived.
 pub(crate) struct ResponseHead {
-    pub(crate) answer: http::Response<ResponseBody>,
-    paid: ResponsePacer,
-    /// The credentials of the request.
+    pub(crate) response: http::Response<ResponseBody>,
+    pacer: ResponsePacer,
+    /// The `Authorization` header that the request was sent with.
     authorization: String,
 }
 
-/// A response whose body is read piece by piece.
+/// A response whose body is read incrementally.
 pub(crate) struct ResponseStream {
     body: ResponseBody,
-    paid: ResponsePacer,
+    pacer: ResponsePacer,
     timeout: ResponseTimeout,
     /// True if the body is compressed with Zstandard.
-    is_packed: bool,
+    is_compressed: bool,
 }
 
 impl ApiClient {
@@ -103,102 +103,113 @@ impl ApiClient {
     pub fn new(server: &str, credentials: &Credentials<'_>, trusted: Vec<TrustAnchor>) -> Result<Self> {
         let verifier = Verifier::new(trusted)?;
         let http = HttpClient::new(verifier.clone(), OPTIONS)?;
-        let ended = watch::Sender::new(false);
-        let over = watch::Sender::new(false);
-        let (runtime, thread) = spawn_runtime(over.subscribe())?;
-        let thread = Some((over, thread));
+        let shutdown = watch::Sender::new(false);
+        let stop = watch::Sender::new(false);
+        let (runtime, thread) = spawn_runtime(stop.subscribe())?;
+        let thread = Some((stop, thread));
         Ok(Self {
             http,
             verifier,
-            peer: Peer::new(server, credentials),
+            server: RemoteServer::new(server, credentials),
             runtime,
-            pace: Arc::new(Unlimited),
+            rate_limiter: Arc::new(Unlimited),
             network_mode: watch::Sender::default(),
             received: Arc::default(),
-            patience: ResponseLimits::WITH_SERVER,
+            chunk_timeouts: ResponseLimits::SERVER,
             body_timeout: RESPONSE_TIMEOUT,
-            ended,
+            shutdown,
             thread,
         })
     }
 
-    /// Returns a client of a device in the same network. It shares limits, the network mode and the end of
-    /// all calls with this one.
+    /// Creates a client for a peer on the same network. It shares this client's rate limits, network mode and
+    /// shutdown signal.
     ///
     /// # Errors
     /// `Invalid` for an invalid certificate.
-    pub(crate) fn beside(&self, server: &str, trusted: TrustAnchor, pass: &str) -> Result<Self> {
+    pub(crate) fn for_peer(&self, server: &str, trusted: TrustAnchor, peer_token: &str) -> Result<Self> {
         let verifier = Verifier::new(vec![trusted])?;
         let http = HttpClient::new(verifier.clone(), OPTIONS)?;
         Ok(Self {
             http,
             verifier,
-            peer: Peer::new(server, &Credentials::Token(pass)),
+            server: RemoteServer::new(server, &Credentials::Token(peer_token)),
             runtime: self.runtime.clone(),
-            pace: self.pace.clone(),
+            rate_limiter: self.rate_limiter.clone(),
             network_mode: self.network_mode.clone(),
             received: self.received.clone(),
-            patience: ResponseLimits::WITH_DEVICE,
+            chunk_timeouts: ResponseLimits::PEER,
             body_timeout: self.body_timeout,
-            ended: self.ended.clone(),
+            shutdown: self.shutdown.clone(),
             thread: None,
         })
     }
 
-    /// Calls `token` for a new token if the server rejects the present one, and `trust` for the certificates
-    /// to trust if the server shows another one.
-    pub fn renewed(mut self, token: TokenSource, trust: TrustSource) -> Self {
-        self.peer.renew_with(token);
-        self.verifier.renew_with(trust);
+    /// Sets callbacks for refreshing credentials. `token` is called if the server rejects the current token,
+    /// and `trust` is called for the certificates to trust if the server presents a different one.
+    pub fn with_renewal(mut self, token: TokenSource, trust: TrustSource) -> Self {
+        self.server.renew_with(token);
+        self.verifier.set_trust_source(trust);
         self
     }
 
-    /// Sets how long a response body may take before it has to keep up a minimum rate. The default is 20 s.
+    /// Sets how long a response body may take before a minimum transfer rate is enforced. The default is 20
+    /// s.
     pub fn with_body_timeout(mut self, timeout: Duration) -> Self {
         self.body_timeout = timeout;
         self
     }
 
-    /// Sends `code`, which the user's second factor shows, with the password.
-    pub fn with_code(mut self, code: &str) -> Self {
-        self.peer.add_code(code);
+    /// Sends `code` as the user's second factor, along with the password.
+    pub fn with_second_factor(mut self, code: &str) -> Self {
+        self.server.set_second_factor(code);
         self
     }
 
-    /// Limits the transfer rate by `pace`.
-    pub fn paced(mut self, pace: Arc<dyn RateLimiter>) -> Self {
-        self.pace = pace;
+    /// Applies `rate_limiter` to all transfers.
+    pub fn with_rate_limiter(mut self, rate_limiter: Arc<dyn RateLimiter>) -> Self {
+        self.rate_limiter = rate_limiter;
         self
     }
 
-    /// Sets how the network may be used from now on, and ends calls in progress if it may not be used at all.
+    /// Sets the network mode. Going offline aborts the calls in progress.
     pub(crate) fn set_network_mode(&self, mode: NetworkMode) {
         self.network_mode.send_replace(mode);
     }
 
-    /// Sends a request with a JSON body to `path`, and decodes the JSON response. The path is below
-    /// `/api/v1/`, or begins with a slash. A response without a body is `null`.
+    /// Sends a request with a JSON body, and decodes the JSON response. `path` is relative to `/api/v1/`
+    /// unless it starts with a slash. An empty response is decoded as `null`.
     ///
     /// # Errors
-    /// Errors as for every call of [`Origin`](larder_protocol::Origin), and those that the server returns.
+    /// The errors common to all [`Origin`](larder_device_proto::Origin) calls, and any error that the server
+    /// returns.
     pub fn json<T: DeserializeOwned>(&self, method: Method, path: &str, body: Vec<u8>) -> Result<T> {
-        self.json_for(method, path, body, Purpose::default())
+        self.json_with_options(method, path, body, CallOptions::default())
     }
 
-    /// Posts JSON; no application waits for the response.
-    pub(crate) fn json_later<T: DeserializeOwned>(&self, path: &str, body: Vec<u8>) -> Result<T> {
-        self.json_for(Method::POST, path, body, Purpose { waits: true, ..Purpose::default() })
+    /// Posts JSON as a background call, which no application is waiting for.
+    pub(crate) fn post_json_in_background<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: Vec<u8>,
+    ) -> Result<T> {
+        self.json_with_options(
+            Method::POST,
+            path,
+            body,
+            CallOptions { is_background: true, ..CallOptions::default() },
+        )
     }
 
-    fn json_for<T: DeserializeOwned>(
+    fn json_with_options<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
         body: Vec<u8>,
-        purpose: Purpose,
+        options: CallOptions,
     ) -> Result<T> {
-        let fields = [(header::CONTENT_TYPE, JSON), (header::ACCEPT_ENCODING, ZSTD)];
-        self.answer_to(ApiRequest { method, path, fields: &fields, body, purpose })
+        let headers = [(header::CONTENT_TYPE, JSON), (header::ACCEPT_ENCODING, ZSTD)];
+        self.request_json(ApiRequest { method, path, headers: &headers, body, options })
     }
 
     /// Posts bytes with these header fields to `path`, and decodes the JSON response as
@@ -209,35 +220,42 @@ impl ApiClient {
     pub fn post<T: DeserializeOwned>(
         &self,
         path: &str,
-        fields: &[(HeaderName, &str)],
+        headers: &[(HeaderName, &str)],
         body: Vec<u8>,
     ) -> Result<T> {
-        self.answer_to(ApiRequest { method: Method::POST, path, fields, body, purpose: Purpose::default() })
+        self.request_json(ApiRequest {
+            method: Method::POST,
+            path,
+            headers,
+            body,
+            options: CallOptions::default(),
+        })
     }
 
     /// Sends a request, and decodes its JSON response.
-    fn answer_to<T: DeserializeOwned>(&self, request: ApiRequest<'_>) -> Result<T> {
-        let purpose = request.purpose;
+    fn request_json<T: DeserializeOwned>(&self, request: ApiRequest<'_>) -> Result<T> {
+        let options = request.options;
         let bytes = self.block_on(async {
-            let head = self.ask(request).await?;
-            if head.answer.status() == StatusCode::NO_CONTENT {
-                self.note_received();
+            let head = self.send_raw(request).await?;
+            if head.response.status() == StatusCode::NO_CONTENT {
+                self.record_received();
                 return Ok(Bytes::from_static(b"null"));
             }
-            let answer = self.expect_type(head, JSON, purpose).await?;
-            self.collect(answer).await
+            let response = self.expect_type(head, JSON, options).await?;
+            self.collect(response).await
         })?;
-        serde_json::from_slice(&bytes).map_err(|e| self.peer.invalid_response("invalid JSON").with_source(e))
+        serde_json::from_slice(&bytes)
+            .map_err(|e| self.server.invalid_response("invalid JSON").with_source(e))
     }
 
-    /// Ends every call in progress and fails all later ones.
-    pub fn end(&self) {
-        self.ended.send_replace(true);
+    /// Aborts all calls in progress, and fails all later ones.
+    pub fn shut_down(&self) {
+        self.shutdown.send_replace(true);
     }
 
-    /// Waits for `work`, until all calls are ended or the network may not be used.
+    /// Blocks on `work`, aborting it if the client shuts down or goes offline.
     pub(crate) fn block_on<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
-        self.runtime.block_on(self.unless_ended(work))
+        self.runtime.block_on(self.unless_shut_down(work))
     }
 
     /// Returns the runtime that drives the connections.
@@ -245,20 +263,20 @@ impl ApiClient {
         &self.runtime
     }
 
-    /// Returns false once all calls are ended, and while the network may not be used.
+    /// Returns false after shutdown, and while offline.
     pub(crate) fn may_call(&self) -> bool {
-        !*self.ended.borrow() && *self.network_mode.borrow() != NetworkMode::Offline
+        !*self.shutdown.borrow() && *self.network_mode.borrow() != NetworkMode::Offline
     }
 
-    /// Carries out `work`, until all calls are ended or the network may not be used.
-    pub(crate) async fn unless_ended<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
-        let mut ended = self.ended.subscribe();
+    /// Runs `work`, aborting it if the client shuts down or goes offline.
+    pub(crate) async fn unless_shut_down<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let mut shutdown = self.shutdown.subscribe();
         let mut mode = self.network_mode.subscribe();
         tokio::select! {
             biased;
-            _ = ended.wait_for(|ended| *ended) => Err(Error::unavailable("this mount is shutting down")),
-            _ = mode.wait_for(|mode| *mode == NetworkMode::Offline) => Err(offline()),
-            done = work => done,
+            _ = shutdown.wait_for(|shutdown| *shutdown) => Err(Error::unavailable("this mount is shutting down")),
+            _ = mode.wait_for(|mode| *mode == NetworkMode::Offline) => Err(offline_error()),
+            result = work => result,
         }
     }
 
@@ -267,150 +285,156 @@ impl ApiClient {
         self.received.load(Ordering::Relaxed)
     }
 
-    /// Records that the server sent something. The error page of a proxy in front of it does not count.
-    pub(crate) fn note_received(&self) {
+    /// Records that the server sent something. Error pages from a proxy in front of the server must not be
+    /// recorded.
+    pub(crate) fn record_received(&self) {
         self.received.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Drops the connections of the pool that no call uses. Call it when the server did not respond on
-    /// another one: the network has probably lost them all, and each would delay a call, even if the server
-    /// is back.
+    /// Closes the pool's idle connections. Call this when the server did not respond on another connection.
+    /// The network has probably dropped them all, and each would delay a call even if the server is back.
     pub(crate) fn drop_idle(&self) {
-        self.http.drop_idle();
+        self.http.close_idle();
     }
 
-    /// Sends a request of media type `kind`, its only header field, and expects the same type in response, or
-    /// returns an error.
-    pub(crate) async fn send(&self, request: ApiRequest<'_>, kind: &str) -> Result<ResponseStream> {
-        let purpose = request.purpose;
-        let fields = [(header::CONTENT_TYPE, kind)];
-        let head = self.ask(ApiRequest { fields: &fields, ..request }).await?;
-        self.expect_type(head, kind, purpose).await
+    /// Sends a request, replacing its headers with a `Content-Type` of the given media type. Returns an error
+    /// unless the response has the same type.
+    pub(crate) async fn send(&self, request: ApiRequest<'_>, media_type: &str) -> Result<ResponseStream> {
+        let options = request.options;
+        let headers = [(header::CONTENT_TYPE, media_type)];
+        let head = self.send_raw(ApiRequest { headers: &headers, ..request }).await?;
+        self.expect_type(head, media_type, options).await
     }
 
-    /// Sends a request; returns the response with any status.
-    pub(crate) async fn ask(&self, request: ApiRequest<'_>) -> Result<ResponseHead> {
-        let ApiRequest { method, path, fields, body, purpose } = request;
-        if let Some(refusal) = self.network_mode.borrow().refusal(purpose.waits) {
-            return Err(refusal);
+    /// Sends a request, and returns the response regardless of its status.
+    pub(crate) async fn send_raw(&self, request: ApiRequest<'_>) -> Result<ResponseHead> {
+        let ApiRequest { method, path, headers, body, options } = request;
+        if let Some(rejection) = self.network_mode.borrow().rejection(options.is_background) {
+            return Err(rejection);
         }
-        let (body, sending) = PacedBody::new(body, !purpose.waits, self.pace.stream(Flow::Up));
-        let authorization = self.peer.authorization();
-        let request = Request::builder().method(method).uri(self.peer.url(path));
-        let request = self.peer.identify(request, &authorization);
-        let request = fields.iter().fold(request, |request, (name, value)| request.header(name, *value));
-        let request = request.body(RequestBody::new(body)).map_err(|e| self.peer.invalid_address(e))?;
-        let mut answer = self.http.send(request);
-        let mut seen = 0;
-        let answer = loop {
-            match tokio::time::timeout(CONNECT_TIMEOUT + RESPONSE_TIMEOUT, &mut answer).await {
-                Ok(answer) => break answer.map_err(|e| self.peer.unreachable(e))?,
-                Err(_) if sending.goes_on(&mut seen) => {}
+        let (body, upload_progress) =
+            PacedBody::new(body, !options.is_background, self.rate_limiter.stream(Flow::Up));
+        let authorization = self.server.authorization();
+        let request = Request::builder().method(method).uri(self.server.url(path));
+        let request = self.server.add_credentials(request, &authorization);
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(name, *value));
+        let request = request.body(RequestBody::new(body)).map_err(|e| self.server.invalid_url(e))?;
+        let mut response = self.http.send(request);
+        let mut last_progress = 0;
+        let response = loop {
+            match tokio::time::timeout(CONNECT_TIMEOUT + RESPONSE_TIMEOUT, &mut response).await {
+                Ok(response) => break response.map_err(|e| self.server.unreachable(e))?,
+                Err(_) if upload_progress.is_progressing(&mut last_progress) => {}
                 Err(_) => {
                     self.drop_idle();
-                    return Err(self.peer.timed_out());
+                    return Err(self.server.timed_out());
                 }
             }
         };
-        let paid = ResponsePacer { meter: self.pace.stream(Flow::Down(None)), urgency: None };
-        Ok(ResponseHead { answer, paid, authorization })
+        let pacer = ResponsePacer { limiter: self.rate_limiter.stream(Flow::Down(None)), urgency: None };
+        Ok(ResponseHead { response, pacer, authorization })
     }
 
-    /// Checks that a response succeeded and has media type `kind`.
+    /// Checks that a response succeeded and has the given media type.
     pub(crate) async fn expect_type(
         &self,
         head: ResponseHead,
-        kind: &str,
-        purpose: Purpose,
+        media_type: &str,
+        options: CallOptions,
     ) -> Result<ResponseStream> {
-        let ResponseHead { answer, paid, authorization } = head;
-        let (head, body) = answer.into_parts();
-        let is_packed = head.headers.get(header::CONTENT_ENCODING).is_some_and(|coding| coding == ZSTD);
-        if head.status.is_success() && is_of(&head.headers, kind) {
-            self.note_received();
-            let timeout = if purpose.lasts {
-                ResponseTimeout::of_stream()
+        let ResponseHead { response, pacer, authorization } = head;
+        let (head, body) = response.into_parts();
+        let is_compressed = head.headers.get(header::CONTENT_ENCODING).is_some_and(|coding| coding == ZSTD);
+        if head.status.is_success() && has_media_type(&head.headers, media_type) {
+            self.record_received();
+            let timeout = if options.is_long_lived {
+                ResponseTimeout::for_stream()
             } else {
-                ResponseTimeout::of_response(self.body_timeout)
+                ResponseTimeout::for_response(self.body_timeout)
             };
-            return Ok(ResponseStream { body, paid, timeout, is_packed });
+            return Ok(ResponseStream { body, pacer, timeout, is_compressed });
         }
-        let answer = ResponseStream {
+        let response = ResponseStream {
             body,
-            paid,
-            timeout: ResponseTimeout::of_response(self.body_timeout),
-            is_packed,
+            pacer,
+            timeout: ResponseTimeout::for_response(self.body_timeout),
+            is_compressed,
         };
-        let problem = if is_of(&head.headers, PROBLEM) { self.collect(answer).await.ok() } else { None };
-        Err(self.peer.refusal(&head, problem.as_deref(), &authorization))
+        let problem = if has_media_type(&head.headers, PROBLEM_JSON) {
+            self.collect(response).await.ok()
+        } else {
+            None
+        };
+        Err(self.server.rejection(&head, problem.as_deref(), &authorization))
     }
 
     /// Returns the whole body of a short response.
-    pub(crate) async fn collect(&self, mut answer: ResponseStream) -> Result<Bytes> {
-        answer.body.set_limit(JSON_MAX_BYTES as u64);
-        let mut all = BytesMut::new();
-        while let Some(piece) = self.piece(&mut answer).await? {
-            all.extend_from_slice(&piece);
+    pub(crate) async fn collect(&self, mut response: ResponseStream) -> Result<Bytes> {
+        response.body.set_limit(MAX_JSON_BYTES as u64);
+        let mut body = BytesMut::new();
+        while let Some(bytes) = self.next_bytes(&mut response).await? {
+            body.extend_from_slice(&bytes);
         }
-        if !answer.is_packed {
-            return Ok(all.freeze());
+        if !response.is_compressed {
+            return Ok(body.freeze());
         }
-        let text =
-            unpack(&all).map_err(|e| self.peer.invalid_response("invalid compressed data").with_source(e))?;
-        if text.len() > JSON_MAX_BYTES { Err(self.too_long()) } else { Ok(text.into()) }
+        let text = decompress(&body)
+            .map_err(|e| self.server.invalid_response("invalid compressed data").with_source(e))?;
+        if text.len() > MAX_JSON_BYTES { Err(self.too_long()) } else { Ok(text.into()) }
     }
 
     fn too_long(&self) -> Error {
-        self.peer.invalid_response("a response that is too long")
+        self.server.invalid_response("a response that is too long")
     }
 
-    /// Returns the next bytes, which must arrive within [`RESPONSE_TIMEOUT`], once the rate limit admits
-    /// them.
-    pub(crate) async fn piece(&self, answer: &mut ResponseStream) -> Result<Option<Bytes>> {
-        let data = match answer.timeout.wait(answer.body.next()).await {
+    /// Returns the next bytes of the body, or `None` at its end. The bytes must arrive within the response's
+    /// timeout, and are returned once the rate limit admits them.
+    pub(crate) async fn next_bytes(&self, response: &mut ResponseStream) -> Result<Option<Bytes>> {
+        let data = match response.timeout.wait(response.body.next()).await {
             Some(Ok(Some(data))) => data,
             Some(Ok(None)) => return Ok(None),
             Some(Err(BodyError::TooLong)) => return Err(self.too_long()),
-            Some(Err(BodyError::Interrupted(error))) => return Err(self.peer.unreachable(error)),
-            None => return Err(self.peer.timed_out()),
+            Some(Err(BodyError::Interrupted(error))) => return Err(self.server.unreachable(error)),
+            None => return Err(self.server.timed_out()),
         };
-        self.note_received();
-        answer.timeout.earned(data.len());
-        answer.paid.pay(data.len()).await;
+        self.record_received();
+        response.timeout.credit(data.len());
+        response.pacer.charge(data.len()).await;
         Ok(Some(data))
     }
 }
 
-/// Decompresses a response, up to the first byte behind [`JSON_MAX_BYTES`].
-fn unpack(packed: &[u8]) -> std::io::Result<Vec<u8>> {
-    let mut decoder = zstd::Decoder::new(packed)?;
-    decoder.window_log_max(JSON_MAX_BYTES.ilog2())?;
+/// Decompresses a response, stopping one byte past [`MAX_JSON_BYTES`].
+fn decompress(compressed: &[u8]) -> std::io::Result<Vec<u8>> {
+    let mut decoder = zstd::Decoder::new(compressed)?;
+    decoder.window_log_max(MAX_JSON_BYTES.ilog2())?;
     let mut text = Vec::new();
-    decoder.take(JSON_MAX_BYTES as u64 + 1).read_to_end(&mut text)?;
+    decoder.take(MAX_JSON_BYTES as u64 + 1).read_to_end(&mut text)?;
     Ok(text)
 }
 
-fn offline() -> Error {
-    NetworkMode::Offline.refusal(false).expect("the offline mode refuses every request")
+fn offline_error() -> Error {
+    NetworkMode::Offline.rejection(false).expect("offline mode rejects every request")
 }
 
-/// Starts a thread that drives connections until `over` is true, for callers in any runtime or none.
-fn spawn_runtime(mut over: watch::Receiver<bool>) -> Result<(Handle, JoinHandle<()>)> {
-    let failed = |e| Error::io("start a thread", e);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
+/// Starts a thread that drives connections until `stop` becomes true, so that callers do not need a runtime
+/// of their own.
+fn spawn_runtime(mut stop: watch::Receiver<bool>) -> Result<(Handle, JoinHandle<()>)> {
+    let spawn_error = |e| Error::io("start a thread", e);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(spawn_error)?;
     let handle = runtime.handle().clone();
-    let wait = move || {
+    let run = move || {
         // An error means that the sender is gone.
-        let _ = runtime.block_on(over.wait_for(|over| *over));
+        let _ = runtime.block_on(stop.wait_for(|stop| *stop));
     };
-    let thread = std::thread::Builder::new().name("larder-http".into()).spawn(wait).map_err(failed)?;
+    let thread = std::thread::Builder::new().name("larder-http".into()).spawn(run).map_err(spawn_error)?;
     Ok((handle, thread))
 }
 
 impl Drop for ApiClient {
     fn drop(&mut self) {
-        if let Some((over, thread)) = self.thread.take() {
-            over.send_replace(true);
+        if let Some((stop, thread)) = self.thread.take() {
+            stop.send_replace(true);
             let _ = thread.join();
         }
     }

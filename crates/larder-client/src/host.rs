@@ -1,116 +1,119 @@
-//! Sends chunks of this device whenever its server requests them, over a WebSocket. Source:
-//! crates/larder-protocol/PROTOCOL.md § Held contents.
+//! Serves this device's chunks to the server on request, over a WebSocket. See
+//! `crates/larder-device-proto/PROTOCOL.md` § Device-hosted content.
 //!
-//! Reading must never wait for sending, which a limit can delay: the server says there who has lost access.
+//! Reading must never wait for sending, which a rate limit can delay, because the server uses this connection
+//! to announce which peers have lost access.
 
 use crate::origin::HttpOrigin;
 use crate::rate_limits::{Flow, ResponsePacer};
 use crate::socket::{Received, Socket, SocketReader, SocketWriter};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, NodeId, Result};
-use larder_protocol::{ChunkCall, ChunkReply, PEERS_MAX_BYTES, SendingPause, WireHolderState};
+use larder_device_proto::{ChunkCall, ChunkReply, MAX_PEER_LIST_BYTES, SendingPause, WireHostState};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Interval at which an idle device checks whether a pause of sending has begun or ended.
-const STATE_CHECK: Duration = Duration::from_secs(1);
-/// The time without a message after which the server counts as lost: three heartbeats. Other sockets wait for
-/// one, but here the server sends none while it has no memory for the next chunk.
-const SILENCE_MAX: Duration = Duration::from_secs(45);
-/// The most calls that wait. A server makes eight at a time.
-const CALLS_MAX: usize = 64;
+/// How often an idle device checks whether sending has been paused or resumed.
+const STATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the server may be silent before it is considered gone: three heartbeat intervals. Other sockets
+/// allow only one, but on this socket the server sends no heartbeats while it has no buffer space for the
+/// next chunk.
+const MAX_SILENCE: Duration = Duration::from_secs(45);
+/// The maximum number of queued calls. A server makes eight at a time.
+const MAX_QUEUED_CALLS: usize = 64;
 
-/// Reads a chunk of a file on this device: appends its bytes, or nothing if the chunk is not there any more.
-type FindChunk<'a> = &'a mut dyn FnMut(NodeId, &ChunkId, &mut Vec<u8>);
-/// Returns the present pause of sending, if there is one.
-type FindPause<'a> = &'a dyn Fn() -> Option<SendingPause>;
-/// The calls that are not answered completely, each with the number of chunks that were sent.
+/// Reads a chunk of a file on this device and appends it to the buffer. Appends nothing if the chunk no
+/// longer exists.
+type ReadChunk<'a> = &'a mut dyn FnMut(NodeId, &ChunkId, &mut Vec<u8>);
+/// Returns the current sending pause, if any.
+type CurrentPause<'a> = &'a dyn Fn() -> Option<SendingPause>;
+/// The unfinished calls, each with the number of chunks sent so far.
 type Calls = Mutex<VecDeque<(ChunkCall, usize)>>;
 
-/// A connection over which this device answers.
-pub(crate) struct HolderSession<'a> {
+/// A connection over which this device serves chunks.
+pub(crate) struct HostSession<'a> {
     pub(crate) origin: &'a HttpOrigin,
-    /// The call that opens it, in the project.
+    /// The endpoint to connect to, relative to the project.
     pub(crate) path: &'a str,
-    pub(crate) find: FindChunk<'a>,
-    pub(crate) pause: FindPause<'a>,
-    /// Adds to a state what the server does not have yet.
-    pub(crate) add_news: &'a mut dyn FnMut(&mut WireHolderState),
-    /// Gets each text of the server, and an empty one for a heartbeat.
-    pub(crate) received: &'a dyn Fn(&str),
+    pub(crate) read_chunk: ReadChunk<'a>,
+    pub(crate) pause: CurrentPause<'a>,
+    /// Adds any updates that the server does not have yet to a state message.
+    pub(crate) add_updates: &'a mut dyn FnMut(&mut WireHostState),
+    /// Called for each text message from the server, and with an empty string for a heartbeat.
+    pub(crate) on_message: &'a dyn Fn(&str),
     /// Notified when there is something to send.
     pub(crate) wake: &'a Notify,
 }
 
 impl HttpOrigin {
-    /// Answers requests for chunks of published files until the connection ends.
-    pub(crate) fn serve_chunks(&self, find: FindChunk<'_>, pause: FindPause<'_>) -> Result<()> {
-        let session = HolderSession {
+    /// Serves requests for chunks of published files until the connection closes.
+    pub(crate) fn serve_chunks(&self, read_chunk: ReadChunk<'_>, pause: CurrentPause<'_>) -> Result<()> {
+        let session = HostSession {
             origin: self,
             path: "/holder",
-            find,
+            read_chunk,
             pause,
-            add_news: &mut |_| {},
-            received: &|_| {},
+            add_updates: &mut |_| {},
+            on_message: &|_| {},
             wake: &Notify::new(),
         };
         self.connection().block_on(session.run())
     }
 }
 
-impl HolderSession<'_> {
-    /// Opens the connection, and serves it until it ends.
+impl HostSession<'_> {
+    /// Opens the connection, and serves requests until it closes.
     ///
     /// # Errors
-    /// Errors as for every call; `Denied` if the device loses access.
+    /// The errors common to all calls; `Denied` if the device loses access.
     pub(crate) async fn run(mut self) -> Result<()> {
         let connection = self.origin.connection();
-        let message_max_bytes = PEERS_MAX_BYTES.max(ChunkCall::MAX_BYTES);
+        let max_message_bytes = MAX_PEER_LIST_BYTES.max(ChunkCall::MAX_BYTES);
         let path = self.origin.path(self.path);
-        let mut socket = match Socket::open(connection, &path, &[], message_max_bytes).await? {
+        let mut socket = match Socket::open(connection, &path, &[], max_message_bytes).await? {
             Ok(socket) => socket,
-            Err(head) => return Err(Socket::refusal(connection, head).await),
+            Err(head) => return Err(Socket::rejection(connection, head).await),
         };
-        socket.reader.silence_max = SILENCE_MAX;
+        socket.reader.max_silence = MAX_SILENCE;
         let calls = Calls::default();
-        let reading =
-            CallReader { origin: self.origin, received: self.received, wake: self.wake, calls: &calls };
+        let call_reader =
+            CallReader { origin: self.origin, on_message: self.on_message, wake: self.wake, calls: &calls };
         tokio::select! {
             biased;
-            ended = reading.run(socket.reader) => ended,
-            ended = self.answer(socket.writer, &calls) => ended,
+            result = call_reader.run(socket.reader) => result,
+            result = self.send_loop(socket.writer, &calls) => result,
         }
     }
 
-    /// Sends changes of the state, and the chunks of the oldest call.
-    async fn answer(&mut self, mut socket: SocketWriter, calls: &Calls) -> Result<()> {
+    /// Sends state changes, and the chunks for the oldest call.
+    async fn send_loop(&mut self, mut socket: SocketWriter, calls: &Calls) -> Result<()> {
         let connection = self.origin.connection();
-        let mut paid = ResponsePacer { meter: connection.pace.stream(Flow::Up), urgency: None };
-        let mut reported = None;
+        let mut pacer = ResponsePacer { limiter: connection.rate_limiter.stream(Flow::Up), urgency: None };
+        let mut reported_pause = None;
         loop {
             let pause = (self.pause)();
             if pause.is_some() {
-                // The server ends its calls when it learns of the pause.
+                // The server aborts its calls when it learns of the pause.
                 calls.lock().clear();
             }
-            let mut state = WireHolderState::new(pause);
-            (self.add_news)(&mut state);
-            if reported != pause || state.neighbourhood.is_some() || state.summary.is_some() {
-                reported = pause;
-                let text = serde_json::to_string(&state).expect("plain values become JSON");
+            let mut state = WireHostState::new(pause);
+            (self.add_updates)(&mut state);
+            if reported_pause != pause || state.neighborhood.is_some() || state.summary.is_some() {
+                reported_pause = pause;
+                let text = serde_json::to_string(&state).expect("plain values serialize to JSON");
                 socket.send(connection, text).await?;
             }
             let Some(message) = self.next_reply(calls) else {
-                // Either way, the state is checked.
-                let _ = tokio::time::timeout(STATE_CHECK, self.wake.notified()).await;
+                // Recheck the state on either a wakeup or a timeout.
+                let _ = tokio::time::timeout(STATE_CHECK_INTERVAL, self.wake.notified()).await;
                 continue;
             };
-            let length = message.len() - ChunkReply::HEAD_BYTES;
+            let length = message.len() - ChunkReply::HEADER_BYTES;
             socket.send(connection, message).await?;
-            paid.pay(length).await;
-            // Messages that have arrived may cancel some of the work.
+            pacer.charge(length).await;
+            // Let the reader run, because messages that have arrived may cancel some of the queued calls.
             tokio::task::yield_now().await;
         }
     }
@@ -122,7 +125,7 @@ impl HolderSession<'_> {
         let reply = ChunkReply { number: call.number, index: *sent as u32, body: Bytes::new() };
         // The chunk is read into the message, so that it need not be copied there.
         let mut message = reply.encode();
-        (self.find)(call.node, &call.ids[*sent], &mut message);
+        (self.read_chunk)(call.node, &call.ids[*sent], &mut message);
         *sent += 1;
         if *sent == call.ids.len() {
             calls.pop_front();
@@ -131,10 +134,10 @@ impl HolderSession<'_> {
     }
 }
 
-/// Takes the messages of the server.
+/// Reads messages from the server.
 struct CallReader<'a> {
     origin: &'a HttpOrigin,
-    received: &'a dyn Fn(&str),
+    on_message: &'a dyn Fn(&str),
     wake: &'a Notify,
     calls: &'a Calls,
 }
@@ -144,21 +147,21 @@ impl CallReader<'_> {
         loop {
             match socket.receive(self.origin.connection()).await? {
                 Received::Closed { is_denied: true } => {
-                    return Err(Error::denied("this device has lost its access"));
+                    return Err(Error::denied("this device's access has been revoked"));
                 }
                 Received::Closed { is_denied: false } => return Ok(()),
-                Received::Binary(bytes) => self.take(ChunkCall::decode(&bytes)?)?,
-                Received::Text(text) => (self.received)(&text),
-                Received::Beat => (self.received)(""),
+                Received::Binary(bytes) => self.enqueue(ChunkCall::decode(&bytes)?)?,
+                Received::Text(text) => (self.on_message)(&text),
+                Received::Heartbeat => (self.on_message)(""),
             }
         }
     }
 
-    fn take(&self, call: ChunkCall) -> Result<()> {
+    fn enqueue(&self, call: ChunkCall) -> Result<()> {
         let mut calls = self.calls.lock();
         if call.ids.is_empty() {
             calls.retain(|(other, _)| other.number != call.number);
-        } else if calls.len() == CALLS_MAX {
+        } else if calls.len() == MAX_QUEUED_CALLS {
             return Err(self.origin.invalid_response("too many requests for chunks"));
         } else {
             calls.push_back((call, 0));

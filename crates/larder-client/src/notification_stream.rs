@@ -3,75 +3,89 @@
 //!
 //! Sources: RFC 6455; WHATWG HTML, § 9.2 Server-sent events.
 
-use crate::connection::{ApiClient, ApiRequest, Purpose, ResponseStream};
+use crate::connection::{ApiClient, ApiRequest, CallOptions, ResponseStream};
 use crate::socket::{Received, Socket, SocketReader};
 use http::StatusCode;
 use larder_core::Result;
-use larder_protocol::{WaitOutcome, WireNews};
+use larder_device_proto::{WaitOutcome, WireNotification};
 use std::collections::VecDeque;
 use tokio::sync::watch;
 
 /// The media type of server-sent events.
-const EVENTS: &str = "text/event-stream";
-/// The longest message or event line.
-const MESSAGE_MAX_BYTES: usize = 8 << 10;
-/// Responses of proxies that do not support WebSockets and refuse the request instead of ignoring the
-/// upgrade.
-const UNKNOWN: [StatusCode; 3] =
+const EVENT_STREAM: &str = "text/event-stream";
+/// The maximum length of a message or event line.
+const MAX_MESSAGE_BYTES: usize = 8 << 10;
+/// The statuses returned by proxies that do not support WebSockets, and that reject the request instead of
+/// ignoring the upgrade.
+const NO_WEBSOCKET_STATUSES: [StatusCode; 3] =
     [StatusCode::BAD_REQUEST, StatusCode::UPGRADE_REQUIRED, StatusCode::NOT_IMPLEMENTED];
 
-/// An open notification stream. It serves one wait after another; messages between them stay buffered.
-pub(crate) struct NewsStream {
+/// An open notification stream. It is reused for successive waits, and messages that arrive in between stay
+/// buffered.
+pub(crate) struct NotificationStream {
     transport: Transport,
-    /// The version of the rules that it reported last, or was opened with.
-    rules: u64,
-    /// Something was received.
-    works: bool,
+    /// The rules version that the stream last reported, or was opened with.
+    rules_version: u64,
+    /// True once anything has been received.
+    has_received: bool,
 }
 
 enum Transport {
     Socket(SocketReader),
-    Events(Box<ResponseStream>, Events),
+    Events(Box<ResponseStream>, EventParser),
 }
 
-impl NewsStream {
-    /// Opens a stream at `path` for a device with rules of version `rules`. A `plain` one uses server-sent
-    /// events.
+impl NotificationStream {
+    /// Opens a stream at `path` for a device whose rules have version `rules_version`. If `use_sse` is set,
+    /// uses server-sent events instead of a WebSocket.
     pub(crate) async fn open(
         connection: &ApiClient,
         path: &str,
-        rules: u64,
-        plain: bool,
-    ) -> Result<NewsStream> {
-        let purpose = Purpose { lasts: true, ..Purpose::default() };
+        rules_version: u64,
+        use_sse: bool,
+    ) -> Result<NotificationStream> {
+        let options = CallOptions { is_long_lived: true, ..CallOptions::default() };
         let mut head = None;
-        if !plain {
-            match Socket::open(connection, path, &[], MESSAGE_MAX_BYTES).await? {
+        if !use_sse {
+            match Socket::open(connection, path, &[], MAX_MESSAGE_BYTES).await? {
                 Ok(Socket { reader, .. }) => {
-                    return Ok(NewsStream { transport: Transport::Socket(reader), rules, works: false });
+                    return Ok(NotificationStream {
+                        transport: Transport::Socket(reader),
+                        rules_version,
+                        has_received: false,
+                    });
                 }
-                Err(other) => head = Some(other).filter(|other| !UNKNOWN.contains(&other.answer.status())),
+                Err(rejection) => {
+                    head = Some(rejection)
+                        .filter(|rejection| !NO_WEBSOCKET_STATUSES.contains(&rejection.response.status()))
+                }
             }
         }
         let head = match head {
             Some(head) => head,
-            None => connection.ask(ApiRequest { path, purpose, ..ApiRequest::default() }).await?,
+            None => connection.send_raw(ApiRequest { path, options, ..ApiRequest::default() }).await?,
         };
-        let answer = Box::new(connection.expect_type(head, EVENTS, purpose).await?);
-        Ok(NewsStream { transport: Transport::Events(answer, Events::default()), rules, works: false })
+        let response = Box::new(connection.expect_type(head, EVENT_STREAM, options).await?);
+        Ok(NotificationStream {
+            transport: Transport::Events(response, EventParser::default()),
+            rules_version,
+            has_received: false,
+        })
     }
 
-    /// Returns true if the stream still fits a device with rules of version `rules`.
-    pub(crate) fn serves(&self, rules: u64) -> bool {
-        self.rules == rules
+    /// Returns true if the stream can be reused by a device whose rules have version `rules_version`.
+    pub(crate) fn is_reusable_for(&self, rules_version: u64) -> bool {
+        self.rules_version == rules_version
     }
 
-    /// Returns true if nothing ever arrived: a proxy may block WebSockets, or collect events.
+    /// Returns true if nothing has ever arrived, which suggests that a proxy blocks WebSockets or buffers
+    /// events.
     pub(crate) fn is_silent(&self) -> bool {
-        !self.works
+        !self.has_received
     }
 
-    /// Waits for the next notification of changes or rules. Requests for a report go to `report_requests`.
+    /// Waits for the next notification that files or rules have changed. The server's requests for a status
+    /// report are forwarded to `report_requests`.
     ///
     /// # Cancel safety
     /// A notification that is being received may be lost.
@@ -81,59 +95,60 @@ impl NewsStream {
         report_requests: &watch::Sender<Option<u64>>,
     ) -> Result<WaitOutcome> {
         loop {
-            let WireNews { news, rules, report } = self.notification(connection).await?;
+            let WireNotification { notifications, rules, report } =
+                self.next_notification(connection).await?;
             if report.is_some() {
                 report_requests.send_replace(report);
             }
-            if report.is_none() || news.is_some() || rules.is_some() {
-                self.rules = rules.unwrap_or(self.rules);
+            if report.is_none() || notifications.is_some() || rules.is_some() {
+                self.rules_version = rules.unwrap_or(self.rules_version);
                 return Ok(WaitOutcome {
-                    changes: rules.is_none() || news.is_some(),
-                    rules: rules.is_some(),
+                    has_changes: rules.is_none() || notifications.is_some(),
+                    rules_changed: rules.is_some(),
                 });
             }
         }
     }
 
-    async fn notification(&mut self, connection: &ApiClient) -> Result<WireNews> {
+    async fn next_notification(&mut self, connection: &ApiClient) -> Result<WireNotification> {
         let notification = match &mut self.transport {
             Transport::Socket(socket) => loop {
                 let received = socket.receive(connection).await?;
-                self.works = true;
+                self.has_received = true;
                 match received {
                     Received::Closed { .. } => break None,
-                    // An unknown message is from a later version. It counts as a change, and the change feed
-                    // will show more.
+                    // An unknown message comes from a newer release. Treat it as a change, and let the change
+                    // feed supply the details.
                     Received::Text(text) => break Some(serde_json::from_str(&text).unwrap_or_default()),
-                    Received::Beat | Received::Binary(_) => {}
+                    Received::Heartbeat | Received::Binary(_) => {}
                 }
             },
-            Transport::Events(answer, events) => loop {
-                if let Some(notification) = events.complete.pop_front() {
+            Transport::Events(response, events) => loop {
+                if let Some(notification) = events.parsed.pop_front() {
                     break Some(notification);
                 }
-                let Some(piece) = connection.piece(answer).await? else { break None };
-                self.works = true;
-                if !events.feed(&piece) {
-                    return Err(connection.peer.invalid_response("an event that is too long"));
+                let Some(data) = connection.next_bytes(response).await? else { break None };
+                self.has_received = true;
+                if !events.feed(&data) {
+                    return Err(connection.server.invalid_response("an event that is too long"));
                 }
             },
         };
-        notification.ok_or_else(|| connection.peer.unreachable("the event stream ended"))
+        notification.ok_or_else(|| connection.server.unreachable("the event stream ended"))
     }
 }
 
 /// Parses server-sent events line by line.
 #[derive(Default)]
-struct Events {
+struct EventParser {
     line: Vec<u8>,
     name: Vec<u8>,
     data: Option<String>,
-    /// Complete events.
-    complete: VecDeque<WireNews>,
+    /// The events that have been parsed completely, but not consumed yet.
+    parsed: VecDeque<WireNotification>,
 }
 
-impl Events {
+impl EventParser {
     /// Parses received bytes. Returns false if a line is too long or too many events are waiting.
     fn feed(&mut self, bytes: &[u8]) -> bool {
         for byte in bytes {
@@ -143,7 +158,7 @@ impl Events {
             }
             self.end_line();
         }
-        self.line.len() <= MESSAGE_MAX_BYTES && self.complete.len() <= MESSAGE_MAX_BYTES
+        self.line.len() <= MAX_MESSAGE_BYTES && self.parsed.len() <= MAX_MESSAGE_BYTES
     }
 
     fn end_line(&mut self) {
@@ -158,8 +173,8 @@ impl Events {
             let Some(data) = self.data.take() else { return };
             let rules = data.parse().ok().filter(|_| name == b"rules");
             let report = data.parse().ok().filter(|_| name == b"report");
-            let news = (rules.is_none() && report.is_none()).then_some(data);
-            self.complete.push_back(WireNews { news, rules, report });
+            let notifications = (rules.is_none() && report.is_none()).then_some(data);
+            self.parsed.push_back(WireNotification { notifications, rules, report });
         }
     }
 }
@@ -170,22 +185,22 @@ mod tests {
     use larder_testkit::fuzz;
 
     #[test]
-    fn a_request_for_a_report_is_not_a_change() {
-        let mut events = Events::default();
+    fn report_request_is_not_a_change() {
+        let mut events = EventParser::default();
         events.feed(b"event: report\ndata: 7\n\n");
-        assert_eq!(events.complete, [WireNews { report: Some(7), ..WireNews::default() }]);
+        assert_eq!(events.parsed, [WireNotification { report: Some(7), ..WireNotification::default() }]);
     }
 
     #[test]
-    fn no_event_panics_or_depends_on_its_packets() {
+    fn parser_never_panics_or_depends_on_packet_boundaries() {
         let streams = [": ping\n\nevent: news\ndata: AAAA\n\n", "event:rules\r\ndata: 7\r\n\r\ndata: x\n\n"];
         fuzz(&streams, |stream| {
-            let [mut whole, mut pieces] = [(); 2].map(|()| Events::default());
+            let [mut whole, mut bytewise] = [(); 2].map(|()| EventParser::default());
             whole.feed(stream);
             for byte in stream {
-                pieces.feed(&[*byte]);
+                bytewise.feed(&[*byte]);
             }
-            assert_eq!(whole.complete, pieces.complete);
+            assert_eq!(whole.parsed, bytewise.parsed);
         });
     }
 }

@@ -1,55 +1,58 @@
-//! Keeps the connection over which the server introduces peers, and asks for chunks of the cache.
+//! Maintains the connection over which the server sends this device its list of peers, and requests cached
+//! chunks from it.
 
-use crate::holder::HolderSession;
+use crate::host::HostSession;
 use crate::origin::HttpOrigin;
 use bytes::Bytes;
 use larder_core::{ChunkId, ErrorKind, Result};
+use larder_device_proto::{Cancel, WireHostState, WirePeers};
 use larder_drive::{Stoppable, Worker};
 use larder_policy::Retry;
-use larder_protocol::{Cancel, WireHolderState, WirePeers};
-use larder_sync::GivenChunks;
+use larder_sync::ServedChunks;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The longest pause between two attempts. Without the connection, this device does not learn who loses
-/// access.
-const RETRY_MAX: Duration = Duration::from_secs(5);
-/// The pause after the server has refused the connection, as one of an earlier release does.
-const REFUSED_PAUSE: Duration = Duration::from_secs(60);
+/// The maximum reconnect delay. It is short because, while disconnected, this device does not learn which
+/// peers lose access.
+const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(5);
+/// The reconnect delay after the server has rejected the connection.
+const REJECTED_DELAY: Duration = Duration::from_secs(60);
 /// The interval at which the cache is checked for changes.
-const CACHE_CHECK: Duration = Duration::from_secs(1);
-/// The list of chunks is made again for the server after this many times its duration: in 2 % of the time.
-const LIST_REST: u32 = 50;
-/// The rate that summaries may take on the line to the server, in bytes a second: the longest one is sent
-/// once a minute.
-const SUMMARY_BYTES_S: u64 = 4 << 10;
+const CACHE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// After listing the cached chunks for the server, wait this many times as long as the listing took before
+/// listing again. This limits listing to 2% of the time.
+const RELIST_IDLE_FACTOR: u32 = 50;
+/// The bandwidth budget for sending Bloom filters to the server, in bytes per second. It allows the largest
+/// filter once a minute.
+const FILTER_BYTES_PER_S: u64 = 4 << 10;
 
-/// Keeps the peers of an [`HttpOrigin`] current, until it is dropped.
+/// Keeps the peer list of an [`HttpOrigin`] up to date until it is dropped.
 pub struct PeerSocket(Worker<SocketTask>);
 
 struct SocketTask {
     origin: Arc<HttpOrigin>,
-    given: Option<Arc<GivenChunks>>,
+    served_chunks: Option<Arc<ServedChunks>>,
     jitter: fn() -> u32,
     stop: Cancel,
 }
 
 impl PeerSocket {
-    /// Lets `origin` fetch chunks from peers, too. The server can ask for those that are `given`.
+    /// Lets `origin` also fetch chunks from peers. The server can request the chunks in `served_chunks`.
     pub fn start(
         origin: &Arc<HttpOrigin>,
-        given: Option<Arc<GivenChunks>>,
+        served_chunks: Option<Arc<ServedChunks>>,
         jitter: fn() -> u32,
     ) -> Result<Self> {
         origin.peers().expect_list();
-        let task = Arc::new(SocketTask { origin: origin.clone(), given, jitter, stop: Cancel::new() });
+        let task =
+            Arc::new(SocketTask { origin: origin.clone(), served_chunks, jitter, stop: Cancel::new() });
         Worker::spawn("larder-peers", &task, SocketTask::run).map(Self)
     }
 
     /// Closes the connection.
-    pub fn end(&self) {
-        self.0.end();
+    pub fn stop(&self) {
+        self.0.shut_down();
     }
 }
 
@@ -71,80 +74,90 @@ impl SocketTask {
     }
 
     async fn stay_connected(&self) -> Infallible {
-        let mut retry = Retry::new(RETRY_MAX);
+        let mut retry = Retry::new(MAX_RECONNECT_DELAY);
         let connection = self.origin.connection();
         let peers = self.origin.peers();
         loop {
-            let began = Instant::now();
-            let served = connection.unless_ended(self.serve()).await;
-            if began.elapsed() > RETRY_MAX {
+            let start = Instant::now();
+            let result = connection.unless_shut_down(self.serve()).await;
+            if start.elapsed() > MAX_RECONNECT_DELAY {
                 retry.succeeded();
             }
-            let mut pause = retry.next_delay((self.jitter)());
-            if let Err(error) = served {
-                tracing::debug!(%error, "connection for peers lost");
-                pause = pause.max(error.retry_after().unwrap_or_default().min(REFUSED_PAUSE));
+            let mut reconnect_delay = retry.next_delay((self.jitter)());
+            if let Err(error) = result {
+                tracing::debug!(%error, "lost the peer discovery connection");
+                reconnect_delay =
+                    reconnect_delay.max(error.retry_after().unwrap_or_default().min(REJECTED_DELAY));
                 if matches!(error.kind(), ErrorKind::Denied | ErrorKind::NotFound | ErrorKind::Unsupported) {
-                    // This device has lost access, the server introduces none, or a proxy has no WebSockets.
-                    peers.adopt(connection, Vec::new());
-                    pause = if retry.failures() > 1 { REFUSED_PAUSE } else { pause };
+                    // This device has lost access, the server does not support peers, or a proxy does not
+                    // support WebSockets.
+                    peers.update(connection, Vec::new());
+                    reconnect_delay = if retry.failures() > 1 { REJECTED_DELAY } else { reconnect_delay };
                 }
             }
             peers.disconnect();
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(reconnect_delay).await;
         }
     }
 
     /// Serves one connection.
     async fn serve(&self) -> Result<()> {
         let peers = self.origin.peers();
-        let given = self.given.as_deref();
-        let mut reported = None;
-        let session = HolderSession {
+        let served_chunks = self.served_chunks.as_deref();
+        let mut last_sent_filter = None;
+        let session = HostSession {
             origin: &self.origin,
             path: "/peers",
-            find: &mut |file, id: &ChunkId, into| given.iter().for_each(|given| given.find(file, id, into)),
-            pause: &|| given.and_then(GivenChunks::pause),
-            add_news: &mut |state| {
-                state.neighbourhood = peers.take_unreported();
-                self.add_summary(state, &mut reported);
+            read_chunk: &mut |file, id: &ChunkId, buffer| {
+                served_chunks.iter().for_each(|served_chunks| served_chunks.find(file, id, buffer))
             },
-            // Another text is from a later release.
-            received: &|text| match serde_json::from_str::<WirePeers>(text) {
-                Ok(list) => peers.adopt(self.origin.connection(), list.peers),
-                Err(_) => peers.renew(false),
+            pause: &|| served_chunks.and_then(ServedChunks::pause),
+            add_updates: &mut |state| {
+                state.neighborhood = peers.take_unreported();
+                self.add_bloom_filter(state, &mut last_sent_filter);
+            },
+            // Any other text is a heartbeat or comes from a newer release.
+            on_message: &|text| match serde_json::from_str::<WirePeers>(text) {
+                Ok(list) => peers.update(self.origin.connection(), list.peers),
+                Err(_) => peers.confirm(false),
             },
             wake: &peers.wake,
         };
         tokio::select! {
-            served = session.run() => served,
-            never = self.keep_listing() => match never {},
+            result = session.run() => result,
+            never = self.relist_loop() => match never {},
         }
     }
 
-    /// Adds the summary if the server has another one: `reported`, with the earliest time of the next.
-    fn add_summary(&self, state: &mut WireHolderState, reported: &mut Option<(Bytes, Instant)>) {
-        let Some(summary) = self.given.as_ref().and_then(|given| given.summary()) else { return };
+    /// Adds the Bloom filter to `state` if it has changed and is due. `last_sent_filter` holds the last
+    /// filter sent, and the earliest time for the next.
+    fn add_bloom_filter(&self, state: &mut WireHostState, last_sent_filter: &mut Option<(Bytes, Instant)>) {
+        let Some(filter) = self.served_chunks.as_ref().and_then(|served_chunks| served_chunks.bloom_filter())
+        else {
+            return;
+        };
         let now = Instant::now();
-        if !state.paused && reported.as_ref().is_none_or(|(last, next)| now >= *next && *last != summary) {
-            state.set_summary(&summary);
-            let rest = Duration::from_secs(summary.len() as u64 / SUMMARY_BYTES_S);
-            *reported = Some((summary, now + rest));
+        if !state.paused
+            && last_sent_filter.as_ref().is_none_or(|(last, next)| now >= *next && *last != filter)
+        {
+            state.set_bloom_filter(&filter);
+            let delay = Duration::from_secs(filter.len() as u64 / FILTER_BYTES_PER_S);
+            *last_sent_filter = Some((filter, now + delay));
         }
     }
 
-    /// Lists the chunks of the cache after changes. That can take seconds, in which lists of peers have to
-    /// arrive.
-    async fn keep_listing(&self) -> Infallible {
-        let Some(given) = &self.given else { return std::future::pending().await };
+    /// Relists the cached chunks after changes. Listing can take seconds, so it runs on a blocking thread
+    /// while peer lists keep arriving.
+    async fn relist_loop(&self) -> Infallible {
+        let Some(served_chunks) = &self.served_chunks else { return std::future::pending().await };
         loop {
-            if given.is_due(LIST_REST) {
-                let given = given.clone();
-                // After a panic, the last list stays.
-                let _ = tokio::task::spawn_blocking(move || given.refresh()).await;
+            if served_chunks.is_refresh_due(RELIST_IDLE_FACTOR) {
+                let served_chunks = served_chunks.clone();
+                // If this panics, the previous list stays in use.
+                let _ = tokio::task::spawn_blocking(move || served_chunks.refresh()).await;
                 self.origin.peers().wake.notify_one();
             }
-            tokio::time::sleep(CACHE_CHECK).await;
+            tokio::time::sleep(CACHE_CHECK_INTERVAL).await;
         }
     }
 }

@@ -1,82 +1,89 @@
-//! Sends outbox entries and the chunks that the server lacks for them. Source:
-//! crates/larder-protocol/PROTOCOL.md § Writing.
+//! Pushes outbox entries, along with the chunks that the server is missing for them. See
+//! `crates/larder-device-proto/PROTOCOL.md` § Writing.
 
-use crate::connection::{ApiRequest, Purpose};
-use crate::origin::{HttpOrigin, remote_change};
+use crate::connection::{ApiRequest, CallOptions};
+use crate::origin::{HttpOrigin, decode_change};
 use bytes::Bytes;
 use http::Method;
-use larder_core::{ChunkId, Error, ErrorKind, KeepHeld, NodeId, OutboxEntry, RANGE_BITS, Result};
-use larder_protocol::{
-    ASKED_MAX, CHUNK_ID_BYTES, HELD_MAX, HeldFile, PUSHED_MAX, PUSHED_MAX_BYTES, Pushed, Refused, SENT_MAX,
-    SENT_MAX_BYTES, WireHeld, WireOutboxEntry, WirePushed, WireRange, WireRefused, cursor_of,
+use larder_core::{ChunkId, Error, ErrorKind, KeepHosted, NodeId, OutboxEntry, RANGE_BITS, Result};
+use larder_device_proto::{
+    CHUNK_ID_BYTES, HostedFile, MAX_HOSTED_FILES, MAX_MISSING_QUERY_IDS, MAX_PUSH_BYTES, MAX_PUSH_ENTRIES,
+    MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS, PushOutcome, PushRejection, WireHostedFiles, WireIdRange,
+    WireOutboxEntry, WirePushResponse, WireRejection, parse_cursor,
 };
 
-/// Media type of ids and chunks.
+/// Media type of IDs and chunks.
 const BINARY: &str = "application/octet-stream";
 
 impl HttpOrigin {
-    pub(crate) fn missing_of(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {
-        debug_assert!(ids.len() <= ASKED_MAX, "within the limits of the protocol");
+    pub(crate) fn query_missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {
+        debug_assert!(ids.len() <= MAX_MISSING_QUERY_IDS, "the request exceeds the protocol limit");
         let body: Vec<u8> = ids.iter().flat_map(|id| id.0).collect();
         let missing = self.post("/chunks/missing", body, ids.len() * CHUNK_ID_BYTES)?;
         let missing: Vec<ChunkId> =
-            read_ids(&missing).ok_or_else(|| self.invalid_response("an incomplete chunk id"))?;
-        let mut asked = ids.iter();
-        if missing.iter().all(|id| asked.any(|asked| asked == id)) {
+            parse_ids(&missing).ok_or_else(|| self.invalid_response("an incomplete chunk id"))?;
+        let mut requested = ids.iter();
+        if missing.iter().all(|id| requested.any(|requested| requested == id)) {
             Ok(missing)
         } else {
             Err(self.invalid_response("a chunk id that was not in the request"))
         }
     }
 
-    pub(crate) fn ask_for_room(&self, growth_bytes: u64) -> Result<()> {
+    pub(crate) fn check_server_space(&self, growth_bytes: u64) -> Result<()> {
         self.post(&format!("/chunks?growth={growth_bytes}"), Vec::new(), 0).map(drop)
     }
 
-    pub(crate) fn send_bodies(&self, bodies: &[Bytes]) -> Result<()> {
+    pub(crate) fn upload_chunks(&self, bodies: &[Bytes]) -> Result<()> {
         let bytes = bodies.iter().map(|body| 4 + body.len()).sum();
         let mut frames = Vec::with_capacity(bytes);
         for body in bodies {
             frames.extend_from_slice(&(body.len() as u32).to_le_bytes());
             frames.extend_from_slice(body);
         }
-        debug_assert!(bytes <= SENT_MAX_BYTES + 4 * bodies.len(), "within the limits of the protocol");
-        debug_assert!(bodies.len() <= SENT_MAX, "within the limits of the protocol");
-        let came = self.post("/chunks", frames, bodies.len() * CHUNK_ID_BYTES)?;
+        debug_assert!(bytes <= MAX_UPLOAD_BYTES + 4 * bodies.len(), "the request exceeds the protocol limit");
+        debug_assert!(bodies.len() <= MAX_UPLOAD_CHUNKS, "the request exceeds the protocol limit");
+        let stored = self.post("/chunks", frames, bodies.len() * CHUNK_ID_BYTES)?;
         let ids: Vec<ChunkId> = bodies.iter().map(|body| ChunkId::from_body(body)).collect();
-        if read_ids(&came).is_some_and(|came| came == ids) {
+        if parse_ids(&stored).is_some_and(|stored| stored == ids) {
             Ok(())
         } else {
             Err(self.invalid_response("wrong ids for the uploaded chunks"))
         }
     }
 
-    pub(crate) fn hold_files(&self, files: &[HeldFile], keep: KeepHeld) -> Result<()> {
-        debug_assert!(files.len() <= HELD_MAX, "within the limits of the protocol");
-        let body = serde_json::to_vec(&WireHeld::new(files, keep)).expect("plain values become JSON");
-        self.connection().json_later(&self.path("/held"), body)
+    pub(crate) fn register_hosted_files(&self, files: &[HostedFile], keep: KeepHosted) -> Result<()> {
+        debug_assert!(files.len() <= MAX_HOSTED_FILES, "the request exceeds the protocol limit");
+        let body =
+            serde_json::to_vec(&WireHostedFiles::new(files, keep)).expect("plain values serialize to JSON");
+        self.connection().post_json_in_background(&self.path("/held"), body)
     }
 
-    /// Pushes entries. With `sources`, they may refer to held contents.
-    pub(crate) fn push_entries(&self, entries: &[OutboxEntry], sources: Option<&[NodeId]>) -> Result<Pushed> {
-        debug_assert!(entries.len() <= PUSHED_MAX, "within the limits of the protocol");
-        let (body, included) = body_of(entries, sources);
-        let pushed: WirePushed = self.connection().json_later(&self.path("/commits"), body)?;
-        let is_whole = match pushed.refused {
+    /// Pushes entries. If `sources` is given, the entries may refer to device-hosted content.
+    pub(crate) fn push_entries(
+        &self,
+        entries: &[OutboxEntry],
+        sources: Option<&[NodeId]>,
+    ) -> Result<PushOutcome> {
+        debug_assert!(entries.len() <= MAX_PUSH_ENTRIES, "the request exceeds the protocol limit");
+        let (body, included) = encode_push_body(entries, sources);
+        let pushed: WirePushResponse =
+            self.connection().post_json_in_background(&self.path("/commits"), body)?;
+        let is_consistent = match pushed.rejected {
             Some(_) => pushed.done < included,
             None => pushed.done == included,
         };
-        if !is_whole {
+        if !is_consistent {
             return Err(self.invalid_response("a wrong number of entries"));
         }
-        let refused = pushed.refused.map(refused).transpose()?;
-        let news = pushed.changes.iter().map(remote_change).collect::<Result<_>>()?;
-        let cursor = pushed.cursor.as_deref().map(cursor_of).transpose()?;
-        Ok(Pushed { done: pushed.done, refused, news, cursor })
+        let rejected = pushed.rejected.map(rejected).transpose()?;
+        let changes = pushed.changes.iter().map(decode_change).collect::<Result<_>>()?;
+        let cursor = pushed.cursor.as_deref().map(parse_cursor).transpose()?;
+        Ok(PushOutcome { applied: pushed.done, rejected, changes, cursor })
     }
 
-    pub(crate) fn new_range(&self) -> Result<u32> {
-        let WireRange { range } = self.json(Method::POST, "/ranges", b"{}".to_vec())?;
+    pub(crate) fn request_id_range(&self) -> Result<u32> {
+        let WireIdRange { range } = self.json(Method::POST, "/ranges", b"{}".to_vec())?;
         if range == 0 || range >> (u64::BITS - RANGE_BITS) != 0 {
             return Err(self.invalid_response("an invalid id range"));
         }
@@ -87,25 +94,25 @@ impl HttpOrigin {
     fn post(&self, path: &str, body: Vec<u8>, limit: usize) -> Result<Vec<u8>> {
         let path = self.path(path);
         self.connection().block_on(async {
-            let purpose = Purpose { waits: true, ..Purpose::default() };
+            let options = CallOptions { is_background: true, ..CallOptions::default() };
             let request =
-                ApiRequest { method: Method::POST, path: &path, body, purpose, ..ApiRequest::default() };
-            let mut answer = self.connection().send(request, BINARY).await?;
+                ApiRequest { method: Method::POST, path: &path, body, options, ..ApiRequest::default() };
+            let mut response = self.connection().send(request, BINARY).await?;
             let mut bytes = Vec::new();
-            while let Some(piece) = self.connection().piece(&mut answer).await? {
-                if bytes.len() + piece.len() > limit {
+            while let Some(data) = self.connection().next_bytes(&mut response).await? {
+                if bytes.len() + data.len() > limit {
                     return Err(self.invalid_response("a response that is too long"));
                 }
-                bytes.extend_from_slice(&piece);
+                bytes.extend_from_slice(&data);
             }
             Ok(bytes)
         })
     }
 }
 
-/// Encodes as many of the first `entries` as the server accepts in one request, at least one. Returns the
-/// request body and their number.
-fn body_of(entries: &[OutboxEntry], sources: Option<&[NodeId]>) -> (Vec<u8>, usize) {
+/// Encodes as many leading `entries` as the server accepts in one request, and at least one. Returns the
+/// request body and the number of entries included.
+fn encode_push_body(entries: &[OutboxEntry], sources: Option<&[NodeId]>) -> (Vec<u8>, usize) {
     let held = sources.is_some();
     let sources: Vec<String> = sources.unwrap_or_default().iter().map(NodeId::to_string).collect();
     let sources = serde_json::to_string(&sources).expect("plain values always serialize");
@@ -114,8 +121,8 @@ fn body_of(entries: &[OutboxEntry], sources: Option<&[NodeId]>) -> (Vec<u8>, usi
     for entry in entries {
         let entry = serde_json::to_vec(&WireOutboxEntry::new(entry)).expect("plain values always serialize");
         if included > 0 {
-            // With a comma before the entry and the two brackets at the end.
-            if body.len() + entry.len() + 3 > PUSHED_MAX_BYTES {
+            // The 3 extra bytes are the comma before the entry and the closing `]}`.
+            if body.len() + entry.len() + 3 > MAX_PUSH_BYTES {
                 break;
             }
             body.push(b',');
@@ -127,20 +134,20 @@ fn body_of(entries: &[OutboxEntry], sources: Option<&[NodeId]>) -> (Vec<u8>, usi
     (body, included)
 }
 
-fn read_ids(bytes: &[u8]) -> Option<Vec<ChunkId>> {
+fn parse_ids(bytes: &[u8]) -> Option<Vec<ChunkId>> {
     let (ids, rest) = bytes.as_chunks::<CHUNK_ID_BYTES>();
     rest.is_empty().then(|| ids.iter().copied().map(ChunkId).collect())
 }
 
-fn refused(wire: WireRefused) -> Result<Refused> {
+fn rejected(wire: WireRejection) -> Result<PushRejection> {
     if wire.lacks.is_empty() {
         let kind = ErrorKind::from_name(&wire.kind).unwrap_or(ErrorKind::Invalid);
-        return Ok(Refused::Failed(Error::new(kind, wire.what)));
+        return Ok(PushRejection::Failed(Error::new(kind, wire.what)));
     }
     let id = |text: &String| blake3::Hash::from_hex(text).map(|hash| ChunkId(*hash.as_bytes()));
-    let lacks = wire.lacks.iter().map(id).collect::<std::result::Result<_, _>>();
-    lacks
-        .map(Refused::Lacks)
+    let missing = wire.lacks.iter().map(id).collect::<std::result::Result<_, _>>();
+    missing
+        .map(PushRejection::MissingChunks)
         .map_err(|e| Error::corrupt("the server sent an invalid chunk id").with_source(e))
 }
 
@@ -160,25 +167,29 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_no_longer_than_the_server_accepts() {
-        for (count, steps, bytes) in [(PUSHED_MAX, 1, 1), (PUSHED_MAX, 1, 60_000), (3, 60, 60_000)] {
+    fn push_requests_stay_within_the_size_limit() {
+        for (count, steps, bytes) in
+            [(MAX_PUSH_ENTRIES, 1, 1), (MAX_PUSH_ENTRIES, 1, 60_000), (3, 60, 60_000)]
+        {
             let entries = entries(count, steps, bytes);
-            let mut left = &entries[..];
-            while !left.is_empty() {
-                let (body, included) = body_of(left, None);
+            let mut remaining = &entries[..];
+            while !remaining.is_empty() {
+                let (body, included) = encode_push_body(remaining, None);
                 assert!(
-                    (1..=left.len()).contains(&included) && (included == 1 || body.len() <= PUSHED_MAX_BYTES)
+                    (1..=remaining.len()).contains(&included)
+                        && (included == 1 || body.len() <= MAX_PUSH_BYTES)
                 );
-                let again = || body_of(&left[..included], None).0;
-                assert!(included == left.len() || again() == body, "as many as fit");
-                let said: serde_json::Value = serde_json::from_slice(&body).expect("the JSON is valid");
-                let said = said["entries"].as_array().expect("there is a list").clone();
-                let back = said.into_iter().map(serde_json::from_value::<WireOutboxEntry>);
-                let back = back.map(|entry| entry.expect("it is readable").read().expect("it is valid"));
-                assert!(back.eq(left[..included].iter().cloned()));
-                left = &left[included..];
+                let again = || encode_push_body(&remaining[..included], None).0;
+                assert!(included == remaining.len() || again() == body, "as many as fit");
+                let decoded: serde_json::Value = serde_json::from_slice(&body).expect("the JSON is valid");
+                let decoded = decoded["entries"].as_array().expect("there is a list").clone();
+                let round_tripped = decoded.into_iter().map(serde_json::from_value::<WireOutboxEntry>);
+                let round_tripped =
+                    round_tripped.map(|entry| entry.expect("it is readable").decode().expect("it is valid"));
+                assert!(round_tripped.eq(remaining[..included].iter().cloned()));
+                remaining = &remaining[included..];
             }
         }
-        assert_eq!(body_of(&entries(PUSHED_MAX, 1, 60_000), None).1, 52);
+        assert_eq!(encode_push_body(&entries(MAX_PUSH_ENTRIES, 1, 60_000), None).1, 52);
     }
 }

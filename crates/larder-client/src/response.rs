@@ -6,21 +6,21 @@ use httparse::Status;
 use std::io::{self, ErrorKind};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 
-/// The longest head, in bytes.
-const HEAD_MAX_BYTES: u64 = 64 << 10;
-/// The longest line between the pieces of a body, in bytes.
-const LINE_MAX_BYTES: u64 = 4 << 10;
-/// An empty line.
+/// The maximum size of a response head, in bytes.
+const MAX_HEAD_BYTES: u64 = 64 << 10;
+/// The maximum length of a framing line in a chunked body, in bytes.
+const MAX_LINE_BYTES: u64 = 4 << 10;
+/// A line break. As a line of its own, it ends a section.
 const CRLF: &[u8] = b"\r\n";
 
-/// Reads the head of the next response. Skips interim responses.
+/// Reads the head of the next response. Skips interim (1xx) responses.
 ///
 /// # Errors
-/// `InvalidData` for anything else than HTTP/1; `UnexpectedEof` and other errors of the socket.
+/// `InvalidData` for anything other than HTTP/1; `UnexpectedEof` and other socket errors.
 pub(crate) async fn read_head<S: AsyncBufRead + Unpin>(socket: &mut S) -> io::Result<Parts> {
     loop {
         let mut text = Vec::new();
-        let mut limited = (&mut *socket).take(HEAD_MAX_BYTES);
+        let mut limited = (&mut *socket).take(MAX_HEAD_BYTES);
         while !text.ends_with(b"\r\n\r\n") {
             if limited.read_until(b'\n', &mut text).await? == 0 {
                 return Err(ErrorKind::UnexpectedEof.into());
@@ -55,20 +55,20 @@ fn parse(text: &[u8]) -> Option<Parts> {
 pub(crate) struct Body<S> {
     socket: S,
     framing: Framing,
-    /// The bytes up to the next line of framing, or to the end.
-    left: u64,
+    /// The number of bytes left until the next framing line, or until the end of the body.
+    remaining: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Framing {
     /// Content-Length.
     Length,
-    /// Transfer-Encoding: chunked. The next line is the size of the first piece.
-    First,
-    /// The same, behind a piece.
-    Next,
-    /// The body ends with the connection.
-    Connection,
+    /// Transfer-Encoding: chunked, before the size line of the first HTTP chunk.
+    FirstChunk,
+    /// Transfer-Encoding: chunked, after the first HTTP chunk has started.
+    NextChunk,
+    /// The body ends when the connection closes.
+    UntilClose,
 }
 
 impl<S: AsyncBufRead + Unpin> Body<S> {
@@ -82,42 +82,43 @@ impl<S: AsyncBufRead + Unpin> Body<S> {
             if !coding.eq_ignore_ascii_case("chunked") {
                 return Err(ErrorKind::InvalidData.into());
             }
-            return Ok(Self { socket, framing: Framing::First, left: 0 });
+            return Ok(Self { socket, framing: Framing::FirstChunk, remaining: 0 });
         }
         let Some(length) = value(header::CONTENT_LENGTH) else {
-            return Ok(Self { socket, framing: Framing::Connection, left: u64::MAX });
+            return Ok(Self { socket, framing: Framing::UntilClose, remaining: u64::MAX });
         };
-        let left: u64 = length.parse().map_err(|_| ErrorKind::InvalidData)?;
-        Ok(Self { socket, framing: Framing::Length, left })
+        let remaining: u64 = length.parse().map_err(|_| ErrorKind::InvalidData)?;
+        Ok(Self { socket, framing: Framing::Length, remaining })
     }
 
-    /// Appends the next bytes to `into`: at least one and at most `max`, which must not be 0. Returns their
+    /// Appends the next bytes to `buffer`: at least one and at most `max`, which must not be 0. Returns their
     /// number; 0 at the end of the body.
     ///
     /// # Errors
-    /// `InvalidData` for invalid framing; `UnexpectedEof` and other errors of the socket.
-    pub(crate) async fn read(&mut self, into: &mut Vec<u8>, max: usize) -> io::Result<usize> {
-        if self.is_over().await? {
+    /// `InvalidData` for invalid framing; `UnexpectedEof` and other socket errors.
+    pub(crate) async fn read(&mut self, buffer: &mut Vec<u8>, max: usize) -> io::Result<usize> {
+        if self.is_finished().await? {
             return Ok(0);
         }
-        let read = (&mut self.socket).take(self.left.min(max as u64)).read_buf(into).await?;
+        let read = (&mut self.socket).take(self.remaining.min(max as u64)).read_buf(buffer).await?;
         match (read, self.framing) {
-            (0, Framing::Connection) => self.left = 0,
+            (0, Framing::UntilClose) => self.remaining = 0,
             (0, _) => return Err(ErrorKind::UnexpectedEof.into()),
-            _ => self.left -= read as u64,
+            _ => self.remaining -= read as u64,
         }
         Ok(read)
     }
 
-    /// Returns true if all of the body was read. Reads the framing before the next bytes.
+    /// Returns true if the whole body has been read. In a chunked body, this first consumes the framing lines
+    /// that precede the next bytes.
     ///
     /// # Errors
     /// Same as [`Body::read`].
-    pub(crate) async fn is_over(&mut self) -> io::Result<bool> {
-        if self.left > 0 || matches!(self.framing, Framing::Length | Framing::Connection) {
-            return Ok(self.left == 0);
+    pub(crate) async fn is_finished(&mut self) -> io::Result<bool> {
+        if self.remaining > 0 || matches!(self.framing, Framing::Length | Framing::UntilClose) {
+            return Ok(self.remaining == 0);
         }
-        if self.framing == Framing::Next && self.line().await? != CRLF {
+        if self.framing == Framing::NextChunk && self.line().await? != CRLF {
             return Err(ErrorKind::InvalidData.into());
         }
         let line = self.line().await?;
@@ -126,15 +127,16 @@ impl<S: AsyncBufRead + Unpin> Body<S> {
             Ok(Status::Complete((_, size))) if line[0].is_ascii_hexdigit() => size,
             _ => return Err(ErrorKind::InvalidData.into()),
         };
-        (self.framing, self.left) = (Framing::Next, size);
-        if self.left == 0 {
+        (self.framing, self.remaining) = (Framing::NextChunk, size);
+        if self.remaining == 0 {
             while self.line().await? != CRLF {}
             self.framing = Framing::Length;
         }
-        Ok(self.left == 0)
+        Ok(self.remaining == 0)
     }
 
-    /// Returns the socket, on which the next response follows if [`Body::is_over`].
+    /// Returns the socket. If [`Body::is_finished`] returned true, the socket is positioned at the start of
+    /// the next response.
     pub(crate) fn into_socket(self) -> S {
         self.socket
     }
@@ -142,7 +144,7 @@ impl<S: AsyncBufRead + Unpin> Body<S> {
     /// Reads a line, including its line break.
     async fn line(&mut self) -> io::Result<Vec<u8>> {
         let mut line = Vec::new();
-        (&mut self.socket).take(LINE_MAX_BYTES).read_until(b'\n', &mut line).await?;
+        (&mut self.socket).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await?;
         if line.ends_with(b"\n") { Ok(line) } else { Err(ErrorKind::UnexpectedEof.into()) }
     }
 }
@@ -163,13 +165,13 @@ mod tests {
             let mut body = Body::new(&head, &mut socket)?;
             let mut bytes = Vec::new();
             while body.read(&mut bytes, 5).await? > 0 {}
-            let is_over = body.framing != Framing::Connection && body.is_over().await?;
+            let is_over = body.framing != Framing::UntilClose && body.is_finished().await?;
             Ok((head.status.as_u16(), bytes, is_over))
         })
     }
 
     #[test]
-    fn bodies_are_read_whatever_their_framing() {
+    fn reads_bodies_with_any_framing() {
         let chunked = "7\r\nhello, \r\n05;x=y\r\nworld\r\n0\r\nTrailer: 1\r\n\r\n";
         for step in [1, 3, 8192] {
             let response = format!("HTTP/1.1 200 OK\r\nTransfer-Encoding: Chunked\r\n\r\n{chunked}");
@@ -211,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn no_response_panics_or_depends_on_its_packets() {
+    fn parser_never_panics_or_depends_on_packet_boundaries() {
         let responses = [
             "HTTP/1.1 200\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n02;x=y\r\nde\r\n0\r\nT:\r\n\r\n",
             "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 404 Gone\r\ncontent-length: 3\r\n\r\nabcd",

@@ -1,25 +1,26 @@
-//! The server and the credentials of this device, and the errors that name them. Here, a refusal gets the
-//! kind of error by which callers decide whether to try again.
+//! The server's URL and this device's credentials, along with the errors that refer to them. This module maps
+//! rejected requests to the error kinds that callers use to decide whether to retry.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::response::Parts;
 use http::{HeaderMap, HeaderName, StatusCode, header, request};
-use larder_core::{Error, ErrorKind, hex};
-use larder_gate::client::{DistrustedCertificate, is_not_http, is_not_tls};
-use larder_protocol::WireProblem;
+use larder_core::{Error, ErrorCode, ErrorKind, hex};
+use larder_device_proto::WireProblem;
+use larder_http::client::{UntrustedCertificate, is_not_http, is_not_tls};
 use parking_lot::RwLock;
 use std::time::Duration;
 
 /// The media type of error responses. Source: RFC 9457.
-pub(crate) const PROBLEM: &str = "application/problem+json";
+pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
 
-/// The header with the code of a second factor.
-const CODE: HeaderName = HeaderName::from_static("larder-code");
-/// The header with the token that changes of a session need.
-const CSRF_TOKEN: HeaderName = HeaderName::from_static("x-csrf-token");
+/// The header that carries the second factor code.
+const CODE_HEADER: HeaderName = HeaderName::from_static("larder-code");
+/// The header that carries the CSRF token, which is required for requests that change something and
+/// authenticate with a session.
+const CSRF_HEADER: HeaderName = HeaderName::from_static("x-csrf-token");
 
-/// Returns the present token of this device, which changes when a user logs in again.
+/// Returns this device's current token, which changes when the user logs in again.
 pub type TokenSource = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
 /// The credentials of a client.
@@ -30,57 +31,58 @@ pub enum Credentials<'a> {
     Password(&'a str, &'a str),
     /// The session of a user.
     Session(&'a Session),
-    /// None yet: the user logs in with a browser.
+    /// No credentials yet, because the user will log in with a browser.
     Browser,
-    /// None: a guest of a room has no account.
+    /// No credentials, because a guest in a room has no account.
     Guest,
 }
 
-/// A session of a user at a server.
+/// A user's session on a server.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Session {
     /// The cookie: its name and its value.
     pub cookie: String,
-    /// The token that each change needs beside it.
+    /// The CSRF token that must accompany the cookie on every change.
     pub csrf_token: String,
 }
 
 /// A server, and the credentials for it.
-pub(crate) struct Peer {
-    /// `https://host:port`, perhaps with a path, without a slash at the end.
-    server: String,
+pub(crate) struct RemoteServer {
+    /// `https://host:port` with an optional path, and no trailing slash.
+    base_url: String,
     authorization: RwLock<String>,
-    /// The code that the password needs.
-    code: Option<String>,
+    /// The second factor code to send with the password.
+    second_factor_code: Option<String>,
     /// The session that requests use in place of the Authorization header.
     session: Option<Session>,
-    /// Returns the new token if the server rejects the present one.
-    again: Option<TokenSource>,
+    /// Supplies a new token if the server rejects the current one.
+    token_source: Option<TokenSource>,
     /// The error message for rejected credentials.
-    unknown: String,
-    /// The kind of error if something other than a Larder server answers. For a user who logs in, the address
-    /// is wrong. A device tries again later, because a network may answer in place of its server.
-    foreign: ErrorKind,
+    rejected_message: String,
+    /// The error kind to use if something other than a Larder server responds. For a user who is logging in,
+    /// this means that the URL is wrong. A device retries later, because something on the network may be
+    /// responding in place of its server.
+    foreign_error_kind: ErrorKind,
 }
 
-impl Peer {
-    pub(crate) fn new(server: &str, credentials: &Credentials<'_>) -> Self {
-        let server = server.trim_end_matches('/').to_owned();
-        let (authorization, unknown) = match credentials {
+impl RemoteServer {
+    pub(crate) fn new(base_url: &str, credentials: &Credentials<'_>) -> Self {
+        let base_url = base_url.trim_end_matches('/').to_owned();
+        let (authorization, rejected_message) = match credentials {
             Credentials::Token(token) => {
-                let unknown =
-                    format!("{server} rejected the token of this device: run `larder login {server}`");
-                (format!("Bearer {token}"), unknown)
+                let rejected_message =
+                    format!("{base_url} rejected this device's token: run `larder login {base_url}`");
+                (format!("Bearer {token}"), rejected_message)
             }
             Credentials::Password(user, password) => {
                 let pair = STANDARD.encode(format!("{user}:{password}"));
-                (format!("Basic {pair}"), format!("{server} rejected user {user} or the password"))
+                (format!("Basic {pair}"), format!("{base_url} rejected user {user} or the password"))
             }
-            Credentials::Session(_) => (String::new(), format!("{server}: the login has ended")),
-            Credentials::Browser => ("Bearer ".to_owned(), format!("{server} rejected the login")),
-            Credentials::Guest => (String::new(), format!("{server} rejected this guest")),
+            Credentials::Session(_) => (String::new(), format!("{base_url}: the login has expired")),
+            Credentials::Browser => ("Bearer ".to_owned(), format!("{base_url} rejected the login")),
+            Credentials::Guest => (String::new(), format!("{base_url} rejected this guest")),
         };
-        let foreign = match credentials {
+        let foreign_error_kind = match credentials {
             Credentials::Token(_) | Credentials::Guest => ErrorKind::Unavailable,
             Credentials::Password(..) | Credentials::Session(_) | Credentials::Browser => ErrorKind::Invalid,
         };
@@ -89,36 +91,45 @@ impl Peer {
             _ => None,
         };
         let authorization = RwLock::new(authorization);
-        Self { server, authorization, code: None, session, again: None, unknown, foreign }
+        Self {
+            base_url,
+            authorization,
+            second_factor_code: None,
+            session,
+            token_source: None,
+            rejected_message,
+            foreign_error_kind,
+        }
     }
 
-    /// Sends a code with the password.
-    pub(crate) fn add_code(&mut self, code: &str) {
-        self.code = Some(code.to_owned());
+    /// Sets the second factor code to send with the password.
+    pub(crate) fn set_second_factor(&mut self, second_factor_code: &str) {
+        self.second_factor_code = Some(second_factor_code.to_owned());
     }
 
     /// Adds the credentials to a request. `authorization` is the value of the Authorization header.
-    pub(crate) fn identify(&self, request: request::Builder, authorization: &str) -> request::Builder {
+    pub(crate) fn add_credentials(&self, request: request::Builder, authorization: &str) -> request::Builder {
         let request = match &self.session {
             Some(Session { cookie, csrf_token }) => {
-                request.header(header::COOKIE, cookie).header(CSRF_TOKEN, csrf_token)
+                request.header(header::COOKIE, cookie).header(CSRF_HEADER, csrf_token)
             }
             None if authorization.is_empty() => request,
             None => request.header(header::AUTHORIZATION, authorization),
         };
-        self.code.iter().fold(request, |request, code| request.header(CODE, code))
+        self.second_factor_code
+            .iter()
+            .fold(request, |request, second_factor_code| request.header(CODE_HEADER, second_factor_code))
     }
 
-    /// Calls `again` for a new token if the server rejects the present one.
-    pub(crate) fn renew_with(&mut self, again: TokenSource) {
-        self.again = Some(again);
+    /// Sets the callback that supplies a new token if the server rejects the current one.
+    pub(crate) fn renew_with(&mut self, token_source: TokenSource) {
+        self.token_source = Some(token_source);
     }
 
-    /// Returns the address of a call. A path that begins with a slash is the whole path of the URL, others
-    /// are below `/api/v1/`.
+    /// Returns the URL for a call. `path` is relative to `/api/v1/` unless it starts with a slash.
     pub(crate) fn url(&self, path: &str) -> String {
-        let below = if path.starts_with('/') { "" } else { "/api/v1/" };
-        format!("{}{below}{path}", self.server)
+        let prefix = if path.starts_with('/') { "" } else { "/api/v1/" };
+        format!("{}{prefix}{path}", self.base_url)
     }
 
     /// Returns the value of the Authorization header.
@@ -126,103 +137,128 @@ impl Peer {
         self.authorization.read().clone()
     }
 
-    /// Converts an error response into an error. `problem` is its body if that has the type [`PROBLEM`];
-    /// `asked_by` is the Authorization header of the request.
-    pub(crate) fn refusal(&self, head: &Parts, problem: Option<&[u8]>, asked_by: &str) -> Error {
+    /// Converts an error response into an error. `problem` is its body if that has the type [`PROBLEM_JSON`];
+    /// `sent_authorization` is the Authorization header of the request.
+    pub(crate) fn rejection(&self, head: &Parts, problem: Option<&[u8]>, sent_authorization: &str) -> Error {
         let value = head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
-        // The date form of Retry-After would need a clock that agrees with the server's.
-        let wait = value.and_then(|seconds| seconds.trim().parse().ok()).map(Duration::from_secs);
+        // Only the seconds form of `Retry-After` is supported. The date form would need a clock that agrees
+        // with the server's.
+        let retry_after = value.and_then(|seconds| seconds.trim().parse().ok()).map(Duration::from_secs);
         let problem = problem.and_then(|bytes| serde_json::from_slice::<WireProblem>(bytes).ok());
-        let Some(problem) = problem else { return self.foreign_response(head.status).with_retry_after(wait) };
+        let Some(problem) = problem else {
+            return self.foreign_response(head.status).with_retry_after(retry_after);
+        };
+        let code = ErrorCode::from_name(&problem.code);
         let kind = match head.status {
             StatusCode::UNAUTHORIZED => {
-                let rejected = self.rejected_credentials(asked_by);
-                // The advice for a device is to log in again.
-                return match problem.hint.filter(|_| self.again.is_none()) {
-                    Some(hint) => rejected.advise(hint),
+                let mut rejected = self.rejected_credentials(sent_authorization);
+                if rejected.kind() == ErrorKind::Denied {
+                    rejected = rejected.with_code(code.unwrap_or(ErrorCode::InvalidCredentials));
+                }
+                // A device ignores the server's hint, because our own message already advises logging in
+                // again.
+                return match problem.hint.filter(|_| self.token_source.is_none()) {
+                    Some(hint) => rejected.with_hint(hint),
                     None => rejected,
                 };
             }
             StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => ErrorKind::Unavailable,
             _ => ErrorKind::from_name(&problem.kind).unwrap_or(ErrorKind::Unavailable),
         };
-        let error = Error::new(kind, format!("{}: {}", self.server, problem.what)).with_retry_after(wait);
-        let error = if problem.elsewhere { error.elsewhere() } else { error };
+        let mut error = Error::new(kind, format!("{}: {}", self.base_url, problem.what))
+            .with_code(code.unwrap_or(kind.into()))
+            .with_retry_after(retry_after);
+        if let Some(params) = problem.params {
+            error = error.with_params(params);
+        }
+        let error = if problem.elsewhere { error.hosted_elsewhere() } else { error };
         match problem.hint {
-            Some(hint) => error.advise(hint),
+            Some(hint) => error.with_hint(hint),
             None => error,
         }
     }
 
-    /// Returns the error for rejected credentials: `Unavailable`, to retry, if there is a new token.
-    fn rejected_credentials(&self, asked_by: &str) -> Error {
-        let renewed = self.again.as_ref().and_then(|again| again()).map(|token| format!("Bearer {token}"));
-        if let Some(renewed) = renewed.filter(|renewed| renewed != asked_by) {
+    /// Returns the error for rejected credentials. If a new token is available, the error is `Unavailable` so
+    /// that the caller retries.
+    fn rejected_credentials(&self, sent_authorization: &str) -> Error {
+        let renewed = self
+            .token_source
+            .as_ref()
+            .and_then(|token_source| token_source())
+            .map(|token| format!("Bearer {token}"));
+        if let Some(renewed) = renewed.filter(|renewed| renewed != sent_authorization) {
             *self.authorization.write() = renewed;
-            return Error::unavailable(format!("{}: the login was renewed, try again", self.server));
+            return Error::unavailable(format!("{}: the login was renewed, try again", self.base_url));
         }
-        Error::denied(self.unknown.clone())
+        Error::denied(self.rejected_message.clone())
     }
 
-    /// Returns the error for a response from something else, such as a proxy or a captive portal.
+    /// Returns the error for a response from something other than a Larder server, such as a proxy or a
+    /// captive portal.
     fn foreign_response(&self, status: StatusCode) -> Error {
-        let what = format!("{}: the response is not from a Larder server: {status}", self.server);
+        let message = format!("{}: the response is not from a Larder server: {status}", self.base_url);
         let is_busy = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
-        if is_busy || self.foreign == ErrorKind::Unavailable {
-            return Error::unavailable(what);
+        if is_busy || self.foreign_error_kind == ErrorKind::Unavailable {
+            return Error::unavailable(message);
         }
-        // The path may also be the base path of the server.
-        let has_path = self.server.matches('/').count() > 2;
-        let of_project = "if this is the address of a project, leave out the name of the project";
-        Error::new(self.foreign, what).advise(if has_path { of_project } else { "check the address" })
+        // A path in the URL may be a project name that was included by mistake. It may also be the server's
+        // base path, so this is only a hint.
+        let has_path = self.base_url.matches('/').count() > 2;
+        let project_hint = "if this is the URL of a project, leave out the project name";
+        Error::new(self.foreign_error_kind, message).with_hint(if has_path {
+            project_hint
+        } else {
+            "check the URL"
+        })
     }
 
     pub(crate) fn timed_out(&self) -> Error {
-        Error::unavailable(format!("{} does not respond", self.server))
+        Error::unavailable(format!("{} is not responding", self.base_url))
     }
 
     pub(crate) fn unreachable(&self, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
         let source = source.into();
-        if let Some(distrusted) = DistrustedCertificate::behind(&*source) {
-            return self.distrusted(distrusted);
+        if let Some(untrusted_certificate) = UntrustedCertificate::from_transport_error(&*source) {
+            return self.untrusted_certificate(untrusted_certificate);
         }
         if is_not_tls(&*source) {
-            let advice = "use http:// in its address, or start it with `larder up --listen 0.0.0.0`";
-            return Error::new(self.foreign, format!("{} does not use TLS", self.server)).advise(advice);
+            let hint = "use http:// in its URL, or start it with `larder up --listen 0.0.0.0`";
+            return Error::new(self.foreign_error_kind, format!("{} does not use TLS", self.base_url))
+                .with_hint(hint);
         }
-        if is_not_http(&*source) && self.server.starts_with("http://") {
-            return Error::new(self.foreign, format!("{} does not use plain HTTP", self.server))
-                .advise("use https:// in its address");
+        if is_not_http(&*source) && self.base_url.starts_with("http://") {
+            return Error::new(self.foreign_error_kind, format!("{} does not use plain HTTP", self.base_url))
+                .with_hint("use https:// in its URL");
         }
-        Error::unavailable(format!("{} cannot be reached", self.server))
+        Error::unavailable(format!("{} cannot be reached", self.base_url))
             .with_source(source)
-            .advise("check the address and that the server runs, or try again later")
+            .with_hint("check the URL and that the server is running, or try again later")
     }
 
     /// Returns the error for a certificate that is not trusted.
-    fn distrusted(&self, distrusted: &DistrustedCertificate) -> Error {
-        let server = &self.server;
-        let hash = hex::digits(&distrusted.fingerprint);
-        let advice = format!(
+    fn untrusted_certificate(&self, untrusted_certificate: &UntrustedCertificate) -> Error {
+        let base_url = &self.base_url;
+        let hash = hex::encode(&untrusted_certificate.fingerprint);
+        let hint = format!(
             "if `larder status` on the server's machine shows the same fingerprint, run `larder login \
-             --fingerprint sha256:{hash} {server}`; otherwise another server answers"
+             --fingerprint sha256:{hash} {base_url}`; otherwise a different server is responding"
         );
-        let what = format!("{server}: certificate is not trusted");
-        Error::denied(what).with_source(distrusted.clone()).advise(advice)
+        let message = format!("{base_url}: certificate is not trusted");
+        Error::denied(message).with_source(untrusted_certificate.clone()).with_hint(hint)
     }
 
-    pub(crate) fn invalid_response(&self, what: &str) -> Error {
-        Error::corrupt(format!("{} sent {what}", self.server))
+    pub(crate) fn invalid_response(&self, message: &str) -> Error {
+        Error::corrupt(format!("{} sent {message}", self.base_url))
     }
 
-    pub(crate) fn invalid_address(&self, source: http::Error) -> Error {
-        Error::invalid(format!("invalid address {}", self.server)).with_source(source)
+    pub(crate) fn invalid_url(&self, source: http::Error) -> Error {
+        Error::invalid(format!("invalid URL {}", self.base_url)).with_source(source)
     }
 }
 
 /// Returns true if a message has this media type.
-pub(crate) fn is_of(headers: &HeaderMap, media: &str) -> bool {
+pub(crate) fn has_media_type(headers: &HeaderMap, media_type: &str) -> bool {
     let value = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let essence = value.unwrap_or_default().split(';').next().unwrap_or_default();
-    essence.trim().eq_ignore_ascii_case(media)
+    essence.trim().eq_ignore_ascii_case(media_type)
 }

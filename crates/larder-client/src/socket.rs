@@ -1,7 +1,7 @@
-//! The one kind of WebSocket that a client has: its handshake, the limit of its silence, and its end. What is
-//! said over it is the business of others. Source: RFC 6455.
+//! The client's WebSocket transport (RFC 6455): handshake, idle timeout and closing. The messages themselves
+//! are handled by other modules.
 
-use crate::connection::{ApiClient, ApiRequest, Purpose, ResponseHead};
+use crate::connection::{ApiClient, ApiRequest, CallOptions, ResponseHead};
 use crate::response_timeout::RESPONSE_TIMEOUT;
 use bytes::Bytes;
 use futures_util::stream::{SplitSink, SplitStream};
@@ -16,36 +16,36 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 
-/// The most bytes that are read from a connection at once.
-const READ_MAX_BYTES: usize = 8 << 10;
+/// The maximum number of bytes read from a connection at once.
+const READ_BUFFER_BYTES: usize = 8 << 10;
 
-type Stream = WebSocketStream<Box<dyn larder_gate::client::Stream>>;
+type Stream = WebSocketStream<Box<dyn larder_http::client::Stream>>;
 
-/// An open WebSocket. Its halves can wait at the same time.
+/// An open WebSocket. Its two halves can be used concurrently.
 pub(crate) struct Socket {
     pub(crate) reader: SocketReader,
     pub(crate) writer: SocketWriter,
 }
 
-/// What the server has sent.
+/// A message received from the server.
 pub(crate) enum Received {
-    Beat,
+    Heartbeat,
     Text(Utf8Bytes),
     Binary(Bytes),
-    /// The end of the session. `is_denied` if the client has lost its access.
+    /// The connection was closed. `is_denied` is true if the client has lost access.
     Closed {
         is_denied: bool,
     },
 }
 
 impl Socket {
-    /// Asks for a WebSocket at `path`, with further header `fields`. Returns the response instead if the
-    /// server refuses, or if something on the way does not support WebSockets. Source: RFC 6455 § 4.1.
+    /// Opens a WebSocket at `path` as in RFC 6455 § 4.1, adding `headers` to the handshake. Returns the HTTP
+    /// response instead if the server rejects the request or a proxy does not support WebSockets.
     pub(crate) async fn open(
         client: &ApiClient,
         path: &str,
-        fields: &[(HeaderName, &str)],
-        message_max_bytes: usize,
+        headers: &[(HeaderName, &str)],
+        max_message_bytes: usize,
     ) -> Result<Result<Self, ResponseHead>> {
         let key = generate_key();
         let upgrade = [
@@ -54,50 +54,50 @@ impl Socket {
             (header::SEC_WEBSOCKET_VERSION, "13"),
             (header::SEC_WEBSOCKET_KEY, key.as_str()),
         ];
-        let fields = [&upgrade[..], fields].concat();
-        let head = client.ask(ApiRequest { path, fields: &fields, ..ApiRequest::default() }).await?;
-        if head.answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+        let headers = [&upgrade[..], headers].concat();
+        let head = client.send_raw(ApiRequest { path, headers: &headers, ..ApiRequest::default() }).await?;
+        if head.response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Ok(Err(head));
         }
-        let accept = head.answer.headers().get(header::SEC_WEBSOCKET_ACCEPT).map(HeaderValue::as_bytes);
+        let accept = head.response.headers().get(header::SEC_WEBSOCKET_ACCEPT).map(HeaderValue::as_bytes);
         if accept != Some(derive_accept_key(key.as_bytes()).as_bytes()) {
-            return Err(client.peer.invalid_response("a WebSocket response with a wrong key"));
+            return Err(client.server.invalid_response("a WebSocket response with a wrong key"));
         }
-        let upgraded = larder_gate::client::upgrade(head.answer)
+        let upgraded = larder_http::client::upgrade(head.response)
             .await
-            .map_err(|error| client.peer.unreachable(error))?;
+            .map_err(|error| client.server.unreachable(error))?;
         let config = WebSocketConfig::default()
-            .max_message_size(Some(message_max_bytes))
-            .max_frame_size(Some(message_max_bytes))
-            .read_buffer_size(READ_MAX_BYTES);
+            .max_message_size(Some(max_message_bytes))
+            .max_frame_size(Some(max_message_bytes))
+            .read_buffer_size(READ_BUFFER_BYTES);
         let stream = Stream::from_raw_socket(upgraded, Role::Client, Some(config)).await;
-        client.note_received();
+        client.record_received();
         let (sink, stream) = stream.split();
-        let reader = SocketReader { stream, silence_max: RESPONSE_TIMEOUT };
+        let reader = SocketReader { stream, max_silence: RESPONSE_TIMEOUT };
         Ok(Ok(Self { reader, writer: SocketWriter(sink) }))
     }
 
-    /// Returns the error for a response that has opened no WebSocket.
-    pub(crate) async fn refusal(client: &ApiClient, head: ResponseHead) -> Error {
-        let refused = client.expect_type(head, "", Purpose::default()).await.err();
-        refused.unwrap_or_else(|| client.peer.invalid_response("no WebSocket"))
+    /// Returns the error for a response that did not upgrade to a WebSocket.
+    pub(crate) async fn rejection(client: &ApiClient, head: ResponseHead) -> Error {
+        let rejected = client.expect_type(head, "", CallOptions::default()).await.err();
+        rejected.unwrap_or_else(|| client.server.invalid_response("no WebSocket"))
     }
 }
 
-/// The half that receives. It also answers heartbeats.
+/// The receiving half, which also responds to heartbeats.
 pub(crate) struct SocketReader {
     stream: SplitStream<Stream>,
-    /// The time without a message after which the server counts as lost. It sends a heartbeat every 15 s.
-    pub(crate) silence_max: Duration,
+    /// How long the server may be silent before it is considered gone. It sends a heartbeat every 15 s.
+    pub(crate) max_silence: Duration,
 }
 
 impl SocketReader {
     /// Waits for a message or a heartbeat. Fails if the server is silent for too long.
     pub(crate) async fn receive(&mut self, client: &ApiClient) -> Result<Received> {
-        let message = tokio::time::timeout(self.silence_max, self.stream.next()).await;
-        let message = message.map_err(|_| client.peer.timed_out())?.transpose();
-        let message = message.map_err(|error| client.peer.unreachable(error))?;
-        client.note_received();
+        let message = tokio::time::timeout(self.max_silence, self.stream.next()).await;
+        let message = message.map_err(|_| client.server.timed_out())?.transpose();
+        let message = message.map_err(|error| client.server.unreachable(error))?;
+        client.record_received();
         Ok(match message {
             Some(Message::Text(text)) => Received::Text(text),
             Some(Message::Binary(bytes)) => Received::Binary(bytes),
@@ -105,17 +105,17 @@ impl SocketReader {
                 Received::Closed { is_denied: frame.code == CloseCode::Policy }
             }
             None | Some(Message::Close(None)) => Received::Closed { is_denied: false },
-            Some(_) => Received::Beat,
+            Some(_) => Received::Heartbeat,
         })
     }
 }
 
-/// The half that sends.
+/// The sending half.
 pub(crate) struct SocketWriter(SplitSink<Stream, Message>);
 
 impl SocketWriter {
     /// Sends a `String` as text, or a `Vec<u8>` as bytes.
     pub(crate) async fn send(&mut self, client: &ApiClient, message: impl Into<Message>) -> Result<()> {
-        self.0.send(message.into()).await.map_err(|error| client.peer.unreachable(error))
+        self.0.send(message.into()).await.map_err(|error| client.server.unreachable(error))
     }
 }

@@ -1,69 +1,70 @@
-//! Serves the change feed. A response contains the current state of each changed name and node, so applying
-//! it twice or late is idempotent.
+//! Serves the change feed. A response contains the current state of each changed name and node, so it is safe
+//! to apply twice or late.
 
 use crate::Service;
-use crate::describe::{ANSWER_BYTES, describe, json_bytes, named};
+use crate::describe::{RESPONSE_BUDGET_BYTES, describe, json_bytes, linked_node};
 use http::{Response, StatusCode};
-use larder_api::{Body, Failure, Query, answer};
+use larder_api_common::{Body, Failure, Query, response};
 use larder_core::{Error, ErrorKind, Name, NodeId, Result, stop};
+use larder_device_proto::{QuotaSpace, WireChange, WireChanges, WireNode, WireSpace, escape_bytes};
 use larder_drive::{Drive, Usage};
-use larder_protocol::{QuotaSpace, WireChange, WireChanges, WireNode, WireSpace, text_of};
 use larder_store::CatalogChange;
 use larder_store::catalog::Cursor;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// Feed entries in a response if the request has no limit.
-const LIMIT_DEFAULT: usize = 1024;
-/// The most feed entries in a response.
-const LIMIT_MAX: usize = 4096;
+/// Default number of feed entries per response.
+const DEFAULT_LIMIT: usize = 1024;
+/// Maximum number of feed entries per response.
+const MAX_LIMIT: usize = 4096;
 
 /// Returns the changes after a cursor.
 pub(crate) async fn changes(service: Arc<Service>, query: &Query<'_>) -> Result<Response<Body>, Failure> {
     let after = query.after_cursor()?;
-    let limit = query.limit(LIMIT_DEFAULT, LIMIT_MAX)?;
-    let asked = service.clone();
-    let look = move || {
-        let changes = changes_after(&asked, &after, limit)?;
-        Ok::<_, Failure>(answer::long_json(&changes, asked.takes_zstd)?)
+    let limit = query.limit(DEFAULT_LIMIT, MAX_LIMIT)?;
+    let shared = service.clone();
+    let read = move || {
+        let changes = changes_after(&shared, &after, limit)?;
+        Ok::<_, Failure>(response::large_json(&changes, shared.accepts_zstd)?)
     };
-    service.lane.call(look).await
+    service.queue.call(read).await
 }
 
-/// Returns the changes of up to `limit` feed entries, or of fewer if the response would grow too long.
+/// Returns the changes for up to `limit` feed entries, or for fewer if the response would be too large.
 fn changes_after(service: &Service, after: &Cursor, mut limit: usize) -> Result<WireChanges, Failure> {
     let drive = &service.drive;
-    let after = service.position_of(after).map_err(feed_failure)?;
+    let after = service.decode_cursor(after).map_err(feed_failure)?;
     loop {
         let (changes, cursor) = drive.catalog().changes(&after, limit).map_err(feed_failure)?;
         let more = changes.len() >= limit;
-        // A single entry is returned whatever its size, so that the client makes progress.
-        let room = if limit == 1 { usize::MAX } else { ANSWER_BYTES };
+        // A single entry is returned regardless of its size, so that the client makes progress.
+        let budget = if limit == 1 { usize::MAX } else { RESPONSE_BUDGET_BYTES };
         limit = changes.len().min(limit).div_ceil(2).max(1);
-        if let Some(changes) = now(drive, merged(changes), room)? {
-            let cursor = service.cursor_at(&cursor)?;
+        if let Some(changes) = current_states(drive, merge_changes(changes), budget)? {
+            let cursor = service.encode_cursor(&cursor)?;
             return Ok(WireChanges { changes, cursor, more, space: space(service)? });
         }
     }
 }
 
-/// Returns the space of a project with a quota. WebDAV shows the same numbers to the device's user.
+/// Returns the project's space usage if it has a quota. These are the same numbers that the device's user
+/// sees over WebDAV.
 fn space(service: &Service) -> Result<Option<WireSpace>> {
     let drive = &service.drive;
-    if drive.quota().space(service.seen_by)?.is_none() {
+    if drive.quota().space(service.usage_scope)?.is_none() {
         return Ok(None);
     }
-    let Usage { used_bytes, available_bytes, .. } = drive.quota().usage_seen_by(service.seen_by)?;
+    let Usage { used_bytes, available_bytes, .. } = drive.quota().usage_for(service.usage_scope)?;
     Ok(Some(QuotaSpace { used_bytes, available_bytes }.into()))
 }
 
-/// Maps an error of the feed. Damage, and a forged cursor that points into a record, count as a gap in the
-/// feed: the device starts again in either case.
+/// Converts a feed error to a response. Corruption, and a forged cursor that points into the middle of a
+/// record, are both reported as a gap in the feed, because the device has to start over in either case.
 fn feed_failure(error: Error) -> Failure {
     match error.kind() {
         ErrorKind::Conflict | ErrorKind::Corrupt => {
-            let what = "the change feed no longer reaches back to this cursor";
-            Failure::new(StatusCode::CONFLICT, ErrorKind::Conflict, what)
+            let message = "the change feed no longer reaches back to this cursor";
+            Failure::new(StatusCode::CONFLICT, ErrorKind::Conflict, message)
                 .hint("start again from the project's cursor, and list the folders again")
         }
         ErrorKind::Invalid => Failure::invalid_cursor("after"),
@@ -78,68 +79,73 @@ pub(crate) enum Subject {
     Node(NodeId),
 }
 
-/// Returns the subjects of `changes`, each once, ordered by their last change. The flag is true for a name
-/// that was removed in between.
-fn merged(changes: Vec<CatalogChange>) -> Vec<(Subject, bool)> {
-    let mut gone = HashSet::new();
-    let mut all = Vec::with_capacity(3 * changes.len());
+/// Deduplicates the subjects of `changes`, ordering them by their last change. Each subject comes with a
+/// flag, which is true for a name that was removed at some point in `changes`.
+fn merge_changes(changes: Vec<CatalogChange>) -> Vec<(Subject, bool)> {
+    let mut removed = HashSet::new();
+    let mut subjects = Vec::with_capacity(3 * changes.len());
     for change in changes {
         match change {
             // A new name also changes the parent's times and number of subfolders.
-            CatalogChange::Named { parent, name, node } => {
-                all.extend([Subject::Name(parent, name), Subject::Node(node), Subject::Node(parent)]);
+            CatalogChange::Linked { parent, name, node } => {
+                subjects.extend([Subject::Name(parent, name), Subject::Node(node), Subject::Node(parent)]);
             }
-            CatalogChange::Unnamed { parent, name, node } => {
-                gone.insert((parent, name.clone()));
-                all.extend([Subject::Name(parent, name), Subject::Node(node), Subject::Node(parent)]);
+            CatalogChange::Unlinked { parent, name, node } => {
+                removed.insert((parent, name.clone()));
+                subjects.extend([Subject::Name(parent, name), Subject::Node(node), Subject::Node(parent)]);
             }
-            CatalogChange::Content(node) | CatalogChange::Attrs(node) => all.push(Subject::Node(node)),
-            // Devices have neither records of people nor locks.
+            CatalogChange::Content(node) | CatalogChange::Attrs(node) => subjects.push(Subject::Node(node)),
+            // Devices mirror neither server records nor locks.
             CatalogChange::Record { .. } | CatalogChange::Lock(_) => {}
         }
     }
-    let last: HashMap<&Subject, usize> = all.iter().enumerate().map(|(at, about)| (about, at)).collect();
-    let mut places: Vec<usize> = last.into_values().collect();
-    places.sort_unstable();
-    let known = |about: &Subject| match about {
-        Subject::Name(parent, name) => gone.contains(&(*parent, name.clone())),
+    let last_positions: HashMap<&Subject, usize> =
+        subjects.iter().enumerate().map(|(index, subject)| (subject, index)).collect();
+    let mut positions: Vec<usize> = last_positions.into_values().collect();
+    positions.sort_unstable();
+    let was_removed = |subject: &Subject| match subject {
+        Subject::Name(parent, name) => removed.contains(&(*parent, name.clone())),
         Subject::Node(_) => false,
     };
-    places.into_iter().map(|at| (all[at].clone(), known(&all[at]))).collect()
+    positions.into_iter().map(|index| (subjects[index].clone(), was_removed(&subjects[index]))).collect()
 }
 
-/// Returns the current state of all subjects, or `None` if it takes more than `room` bytes. A node that is
-/// part of a name's change is not repeated.
-fn now(drive: &Drive, subjects: Vec<(Subject, bool)>, mut room: usize) -> Result<Option<Vec<WireChange>>> {
+/// Returns the current state of all subjects, or `None` if that would exceed `budget` bytes. A node that is
+/// already included in a name's change is not repeated.
+fn current_states(
+    drive: &Drive,
+    subjects: Vec<(Subject, bool)>,
+    mut budget: usize,
+) -> Result<Option<Vec<WireChange>>> {
     let mut names = HashMap::new();
-    let mut brought = HashSet::new();
-    let mut fits = |node: &WireNode| match room.checked_sub(json_bytes(node)) {
-        Some(left) => {
-            room = left;
+    let mut included = HashSet::new();
+    let mut fits = |node: &WireNode| match budget.checked_sub(json_bytes(node)) {
+        Some(remaining) => {
+            budget = remaining;
             true
         }
         None => false,
     };
-    for (about, was_taken) in &subjects {
+    for (subject, was_removed) in &subjects {
         stop::check()?;
-        let Subject::Name(parent, name) = about else { continue };
-        let change = name_now(drive, *parent, name, *was_taken)?;
+        let Subject::Name(parent, name) = subject else { continue };
+        let change = name_state(drive, *parent, name, *was_removed)?;
         if let Some(WireChange::Name { node: Some(node), .. }) = &change {
             if !fits(node) {
                 return Ok(None);
             }
-            brought.insert(node.id.clone());
+            included.insert(node.id.clone());
         }
-        names.insert(about.clone(), change);
+        names.insert(subject.clone(), change);
     }
     let mut changes = Vec::with_capacity(subjects.len());
-    for (about, _) in &subjects {
+    for (subject, _) in &subjects {
         stop::check()?;
-        match about {
-            Subject::Name(..) => changes.extend(names.remove(about).flatten()),
-            Subject::Node(id) if brought.contains(&id.to_string()) => {}
+        match subject {
+            Subject::Name(..) => changes.extend(names.remove(subject).flatten()),
+            Subject::Node(id) if included.contains(&id.to_string()) => {}
             Subject::Node(id) => {
-                let change = node_now(drive, *id)?;
+                let change = node_state(drive, *id)?;
                 if let Some(WireChange::Node(node)) = &change
                     && !fits(node)
                 {
@@ -152,33 +158,33 @@ fn now(drive: &Drive, subjects: Vec<(Subject, bool)>, mut room: usize) -> Result
     Ok(Some(changes))
 }
 
-/// Returns the current state of a name. The result is `None` for a draft, unless `was_taken` says that
-/// another node had the name before; the name is then reported as free.
-pub(crate) fn name_now(
+/// Returns the current state of a name. If the name refers to a draft, returns `None`, unless `was_removed`
+/// indicates that another node had the name before, in which case the name is reported as free.
+pub(crate) fn name_state(
     drive: &Drive,
     parent: NodeId,
     name: &Name,
-    was_taken: bool,
+    was_removed: bool,
 ) -> Result<Option<WireChange>> {
     let node: Option<Box<WireNode>> = match drive.catalog().lookup(parent, name) {
-        Ok(node) if node.draft && !was_taken => return Ok(None),
+        Ok(node) if node.draft && !was_removed => return Ok(None),
         Ok(node) if node.draft => None,
         Ok(node) => Some(Box::new(describe(drive, &node)?)),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => None,
         Err(error) => return Err(error),
     };
-    Ok(Some(WireChange::Name { parent: parent.to_string(), name: text_of(name.as_bytes()), node }))
+    Ok(Some(WireChange::Name { parent: parent.to_string(), name: escape_bytes(name.as_bytes()), node }))
 }
 
 /// Returns the current state of a node, or `None` for a draft.
-pub(crate) fn node_now(drive: &Drive, id: NodeId) -> Result<Option<WireChange>> {
+pub(crate) fn node_state(drive: &Drive, id: NodeId) -> Result<Option<WireChange>> {
     match drive.catalog().node(id) {
         Ok(node) if node.draft => return Ok(None),
         Ok(_) => {}
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
-    match named(drive, id) {
+    match linked_node(drive, id) {
         Ok(node) => Ok(Some(WireChange::Node(Box::new(describe(drive, &node)?)))),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Some(WireChange::Gone(id.to_string()))),
         Err(error) => Err(error),

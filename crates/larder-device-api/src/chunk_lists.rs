@@ -1,155 +1,164 @@
-//! Determines which chunks a node holds, and thereby which ones a device may request by hash.
+//! Determines which chunks a node references, and therefore which chunks a device may request by hash.
 //!
-//! Only users who can read a file may read its chunks, so knowing a hash is not enough. The node's current
-//! content is checked first, because nearly all requests refer to it. The chunks of a long content are cached
-//! as a sorted list, so that a request for 256 chunks does not read 40,000 extents.
+//! Knowing a hash is not enough: a user may only read the chunks of files that they can read. The node's
+//! current content is checked first, because nearly all requests refer to it. The chunk IDs of a large file
+//! are cached as a sorted list, so that a request for 256 chunks does not have to read 40,000 extents.
 
-use crate::describe::{known, no_such_node};
-use larder_core::{ChunkId, Error, ErrorKind, Extent, Head, Node, NodeId, Result, manifest, stop};
+use crate::describe::{existing_node, no_such_node};
+use larder_core::{ChunkId, Error, ErrorKind, Extent, ManifestRoot, Node, NodeId, Result, manifest, stop};
 use larder_drive::{Drive, is_purged};
 use larder_store::catalog::versions;
 use parking_lot::Mutex;
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
-/// The most ids in all lists, at 16 bytes each: 32 MiB, for about 500 GB of files.
-const KEPT_MAX: usize = 2 << 20;
-/// The most cached lists.
-const LISTS_MAX: usize = 64;
-/// The most earlier versions to search, newest first. This bounds the cost of a request for an unknown chunk.
-const VERSIONS_MAX: usize = 256;
+/// Maximum number of IDs across all cached lists. At 16 bytes each, that is 32 MiB and covers about 500 GB of
+/// files.
+const MAX_CACHED_IDS: usize = 2 << 20;
+/// Maximum number of cached lists.
+const MAX_CACHED_LISTS: usize = 64;
+/// Maximum number of earlier versions to search, newest first. This bounds the cost of a request for an
+/// unknown chunk.
+const MAX_SEARCHED_VERSIONS: usize = 256;
 
 /// Returns the first 16 bytes of an id. Finding another chunk with the same prefix is as hard as breaking a
 /// 128-bit key.
-fn short(id: &ChunkId) -> u128 {
+fn id_prefix(id: &ChunkId) -> u128 {
     u128::from_be_bytes(id.0[..16].try_into().expect("the range has 16 bytes"))
 }
 
-/// An LRU cache of the chunk lists of long contents, most recently used last.
+/// An LRU cache of the chunk lists of large files, most recently used last.
 #[derive(Default)]
-pub(crate) struct Holdings {
-    lists: Mutex<VecDeque<(Head, Arc<[u128]>)>>,
-    /// Held while a list is made, which can take twice the memory of all others. Requests at the same time
-    /// read pages without making a list.
-    making: Mutex<()>,
+pub(crate) struct ChunkListCache {
+    lists: Mutex<VecDeque<(ManifestRoot, Arc<[u128]>)>>,
+    /// Held while a list is being built, which can take twice as much memory as all cached lists together.
+    /// Requests that arrive meanwhile search the manifest pages directly, without building a list.
+    build_lock: Mutex<()>,
 }
 
-impl Holdings {
-    /// Returns the ids in `wanted` that `node` holds in its current content or in its history. The caller
-    /// must have a snapshot pin, so that the chunks found are not purged.
+impl ChunkListCache {
+    /// Returns the IDs in `wanted` that `node` references, in its current content or its history. The caller
+    /// must hold a snapshot pin, so that the chunks found are not purged.
     ///
     /// # Errors
-    /// `NotFound` if the node does not exist, is a draft or was deleted for good; `Corrupt` if a wanted chunk
-    /// may be below a damaged page; errors from the store.
-    pub(crate) fn held(&self, drive: &Drive, node: NodeId, wanted: &[ChunkId]) -> Result<HashSet<ChunkId>> {
-        let node = known(drive, node)?;
+    /// - `NotFound` if the node does not exist, is a draft, or was permanently deleted.
+    /// - `Corrupt` if a wanted chunk could be under a damaged page.
+    /// - Store errors.
+    pub(crate) fn referenced(
+        &self,
+        drive: &Drive,
+        node: NodeId,
+        wanted: &[ChunkId],
+    ) -> Result<HashSet<ChunkId>> {
+        let node = existing_node(drive, node)?;
         if is_purged(drive.catalog(), &node)? {
             return Err(no_such_node(node.id));
         }
         let mut search = Search::new(wanted);
-        let damage = self.now(drive, &node, &mut search)?;
-        if search.left.is_empty() {
+        let page_error = self.search_current(drive, &node, &mut search)?;
+        if search.remaining.is_empty() {
             return Ok(search.found);
         }
-        // The newest ones come last.
-        let mut heads = VecDeque::new();
+        // Versions are listed oldest first, so keep the last ones.
+        let mut roots = VecDeque::new();
         for old in versions(drive.catalog(), node.id) {
             stop::check()?;
-            heads.extend(old?.node.head().cloned());
-            if heads.len() > VERSIONS_MAX {
-                heads.pop_front();
+            roots.extend(old?.node.manifest_root().cloned());
+            if roots.len() > MAX_SEARCHED_VERSIONS {
+                roots.pop_front();
             }
         }
         let mut visit = |id: &ChunkId| {
             search.visit(id);
-            !search.left.is_empty()
+            !search.remaining.is_empty()
         };
-        let mut walk = Walk { drive, seen: HashSet::new(), damage, visit: &mut visit };
-        for head in heads.iter().rev() {
-            let go_on = walk.below(&head.extents, head.depth)?;
-            if !go_on {
+        let mut walk = Walk { drive, visited: HashSet::new(), page_error, visit: &mut visit };
+        for root in roots.iter().rev() {
+            let keep_going = walk.child_depth(&root.extents, root.depth)?;
+            if !keep_going {
                 break;
             }
         }
-        let damage = walk.damage;
-        match damage {
-            Some(error) if !search.left.is_empty() => Err(error),
+        let page_error = walk.page_error;
+        match page_error {
+            Some(error) if !search.remaining.is_empty() => Err(error),
             _ => Ok(search.found),
         }
     }
 
-    /// Looks for the wanted chunks in the current content. Returns [`Walk::damage`].
-    fn now(&self, drive: &Drive, node: &Node, search: &mut Search) -> Result<Option<Error>> {
-        let Some(head) = node.head() else { return Ok(None) };
-        if head.depth == 0 {
-            head.extents.iter().for_each(|extent| search.visit(&extent.id));
+    /// Looks for the wanted chunks in the current content. Returns [`Walk::page_error`].
+    fn search_current(&self, drive: &Drive, node: &Node, search: &mut Search) -> Result<Option<Error>> {
+        let Some(root) = node.manifest_root() else { return Ok(None) };
+        if root.depth == 0 {
+            root.extents.iter().for_each(|extent| search.visit(&extent.id));
             return Ok(None);
         }
-        if let Some(list) = self.kept(head) {
-            search.look_into(&list);
+        if let Some(list) = self.get(root) {
+            search.search_list(&list);
             return Ok(None);
         }
-        let making = self.making.try_lock();
+        let build_lock = self.build_lock.try_lock();
         let mut list = Vec::new();
-        let mut all = making.is_some();
+        let mut is_complete = build_lock.is_some();
         let mut visit = |id: &ChunkId| {
             search.visit(id);
-            all &= list.len() < KEPT_MAX;
-            if all {
-                list.push(short(id));
+            is_complete &= list.len() < MAX_CACHED_IDS;
+            if is_complete {
+                list.push(id_prefix(id));
             }
-            all || !search.left.is_empty()
+            is_complete || !search.remaining.is_empty()
         };
-        let mut walk = Walk { drive, seen: HashSet::new(), damage: None, visit: &mut visit };
-        walk.below(&head.extents, head.depth)?;
-        let damage = walk.damage;
-        if all && damage.is_none() {
+        let mut walk = Walk { drive, visited: HashSet::new(), page_error: None, visit: &mut visit };
+        walk.child_depth(&root.extents, root.depth)?;
+        let page_error = walk.page_error;
+        if is_complete && page_error.is_none() {
             list.sort_unstable();
             list.dedup();
-            self.insert(head, list.into());
+            self.insert(root, list.into());
         }
-        Ok(damage)
+        Ok(page_error)
     }
 
-    fn kept(&self, head: &Head) -> Option<Arc<[u128]>> {
+    fn get(&self, root: &ManifestRoot) -> Option<Arc<[u128]>> {
         let mut lists = self.lists.lock();
-        let at = lists.iter().position(|(known, _)| known == head)?;
-        let found = lists.remove(at)?;
-        let list = found.1.clone();
-        lists.push_back(found);
+        let index = lists.iter().position(|(cached, _)| cached == root)?;
+        let entry = lists.remove(index)?;
+        let list = entry.1.clone();
+        lists.push_back(entry);
         Some(list)
     }
 
-    fn insert(&self, head: &Head, list: Arc<[u128]>) {
+    fn insert(&self, root: &ManifestRoot, list: Arc<[u128]>) {
         let mut lists = self.lists.lock();
-        lists.retain(|(known, _)| known != head);
-        lists.push_back((head.clone(), list));
-        let mut kept: usize = lists.iter().map(|(_, list)| list.len()).sum();
-        while lists.len() > LISTS_MAX || kept > KEPT_MAX {
-            kept -= lists.pop_front().map_or(0, |(_, list)| list.len());
+        lists.retain(|(cached, _)| cached != root);
+        lists.push_back((root.clone(), list));
+        let mut total_ids: usize = lists.iter().map(|(_, list)| list.len()).sum();
+        while lists.len() > MAX_CACHED_LISTS || total_ids > MAX_CACHED_IDS {
+            total_ids -= lists.pop_front().map_or(0, |(_, list)| list.len());
         }
     }
 }
 
-/// The wanted chunks, divided into found and missing ones.
+/// The wanted chunks, split into those found so far and those remaining.
 struct Search {
-    left: HashSet<ChunkId>,
+    remaining: HashSet<ChunkId>,
     found: HashSet<ChunkId>,
 }
 
 impl Search {
     fn new(wanted: &[ChunkId]) -> Self {
-        let left = wanted.iter().filter(|id| !id.is_hole()).copied().collect();
-        Self { left, found: HashSet::new() }
+        let remaining = wanted.iter().filter(|id| !id.is_hole()).copied().collect();
+        Self { remaining, found: HashSet::new() }
     }
 
     fn visit(&mut self, id: &ChunkId) {
-        self.found.extend(self.left.take(id));
+        self.found.extend(self.remaining.take(id));
     }
 
-    fn look_into(&mut self, list: &[u128]) {
-        let (found, left) = self.left.iter().partition(|id| list.binary_search(&short(id)).is_ok());
-        self.left = left;
+    fn search_list(&mut self, list: &[u128]) {
+        let (found, remaining) =
+            self.remaining.iter().partition(|id| list.binary_search(&id_prefix(id)).is_ok());
+        self.remaining = remaining;
         self.found.extend::<HashSet<ChunkId>>(found);
     }
 }
@@ -157,28 +166,28 @@ impl Search {
 /// A walk over the chunks and pages of a file.
 struct Walk<'a> {
     drive: &'a Drive,
-    /// Pages that were read; they are not read again.
-    seen: HashSet<ChunkId>,
-    /// The error of the first page that is damaged or missing. The chunks below it are unknown, and all
+    /// Pages that have been read, and are skipped from then on.
+    visited: HashSet<ChunkId>,
+    /// The error for the first damaged or missing page. The chunks under that page are unknown, but all
     /// others can still be read.
-    damage: Option<Error>,
+    page_error: Option<Error>,
     /// Called for each chunk and page until it returns false.
     visit: &'a mut dyn FnMut(&ChunkId) -> bool,
 }
 
 impl Walk<'_> {
-    /// Walks over everything below `extents`. Returns true if it reached the end.
-    fn below(&mut self, extents: &[Extent], depth: u8) -> Result<bool> {
+    /// Visits everything under `extents`. Returns false if the visitor stopped the walk early.
+    fn child_depth(&mut self, extents: &[Extent], depth: u8) -> Result<bool> {
         for extent in extents.iter().filter(|extent| !extent.id.is_hole()) {
             if !(self.visit)(&extent.id) {
                 return Ok(false);
             }
-            // The store accepted the head only with a valid depth.
-            let Some(below) = depth.min(manifest::DEPTH_MAX).checked_sub(1) else { continue };
-            if self.seen.insert(extent.id) {
+            // The store only accepts manifest roots with a valid depth.
+            let Some(child_depth) = depth.min(manifest::MAX_DEPTH).checked_sub(1) else { continue };
+            if self.visited.insert(extent.id) {
                 stop::check()?;
-                let page = self.page(&extent.id)?;
-                if !self.below(&page, below)? {
+                let page = self.read_page(&extent.id)?;
+                if !self.child_depth(&page, child_depth)? {
                     return Ok(false);
                 }
             }
@@ -186,13 +195,13 @@ impl Walk<'_> {
         Ok(true)
     }
 
-    /// Returns the extents in a page; none if it is damaged or missing.
-    fn page(&mut self, id: &ChunkId) -> Result<Vec<Extent>> {
+    /// Returns the extents in a page, or an empty list if the page is damaged or missing.
+    fn read_page(&mut self, id: &ChunkId) -> Result<Vec<Extent>> {
         let mut page = Vec::new();
-        let body = self.drive.chunks().get(id).or_else(|error| self.drive.held().heal(id).ok_or(error));
+        let body = self.drive.chunks().get(id).or_else(|error| self.drive.hosted().heal(id).ok_or(error));
         match body.and_then(|body| manifest::decode(&body, &mut page)) {
             Err(error) if matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::NotFound) => {
-                self.damage = self.damage.take().or(Some(error));
+                self.page_error = self.page_error.take().or(Some(error));
                 Ok(Vec::new())
             }
             read => read.map(|()| page),

@@ -1,196 +1,214 @@
-//! Applies a device's entries in order until one is refused. Those that `shared_commit` chooses are applied
-//! in one commit. `ranges` checks the ids of new nodes, and `contents` the chunks. A commit survives a crash
-//! of the process, but not a power cut: `wait_durable` must follow before the answer.
+//! Applies a device's outbox entries in order, until one is rejected.
+//!
+//! `shared_commit` decides which entries can share a commit. `ranges` validates the IDs of new nodes, and
+//! `content_check` validates their chunks. A commit survives a process crash but not a power failure, so
+//! `wait_durable` must be called before responding.
 
 use crate::Service;
-use crate::changes::{Subject, name_now, node_now};
-use crate::contents::{ContentCheck, Elsewhere};
-use crate::describe::{ANSWER_BYTES, json_bytes};
-use crate::holdings::Holdings;
-use crate::ranges::Ranges;
+use crate::changes::{Subject, name_state, node_state};
+use crate::chunk_lists::ChunkListCache;
+use crate::content_check::{ContentCheck, HostedChunks};
+use crate::describe::{RESPONSE_BUDGET_BYTES, json_bytes};
+use crate::ranges::GrantedRanges;
 use crate::shared_commit::shared_count;
 use http::{Response, StatusCode, request};
-use larder_api::{Body, Failure, Incoming, answer};
+use larder_api_common::{Body, Failure, Incoming, response};
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result, Role, stop};
-use larder_drive::{Actor, Door, Drive, is_in_tree};
-use larder_protocol::{
-    PUSHED_MAX, PUSHED_MAX_BYTES, SOURCES_MAX, WireChange, WireEntries, WireOutboxEntry, WirePushed,
-    WireRefused, WireStep, number,
+use larder_device_proto::{
+    MAX_PUSH_BYTES, MAX_PUSH_ENTRIES, MAX_SOURCES, WireChange, WireOutboxEntry, WirePushRequest,
+    WirePushResponse, WireRejection, WireStep, parse_number,
 };
-use larder_store::catalog::{HeldContent, Holder, Op, OutboxEntry, OutboxStep, commit_of};
-use larder_team::{Caller, ServerRole};
+use larder_drive::{Actor, Drive, Frontend, is_in_tree};
+use larder_services::{Caller, ServerRole};
+use larder_store::catalog::{HostDevice, HostedContent, Op, OutboxEntry, OutboxStep, entries_to_ops};
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-/// The size, in bytes, after which a response describes nothing more. The entries before the last one take at
-/// most [`ANSWER_BYTES`], and the last one rarely more than some KiB. But it can have 256 steps, and each
-/// node 1 MiB of attributes.
-const CHANGES_BYTES: usize = 4 * ANSWER_BYTES;
+/// Hard limit on the size of the changes described in a response, in bytes. The changes of all entries but
+/// the last take at most [`RESPONSE_BUDGET_BYTES`], and those of the last rarely take more than a few KiB.
+/// However, an entry can have 256 steps, and each node can have 1 MiB of attributes.
+const MAX_CHANGES_BYTES: usize = 4 * RESPONSE_BUDGET_BYTES;
 
 /// Applies entries, and returns the current state of the names and nodes that they touch.
-pub(crate) async fn carry_out(
+pub(crate) async fn push(
     service: Arc<Service>,
     caller: Caller,
     head: &request::Parts,
     body: Incoming,
 ) -> Result<Response<Body>, Failure> {
-    let body = answer::whole(&head.headers, body, answer::JSON, PUSHED_MAX_BYTES).await?;
-    let own = service.clone();
+    let body = response::read_body(&head.headers, body, response::JSON, MAX_PUSH_BYTES).await?;
+    let shared = service.clone();
     let actor = actor(service.role, &caller);
-    let push = move || {
-        let PushRequest { entries, may_be_held, sources } = read(&body)?;
-        let drive = &own.drive;
-        let is_held = may_be_held && drive.held().any();
-        let sources = is_held.then(|| held_among(drive, sources)).transpose()?;
-        let allowed = AllowedReferences { ranges: Ranges::given(drive)?, sources, holdings: &own.holdings };
-        Ok::<_, Failure>(answer::json(StatusCode::OK, &apply_entries(&own, &actor, &allowed, entries)?))
+    let apply = move || {
+        let PushRequest { entries, may_be_hosted, sources } = parse_request(&body)?;
+        let drive = &shared.drive;
+        let use_hosted = may_be_hosted && drive.hosted().is_enabled();
+        let sources = use_hosted.then(|| hosted_sources(drive, sources)).transpose()?;
+        let allowed = AllowedReferences {
+            ranges: GrantedRanges::load(drive)?,
+            sources,
+            chunk_lists: &shared.chunk_lists,
+        };
+        Ok::<_, Failure>(response::json(StatusCode::OK, &apply_entries(&shared, &actor, &allowed, entries)?))
     };
-    service.lane.change(push).await
+    service.queue.call_checked(apply).await
 }
 
 /// A parsed request.
 struct PushRequest {
     entries: Vec<OutboxEntry>,
-    /// The entries may refer to held contents.
-    may_be_held: bool,
-    /// Files with which their contents share chunks.
+    /// True if the entries may refer to device-hosted content.
+    may_be_hosted: bool,
+    /// Files that share chunks with the entries' content.
     sources: Vec<NodeId>,
 }
 
-/// The ids and chunks that entries may refer to.
+/// The node IDs and chunks that entries are allowed to refer to.
 struct AllowedReferences<'a> {
-    /// The ids that were granted to devices.
-    ranges: Ranges,
-    /// If the server may lack chunks that devices hold: the files that have them, besides the changed ones.
-    sources: Option<Vec<HeldSource>>,
-    holdings: &'a Holdings,
+    /// The ID ranges that have been granted to devices.
+    ranges: GrantedRanges,
+    /// Set if the server may lack chunks that devices host. Lists the files that contain those chunks, in
+    /// addition to the files being changed.
+    sources: Option<Vec<HostedSource>>,
+    chunk_lists: &'a ChunkListCache,
 }
 
-/// A file with a present or former content that devices hold.
-struct HeldSource {
+/// A file whose current or former content is hosted by devices.
+struct HostedSource {
     file: NodeId,
-    holders: Vec<Holder>,
+    hosts: Vec<HostDevice>,
 }
 
-/// Parses all entries before the first is applied.
-fn read(body: &[u8]) -> Result<PushRequest, Failure> {
-    let wire: WireEntries = serde_json::from_slice(body).map_err(|error| Failure::invalid("body", error))?;
-    if wire.entries.len() > PUSHED_MAX {
-        return Err(Failure::invalid("entries", format_args!("expected at most {PUSHED_MAX}")));
+/// Parses all entries up front, before any is applied.
+fn parse_request(body: &[u8]) -> Result<PushRequest, Failure> {
+    let wire: WirePushRequest =
+        serde_json::from_slice(body).map_err(|error| Failure::invalid("body", error))?;
+    if wire.entries.len() > MAX_PUSH_ENTRIES {
+        return Err(Failure::invalid("entries", format_args!("expected at most {MAX_PUSH_ENTRIES}")));
     }
-    if wire.sources.len() > SOURCES_MAX {
-        return Err(Failure::invalid("sources", format_args!("expected at most {SOURCES_MAX}")));
+    if wire.sources.len() > MAX_SOURCES {
+        return Err(Failure::invalid("sources", format_args!("expected at most {MAX_SOURCES}")));
     }
-    let sources = wire.sources.iter().map(|id| number(id).map(NodeId)).collect::<Result<_>>();
-    let sources = sources.map_err(|error| Failure::invalid("sources", error.what()))?;
+    let sources = wire.sources.iter().map(|id| parse_number(id).map(NodeId)).collect::<Result<_>>();
+    let sources = sources.map_err(|error| Failure::invalid("sources", error.message()))?;
     let entries = wire.entries.iter().enumerate();
-    let entries = entries.map(|(at, entry)| entry.read().map_err(|error| wrong(at, entry, &error)));
+    let entries =
+        entries.map(|(index, entry)| entry.decode().map_err(|error| invalid_entry(index, entry, &error)));
     let entries = entries.collect::<Result<_, _>>()?;
-    Ok(PushRequest { entries, may_be_held: wire.held, sources })
+    Ok(PushRequest { entries, may_be_hosted: wire.held, sources })
 }
 
-fn wrong(at: usize, entry: &WireOutboxEntry, error: &Error) -> Failure {
-    let step = entry.steps.iter().position(|step: &WireStep| step.read().is_err());
+fn invalid_entry(index: usize, entry: &WireOutboxEntry, error: &Error) -> Failure {
+    let step = entry.steps.iter().position(|step: &WireStep| step.decode().is_err());
     let step = step.map_or(String::new(), |step| format!(".steps[{step}]"));
-    let why = error.what().trim_start_matches("the other side sent ");
-    Failure::invalid(&format!("entries[{at}]{step}"), why)
+    let reason = error.message().trim_start_matches("the other side sent ");
+    Failure::invalid(&format!("entries[{index}]{step}"), reason)
 }
 
 fn actor(role: Role, caller: &Caller) -> Actor {
     let is_owner = role == Role::Owner;
-    // A device of an owner who is an admin may store programs with set-id bits, as on a disk of the server.
+    // A device whose user is both an owner and an admin may store setuid and setgid executables, as it could
+    // on the server's own disk.
     let keeps_privileges = is_owner && caller.server_role == ServerRole::Admin;
     let device = caller.device();
-    Actor { is_owner, keeps_privileges, device, ..Actor::new(Door::Api, 0, 0, caller.user.as_str()) }
+    Actor { is_owner, keeps_privileges, device, ..Actor::new(Frontend::Api, 0, 0, caller.user.as_str()) }
 }
 
-/// Applies entries in order until one is refused, and describes what they have touched.
+/// Applies entries in order until one is rejected, and describes everything that they touched.
 ///
-/// All are tried together first. If one of them is refused, or the response would be too long, half as many
-/// are tried next.
+/// The entries are first tried as one batch. If the batch is rejected, or the response would be too large,
+/// the batch size is halved.
 fn apply_entries(
     service: &Service,
     actor: &Actor,
     allowed: &AllowedReferences<'_>,
     entries: Vec<OutboxEntry>,
-) -> Result<WirePushed> {
+) -> Result<WirePushResponse> {
     let drive = &service.drive;
     let mut touched = TouchedSet::default();
-    let mut done = 0;
-    let mut refused = None;
+    let mut applied = 0;
+    let mut rejected = None;
     let mut rest = &entries[..];
-    let mut count_max = PUSHED_MAX;
+    let mut max_count = MAX_PUSH_ENTRIES;
     while !rest.is_empty() {
-        // Cancel only between commits: each is applied completely or not at all.
+        // Only cancel between commits, each of which is atomic.
         stop::check()?;
-        if touched.bytes > ANSWER_BYTES {
+        if touched.bytes > RESPONSE_BUDGET_BYTES {
             let full = Error::unavailable("the response is full: send the remaining entries again");
-            refused = Some(Refused::from(full));
+            rejected = Some(Rejection::from(full));
             break;
         }
-        let count = shared_count(rest, count_max);
-        let (entries, left) = rest.split_at(count);
-        if count > 1 && !touched.bytes_with(drive, entries).is_ok_and(|bytes| bytes <= ANSWER_BYTES) {
-            // Fewer of them may fill the response. An unreadable folder fails only its own entries.
-            count_max = count / 2;
+        let count = shared_count(rest, max_count);
+        let (entries, remaining) = rest.split_at(count);
+        if count > 1
+            && !touched.estimated_bytes_with(drive, entries).is_ok_and(|bytes| bytes <= RESPONSE_BUDGET_BYTES)
+        {
+            // The response would be too large or its size is unknown, so try fewer entries. Splitting the
+            // batch also ensures that an unreadable folder only fails its own entries.
+            max_count = count / 2;
             continue;
         }
         let outcome = commit(drive, actor, allowed, entries);
         if count > 1 && outcome.is_err() {
-            // The next attempts find out which one is refused, and apply those before it.
-            count_max = count / 2;
+            // Smaller batches will find the rejected entry, and apply the ones before it.
+            max_count = count / 2;
             continue;
         }
-        count_max = (2 * count_max).min(PUSHED_MAX);
+        max_count = (2 * max_count).min(MAX_PUSH_ENTRIES);
         let nodes: Vec<NodeId> = entries.iter().flat_map(|entry| touched.add(entry)).collect();
-        touched.weigh(drive, &nodes)?;
-        if let Err(why) = outcome {
-            if why.error.kind() == ErrorKind::Corrupt {
+        touched.add_size(drive, &nodes)?;
+        if let Err(rejection) = outcome {
+            if rejection.error.kind() == ErrorKind::Corrupt {
                 let user = &actor.user;
-                let error = &why.error;
-                tracing::warn!(user, ?nodes, %error, "entry failed on damaged data");
+                let error = &rejection.error;
+                tracing::warn!(user, ?nodes, %error, "outbox entry failed because of damaged data");
             }
-            refused = Some(why);
+            rejected = Some(rejection);
             break;
         }
-        done += count;
-        rest = left;
+        applied += count;
+        rest = remaining;
     }
     let mut cursor = None;
-    if done > 0 {
-        // Read before `wait_durable`, which may not cover what others commit meanwhile.
-        cursor = Some(service.cursor_at(&drive.catalog().now()?)?);
+    if applied > 0 {
+        // Read the cursor before calling `wait_durable`. A cursor read afterward could include commits that
+        // others made in the meantime, which may not be durable yet.
+        cursor = Some(service.encode_cursor(&drive.catalog().latest_cursor()?)?);
         drive.commits().wait_durable()?;
     }
-    let refused = refused.map(Refused::into_wire);
-    Ok(WirePushed { done, refused, changes: touched.changes(drive)?, cursor })
+    let rejected = rejected.map(Rejection::into_wire);
+    Ok(WirePushResponse { done: applied, rejected, changes: touched.changes(drive)?, cursor })
 }
 
-/// The refusal of an entry.
-struct Refused {
+/// Why an entry was rejected.
+struct Rejection {
     error: Error,
-    lacks: Vec<ChunkId>,
+    missing_chunks: Box<[ChunkId]>,
 }
 
-impl From<Error> for Refused {
+impl From<Error> for Rejection {
     fn from(error: Error) -> Self {
-        Self { error, lacks: Vec::new() }
+        Self { error, missing_chunks: Box::default() }
     }
 }
 
-impl Refused {
-    fn into_wire(self) -> WireRefused {
+impl Rejection {
+    fn into_wire(self) -> WireRejection {
         let kind = match self.error.kind() {
-            // A lock expires, so the device should try again.
+            // Locks expire, so the device should retry.
             ErrorKind::Locked => ErrorKind::Unavailable,
-            // A file with too many names is not a full disk: trying again does not help.
+            // Unlike a full disk, the limit on hard links is permanent, so retrying will not help.
             ErrorKind::TooManyLinks => ErrorKind::Conflict,
-            // The entry is not at fault, so the device should try again.
+            // The entry is not at fault, so the device should retry.
             ErrorKind::Internal | ErrorKind::RateLimited | ErrorKind::OutOfMemory => ErrorKind::Unavailable,
             kind => kind,
         };
-        let lacks = self.lacks.iter().map(ChunkId::to_string).collect();
-        WireRefused { kind: kind.as_str().to_owned(), what: self.error.what().to_owned(), lacks }
+        let missing_chunks = self.missing_chunks.iter().map(ChunkId::to_string).collect();
+        WireRejection {
+            kind: kind.as_str().to_owned(),
+            what: self.error.message().to_owned(),
+            lacks: missing_chunks,
+        }
     }
 }
 
@@ -199,88 +217,92 @@ fn commit(
     actor: &Actor,
     allowed: &AllowedReferences<'_>,
     entries: &[OutboxEntry],
-) -> Result<(), Refused> {
-    let mut done = 0;
+) -> Result<(), Rejection> {
+    let mut applied = 0;
     for entry in entries {
-        done += usize::from(drive.catalog().is_done(entry.op_id)?);
+        applied += usize::from(drive.catalog().is_applied(entry.op_id)?);
     }
-    // Do not check a repeated entry again: what it required may be gone by now.
-    if done == entries.len() {
+    // Do not validate a replayed entry again, because its preconditions may no longer hold.
+    if applied == entries.len() {
         return Ok(());
     }
-    let partly_done = || Refused::from(Error::conflict("some of the entries were applied before"));
-    if done > 0 {
-        return Err(partly_done());
+    let partly_applied_error =
+        || Rejection::from(Error::conflict("some of the entries were already applied"));
+    if applied > 0 {
+        return Err(partly_applied_error());
     }
     let mut contents = ContentCheck::new(drive.chunks());
     for step in entries.iter().flat_map(|entry| &entry.steps) {
         if let OutboxStep::Create { node, .. } = step
-            && !allowed.ranges.contain(drive, node.node.id)?
+            && !allowed.ranges.contains(drive, node.node.id)?
         {
-            let what = format!("node {}: its id was not granted to a device", node.node.id);
-            return Err(Error::invalid(what).into());
+            let message = format!("node {}: its id was not granted to a device", node.node.id);
+            return Err(Error::invalid(message).into());
         }
         allowed.check_content(drive, step, &mut contents)?;
     }
-    if !contents.lacks().is_empty() {
-        let lacks: Vec<ChunkId> = contents.lacks().iter().copied().collect();
-        let error = Error::conflict(format!("missing chunks: {}", lacks.len()));
-        return Err(Refused { error, lacks });
+    if !contents.missing_chunks().is_empty() {
+        let missing_chunks: Box<[ChunkId]> = contents.missing_chunks().iter().copied().collect();
+        let error = Error::conflict(format!("missing chunks: {}", missing_chunks.len()));
+        return Err(Rejection { error, missing_chunks });
     }
-    let mut ops = commit_of(entries);
-    ops.extend(entries[1..].iter().map(|entry| Op::MarkDone(entry.op_id)));
+    let mut ops = entries_to_ops(entries);
+    ops.extend(entries[1..].iter().map(|entry| Op::MarkApplied(entry.op_id)));
     let committed = drive.commits().commit_once(actor, entries[0].op_id, Vec::new(), ops)?;
-    // A device that got no answer repeats its request while this one may still run. If that has applied the
-    // first entry since, this commit did nothing, and the other entries may not be applied yet.
-    if entries.len() > 1 && committed.changes.is_empty() { Err(partly_done()) } else { Ok(()) }
+    // A device that gets no response retries while its original request may still be running. If the other
+    // request has applied the first entry in the meantime, this commit was a no-op, and the remaining entries
+    // may not have been applied.
+    if entries.len() > 1 && committed.changes.is_empty() { Err(partly_applied_error()) } else { Ok(()) }
 }
 
-/// Returns those of `files` that have, or had, a content that devices hold. This may search the whole history
-/// of each.
-fn held_among(drive: &Drive, files: Vec<NodeId>) -> Result<Vec<HeldSource>> {
+/// Returns those of `files` that have, or once had, device-hosted content. This may search each file's entire
+/// history.
+fn hosted_sources(drive: &Drive, files: Vec<NodeId>) -> Result<Vec<HostedSource>> {
     let mut sources = Vec::new();
     for file in files {
-        let held = drive.held().newest_in(file)?;
-        sources.extend(held.map(|HeldContent { holders, .. }| HeldSource { file, holders }));
+        let hosted = drive.hosted().newest_record(file)?;
+        sources.extend(hosted.map(|HostedContent { hosts, .. }| HostedSource { file, hosts }));
     }
     Ok(sources)
 }
 
 impl AllowedReferences<'_> {
-    /// Checks the new content of a step, if there is one. If devices hold some of its chunks, and the server
-    /// lacks them, these devices are recorded as holders of the new content.
+    /// Validates a step's new content, if it has any. If some of its chunks are hosted by devices and missing
+    /// on the server, those devices are recorded as hosts of the new content.
     fn check_content(&self, drive: &Drive, step: &OutboxStep, contents: &mut ContentCheck<'_>) -> Result<()> {
-        let Some(head) = step.head() else { return Ok(()) };
-        let Some(sources) = &self.sources else { return contents.check_content(head) };
-        if HeldContent::read(drive.catalog(), head)?.is_some() {
-            return contents.check_held(head, Elsewhere::Everything);
+        let Some(root) = step.manifest_root() else { return Ok(()) };
+        let Some(sources) = &self.sources else { return contents.check_content(root) };
+        if HostedContent::read(drive.catalog(), root)?.is_some() {
+            return contents.check_hosted(root, HostedChunks::Everything);
         }
-        // Looking through the history of a file takes long, and an entry may change very many.
+        // Searching a file's history is slow, and one entry can change a great many files.
         stop::check()?;
         let changed = if let OutboxStep::Content { node, .. } = step { vec![*node] } else { Vec::new() };
-        let changed = held_among(drive, changed)?;
+        let changed = hosted_sources(drive, changed)?;
         let sources = || changed.iter().chain(sources);
-        let _hold = drive.commits().hold();
+        let _pin = drive.commits().pin_snapshot();
         let find = |ids: &[ChunkId]| -> Result<HashSet<ChunkId>> {
             let mut found = HashSet::new();
             for source in sources() {
-                match self.holdings.held(drive, source.file, ids) {
-                    // It was deleted for good.
+                match self.chunk_lists.referenced(drive, source.file, ids) {
+                    // The source file was permanently deleted.
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
-                    held => found.extend(held?),
+                    referenced => found.extend(referenced?),
                 }
             }
             Ok(found)
         };
-        contents.check_held(head, Elsewhere::Found(&find))?;
-        if !contents.lacks().is_empty() {
+        contents.check_hosted(root, HostedChunks::Lookup(&find))?;
+        if !contents.missing_chunks().is_empty() {
             return Ok(());
         }
-        drive.held().hold_made(head, || Ok(sources().flat_map(|source| &source.holders).cloned().collect()))
+        drive
+            .hosted()
+            .register_derived(root, || Ok(sources().flat_map(|source| &source.hosts).cloned().collect()))
     }
 }
 
-/// The names and nodes that entries touch, each once, names first.
+/// The set of names and nodes that entries touch, with names sorted first.
 #[derive(Default)]
 struct TouchedSet {
     subjects: BTreeSet<Subject>,
@@ -289,57 +311,58 @@ struct TouchedSet {
 }
 
 impl TouchedSet {
-    /// Adds what an entry touches. Returns the nodes that were added.
+    /// Adds everything that an entry touches, and returns the nodes that were not in the set yet.
     fn add(&mut self, entry: &OutboxEntry) -> Vec<NodeId> {
-        let mut new = Vec::new();
-        for touched in entry.steps.iter().map(OutboxStep::touches) {
+        let mut new_nodes = Vec::new();
+        for touched in entry.steps.iter().map(OutboxStep::touched) {
             self.subjects.extend(touched.names.into_iter().map(|(parent, name)| Subject::Name(parent, name)));
-            new.extend(touched.nodes.into_iter().filter(|node| self.subjects.insert(Subject::Node(*node))));
+            new_nodes
+                .extend(touched.nodes.into_iter().filter(|node| self.subjects.insert(Subject::Node(*node))));
         }
-        new
+        new_nodes
     }
 
-    fn weigh(&mut self, drive: &Drive, nodes: &[NodeId]) -> Result<()> {
-        self.bytes += bytes_of(drive, nodes)?;
+    fn add_size(&mut self, drive: &Drive, nodes: &[NodeId]) -> Result<()> {
+        self.bytes += estimate_bytes(drive, nodes)?;
         Ok(())
     }
 
-    /// Returns the approximate size of the response in bytes if it also describes the nodes that `entries`
-    /// touch, as they are now.
-    fn bytes_with(&self, drive: &Drive, entries: &[OutboxEntry]) -> Result<usize> {
+    /// Estimates the size of the response in bytes if it also described the current state of the nodes that
+    /// `entries` touch.
+    fn estimated_bytes_with(&self, drive: &Drive, entries: &[OutboxEntry]) -> Result<usize> {
         let steps = entries.iter().flat_map(|entry| &entry.steps);
-        let mut nodes: Vec<NodeId> = steps.flat_map(|step| step.touches().nodes).collect();
+        let mut nodes: Vec<NodeId> = steps.flat_map(|step| step.touched().nodes).collect();
         nodes.sort_unstable();
         nodes.dedup();
         nodes.retain(|node| !self.subjects.contains(&Subject::Node(*node)));
-        Ok(self.bytes + bytes_of(drive, &nodes)?)
+        Ok(self.bytes + estimate_bytes(drive, &nodes)?)
     }
 
-    /// Returns the current state of everything touched. A node that is part of a name's change is not
-    /// repeated. A node in a deleted folder is reported as gone.
+    /// Returns the current state of everything touched. A node that is already included in a name's change is
+    /// not repeated. A node in a deleted folder is reported as gone.
     fn changes(self, drive: &Drive) -> Result<Vec<WireChange>> {
         let mut changes = Vec::with_capacity(self.subjects.len());
-        let mut brought = HashSet::new();
+        let mut included = HashSet::new();
         let mut bytes = 0;
-        for about in self.subjects {
-            if bytes > CHANGES_BYTES {
+        for subject in self.subjects {
+            if bytes > MAX_CHANGES_BYTES {
                 break;
             }
-            let change = match about {
+            let change = match subject {
                 // If only a draft has the name, report it as free, so that the device drops its own node
                 // there.
-                Subject::Name(parent, name) => name_now(drive, parent, &name, true)?,
-                Subject::Node(node) => match node_now(drive, node)? {
+                Subject::Name(parent, name) => name_state(drive, parent, &name, true)?,
+                Subject::Node(node) => match node_state(drive, node)? {
                     Some(WireChange::Node(_)) if !is_in_tree(drive.catalog(), node)? => {
                         Some(WireChange::Gone(node.to_string()))
                     }
-                    Some(WireChange::Node(node)) if brought.contains(&node.id) => None,
+                    Some(WireChange::Node(node)) if included.contains(&node.id) => None,
                     change => change,
                 },
             };
             if let Some(WireChange::Name { node: Some(node), .. } | WireChange::Node(node)) = &change {
                 bytes += json_bytes(node);
-                brought.insert(node.id.clone());
+                included.insert(node.id.clone());
             }
             changes.extend(change);
         }
@@ -347,11 +370,11 @@ impl TouchedSet {
     }
 }
 
-/// Returns the approximate size of the descriptions of `nodes` in bytes, without those that do not exist.
-fn bytes_of(drive: &Drive, nodes: &[NodeId]) -> Result<usize> {
+/// Estimates the total size in bytes of the descriptions of `nodes`, skipping any that do not exist.
+fn estimate_bytes(drive: &Drive, nodes: &[NodeId]) -> Result<usize> {
     let mut bytes = 0;
     for node in nodes {
-        if let Some(WireChange::Node(node)) = node_now(drive, *node)? {
+        if let Some(WireChange::Node(node)) = node_state(drive, *node)? {
             bytes += json_bytes(&node);
         }
     }
@@ -363,8 +386,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_that_met_a_bug_is_sent_again() {
-        assert_eq!(Refused::from(Error::internal("x")).into_wire().kind, "unavailable");
-        assert_eq!(Refused::from(Error::corrupt("x")).into_wire().kind, "corrupt");
+    fn internal_errors_are_reported_as_retryable() {
+        assert_eq!(Rejection::from(Error::internal("x")).into_wire().kind, "unavailable");
+        assert_eq!(Rejection::from(Error::corrupt("x")).into_wire().kind, "corrupt");
     }
 }

@@ -1,64 +1,66 @@
-//! Checks that the store has all chunks of a file. A check must outlive the commit: it holds their lease.
+//! Validates a file's manifest and checks that the store has all its chunks. A `ContentCheck` holds the lease
+//! on those chunks, so it must outlive the commit.
 
 use larder_core::chunker::MAX_BYTES;
-use larder_core::{ChunkId, Error, ErrorKind, Extent, FILE_MAX_BYTES, Head, Result, manifest, stop};
+use larder_core::{ChunkId, Error, ErrorKind, Extent, MAX_FILE_BYTES, ManifestRoot, Result, manifest, stop};
 use larder_store::{ChunkStore, Lease};
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-/// The most missing chunks that one refusal lists. The rest are listed once these have arrived.
-pub(crate) const MISSING_MAX: usize = 4096;
+/// Maximum number of missing chunks listed in one rejection. The rest are listed once these have arrived.
+pub(crate) const MAX_MISSING_CHUNKS: usize = 4096;
 
-/// A content with up to this many extents is accepted whatever its length. It takes 12 MiB of a reader's
-/// memory.
-const UNCHECKED_EXTENTS_MAX: u64 = 262_144;
-/// The least average length of an extent, in bytes, in contents with more extents. FastCDC cuts chunks of at
-/// least 64 KiB. Chunks between long holes can be shorter, but a program that writes single pages has 4 KiB
-/// for each chunk and its hole.
-const EXTENT_MIN_BYTES: u64 = 2048;
+/// Content with up to this many extents is accepted however small they are. That many extents take 12 MiB of
+/// a reader's memory.
+const MAX_UNCHECKED_EXTENTS: u64 = 262_144;
+/// Minimum average extent length in bytes, for content with more than `MAX_UNCHECKED_EXTENTS` extents.
+/// FastCDC produces chunks of at least 64 KiB. Chunks between large holes can be smaller, but even an
+/// application that writes single memory pages produces 4 KiB for each pair of a chunk and a hole.
+const MIN_AVG_EXTENT_BYTES: u64 = 2048;
 
-/// The number of pages that may be short. In contents with more of them, they must have at least
-/// [`PAGE_EXTENTS_MIN`] extents on average. Larder fills each page but the last one of a level. Millions of
-/// short ones would take as many entries of memory.
-const SHORT_PAGES_MAX: usize = 1024;
-/// The least average number of extents in the pages of a content with many of them.
-const PAGE_EXTENTS_MIN: usize = manifest::PAGE_EXTENTS / 4;
+/// Number of manifest pages that are accepted however short they are. Content with more pages must average at
+/// least [`MIN_AVG_PAGE_EXTENTS`] extents per page. Larder itself fills every page except the last of each
+/// level. Millions of short pages would need millions of entries in memory.
+const MAX_SHORT_PAGES: usize = 1024;
+/// Minimum average number of extents per page, for content with many pages.
+const MIN_AVG_PAGE_EXTENTS: usize = manifest::PAGE_EXTENTS / 4;
 
-/// The most chunks that are looked for elsewhere together, at 32 bytes each. Each look may read all pages of
-/// a file.
-const UNSURE_MAX: usize = 32_768;
+/// Maximum number of chunks, at 32 bytes each, to look up in device-hosted files in one batch. Each lookup
+/// may read all of a file's pages.
+const MAX_UNRESOLVED_CHUNKS: usize = 32_768;
 
-/// The chunks that the store may lack, because devices have them.
+/// Which chunks are allowed to be missing from the store, because devices host them.
 #[derive(Clone, Copy)]
-pub(crate) enum Elsewhere<'a> {
-    /// None.
+pub(crate) enum HostedChunks<'a> {
+    /// No chunks.
     Nothing,
-    /// All of them.
+    /// All chunks.
     Everything,
-    /// Those that this function finds in a list.
-    Found(&'a dyn Fn(&[ChunkId]) -> Result<HashSet<ChunkId>>),
+    /// The chunks that this function selects from a list.
+    Lookup(&'a dyn Fn(&[ChunkId]) -> Result<HashSet<ChunkId>>),
 }
 
-/// Checks contents. While it lives, a lease protects the chunks that they reference from garbage collection.
+/// Validates file content. While this value is alive, a lease protects the referenced chunks from garbage
+/// collection.
 pub(crate) struct ContentCheck<'a> {
     chunks: &'a dyn ChunkStore,
     lease: Lease,
-    lacks: BTreeSet<ChunkId>,
-    /// Chunks that the store lacks, and that may be elsewhere.
-    unsure: Vec<ChunkId>,
-    /// The sums of the pages checked so far, by id and level. Without them, a few pages that repeat one
-    /// another could take forever to check.
-    known: HashMap<(ChunkId, u8), Sum>,
-    /// The number of pages that were read for the present content, and of extents in them.
-    pages: usize,
+    missing_chunks: BTreeSet<ChunkId>,
+    /// Chunks that are missing from the store but may be hosted by devices.
+    unresolved: Vec<ChunkId>,
+    /// Memoized totals of the pages checked so far, by ID and level. Without this, a few pages that reference
+    /// each other repeatedly could take practically forever to check.
+    page_totals: HashMap<(ChunkId, u8), Totals>,
+    /// Number of pages read for the current content. `page_extents` counts the extents in them.
+    page_count: usize,
     page_extents: usize,
 }
 
 /// The totals of a list of extents.
 #[derive(Clone, Copy, Default)]
-struct Sum {
+struct Totals {
     size_bytes: u64,
     allocated_bytes: u64,
-    /// Bytes in chunks: the allocated bytes without unwritten ranges, which may have any length.
+    /// Bytes in chunks. This is the allocated size minus unwritten ranges, which can be arbitrarily long.
     stored_bytes: u64,
     /// The number of chunks and holes.
     extents: u64,
@@ -70,140 +72,155 @@ impl<'a> ContentCheck<'a> {
         Self {
             chunks,
             lease,
-            lacks: BTreeSet::new(),
-            unsure: Vec::new(),
-            known: HashMap::new(),
-            pages: 0,
+            missing_chunks: BTreeSet::new(),
+            unresolved: Vec::new(),
+            page_totals: HashMap::new(),
+            page_count: 0,
             page_extents: 0,
         }
     }
 
-    /// Returns the chunks that the store lacks, up to [`MISSING_MAX`].
-    pub(crate) fn lacks(&self) -> &BTreeSet<ChunkId> {
-        &self.lacks
+    /// Returns the chunks that the store lacks, up to [`MAX_MISSING_CHUNKS`].
+    pub(crate) fn missing_chunks(&self) -> &BTreeSet<ChunkId> {
+        &self.missing_chunks
     }
 
-    /// Checks all levels of a content, as far as the store has them. If the client leaves, this can go on
-    /// with its next request: a device waits for 20 s, and then sends the same content again.
+    /// Validates every level of a manifest, as far as the store has its pages.
+    ///
+    /// The check continues if the client disconnects, so that the work can benefit the client's next request.
+    /// A device times out after 20 s, and then sends the same content again.
     ///
     /// # Errors
-    /// `Invalid` if the sizes disagree, or if the content has too many extents or short pages, or more than
-    /// [`FILE_MAX_BYTES`]; `Unavailable` if the request was cancelled; errors from the chunk store.
-    pub(crate) fn check_content(&mut self, head: &Head) -> Result<()> {
-        self.check_held(head, Elsewhere::Nothing)
+    /// - `Invalid` if the sizes are inconsistent, if there are too many extents or short pages, or if the
+    ///   content is larger than [`MAX_FILE_BYTES`].
+    /// - `Unavailable` if the request was canceled.
+    /// - Chunk store errors.
+    pub(crate) fn check_content(&mut self, root: &ManifestRoot) -> Result<()> {
+        self.check_hosted(root, HostedChunks::Nothing)
     }
 
-    /// Does the same for a content that devices hold: the store must have the pages of the manifest, but not
-    /// the chunks that are `elsewhere`.
+    /// Like [`ContentCheck::check_content`], but for device-hosted content. The store must have the manifest
+    /// pages, but may lack the chunks that are `hosted`.
     ///
     /// # Errors
-    /// `Invalid`, as for [`ContentCheck::check_content`]; errors of `elsewhere`.
-    pub(crate) fn check_held(&mut self, head: &Head, elsewhere: Elsewhere<'_>) -> Result<()> {
-        if head.size_bytes > FILE_MAX_BYTES {
-            return Err(invalid(&format!("more than {FILE_MAX_BYTES} bytes")));
+    /// `Invalid` as for [`ContentCheck::check_content`], and errors from `hosted`.
+    pub(crate) fn check_hosted(&mut self, root: &ManifestRoot, hosted: HostedChunks<'_>) -> Result<()> {
+        if root.size_bytes > MAX_FILE_BYTES {
+            return Err(invalid(&format!("more than {MAX_FILE_BYTES} bytes")));
         }
-        (self.pages, self.page_extents) = (0, 0);
-        if self.known.len() > SHORT_PAGES_MAX {
-            // An entry may have many contents, which rarely share pages. If they do, each of them reads the
-            // same ones, and that ends with the client.
+        (self.page_count, self.page_extents) = (0, 0);
+        if self.page_totals.len() > MAX_SHORT_PAGES {
+            // Limit the size of `page_totals`: an entry can contain many file contents, and they rarely share
+            // pages. If they do, the same pages are read again for each one, and that work stops when the
+            // client disconnects.
             stop::check()?;
-            self.known.clear();
+            self.page_totals.clear();
         }
-        let sum = stop::finish(|| self.level(&head.extents, head.depth, elsewhere))?;
-        stop::finish(|| self.look_for_unsure(elsewhere))?;
-        if !matches!(elsewhere, Elsewhere::Nothing) {
-            // Other contents need the chunks of these pages.
-            self.known.clear();
+        let totals = stop::finish(|| self.check_level(&root.extents, root.depth, hosted))?;
+        stop::finish(|| self.resolve_pending(hosted))?;
+        if !matches!(hosted, HostedChunks::Nothing) {
+            // Do not reuse these results, because other contents may need these pages' chunks to be in the
+            // store.
+            self.page_totals.clear();
         }
-        if !self.lacks.is_empty() {
+        if !self.missing_chunks.is_empty() {
             return Ok(());
         }
-        if sum.extents > UNCHECKED_EXTENTS_MAX && sum.stored_bytes / EXTENT_MIN_BYTES < sum.extents {
+        if totals.extents > MAX_UNCHECKED_EXTENTS
+            && totals.stored_bytes / MIN_AVG_EXTENT_BYTES < totals.extents
+        {
             return Err(invalid("too many small chunks and holes"));
         }
-        if (sum.size_bytes, sum.allocated_bytes) == (head.size_bytes, head.allocated_bytes) {
+        if (totals.size_bytes, totals.allocated_bytes) == (root.size_bytes, root.allocated_bytes) {
             Ok(())
         } else {
-            Err(disagree())
+            Err(size_mismatch_error())
         }
     }
 
     /// Returns the totals of `extents`. They are meaningless if a chunk is missing.
-    fn level(&mut self, extents: &[Extent], depth: u8, elsewhere: Elsewhere<'_>) -> Result<Sum> {
+    fn check_level(&mut self, extents: &[Extent], depth: u8, hosted: HostedChunks<'_>) -> Result<Totals> {
         let ids: Vec<ChunkId> = extents.iter().map(|extent| extent.id).filter(|id| !id.is_hole()).collect();
-        // Take the lease before the lookup, so that the chunks found there stay.
-        ids.iter().for_each(|id| self.lease.hold(id));
+        // Take the lease before the lookup, so that chunks that are found cannot be collected afterwards.
+        ids.iter().for_each(|id| self.lease.protect(id));
         let missing =
-            if depth > 0 { self.chunks.missing(&ids)? } else { self.missing(extents, &ids, elsewhere)? };
-        if depth == 0 && matches!(elsewhere, Elsewhere::Found(_)) {
-            self.unsure.extend(&missing);
-            if self.unsure.len() >= UNSURE_MAX {
-                self.look_for_unsure(elsewhere)?;
+            if depth > 0 { self.chunks.missing(&ids)? } else { self.find_missing(extents, &ids, hosted)? };
+        if depth == 0 && matches!(hosted, HostedChunks::Lookup(_)) {
+            self.unresolved.extend(&missing);
+            if self.unresolved.len() >= MAX_UNRESOLVED_CHUNKS {
+                self.resolve_pending(hosted)?;
             }
         } else {
-            self.note_lacking(&missing);
+            self.record_missing(&missing);
         }
-        let mut all = Sum::default();
+        let mut total = Totals::default();
         for extent in extents {
-            let sum = match depth {
-                0 => Sum {
+            let totals = match depth {
+                0 => Totals {
                     size_bytes: extent.len_bytes,
                     allocated_bytes: if extent.id == ChunkId::HOLE { 0 } else { extent.len_bytes },
                     stored_bytes: if extent.id.is_hole() { 0 } else { extent.len_bytes },
                     extents: 1,
                 },
                 _ if missing.contains(&extent.id) => continue,
-                _ => self.page(extent, depth, elsewhere)?,
+                _ => self.check_page(extent, depth, hosted)?,
             };
-            let size_bytes = all.size_bytes.checked_add(sum.size_bytes).ok_or_else(disagree)?;
+            let size_bytes =
+                total.size_bytes.checked_add(totals.size_bytes).ok_or_else(size_mismatch_error)?;
             // Cannot overflow: there are at most as many extents as bytes.
-            all.extents += sum.extents;
+            total.extents += totals.extents;
             // Cannot overflow: neither sum ever exceeds the size.
-            all.allocated_bytes += sum.allocated_bytes;
-            all.stored_bytes += sum.stored_bytes;
-            all.size_bytes = size_bytes;
-            if extent.len_bytes == 0 || all.extents > manifest::EXTENTS_MAX as u64 {
-                return Err(disagree());
+            total.allocated_bytes += totals.allocated_bytes;
+            total.stored_bytes += totals.stored_bytes;
+            total.size_bytes = size_bytes;
+            if extent.len_bytes == 0 || total.extents > manifest::MAX_EXTENTS as u64 {
+                return Err(size_mismatch_error());
             }
         }
-        Ok(all)
+        Ok(total)
     }
 
-    fn note_lacking(&mut self, missing: &[ChunkId]) {
-        let room = MISSING_MAX - self.lacks.len();
-        self.lacks.extend(missing.iter().take(room));
+    fn record_missing(&mut self, missing: &[ChunkId]) {
+        let capacity = MAX_MISSING_CHUNKS - self.missing_chunks.len();
+        self.missing_chunks.extend(missing.iter().take(capacity));
     }
 
-    /// Notes which of the unsure chunks are not elsewhere either.
-    fn look_for_unsure(&mut self, elsewhere: Elsewhere<'_>) -> Result<()> {
-        let mut missing = std::mem::take(&mut self.unsure);
-        if let Elsewhere::Found(find) = elsewhere
+    /// Checks whether devices host the unresolved chunks, and records the others as missing.
+    fn resolve_pending(&mut self, hosted: HostedChunks<'_>) -> Result<()> {
+        let mut missing = std::mem::take(&mut self.unresolved);
+        if let HostedChunks::Lookup(find) = hosted
             && !missing.is_empty()
         {
             let found = find(&missing)?;
             missing.retain(|id| !found.contains(id));
-            self.note_lacking(&missing);
+            self.record_missing(&missing);
         }
         Ok(())
     }
 
-    /// Returns the chunks in `ids` that the store lacks and should have, unless they are elsewhere.
+    /// Returns the chunks in `ids` that are missing from the store, unless all chunks are allowed to be
+    /// elsewhere.
     ///
     /// # Errors
-    /// `Invalid` if a chunk's length differs from its extent's, which would make the file unreadable; errors
-    /// from the chunk store.
-    fn missing(&self, extents: &[Extent], ids: &[ChunkId], elsewhere: Elsewhere<'_>) -> Result<Vec<ChunkId>> {
+    /// `Invalid` if a chunk's length differs from that of its extent, which would make the file unreadable.
+    /// Also chunk store errors.
+    fn find_missing(
+        &self,
+        extents: &[Extent],
+        ids: &[ChunkId],
+        hosted: HostedChunks<'_>,
+    ) -> Result<Vec<ChunkId>> {
         let lengths = self.chunks.lengths(ids)?;
-        let covered = extents.iter().filter(|extent| !extent.id.is_hole()).map(|extent| extent.len_bytes);
+        let extent_len = extents.iter().filter(|extent| !extent.id.is_hole()).map(|extent| extent.len_bytes);
         let mut missing = Vec::new();
-        for ((id, length), covered) in ids.iter().zip(lengths).zip(covered) {
+        for ((id, length), extent_len) in ids.iter().zip(lengths).zip(extent_len) {
             match length {
-                None if !matches!(elsewhere, Elsewhere::Nothing) && covered > MAX_BYTES as u64 => {
+                None if !matches!(hosted, HostedChunks::Nothing) && extent_len > MAX_BYTES as u64 => {
                     return Err(invalid("a chunk is too long"));
                 }
-                None if matches!(elsewhere, Elsewhere::Everything) => {}
+                None if matches!(hosted, HostedChunks::Everything) => {}
                 None => missing.push(*id),
-                Some(length) if length != covered => {
+                Some(length) if length != extent_len => {
                     return Err(invalid("a chunk and its extent have different lengths"));
                 }
                 Some(_) => {}
@@ -212,36 +229,42 @@ impl<'a> ContentCheck<'a> {
         Ok(missing)
     }
 
-    fn page(&mut self, page: &Extent, depth: u8, elsewhere: Elsewhere<'_>) -> Result<Sum> {
-        let known = self.known.get(&(page.id, depth)).copied();
-        let sum = match known {
-            Some(sum) => sum,
+    fn check_page(&mut self, page: &Extent, depth: u8, hosted: HostedChunks<'_>) -> Result<Totals> {
+        let cached = self.page_totals.get(&(page.id, depth)).copied();
+        let totals = match cached {
+            Some(totals) => totals,
             None if page.id.is_hole() => return Err(invalid("expected a page instead of a hole")),
             None => {
                 stop::check()?;
-                let mut below = Vec::new();
+                let mut children = Vec::new();
                 let body = self.chunks.get(&page.id)?;
-                manifest::decode(&body, &mut below).map_err(|error| invalid(error.what()))?;
-                self.pages += 1;
-                self.page_extents += below.len();
-                if self.pages > SHORT_PAGES_MAX && self.page_extents / self.pages < PAGE_EXTENTS_MIN {
+                manifest::decode(&body, &mut children).map_err(|error| invalid(error.message()))?;
+                self.page_count += 1;
+                self.page_extents += children.len();
+                if self.page_count > MAX_SHORT_PAGES
+                    && self.page_extents / self.page_count < MIN_AVG_PAGE_EXTENTS
+                {
                     return Err(invalid("too many short pages"));
                 }
-                let sum = self.level(&below, depth - 1, elsewhere)?;
-                self.known.insert((page.id, depth), sum);
-                sum
+                let totals = self.check_level(&children, depth - 1, hosted)?;
+                self.page_totals.insert((page.id, depth), totals);
+                totals
             }
         };
-        if sum.size_bytes == page.len_bytes || !self.lacks.is_empty() { Ok(sum) } else { Err(disagree()) }
+        if totals.size_bytes == page.len_bytes || !self.missing_chunks.is_empty() {
+            Ok(totals)
+        } else {
+            Err(size_mismatch_error())
+        }
     }
 }
 
-fn disagree() -> Error {
-    invalid("its sizes disagree")
+fn size_mismatch_error() -> Error {
+    invalid("its sizes are inconsistent")
 }
 
-fn invalid(why: &str) -> Error {
-    Error::new(ErrorKind::Invalid, format!("invalid file content: {why}"))
+fn invalid(reason: &str) -> Error {
+    Error::new(ErrorKind::Invalid, format!("invalid file content: {reason}"))
 }
 
 #[cfg(test)]
@@ -257,101 +280,106 @@ mod tests {
         id
     }
 
-    /// Stores a page that lists `below` `times` times.
-    fn page(chunks: &MemoryChunks, below: Extent, times: usize) -> Extent {
-        let extents = vec![below; times];
+    /// Stores a page that lists the given extent `times` times.
+    fn page(chunks: &MemoryChunks, child: Extent, times: usize) -> Extent {
+        let extents = vec![child; times];
         let id = put(chunks, &manifest::encode(&extents));
-        Extent { id, len_bytes: below.len_bytes * times as u64 }
+        Extent { id, len_bytes: child.len_bytes * times as u64 }
     }
 
-    fn head(extents: Vec<Extent>, depth: u8) -> Head {
+    fn root(extents: Vec<Extent>, depth: u8) -> ManifestRoot {
         let size_bytes = extents.iter().map(|extent| extent.len_bytes).sum();
-        Head { size_bytes, allocated_bytes: size_bytes, depth, extents }
+        ManifestRoot { size_bytes, allocated_bytes: size_bytes, depth, extents }
     }
 
     #[test]
-    fn chunks_of_a_checked_content_are_kept() {
+    fn checked_chunks_are_protected_from_gc() {
         let chunks = MemoryChunks::default();
         let chunk = Extent { id: put(&chunks, b"a"), len_bytes: 1 };
         let page = page(&chunks, chunk, 2);
         let mut contents = ContentCheck::new(&chunks);
-        contents.check_content(&head(vec![page], 1)).expect("the content is valid");
-        assert!(contents.lacks().is_empty());
+        contents.check_content(&root(vec![page], 1)).expect("the content is valid");
+        assert!(contents.missing_chunks().is_empty());
         chunks.sweep(|_| false);
-        assert_eq!(chunks.missing(&[chunk.id, page.id]).expect("the index answers"), []);
+        assert_eq!(chunks.missing(&[chunk.id, page.id]).expect("the index lookup succeeds"), []);
         drop(contents);
         chunks.sweep(|_| false);
-        assert_eq!(chunks.missing(&[chunk.id, page.id]).expect("the index answers"), [chunk.id, page.id]);
+        assert_eq!(
+            chunks.missing(&[chunk.id, page.id]).expect("the index lookup succeeds"),
+            [chunk.id, page.id]
+        );
     }
 
     #[test]
-    fn a_check_goes_on_after_its_client_has_left() {
+    fn check_continues_after_client_disconnects() {
         let chunks = MemoryChunks::default();
         let chunk = Extent { id: put(&chunks, b"a"), len_bytes: 1 };
-        let long = head(vec![page(&chunks, chunk, 2)], 1);
+        let long = root(vec![page(&chunks, chunk, 2)], 1);
         let stop = Stop::new();
         stop.set();
-        stop.during(|| ContentCheck::new(&chunks).check_content(&long)).expect("the content is valid");
+        stop.scope(|| ContentCheck::new(&chunks).check_content(&long)).expect("the content is valid");
     }
 
     #[test]
-    fn an_extent_must_have_the_length_of_its_chunk() {
+    fn extent_length_must_match_chunk_length() {
         let chunks = MemoryChunks::default();
         let id = put(&chunks, b"four");
-        for (len_bytes, is_right) in [(4, true), (3, false), (5, false), (1 << 63, false), (u64::MAX, false)]
+        for (len_bytes, is_valid) in [(4, true), (3, false), (5, false), (1 << 63, false), (u64::MAX, false)]
         {
-            let lies = Extent { id, len_bytes };
-            let page = Extent { id: put(&chunks, &manifest::encode(&[lies])), len_bytes };
-            for head in [head(vec![lies], 0), head(vec![page], 1)] {
-                let outcome = ContentCheck::new(&chunks).check_content(&head);
+            let extent = Extent { id, len_bytes };
+            let page = Extent { id: put(&chunks, &manifest::encode(&[extent])), len_bytes };
+            for root in [root(vec![extent], 0), root(vec![page], 1)] {
+                let outcome = ContentCheck::new(&chunks).check_content(&root);
                 assert_eq!(
                     outcome.map_err(|error| error.kind()),
-                    is_right.then_some(()).ok_or(ErrorKind::Invalid)
+                    is_valid.then_some(()).ok_or(ErrorKind::Invalid)
                 );
             }
         }
         let hole = Extent { id: ChunkId::HOLE, len_bytes: 1 << 62 };
-        let sparse = Head { allocated_bytes: 0, ..head(vec![hole], 0) };
-        ContentCheck::new(&chunks).check_content(&sparse).expect("holes have any length");
+        let sparse = ManifestRoot { allocated_bytes: 0, ..root(vec![hole], 0) };
+        ContentCheck::new(&chunks).check_content(&sparse).expect("holes can have any length");
     }
 
     #[test]
-    fn chunks_elsewhere_are_looked_for_together() {
+    fn hosted_chunks_are_looked_up_in_one_batch() {
         let chunks = MemoryChunks::default();
         let extents = [1, 2, 3].map(|number| Extent { id: ChunkId([number; 32]), len_bytes: 1 });
         let pages = extents.map(|extent| page(&chunks, extent, 2)).to_vec();
-        let looks = Cell::new(0);
+        let lookups = Cell::new(0);
         let find = |ids: &[ChunkId]| -> Result<HashSet<ChunkId>> {
-            looks.set(looks.get() + 1);
+            lookups.set(lookups.get() + 1);
             Ok(ids.iter().copied().filter(|id| *id != extents[1].id).collect())
         };
         let mut contents = ContentCheck::new(&chunks);
-        contents.check_held(&head(pages, 1), Elsewhere::Found(&find)).expect("the content is valid");
-        assert!(contents.lacks().iter().eq([&extents[1].id]));
-        assert_eq!(looks.get(), 1);
+        contents.check_hosted(&root(pages, 1), HostedChunks::Lookup(&find)).expect("the content is valid");
+        assert!(contents.missing_chunks().iter().eq([&extents[1].id]));
+        assert_eq!(lookups.get(), 1);
     }
 
     #[test]
-    fn unwritten_ranges_allow_no_more_small_chunks() {
+    fn unwritten_ranges_do_not_raise_the_small_chunk_limit() {
         let chunks = MemoryChunks::default();
         let unwritten = Extent { id: ChunkId::UNWRITTEN, len_bytes: 1 << 40 };
-        ContentCheck::new(&chunks).check_content(&head(vec![unwritten], 0)).expect("they count as allocated");
+        ContentCheck::new(&chunks)
+            .check_content(&root(vec![unwritten], 0))
+            .expect("unwritten ranges count as allocated");
         let small = Extent { id: put(&chunks, b"a"), len_bytes: 1 };
         let extents = [vec![unwritten], vec![small; manifest::PAGE_EXTENTS - 1]].concat();
         let len_bytes = extents.iter().map(|extent| extent.len_bytes).sum();
-        let below = Extent { id: put(&chunks, &manifest::encode(&extents)), len_bytes };
-        let many = head(vec![page(&chunks, below, manifest::PAGE_EXTENTS)], 2);
-        let refused = ContentCheck::new(&chunks).check_content(&many).expect_err("too many small chunks");
-        assert_eq!(refused.kind(), ErrorKind::Invalid);
+        let children = Extent { id: put(&chunks, &manifest::encode(&extents)), len_bytes };
+        let many = root(vec![page(&chunks, children, manifest::PAGE_EXTENTS)], 2);
+        let rejected = ContentCheck::new(&chunks).check_content(&many).expect_err("too many small chunks");
+        assert_eq!(rejected.kind(), ErrorKind::Invalid);
     }
 
     #[test]
-    fn files_beyond_the_largest_offset_are_refused() {
+    fn files_beyond_the_largest_offset_are_rejected() {
         let chunks = MemoryChunks::default();
-        for (len_bytes, fits) in [(FILE_MAX_BYTES, true), (FILE_MAX_BYTES + 1, false), (u64::MAX, false)] {
+        for (len_bytes, fits) in [(MAX_FILE_BYTES, true), (MAX_FILE_BYTES + 1, false), (u64::MAX, false)] {
             let hole = Extent { id: ChunkId::HOLE, len_bytes };
-            let outcome =
-                ContentCheck::new(&chunks).check_content(&Head { allocated_bytes: 0, ..head(vec![hole], 0) });
+            let outcome = ContentCheck::new(&chunks)
+                .check_content(&ManifestRoot { allocated_bytes: 0, ..root(vec![hole], 0) });
             assert_eq!(outcome.map_err(|error| error.kind()), fits.then_some(()).ok_or(ErrorKind::Invalid));
         }
     }
@@ -365,31 +393,31 @@ mod tests {
         let len_bytes = extents.iter().map(|extent| extent.len_bytes).sum();
         let mut page = Extent { id: put(&chunks, &manifest::encode(&extents)), len_bytes };
         page = self::page(&chunks, page, manifest::PAGE_EXTENTS);
-        let many = Head { allocated_bytes: 4 * 512 * 1024 * 4096, ..head(vec![page; 4], 2) };
+        let many = ManifestRoot { allocated_bytes: 4 * 512 * 1024 * 4096, ..root(vec![page; 4], 2) };
         ContentCheck::new(&chunks).check_content(&many).expect("a sparse file may have 4 million extents");
     }
 
     #[test]
-    fn many_short_pages_are_refused() {
+    fn many_short_pages_are_rejected() {
         let chunks = MemoryChunks::default();
-        for (count, is_taken) in [(SHORT_PAGES_MAX - 1, true), (SHORT_PAGES_MAX, false)] {
+        for (count, is_accepted) in [(MAX_SHORT_PAGES - 1, true), (MAX_SHORT_PAGES, false)] {
             let leaf = |len_bytes| page(&chunks, Extent { id: ChunkId::HOLE, len_bytes }, 1);
             let leaves: Vec<Extent> = (1..=count as u64).map(leaf).collect();
             let len_bytes = leaves.iter().map(|leaf| leaf.len_bytes).sum();
             let top = Extent { id: put(&chunks, &manifest::encode(&leaves)), len_bytes };
-            let sparse = Head { allocated_bytes: 0, ..head(vec![top], 2) };
-            assert_eq!(ContentCheck::new(&chunks).check_content(&sparse).is_ok(), is_taken, "{count}");
+            let sparse = ManifestRoot { allocated_bytes: 0, ..root(vec![top], 2) };
+            assert_eq!(ContentCheck::new(&chunks).check_content(&sparse).is_ok(), is_accepted, "{count}");
         }
     }
 
     #[test]
-    fn endlessly_repeated_pages_are_refused_early() {
+    fn endlessly_repeated_pages_are_rejected_early() {
         let chunks = MemoryChunks::default();
-        let mut at = Extent { id: put(&chunks, b"a"), len_bytes: 1 };
-        for depth in 1..=manifest::DEPTH_MAX {
-            at = page(&chunks, at, manifest::PAGE_EXTENTS);
+        let mut top = Extent { id: put(&chunks, b"a"), len_bytes: 1 };
+        for depth in 1..=manifest::MAX_DEPTH {
+            top = page(&chunks, top, manifest::PAGE_EXTENTS);
             let mut contents = ContentCheck::new(&chunks);
-            let outcome = contents.check_content(&head(vec![at; manifest::HEAD_MAX], depth));
+            let outcome = contents.check_content(&root(vec![top; manifest::MAX_ROOT_EXTENTS], depth));
             match depth {
                 // The most extents that a file with small chunks may have.
                 1 => outcome.expect("the content is valid"),

@@ -1,41 +1,44 @@
-//! Describes nodes for devices, with their extended attributes. Drafts and nodes without a name are hidden.
+//! Converts nodes to their wire format, including extended attributes. Drafts and unlinked nodes are hidden
+//! from devices.
 
 use larder_core::{Error, ErrorKind, Node, NodeId, Result};
+use larder_device_proto::{MAX_XATTRS, WireNode, escape_bytes};
 use larder_drive::{Drive, is_purged};
-use larder_protocol::{WireNode, XATTRS_MAX, text_of};
 
-/// The size, in bytes, after which a response about many nodes ends early. One attribute can take 64 KiB.
-pub(crate) const ANSWER_BYTES: usize = 4 << 20;
-/// The most bytes of attribute names and values in the description of one node, so that every node fits into
-/// a response.
-const XATTRS_BYTES: usize = 1 << 20;
+/// A response that lists many nodes is cut short once it reaches this many bytes. A limit on the number of
+/// nodes is not enough, because a single attribute can be 64 KiB.
+pub(crate) const RESPONSE_BUDGET_BYTES: usize = 4 << 20;
+/// Maximum total size of the attribute names and values in one node's description, so that any node fits in a
+/// response.
+const MAX_XATTRS_BYTES: usize = 1 << 20;
 
-/// Returns a node, also one that has lost its last name.
+/// Returns a node, even if it has been unlinked.
 ///
 /// # Errors
-/// `NotFound`, also for drafts; errors from the catalog.
-pub(crate) fn known(drive: &Drive, id: NodeId) -> Result<Node> {
+/// `NotFound` if the node does not exist or is a draft, and catalog errors.
+pub(crate) fn existing_node(drive: &Drive, id: NodeId) -> Result<Node> {
     drive.node(id).map_err(|error| match error.kind() {
         ErrorKind::NotFound => no_such_node(id),
         _ => error,
     })
 }
 
-/// Returns a node that has a name.
+/// Returns a node that has at least one name.
 ///
 /// # Errors
-/// `NotFound`, also for drafts and for nodes that only the history contains; errors from the catalog.
-pub(crate) fn named(drive: &Drive, id: NodeId) -> Result<Node> {
-    let node = known(drive, id)?;
+/// `NotFound` if the node does not exist, is a draft, or only exists in the history. Also catalog errors.
+pub(crate) fn linked_node(drive: &Drive, id: NodeId) -> Result<Node> {
+    let node = existing_node(drive, id)?;
     if node.nlink == 0 { Err(no_such_node(id)) } else { Ok(node) }
 }
 
-/// Does the same for an id from a request: the node may lie in a folder that was deleted for good.
+/// Like [`linked_node`], but for an ID from a request, which could refer to a node inside a permanently
+/// deleted folder.
 ///
 /// # Errors
-/// `NotFound`, as for [`named`]; errors from the catalog.
-pub(crate) fn readable(drive: &Drive, id: NodeId) -> Result<Node> {
-    let node = named(drive, id)?;
+/// `NotFound` as for [`linked_node`] and for such nodes, and catalog errors.
+pub(crate) fn readable_node(drive: &Drive, id: NodeId) -> Result<Node> {
+    let node = linked_node(drive, id)?;
     if is_purged(drive.catalog(), &node)? { Err(no_such_node(id)) } else { Ok(node) }
 }
 
@@ -44,33 +47,34 @@ pub(crate) fn no_such_node(id: NodeId) -> Error {
     Error::not_found(format!("node {id} does not exist"))
 }
 
-/// Describes `node`, with as many attributes as fit, in byte order of their names. Of a damaged one, only the
-/// name is sent. An error would keep all devices from following the project, and without the name they would
-/// remove their own values.
+/// Describes `node`, with as many extended attributes as fit, sorted bytewise by name.
+///
+/// For a damaged attribute, only the name is sent. Returning an error would stop all devices from following
+/// the project, and omitting the name would make them delete their own copy of the value.
 ///
 /// # Errors
-/// `Corrupt` for other damaged data; errors from the catalog.
+/// `Corrupt` for other damaged data, and catalog errors.
 pub(crate) fn describe(drive: &Drive, node: &Node) -> Result<WireNode> {
     let mut xattrs = Vec::new();
     let mut damaged_xattrs = Vec::new();
     let mut bytes = 0;
-    for name in drive.catalog().xattrs(node.id)?.into_iter().take(XATTRS_MAX) {
+    for name in drive.catalog().xattrs(node.id)?.into_iter().take(MAX_XATTRS) {
         let value = match drive.catalog().xattr(node.id, &name) {
             // Removed since the names were listed.
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             Err(error) if error.kind() == ErrorKind::Corrupt => {
-                tracing::warn!(node = %node.id, %error, "attribute damaged");
+                tracing::warn!(node = %node.id, %error, "damaged extended attribute");
                 None
             }
             value => Some(value?),
         };
         bytes += name.len() + value.as_ref().map_or(0, Vec::len);
-        if bytes > XATTRS_BYTES {
+        if bytes > MAX_XATTRS_BYTES {
             break;
         }
         match value {
             Some(value) => xattrs.push((name, value)),
-            None => damaged_xattrs.push(text_of(&name)),
+            None => damaged_xattrs.push(escape_bytes(&name)),
         }
     }
     Ok(WireNode { damaged_xattrs, ..WireNode::new(node, &xattrs) })
@@ -78,9 +82,9 @@ pub(crate) fn describe(drive: &Drive, node: &Node) -> Result<WireNode> {
 
 /// Returns the approximate size of a node's JSON, in bytes.
 pub(crate) fn json_bytes(node: &WireNode) -> usize {
-    let text = |text: &Option<String>| text.as_ref().map_or(0, String::len);
-    let extents = node.file.as_ref().map_or(0, |head| head.extents.len());
+    let text_len = |text_len: &Option<String>| text_len.as_ref().map_or(0, String::len);
+    let extents = node.file.as_ref().map_or(0, |root| root.extents.len());
     let xattrs: usize = node.xattrs.iter().map(|(name, value)| name.len() + value.len() + 6).sum();
     let damaged: usize = node.damaged_xattrs.iter().map(|name| name.len() + 3).sum();
-    400 + text(&node.name) + text(&node.target) + extents + xattrs + damaged
+    400 + text_len(&node.name) + text_len(&node.target) + extents + xattrs + damaged
 }

@@ -1,110 +1,111 @@
-//! Streams many chunks in the requested order.
+//! Streams a batch of chunks in the requested order, each as one frame:
 //!
 //! | bytes | field |
 //! |---|---|
 //! | 4 | length of the chunk, little endian; 0xFFFFFFFF if the chunk is not available |
-//! | length | the chunk's plain bytes |
+//! | length | the chunk's plaintext bytes |
 //!
-//! Chunks in the kernel's page cache are read when the socket asks for them. All others are read in batches
-//! by a job on a blocking thread, one batch ahead of the socket. A request therefore holds at most two
-//! batches, and a slow receiver never occupies a thread. Nor does a slow holder of the chunks: the response
-//! first waits for it, and then reads the chunks from memory.
+//! Chunks that are in the kernel's page cache are read inline when the socket is ready for them. All others
+//! are read in batches on a blocking thread, one batch ahead of the socket. A request therefore holds at most
+//! two batches, and a slow receiver never ties up a thread. Neither does a slow host device: the response
+//! first waits asynchronously for its chunks, and then reads them from memory.
 
 use bytes::Bytes;
 use futures_util::stream;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use larder_api::Body;
+use larder_api_common::Body;
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result};
+use larder_device_proto::ABSENT_CHUNK;
 use larder_drive::{Drive, SnapshotPin};
-use larder_gate::{Job, Lane};
-use larder_protocol::ABSENT_CHUNK;
+use larder_http::{Job, UserQueue};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// The frame of an unavailable chunk.
-const ABSENT: Bytes = Bytes::from_static(&ABSENT_CHUNK.to_le_bytes());
-/// The size at which a batch ends, in bytes. The last chunk may exceed it.
+const ABSENT_FRAME: Bytes = Bytes::from_static(&ABSENT_CHUNK.to_le_bytes());
+/// Target size of a batch in bytes. The last chunk may take a batch over this size.
 const BATCH_BYTES: usize = 1 << 20;
-/// Bytes between two checks that the device still exists.
-const STANDING_CHECK_BYTES: usize = 4 << 20;
+/// Number of bytes sent between checks that the device is still authorized.
+const AUTH_CHECK_INTERVAL_BYTES: usize = 4 << 20;
 /// Chunks to prefetch from the disk ahead of the socket: about 8 MiB.
-const AHEAD: usize = 32;
+const PREFETCH_CHUNKS: usize = 32;
 
-/// Chunks in one batch if devices may have to send them first.
-const FETCHED: usize = 4;
+/// Number of chunks per batch when chunks may have to be fetched first.
+const FETCH_BATCH_CHUNKS: usize = 4;
 
-/// Becomes ready once a device has sent the missing chunks of the next batch.
-type Arrival = oneshot::Receiver<Result<()>>;
+/// Resolves once the missing chunks of the next batch have been fetched.
+type PendingFetch = oneshot::Receiver<Result<()>>;
 
 /// A requested chunk.
 #[derive(Clone, Copy)]
 pub(crate) struct FrameChunk {
     pub(crate) node: NodeId,
     pub(crate) id: ChunkId,
-    /// The node holds the chunk.
-    pub(crate) is_held: bool,
+    /// True if the node references the chunk.
+    pub(crate) is_referenced: bool,
 }
 
 /// The chunks of one request.
 pub(crate) struct Frames {
     pub(crate) drive: Arc<Drive>,
     pub(crate) chunks: Vec<FrameChunk>,
-    /// Protects the chunks from the purge.
-    pub(crate) _hold: SnapshotPin,
+    /// Protects the chunks from being purged.
+    pub(crate) _pin: SnapshotPin,
 }
 
 /// The progress of a response.
 struct Progress {
     frames: Frames,
-    at: usize,
-    /// The end of the prefetched chunks.
+    position: usize,
+    /// Index just past the last prefetched chunk.
     prefetched_to: usize,
 }
 
 struct JobResult {
     progress: Progress,
     batch: VecDeque<Bytes>,
-    /// Set if a device has to send chunks first. Then the batch is empty.
-    arrival: Option<Arrival>,
+    /// Set if chunks have to be fetched first, in which case the batch is empty.
+    pending_fetch: Option<PendingFetch>,
 }
 
 enum Work {
     Idle(Progress),
-    Making(Job<JobResult, Error>),
+    Reading(Job<JobResult, Error>),
     Done,
 }
 
 struct FrameStream {
-    lane: Lane,
+    queue: UserQueue,
     ready: VecDeque<Bytes>,
     work: Work,
-    /// Bytes since the last check that the device still exists.
+    /// Bytes sent since the last check that the device is still authorized.
     unchecked_bytes: usize,
 }
 
 impl Frames {
-    /// Returns the body of the response.
+    /// Returns the response body.
     ///
-    /// If a chunk cannot be read, the body breaks off, so that the client does not mistake the part for the
-    /// whole.
-    pub(crate) fn body(self, lane: Lane) -> Body {
+    /// If a chunk cannot be read, the body is aborted, so that the client does not mistake a partial response
+    /// for a complete one.
+    pub(crate) fn body(self, queue: UserQueue) -> Body {
         let node = self.chunks.first().map_or(NodeId::ROOT, |chunk| chunk.node);
-        let progress = Progress { frames: self, at: 0, prefetched_to: 0 };
-        let sending =
-            FrameStream { lane, ready: VecDeque::new(), work: Work::Idle(progress), unchecked_bytes: 0 };
-        let frames = stream::unfold(sending, move |mut sending| async move {
-            let next = sending.next().await.transpose()?;
+        let progress = Progress { frames: self, position: 0, prefetched_to: 0 };
+        let state =
+            FrameStream { queue, ready: VecDeque::new(), work: Work::Idle(progress), unchecked_bytes: 0 };
+        let frames = stream::unfold(state, move |mut state| async move {
+            let next = state.next().await.transpose()?;
             match &next {
-                // Expected if a device is turned off or paused while it sends, and readers try again at once.
-                Err(error) if error.is_elsewhere() => {
+                // This is expected if a host device is turned off or paused while sending, and readers retry
+                // immediately.
+                Err(error) if error.is_hosted_elsewhere() => {
                     tracing::debug!(%node, %error, "response cut short");
                 }
                 Err(error) => tracing::warn!(%node, %error, "response cut short"),
                 Ok(_) => {}
             }
-            Some((next.map(Frame::data), sending))
+            Some((next.map(Frame::data), state))
         });
         StreamBody::new(frames).boxed_unsync()
     }
@@ -115,31 +116,31 @@ impl FrameStream {
         loop {
             if let Some(bytes) = self.ready.pop_front() {
                 self.unchecked_bytes += bytes.len();
-                if self.unchecked_bytes >= STANDING_CHECK_BYTES {
+                if self.unchecked_bytes >= AUTH_CHECK_INTERVAL_BYTES {
                     self.unchecked_bytes = 0;
-                    self.lane.check_account()?;
+                    self.queue.check_account()?;
                 }
                 return Ok(Some(bytes));
             }
             match std::mem::replace(&mut self.work, Work::Done) {
                 Work::Done => return Ok(None),
-                Work::Idle(progress) if progress.at >= progress.frames.chunks.len() => {}
+                Work::Idle(progress) if progress.position >= progress.frames.chunks.len() => {}
                 Work::Idle(mut progress) => {
-                    if progress.try_frame(&mut self.ready) {
+                    if progress.try_push_frame(&mut self.ready) {
                         self.work = Work::Idle(progress);
                     } else {
                         self.start_job(progress);
                     }
                 }
-                Work::Making(job) => {
-                    let JobResult { progress, batch, arrival } = job.await?;
+                Work::Reading(job) => {
+                    let JobResult { progress, batch, pending_fetch } = job.await?;
                     self.ready = batch;
-                    if let Some(arrival) = arrival {
-                        arrival
+                    if let Some(pending_fetch) = pending_fetch {
+                        pending_fetch
                             .await
                             .unwrap_or_else(|_| Err(Error::unavailable("the server is shutting down")))?;
                         self.work = Work::Idle(progress);
-                    } else if progress.at < progress.frames.chunks.len() {
+                    } else if progress.position < progress.frames.chunks.len() {
                         self.start_job(progress);
                     }
                 }
@@ -148,94 +149,98 @@ impl FrameStream {
     }
 
     fn start_job(&mut self, mut progress: Progress) {
-        self.work = Work::Making(self.lane.spawn(move || {
+        self.work = Work::Reading(self.queue.spawn(move || {
             let mut batch = VecDeque::new();
-            let arrival = progress.fetch();
-            if arrival.is_none() {
-                progress.batch(&mut batch)?;
+            let pending_fetch = progress.start_fetch();
+            if pending_fetch.is_none() {
+                progress.read_batch(&mut batch)?;
             }
-            Ok(JobResult { progress, batch, arrival })
+            Ok(JobResult { progress, batch, pending_fetch })
         }));
     }
 }
 
 impl Progress {
-    /// Adds the next frame if that does not block. Returns true if it did.
-    fn try_frame(&mut self, into: &mut VecDeque<Bytes>) -> bool {
-        let FrameChunk { id, is_held, .. } = self.frames.chunks[self.at];
-        if !is_held {
-            into.push_back(ABSENT);
-        } else if let Some(body) = self.frames.drive.contents().try_chunk_once(&id) {
-            add(into, body);
+    /// Appends the next frame if that is possible without blocking, and returns true if it did.
+    fn try_push_frame(&mut self, out: &mut VecDeque<Bytes>) -> bool {
+        let FrameChunk { id, is_referenced, .. } = self.frames.chunks[self.position];
+        if !is_referenced {
+            out.push_back(ABSENT_FRAME);
+        } else if let Some(body) = self.frames.drive.contents().try_chunk_uncached(&id) {
+            push_frame(out, body);
         } else {
             return false;
         }
-        self.at += 1;
+        self.position += 1;
         true
     }
 
-    /// Begins to fetch the chunks of the next batch that only a device or the copy has. Returns `None` if
-    /// nothing is missing.
-    fn fetch(&self) -> Option<Arrival> {
+    /// Starts fetching any chunks of the next batch that are only on a host device or in the backup. Returns
+    /// `None` if nothing is missing.
+    fn start_fetch(&self) -> Option<PendingFetch> {
         let Frames { drive, chunks, .. } = &self.frames;
-        if !drive.held().may_fetch() {
+        if !drive.hosted().may_fetch() {
             return None;
         }
-        let rest = &chunks[self.at..];
+        let rest = &chunks[self.position..];
         let node = rest.first()?.node;
-        let held = rest.iter().take_while(|chunk| chunk.node == node).filter(|chunk| chunk.is_held);
-        let held: Vec<ChunkId> = held.take(AHEAD).map(|chunk| chunk.id).collect();
-        let (next, soon) = held.split_at(held.len().min(FETCHED));
+        let referenced =
+            rest.iter().take_while(|chunk| chunk.node == node).filter(|chunk| chunk.is_referenced);
+        let referenced: Vec<ChunkId> = referenced.take(PREFETCH_CHUNKS).map(|chunk| chunk.id).collect();
+        let (next, upcoming) = referenced.split_at(referenced.len().min(FETCH_BATCH_CHUNKS));
         let (sender, receiver) = oneshot::channel();
-        // Sending fails only if the client has gone.
-        let is_begun =
-            drive.held().fetch_missing(node, next, soon, move |outcome| drop(sender.send(outcome)));
-        is_begun.then_some(receiver)
+        // Sending only fails if the client has disconnected.
+        let started =
+            drive.hosted().fetch_missing(node, next, upcoming, move |outcome| drop(sender.send(outcome)));
+        started.then_some(receiver)
     }
 
-    /// Adds at least one frame, and more until the batch has [`BATCH_BYTES`].
-    fn batch(&mut self, into: &mut VecDeque<Bytes>) -> Result<()> {
+    /// Appends at least one frame, and continues until the batch reaches [`BATCH_BYTES`].
+    fn read_batch(&mut self, out: &mut VecDeque<Bytes>) -> Result<()> {
         let mut bytes = 0;
-        let count_max = if self.frames.drive.held().may_fetch() { FETCHED } else { usize::MAX };
-        let end = self.at.saturating_add(count_max);
+        let max_count = if self.frames.drive.hosted().may_fetch() { FETCH_BATCH_CHUNKS } else { usize::MAX };
+        let end = self.position.saturating_add(max_count);
         while bytes < BATCH_BYTES
-            && self.at < end
-            && let Some(FrameChunk { node, id, is_held }) = self.frames.chunks.get(self.at).copied()
+            && self.position < end
+            && let Some(FrameChunk { node, id, is_referenced }) =
+                self.frames.chunks.get(self.position).copied()
         {
             self.prefetch_next();
-            self.at += 1;
-            match if is_held {
-                self.frames.drive.contents().chunk_once(node, &id)
+            self.position += 1;
+            match if is_referenced {
+                self.frames.drive.contents().chunk_uncached(node, &id)
             } else {
                 Err(Error::not_found(""))
             } {
                 Ok(body) => {
                     bytes += body.len();
-                    add(into, body);
+                    push_frame(out, body);
                 }
-                Err(error) if error.kind() == ErrorKind::NotFound => into.push_back(ABSENT),
+                Err(error) if error.kind() == ErrorKind::NotFound => out.push_back(ABSENT_FRAME),
                 Err(error) => return Err(error),
             }
         }
         Ok(())
     }
 
-    /// Prefetches the next chunks, half a window at a time.
+    /// Prefetches the next chunks. To batch the work, this does nothing until half of the prefetched chunks
+    /// have been sent.
     fn prefetch_next(&mut self) {
         let chunks = &self.frames.chunks;
-        if self.prefetched_to > self.at + AHEAD / 2 || self.prefetched_to == chunks.len() {
+        if self.prefetched_to > self.position + PREFETCH_CHUNKS / 2 || self.prefetched_to == chunks.len() {
             return;
         }
-        let end = (self.at + AHEAD).min(chunks.len());
-        let ahead = &chunks[self.prefetched_to.max(self.at)..end];
-        let ids: Vec<ChunkId> = ahead.iter().filter(|chunk| chunk.is_held).map(|chunk| chunk.id).collect();
+        let end = (self.position + PREFETCH_CHUNKS).min(chunks.len());
+        let ahead = &chunks[self.prefetched_to.max(self.position)..end];
+        let ids: Vec<ChunkId> =
+            ahead.iter().filter(|chunk| chunk.is_referenced).map(|chunk| chunk.id).collect();
         self.frames.drive.chunks().prefetch(&ids);
         self.prefetched_to = end;
     }
 }
 
-fn add(into: &mut VecDeque<Bytes>, body: Bytes) {
-    let length = u32::try_from(body.len()).expect("a chunk has at most 1 MiB");
-    into.push_back(Bytes::copy_from_slice(&length.to_le_bytes()));
-    into.push_back(body);
+fn push_frame(out: &mut VecDeque<Bytes>, body: Bytes) {
+    let length = u32::try_from(body.len()).expect("a chunk is at most 1 MiB");
+    out.push_back(Bytes::copy_from_slice(&length.to_le_bytes()));
+    out.push_back(body);
 }

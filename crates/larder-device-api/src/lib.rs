@@ -1,58 +1,83 @@
-//! Serves the device protocol: the HTTP API through which devices mirror a project's drive. `PROTOCOL.md`
-//! of `larder-protocol` specifies it, with examples that a test of `larder-api` replays.
+//! Serves the device protocol, the HTTP API through which devices mirror a project.
 //!
-//! This crate is an adapter. It translates requests into calls of [`larder_drive::Drive`]. Between requests
-//! it keeps only the number of ranges granted recently, and lists of chunks that it can rebuild.
+//! The protocol is specified in `PROTOCOL.md` in `larder-device-proto`, and a test in `larder-server`
+//! replays the examples from that document.
+//!
+//! This crate is an adapter that translates requests into calls on a [`larder_drive::Drive`]. Its entry point
+//! is [`DeviceApi`], which wraps the [`larder_api_common::Api`] that it shares with the REST API.
+//! `larder-server` authenticates each request and then passes it to [`DeviceApi::handle`]. The only state
+//! kept between requests is a count of recently granted ID ranges, and a cache of chunk lists that can be
+//! rebuilt.
+//!
+//! Start reading at the `route` module, which lists the endpoints. Devices pull through `tree`, `changes`,
+//! `chunks` and `notifications`, and push through `upload` and `commits`.
+//!
+//! # Example
+//!
+//! Handle a request whose caller has already been authenticated:
+//!
+//! ```
+//! use http::{Request, Response};
+//! use larder_api_common::{Api, Body, Incoming};
+//! use larder_device_api::DeviceApi;
+//! use larder_services::Caller;
+//!
+//! async fn serve(api: Api, request: Request<Incoming>, caller: Caller) -> Response<Body> {
+//!     // A real server creates this once, and clones it for each connection.
+//!     let devices = DeviceApi::new(api);
+//!     devices.handle(request, Ok(caller)).await
+//! }
+//! ```
 
 #![warn(unreachable_pub)]
 
 mod changes;
+mod chunk_lists;
 mod chunks;
 mod commits;
-mod contents;
+mod content_check;
 mod describe;
 mod frames;
-mod holders;
-mod holdings;
-mod news;
+mod hosts;
+mod notifications;
 mod ranges;
-mod received;
 mod route;
 mod rules;
 mod shared_commit;
 mod tree;
+mod upload;
 
+use chunk_lists::ChunkListCache;
 use futures_util::future::BoxFuture;
-use holdings::Holdings;
 use http::{Request, Response, request};
-use larder_api::{
-    AcceptedCredentials, Api, AuthError, Body, Failure, Incoming, ProjectAccess, Query, answer,
+use larder_api_common::{
+    AcceptedCredentials, Api, AuthError, Body, Failure, Incoming, ProjectAccess, Query, response,
 };
-use larder_drive::SeenBy;
-use larder_team::{Caller, ProjectAction, Proof};
+use larder_drive::Audience;
+use larder_services::{Caller, Credentials, ProjectAction};
 use ranges::RangeQuotas;
 use route::Route;
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// Serves the projects of a team to devices. Clones share all state.
+/// Serves a server's projects to devices. Clones share all state.
 #[derive(Clone)]
 pub struct DeviceApi {
     api: Api,
-    /// The same content has the same chunks in each project.
-    holdings: Arc<Holdings>,
+    /// Shared across projects, because identical content has the same chunks everywhere.
+    chunk_lists: Arc<ChunkListCache>,
     range_quotas: Arc<RangeQuotas>,
 }
 
-/// The state that a request can use.
+/// The context of one request.
 pub(crate) struct Service {
     /// The project that the request is about.
     project: Arc<ProjectAccess>,
-    holdings: Arc<Holdings>,
+    chunk_lists: Arc<ChunkListCache>,
     /// Which usage figures the caller sees.
-    seen_by: SeenBy,
+    usage_scope: Audience,
     /// True if the client accepts compressed listings.
-    takes_zstd: bool,
+    accepts_zstd: bool,
 }
 
 impl Deref for Service {
@@ -64,17 +89,19 @@ impl Deref for Service {
 }
 
 impl DeviceApi {
-    /// Creates the API.
+    /// Creates the device API on top of the state that both APIs share.
     pub fn new(api: Api) -> Self {
-        Self { api, holdings: Arc::default(), range_quotas: Arc::default() }
+        Self { api, chunk_lists: Arc::default(), range_quotas: Arc::default() }
     }
 
-    /// Answers a request. `caller` is the result of its authentication. Must run on a tokio runtime. The
-    /// future is boxed so that the compiler generates its code once, and not in each crate that awaits it.
+    /// Handles a request. `caller` is the result of authenticating it. Must be polled on a tokio runtime.
+    ///
+    /// The future is boxed so that the compiler generates its code once, rather than in every crate that
+    /// awaits it.
     ///
     /// # Cancel safety
-    /// Dropping the future aborts reads. A change that still waits for a thread does not start; one that has
-    /// started completes.
+    /// Dropping the future aborts reads. A write that is still waiting for a thread never starts, and one
+    /// that has started runs to completion.
     pub fn handle(
         &self,
         request: Request<Incoming>,
@@ -82,7 +109,9 @@ impl DeviceApi {
     ) -> BoxFuture<'_, Response<Body>> {
         let (head, body) = request.into_parts();
         Box::pin(async move {
-            self.dispatch(&head, body, caller).await.unwrap_or_else(|failure| failure.into_logged(&head))
+            self.dispatch(&head, body, caller)
+                .await
+                .unwrap_or_else(|failure| failure.into_logged_response(&head))
         })
     }
 
@@ -94,34 +123,38 @@ impl DeviceApi {
     ) -> Result<Response<Body>, Failure> {
         let (route, caller, service) = self.authorize(head, caller).await?;
         let service = Arc::new(service);
-        let bytes = route.memory_bytes(answer::length_max(&body));
-        let room = if bytes > 0 { Some(service.lane.room(bytes).await?) } else { None };
+        let bytes = route.memory_bytes(response::max_length(&body));
+        let reservation = if bytes > 0 { Some(service.queue.reserve(bytes).await?) } else { None };
         let query = Query::from_uri(&head.uri)?;
-        let answered = match route {
+        let result = match route {
             Route::Rules(id) => {
-                let update = rules::update_in(head, body).await?;
-                rules::call(service, caller, id, update).await
+                let update = rules::read_update(head, body).await?;
+                rules::get_or_update(service, caller, id, update).await
             }
             Route::Project => tree::project(service).await,
             Route::Node(id) => tree::node(service, id).await,
             Route::Entries(id) => tree::entries(service, id, &query).await,
             Route::Lookup(id) => tree::lookup(service, id, &query).await,
-            Route::Chunks(id) => chunks::many(service, chunks::read_wanted(id, head, body).await?).await,
-            Route::Chunk(id, chunk) => chunks::one(service, id, chunk, head).await,
-            Route::FileChunks => chunks::of_files(service, head, body).await,
+            Route::Chunks(id) => {
+                chunks::send_batch(service, chunks::read_wanted(id, head, body).await?).await
+            }
+            Route::Chunk(id, chunk) => chunks::send_chunk(service, id, chunk, head).await,
+            Route::FileChunks => chunks::send_file_chunks(service, head, body).await,
             Route::Changes => changes::changes(service, &query).await,
-            Route::News => news::open(service, caller, &query, head).await,
-            Route::Missing => received::missing(service, head, body).await,
-            Route::Bodies => received::store(service, head, body, query.growth_bytes()?).await,
-            Route::Commits => commits::carry_out(service, caller, head, body).await,
-            Route::Held => holders::hold(service, caller, head, body).await,
-            Route::Holder | Route::Peers => holders::open(service, caller, head, route == Route::Peers).await,
+            Route::Notifications => notifications::open(service, caller, &query, head).await,
+            Route::MissingChunks => upload::missing(service, head, body).await,
+            Route::UploadChunks => upload::store(service, head, body, query.growth_bytes()?).await,
+            Route::Commits => commits::push(service, caller, head, body).await,
+            Route::RegisterHosted => hosts::register(service, caller, head, body).await,
+            Route::HostSocket | Route::Peers => {
+                hosts::open(service, caller, head, route == Route::Peers).await
+            }
             Route::Ranges => {
                 ranges::read_request(head, body).await?;
                 ranges::grant(service, self.range_quotas.clone(), caller).await
             }
         };
-        answered.map(|response| answer::charged(response, room))
+        result.map(|response| response::with_reservation(response, reservation))
     }
 
     /// Parses the route and checks that the caller may use it.
@@ -131,31 +164,31 @@ impl DeviceApi {
         caller: Result<Caller, AuthError>,
     ) -> Result<(Route, Caller, Service), Failure> {
         let (route, project) = Route::parse(head.uri.path())?;
-        let takes = match route {
+        let accepted = match route {
             Route::Rules(_) => AcceptedCredentials::Either,
             _ => AcceptedCredentials::Token,
         };
         route.check_method(&head.method)?;
-        let caller = caller.map_err(|refusal| Failure::refused(refusal, takes))?;
-        let is_accepted = match &caller.proof {
-            Proof::Password(_) | Proof::Session(_) => takes == AcceptedCredentials::Either,
-            Proof::Token(_) | Proof::Operator => true,
+        let caller = caller.map_err(|rejection| Failure::from_auth_error(rejection, accepted))?;
+        let is_accepted = match &caller.credentials {
+            Credentials::Password(_) | Credentials::Session(_) => accepted == AcceptedCredentials::Either,
+            Credentials::Token(_) | Credentials::Operator => true,
         };
         if !is_accepted {
-            return Err(Failure::refused(AuthError::Unknown, takes));
+            return Err(Failure::from_auth_error(AuthError::Unknown, accepted));
         }
         let action = route.action();
         if action.is_none() && !head.method.is_safe() {
-            caller.must_manage_own()?;
+            caller.require_self_management()?;
         }
-        // Members may set the rules of their devices, whatever their role.
+        // Members may set their devices' rules regardless of their role.
         let action = action.unwrap_or(ProjectAction::Read);
-        let entered = self.api.enter(&caller, &project, action).await?;
+        let handle = self.api.enter(&caller, &project, action).await?;
         let service = Service {
-            project: Arc::new(self.api.access(&caller, &entered, action).await?),
-            holdings: self.holdings.clone(),
-            seen_by: entered.seen_by,
-            takes_zstd: answer::takes_zstd(&head.headers),
+            project: Arc::new(self.api.access(&caller, &handle, action).await?),
+            chunk_lists: self.chunk_lists.clone(),
+            usage_scope: handle.usage_audience,
+            accepts_zstd: response::accepts_zstd(&head.headers),
         };
         Ok((route, caller, service))
     }

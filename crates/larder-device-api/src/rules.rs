@@ -1,46 +1,48 @@
-//! Shows and replaces the rules of a device.
+//! Reads and replaces a device's selective sync rules.
 
 use crate::Service;
 use http::{Method, Response, StatusCode, request};
-use larder_api::rules::{RuleAuthor, read, set};
-use larder_api::{Body, Failure, Incoming, answer};
+use larder_api_common::rules::{RuleAuthor, read, set};
+use larder_api_common::{Body, Failure, Incoming, response};
 use larder_core::Error;
-use larder_protocol::WireRulesUpdate;
-use larder_store::catalog::RECORD_MAX_BYTES;
-use larder_team::Caller;
+use larder_device_proto::WireRulesUpdate;
+use larder_services::Caller;
+use larder_store::catalog::MAX_RECORD_BYTES;
 use std::sync::Arc;
 
-/// The longest body, in bytes: a record in JSON, with room for escapes.
-const BODY_MAX_BYTES: usize = 2 * RECORD_MAX_BYTES;
+/// Maximum body size in bytes: one record as JSON, with room for escapes.
+const MAX_BODY_BYTES: usize = 2 * MAX_RECORD_BYTES;
 
-/// Reads the new rules from a PUT; `None` for another method.
-pub(crate) async fn update_in(
+/// Reads the new rules from a PUT request. Returns `None` for other methods.
+pub(crate) async fn read_update(
     head: &request::Parts,
     body: Incoming,
 ) -> Result<Option<WireRulesUpdate>, Failure> {
     if head.method != Method::PUT {
         return Ok(None);
     }
-    answer::value(&head.headers, body, BODY_MAX_BYTES).await.map(Some)
+    response::read_json(&head.headers, body, MAX_BODY_BYTES).await.map(Some)
 }
 
-/// Returns the rules of a device, after carrying out `update`.
-pub(crate) async fn call(
+/// Applies `update`, if there is one, and returns the device's rules.
+pub(crate) async fn get_or_update(
     service: Arc<Service>,
     caller: Caller,
     id: String,
     update: Option<WireRulesUpdate>,
 ) -> Result<Response<Body>, Failure> {
     let drive = service.drive.clone();
-    let team = service.team().clone();
+    let services = service.services().clone();
     let job = move || {
-        let device = team.tokens().device_named(&caller, &id)?;
-        let on = caller.token().map_or("", |device| &device.name);
+        let device = services.tokens().resolve_device(&caller, &id)?;
+        let device_name = caller.token().map_or("", |device| &device.name);
         match update {
             None => read(&drive, &device.id),
-            Some(update) => set(&drive, &device, update, &RuleAuthor { user: &caller.user, on }),
+            Some(update) => {
+                set(&drive, &device, update, &RuleAuthor { user: &caller.user, device: device_name })
+            }
         }
     };
-    let ruled = service.lane.change::<_, Error>(job).await?;
-    Ok(answer::json(StatusCode::OK, &ruled))
+    let rules = service.queue.call_checked::<_, Error>(job).await?;
+    Ok(response::json(StatusCode::OK, &rules))
 }

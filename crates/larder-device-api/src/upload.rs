@@ -1,48 +1,52 @@
-//! Receives chunks that a device uploads before the commit that references them.
+//! Receives the chunks that a device uploads ahead of the commit that references them.
 //!
-//! The body is a sequence of frames: a length of 4 bytes, little endian, and a chunk. A job on a blocking
-//! thread stores each batch while the next one arrives. A request therefore holds at most two batches and one
-//! incomplete chunk.
+//! The body is a sequence of frames, each a 4-byte little-endian length followed by a chunk. A blocking job
+//! stores each batch while the next one arrives, so a request holds at most two batches and one incomplete
+//! chunk.
 
 use crate::Service;
 use bytes::{Buf, Bytes};
 use http::{Response, StatusCode, request};
-use larder_api::answer::{self, BodyReader};
-use larder_api::{Body, Failure, Incoming};
+use larder_api_common::response::{self, BodyReader};
+use larder_api_common::{Body, Failure, Incoming};
 use larder_core::{ChunkId, Error, ErrorKind};
+use larder_device_proto::{
+    CHUNK_ID_BYTES, MAX_CHUNK_BYTES, MAX_MISSING_QUERY_IDS, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS,
+};
 use larder_drive::Drive;
-use larder_gate::Job;
-use larder_protocol::{ASKED_MAX, CHUNK_ID_BYTES, CHUNK_MAX_BYTES, SENT_MAX, SENT_MAX_BYTES};
+use larder_http::Job;
 use larder_store::Lease;
 use std::sync::Arc;
 
-/// Bytes of the length before each chunk.
+/// Size of each chunk's length prefix.
 const LENGTH_BYTES: usize = 4;
-/// The size at which a batch is stored, in bytes. The last chunk may exceed it.
+/// A batch is stored once it reaches this many bytes. The last chunk may take it over this size.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Returns the requested ids that the store lacks.
+/// Returns those of the given chunk IDs that are missing from the store.
 pub(crate) async fn missing(
     service: Arc<Service>,
     head: &request::Parts,
     body: Incoming,
 ) -> Result<Response<Body>, Failure> {
-    let body = answer::whole(&head.headers, body, answer::BYTES, ASKED_MAX * CHUNK_ID_BYTES).await?;
+    let body =
+        response::read_body(&head.headers, body, response::BYTES, MAX_MISSING_QUERY_IDS * CHUNK_ID_BYTES)
+            .await?;
     let (ids, rest) = body.as_chunks::<CHUNK_ID_BYTES>();
     if !rest.is_empty() || ids.is_empty() {
         return Err(Failure::invalid(
             "body",
-            format_args!("expected 1 to {ASKED_MAX} ids of {CHUNK_ID_BYTES} bytes each"),
+            format_args!("expected 1 to {MAX_MISSING_QUERY_IDS} ids of {CHUNK_ID_BYTES} bytes each"),
         ));
     }
     let ids: Vec<ChunkId> = ids.iter().copied().map(ChunkId).collect();
-    let own = service.clone();
-    let missing = service.lane.call::<_, Error>(move || own.drive.chunks().missing(&ids)).await?;
-    Ok(answer_ids(&missing))
+    let shared = service.clone();
+    let missing = service.queue.call::<_, Error>(move || shared.drive.chunks().missing(&ids)).await?;
+    Ok(ids_response(&missing))
 }
 
-/// Stores chunks and returns their ids. The files will grow by `growth_bytes`, as far as the device says so:
-/// if a quota does not allow that, no chunk is read.
+/// Stores the uploaded chunks and returns their IDs. `growth_bytes` is the amount by which the device says
+/// that its files will grow. If that would exceed a quota, the request is rejected before any chunk is read.
 pub(crate) async fn store(
     service: Arc<Service>,
     head: &request::Parts,
@@ -51,29 +55,29 @@ pub(crate) async fn store(
 ) -> Result<Response<Body>, Failure> {
     if growth_bytes > 0 && service.drive.quota().may_limit() {
         let drive = service.drive.clone();
-        service.lane.call::<_, Error>(move || drive.quota().check_room(growth_bytes)).await?;
+        service.queue.call::<_, Error>(move || drive.quota().check_room(growth_bytes)).await?;
     }
-    let limit = SENT_MAX_BYTES + SENT_MAX * LENGTH_BYTES;
-    let mut body = BodyReader::new(&head.headers, body, answer::BYTES, limit)?;
-    let mut storing = ChunkUpload::new(&service);
-    let outcome = storing.take_all(&mut body).await;
-    // Complete chunks are stored even if the body breaks off.
-    let ids = storing.end().await?;
-    outcome.map(|()| answer_ids(&ids))
+    let limit = MAX_UPLOAD_BYTES + MAX_UPLOAD_CHUNKS * LENGTH_BYTES;
+    let mut body = BodyReader::new(&head.headers, body, response::BYTES, limit)?;
+    let mut upload = ChunkUpload::new(&service);
+    let outcome = upload.receive_all(&mut body).await;
+    // Complete chunks are stored even if the body is cut off.
+    let ids = upload.finish().await?;
+    outcome.map(|()| ids_response(&ids))
 }
 
-fn answer_ids(ids: &[ChunkId]) -> Response<Body> {
-    answer::bytes(answer::BYTES, ids.iter().flat_map(|id| id.0).collect::<Vec<u8>>().into())
+fn ids_response(ids: &[ChunkId]) -> Response<Body> {
+    response::bytes(response::BYTES, ids.iter().flat_map(|id| id.0).collect::<Vec<u8>>().into())
 }
 
-/// The upload of one request.
+/// The state of one upload request.
 struct ChunkUpload<'a> {
     service: &'a Service,
     lease: Arc<Lease>,
     frame: Frame,
     batch: Vec<Vec<u8>>,
     batch_bytes: usize,
-    bytes: usize,
+    total_bytes: usize,
     ids: Vec<ChunkId>,
     job: Option<Job<Vec<ChunkId>, Error>>,
 }
@@ -82,27 +86,29 @@ impl<'a> ChunkUpload<'a> {
     fn new(service: &'a Service) -> Self {
         Self {
             service,
-            // The file may have more chunks than fit into one request.
-            lease: Arc::new(service.drive.chunks().lease().of_part()),
+            // The file may have more chunks than fit in one request, so this lease covers only one part of
+            // the upload.
+            lease: Arc::new(service.drive.chunks().lease().for_upload_part()),
             frame: Frame::default(),
             batch: Vec::new(),
             batch_bytes: 0,
-            bytes: 0,
+            total_bytes: 0,
             ids: Vec::new(),
             job: None,
         }
     }
 
-    async fn take_all(&mut self, body: &mut BodyReader) -> Result<(), Failure> {
+    async fn receive_all(&mut self, body: &mut BodyReader) -> Result<(), Failure> {
         let mut count = 0;
-        while let Some(mut piece) = body.piece().await? {
-            while let Some(chunk) = self.frame.take(&mut piece)? {
-                self.bytes += chunk.len();
+        while let Some(mut data) = body.next_part().await? {
+            while let Some(chunk) = self.frame.feed(&mut data)? {
+                self.total_bytes += chunk.len();
                 count += 1;
-                if self.bytes > SENT_MAX_BYTES || count > SENT_MAX {
-                    let what =
-                        format!("body: more than {SENT_MAX} chunks, or {SENT_MAX_BYTES} bytes of chunks");
-                    return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, ErrorKind::Invalid, what));
+                if self.total_bytes > MAX_UPLOAD_BYTES || count > MAX_UPLOAD_CHUNKS {
+                    let message = format!(
+                        "body: more than {MAX_UPLOAD_CHUNKS} chunks, or {MAX_UPLOAD_BYTES} bytes of chunks"
+                    );
+                    return Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, ErrorKind::Invalid, message));
                 }
                 self.batch_bytes += chunk.len();
                 self.batch.push(chunk);
@@ -111,18 +117,22 @@ impl<'a> ChunkUpload<'a> {
                 }
             }
         }
-        if self.frame.is_empty() { Ok(()) } else { Err(Failure::invalid("body", "ends within a chunk")) }
+        if self.frame.is_empty() {
+            Ok(())
+        } else {
+            Err(Failure::invalid("body", "ends in the middle of a chunk"))
+        }
     }
 
-    /// Starts to store the batch once the previous one is stored.
+    /// Waits for the previous batch to be stored, and then starts storing the current one.
     async fn store_batch(&mut self) -> Result<(), Error> {
         self.join().await?;
-        self.service.lane.check_account()?;
+        self.service.queue.check_account()?;
         let drive = self.service.drive.clone();
         let lease = self.lease.clone();
         let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
-        self.job = Some(self.service.lane.spawn(move || put(&drive, &lease, &batch)));
+        self.job = Some(self.service.queue.spawn(move || put_batch(&drive, &lease, &batch)));
         Ok(())
     }
 
@@ -133,14 +143,14 @@ impl<'a> ChunkUpload<'a> {
         Ok(())
     }
 
-    async fn end(mut self) -> Result<Vec<ChunkId>, Error> {
+    async fn finish(mut self) -> Result<Vec<ChunkId>, Error> {
         self.store_batch().await?;
         self.join().await?;
         Ok(self.ids)
     }
 }
 
-fn put(drive: &Drive, lease: &Lease, batch: &[Vec<u8>]) -> Result<Vec<ChunkId>, Error> {
+fn put_batch(drive: &Drive, lease: &Lease, batch: &[Vec<u8>]) -> Result<Vec<ChunkId>, Error> {
     let longest = batch.iter().map(Vec::len).max().unwrap_or(0);
     drive.quota().check_chunk(longest as u64)?;
     let store = |body: &Vec<u8>| {
@@ -150,7 +160,7 @@ fn put(drive: &Drive, lease: &Lease, batch: &[Vec<u8>]) -> Result<Vec<ChunkId>, 
     batch.iter().map(store).collect()
 }
 
-/// An incomplete frame.
+/// A partially received frame.
 #[derive(Default)]
 struct Frame {
     length: Vec<u8>,
@@ -162,24 +172,24 @@ impl Frame {
         self.length.is_empty()
     }
 
-    /// Moves bytes from `piece` into the frame. Returns a chunk once it is complete, or `None` if `piece` ran
+    /// Moves bytes from `data` into the frame. Returns a chunk once it is complete, or `None` if `data` ran
     /// out first.
-    fn take(&mut self, piece: &mut Bytes) -> Result<Option<Vec<u8>>, Failure> {
-        let missing = LENGTH_BYTES - self.length.len();
-        self.length.extend_from_slice(&piece.split_to(missing.min(piece.len())));
+    fn feed(&mut self, data: &mut Bytes) -> Result<Option<Vec<u8>>, Failure> {
+        let needed = LENGTH_BYTES - self.length.len();
+        self.length.extend_from_slice(&data.split_to(needed.min(data.len())));
         let Ok(length) = <[u8; LENGTH_BYTES]>::try_from(&self.length[..]) else { return Ok(None) };
         let length = u32::from_le_bytes(length) as usize;
-        if !(1..=CHUNK_MAX_BYTES).contains(&length) {
+        if !(1..=MAX_CHUNK_BYTES).contains(&length) {
             return Err(Failure::invalid(
                 "body",
-                format_args!("expected chunks of 1 to {CHUNK_MAX_BYTES} bytes"),
+                format_args!("expected chunks of 1 to {MAX_CHUNK_BYTES} bytes"),
             ));
         }
         if self.body.capacity() == 0 {
             self.body.reserve_exact(length);
         }
-        let missing = (length - self.body.len()).min(piece.remaining());
-        self.body.extend_from_slice(&piece.split_to(missing));
+        let needed = (length - self.body.len()).min(data.remaining());
+        self.body.extend_from_slice(&data.split_to(needed));
         if self.body.len() < length {
             return Ok(None);
         }

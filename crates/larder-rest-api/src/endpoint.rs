@@ -1,97 +1,99 @@
-//! The definition of an endpoint: its address, access rule, request, response and handler.
+//! The definition of an endpoint: its path, access rule, request and response types, and handler.
 
-use crate::access::{self, Access};
+use crate::access::{self, AccessRule};
 use crate::call::ApiCall;
 use crate::files::drive_call::DriveCall;
 use crate::parameters::Parameter;
-use crate::reply::Outcome;
-use crate::streamed::{PendingAnswer, StreamedCall};
+use crate::reply::HandlerResult;
+use crate::streamed::{PendingResponse, StreamedCall};
 use http::Method;
-use larder_api::{BODY_BYTES, Failure};
+use larder_api_common::{Failure, MAX_BODY_BYTES};
 use larder_core::Error;
-use larder_gate::INTAKE_BYTES;
-use larder_team::{ProjectAction, Scopes};
+use larder_http::BODY_WRITER_BYTES;
+use larder_services::{ProjectAction, Scopes};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use utoipa::{PartialSchema, ToSchema};
 
-/// The last part of some paths. It is the path of a file, with its slashes.
+/// Name of the trailing path parameter that holds a file's path, including its slashes.
 pub(crate) const PATH: &str = "path";
-/// Memory for a page of a list: up to 1,000 entries of some hundred bytes, as values and as text.
-const PAGE_BYTES: usize = 2 << 20;
+/// Memory needed for one page of a list: up to 1,000 entries of a few hundred bytes each, both as values and
+/// as text.
+const PAGE_MEMORY_BYTES: usize = 2 << 20;
 
-/// Memory in which a password is hashed. Source: the default parameters of argon2.
-const HASH_BYTES: usize = 19 << 20;
+/// Memory needed to hash a password. Source: the default parameters of argon2.
+const HASH_MEMORY_BYTES: usize = 19 << 20;
 
-const READS_ONLY: &str = "this token may only read";
-const NEEDS_ADMIN: &str = "only admins may do that";
+const READ_ONLY_MESSAGE: &str = "this token is read-only";
+const ADMIN_ONLY_MESSAGE: &str = "only admins may do that";
 
-/// Schemas of JSON values by name.
+/// JSON schemas, by name.
 pub(crate) type Schemas = BTreeMap<String, Value>;
-/// Adds the schema of a type to the others, and returns a reference to it.
-pub(crate) type SchemaOf = fn(&mut Schemas) -> Value;
+/// Registers a type's schema, and returns a reference to it.
+pub(crate) type SchemaFn = fn(&mut Schemas) -> Value;
 
 /// The type of a response.
 #[derive(Clone, Copy)]
-pub(crate) enum Returns {
-    /// A status, and a value if there is one.
-    One(u16, Option<SchemaOf>),
+pub(crate) enum ResponseKind {
+    /// A status code, and optionally a JSON value.
+    Single(u16, Option<SchemaFn>),
     /// A page of values.
-    List(SchemaOf),
-    /// The content of a file, or a value that describes it.
-    File(SchemaOf),
-    /// The description of the API.
+    List(SchemaFn),
+    /// A file's content, or a value that describes the file.
+    File(SchemaFn),
+    /// The OpenAPI document.
     Document,
     /// Bytes, or a range of them.
     Content,
     /// A zip archive.
     Archive,
-    /// A page for browsers.
-    Page,
+    /// An HTML page.
+    HtmlPage,
     /// A WebSocket.
     Socket,
 }
 
-/// The media type of a body that is read while it arrives, and its schema.
-pub(crate) type Media = (&'static str, SchemaOf);
+/// The media type and schema of a streamed request body.
+pub(crate) type Media = (&'static str, SchemaFn);
 
 /// The function that handles a call.
 #[derive(Clone, Copy)]
 pub(crate) enum Handler {
-    /// A function that gets the whole body, and may block.
-    Whole(fn(&ApiCall) -> Outcome),
-    /// A function that reads headers and body itself, and does not block.
-    Streamed(fn(StreamedCall) -> PendingAnswer),
+    /// A handler that receives the buffered body, and may block.
+    Buffered(fn(&ApiCall) -> HandlerResult),
+    /// An async handler that reads the headers and body itself, and must not block.
+    Streamed(fn(StreamedCall) -> PendingResponse),
 }
 
 #[derive(Clone, Copy)]
 pub(crate) struct Endpoint {
-    /// The method, such as `GET`. HEAD is answered as GET unless there is an endpoint for it.
+    /// The HTTP method, such as `GET`. A HEAD request is handled as GET unless it has its own endpoint.
     pub(crate) method: &'static str,
-    /// The path, with the names of its variable parts in braces.
+    /// The path template, with parameter names in braces.
     pub(crate) path: &'static str,
-    pub(crate) access: Access,
-    /// The description, in one sentence.
-    pub(crate) about: &'static str,
+    pub(crate) access: AccessRule,
+    /// A one-sentence summary.
+    pub(crate) summary: &'static str,
     pub(crate) query: &'static [Parameter],
     /// The schema of the body, if there is one.
-    pub(crate) takes: Option<SchemaOf>,
-    /// The types of bodies that the handler reads itself.
+    pub(crate) takes: Option<SchemaFn>,
+    /// The body types that a streaming handler accepts.
     pub(crate) media: &'static [Media],
-    pub(crate) body_bytes: usize,
+    pub(crate) max_body_bytes: usize,
     /// The type of the response.
-    pub(crate) returns: Returns,
-    /// True if it accepts an Idempotency-Key, although its status does not say that it creates something.
-    pub(crate) is_repeatable: bool,
-    /// True if it becomes a job for clients that do not want to wait.
-    pub(crate) may_take_long: bool,
-    /// True for the earlier address of another endpoint.
+    pub(crate) returns: ResponseKind,
+    /// True if the endpoint accepts an `Idempotency-Key` even though it does not return 201.
+    pub(crate) is_idempotent: bool,
+    /// True if the request can run as a background job, for clients that do not want to wait.
+    pub(crate) can_run_as_job: bool,
+    /// True if this is an older form of another endpoint.
     pub(crate) is_deprecated: bool,
-    /// Memory that it needs besides a few KiB, in bytes.
+    /// Memory that a request needs beyond a few KiB, in bytes.
     pub(crate) memory_bytes: usize,
-    pub(crate) run: Handler,
-    /// The part of its handler that needs nothing but a drive, if there is one.
-    pub(crate) on_drive: Option<fn(&DriveCall<'_>) -> Outcome>,
+    pub(crate) handler: Handler,
+    /// A handler that only needs a drive, so that commands can call the endpoint without a server. `None` if
+    /// the endpoint has no such handler.
+    pub(crate) on_drive: Option<fn(&DriveCall<'_>) -> HandlerResult>,
 }
 
 impl Endpoint {
@@ -99,281 +101,292 @@ impl Endpoint {
     pub(crate) const fn new(
         method: &'static str,
         path: &'static str,
-        access: Access,
-        run: fn(&ApiCall) -> Outcome,
+        access: AccessRule,
+        handler: fn(&ApiCall) -> HandlerResult,
     ) -> Self {
-        Self::run_by(Handler::Whole(run), method, path, access)
+        Self::with_handler(Handler::Buffered(handler), method, path, access)
     }
 
-    /// Creates an endpoint whose handler reads the body while it arrives, and that returns nothing.
+    /// Creates an endpoint whose handler streams the body, and that returns nothing.
     pub(crate) const fn streamed(
         method: &'static str,
         path: &'static str,
-        access: Access,
-        run: fn(StreamedCall) -> PendingAnswer,
+        access: AccessRule,
+        handler: fn(StreamedCall) -> PendingResponse,
     ) -> Self {
-        let endpoint = Self::run_by(Handler::Streamed(run), method, path, access);
-        Self { memory_bytes: INTAKE_BYTES, ..endpoint }
+        let endpoint = Self::with_handler(Handler::Streamed(handler), method, path, access);
+        Self { memory_bytes: BODY_WRITER_BYTES, ..endpoint }
     }
 
-    const fn run_by(run: Handler, method: &'static str, path: &'static str, access: Access) -> Self {
+    const fn with_handler(
+        handler: Handler,
+        method: &'static str,
+        path: &'static str,
+        access: AccessRule,
+    ) -> Self {
         Self {
             method,
             path,
             access,
-            about: "",
+            summary: "",
             query: &[],
             takes: None,
             media: &[],
-            body_bytes: BODY_BYTES,
-            returns: Returns::One(204, None),
-            is_repeatable: false,
-            may_take_long: false,
+            max_body_bytes: MAX_BODY_BYTES,
+            returns: ResponseKind::Single(204, None),
+            is_idempotent: false,
+            can_run_as_job: false,
             is_deprecated: false,
             memory_bytes: 0,
-            run,
+            handler,
             on_drive: None,
         }
     }
 
-    /// Returns the same endpoint at the address that it had before.
-    pub(crate) const fn formerly_at(self, path: &'static str) -> Self {
+    /// Returns a deprecated alias of this endpoint at its former path.
+    pub(crate) const fn deprecated_path(self, path: &'static str) -> Self {
         Self { path, is_deprecated: true, ..self }
     }
 
-    /// Returns the same endpoint with the method that it had before.
-    pub(crate) const fn formerly_by(self, method: &'static str) -> Self {
+    /// Returns a deprecated alias of this endpoint with its former method.
+    pub(crate) const fn deprecated_method(self, method: &'static str) -> Self {
         Self { method, is_deprecated: true, ..self }
     }
 
-    /// Says that a later endpoint does the same in another form.
+    /// Marks the endpoint as superseded by a newer one.
     pub(crate) const fn deprecated(self) -> Self {
         Self { is_deprecated: true, ..self }
     }
 
-    /// Sets the description.
-    pub(crate) const fn about(self, about: &'static str) -> Self {
-        Self { about, ..self }
+    /// Sets the summary.
+    pub(crate) const fn summary(self, summary: &'static str) -> Self {
+        Self { summary, ..self }
     }
 
-    /// Sets the parameters of the query.
+    /// Sets the query parameters.
     pub(crate) const fn query(self, query: &'static [Parameter]) -> Self {
         Self { query, ..self }
     }
 
-    /// Says that the body is a `T`.
+    /// Declares that the request body is a `T`.
     pub(crate) const fn takes<T: ToSchema>(self) -> Self {
         Self { takes: Some(schema_of::<T>), ..self }
     }
 
-    /// Says that the body may be long, and how much memory the request then needs. Both are in bytes.
-    pub(crate) const fn takes_up_to(self, body_bytes: usize, memory_bytes: usize) -> Self {
-        Self { body_bytes, memory_bytes, ..self }
+    /// Raises the body size limit, and sets the memory that a request then needs. Both are in bytes.
+    pub(crate) const fn body_limit(self, max_body_bytes: usize, memory_bytes: usize) -> Self {
+        Self { max_body_bytes, memory_bytes, ..self }
     }
 
-    /// Says which bodies the handler reads itself.
-    pub(crate) const fn reads(self, media: &'static [Media]) -> Self {
+    /// Declares the body types that the handler streams.
+    pub(crate) const fn streams(self, media: &'static [Media]) -> Self {
         Self { media, ..self }
     }
 
-    /// Says that it creates something, and returns only its address.
+    /// Declares a 201 response that only contains the new resource's URL.
     pub(crate) const fn returns_location(self) -> Self {
-        Self { returns: Returns::One(201, None), ..self }
+        Self { returns: ResponseKind::Single(201, None), ..self }
     }
 
-    /// Says that the answer is in its headers.
+    /// Declares a 200 response whose result is in its headers.
     pub(crate) const fn returns_headers(self) -> Self {
-        Self { returns: Returns::One(200, None), ..self }
+        Self { returns: ResponseKind::Single(200, None), ..self }
     }
 
-    /// Says that it returns a `T` with this status.
+    /// Declares that the response is a `T` with this status.
     pub(crate) const fn returns<T: ToSchema>(self, status: u16) -> Self {
-        Self { returns: Returns::One(status, Some(schema_of::<T>)), ..self }
+        Self { returns: ResponseKind::Single(status, Some(schema_of::<T>)), ..self }
     }
 
-    /// Says that what it returns may be as long as a page of a list.
-    pub(crate) const fn at_length(self) -> Self {
-        Self { memory_bytes: PAGE_BYTES, ..self }
+    /// Declares that the response can be as large as a page of a list.
+    pub(crate) const fn large_response(self) -> Self {
+        Self { memory_bytes: PAGE_MEMORY_BYTES, ..self }
     }
 
-    /// Says that it returns a page of `T`.
+    /// Declares that the response is a page of `T`.
     pub(crate) const fn lists<T: ToSchema>(self) -> Self {
-        Self { returns: Returns::List(schema_of::<T>), memory_bytes: PAGE_BYTES, ..self }
+        Self { returns: ResponseKind::List(schema_of::<T>), memory_bytes: PAGE_MEMORY_BYTES, ..self }
     }
 
-    /// Says that it returns the content of a file, or a `T` that describes it.
+    /// Declares that the response is a file's content, or a `T` that describes the file.
     pub(crate) const fn returns_file<T: ToSchema>(self) -> Self {
-        Self { returns: Returns::File(schema_of::<T>), ..self }
+        Self { returns: ResponseKind::File(schema_of::<T>), ..self }
     }
 
-    /// Says that it returns bytes, or a range of them.
+    /// Declares that the response is raw bytes, or a range of them.
     pub(crate) const fn returns_content(self) -> Self {
-        Self { returns: Returns::Content, ..self }
+        Self { returns: ResponseKind::Content, ..self }
     }
 
-    /// Says that it returns a zip archive.
+    /// Declares that the response is a zip archive.
     pub(crate) const fn returns_archive(self) -> Self {
-        Self { returns: Returns::Archive, ..self }
+        Self { returns: ResponseKind::Archive, ..self }
     }
 
-    /// Says that it returns the description of the API.
+    /// Declares that the response is the OpenAPI document.
     pub(crate) const fn returns_document(self) -> Self {
-        Self { returns: Returns::Document, ..self }
+        Self { returns: ResponseKind::Document, ..self }
     }
 
-    /// Says that it returns a page for browsers.
-    pub(crate) const fn shows(self) -> Self {
-        Self { returns: Returns::Page, ..self }
+    /// Declares that the response is an HTML page.
+    pub(crate) const fn returns_html(self) -> Self {
+        Self { returns: ResponseKind::HtmlPage, ..self }
     }
 
-    /// Says that it opens a WebSocket.
+    /// Declares that the endpoint opens a WebSocket.
     pub(crate) const fn opens_socket(self) -> Self {
-        Self { returns: Returns::Socket, ..self }
+        Self { returns: ResponseKind::Socket, ..self }
     }
 
-    /// Says that it hashes a password.
-    pub(crate) const fn hashes(self) -> Self {
-        Self { memory_bytes: HASH_BYTES, ..self }
+    /// Reserves memory for hashing a password.
+    pub(crate) const fn hashes_password(self) -> Self {
+        Self { memory_bytes: HASH_MEMORY_BYTES, ..self }
     }
 
-    /// Says that it accepts an Idempotency-Key, although it does not return 201.
-    pub(crate) const fn repeatable(self) -> Self {
-        Self { is_repeatable: true, ..self }
+    /// Makes the endpoint accept an `Idempotency-Key` even though it does not return 201.
+    pub(crate) const fn idempotent(self) -> Self {
+        Self { is_idempotent: true, ..self }
     }
 
-    /// Says that it can take so long that clients may prefer a job: see [`super::jobs`].
+    /// Lets clients run the request as a background job, because it can take a long time. See
+    /// [`super::jobs`].
     pub(crate) const fn as_job(self) -> Self {
-        Self { may_take_long: true, ..self }
+        Self { can_run_as_job: true, ..self }
     }
 
-    /// Says that commands can call it on a drive without a server, and which part of its handler runs then.
-    pub(crate) const fn on_drive(self, run: fn(&DriveCall<'_>) -> Outcome) -> Self {
-        Self { on_drive: Some(run), ..self }
+    /// Lets commands call the endpoint on a drive without a server, in which case `handler` handles the call.
+    pub(crate) const fn on_drive(self, handler: fn(&DriveCall<'_>) -> HandlerResult) -> Self {
+        Self { on_drive: Some(handler), ..self }
     }
 
-    /// Returns true if the endpoint accepts an Idempotency-Key, as all do that create something outside of
-    /// rooms.
-    pub(crate) fn accepts_key(&self) -> bool {
-        self.is_repeatable
-            || (matches!(self.returns, Returns::One(201, _)) && !self.path.starts_with("/api/rooms"))
+    /// Returns true if the endpoint accepts an `Idempotency-Key`. Every endpoint that creates something does,
+    /// except the endpoints for rooms.
+    pub(crate) fn accepts_idempotency_key(&self) -> bool {
+        self.is_idempotent
+            || (matches!(self.returns, ResponseKind::Single(201, _)) && !self.path.starts_with("/api/rooms"))
     }
 
-    /// Returns true if a request with this method calls the endpoint.
+    /// Returns true if the endpoint handles requests with this method.
     pub(crate) fn has_method(&self, method: &str) -> bool {
         self.method == method || (self.method == "GET" && method == Method::HEAD.as_str())
     }
 
-    /// Returns the variable parts of `path`, still encoded, or `None` if it is the path of another endpoint.
-    pub(crate) fn parts<'a>(&self, path: &'a str) -> Option<Vec<(&'static str, &'a str)>> {
-        let Some(own) = self.path.strip_suffix("/{path}") else { return parts_of(self.path, path) };
-        let (end, _) = path.match_indices('/').nth(own.matches('/').count())?;
-        let mut parts = parts_of(own, &path[..end])?;
-        parts.push((PATH, &path[end + 1..]));
-        Some(parts)
+    /// Matches `path` against the endpoint's template. Returns the path parameters, still percent-encoded, or
+    /// `None` if it does not match.
+    pub(crate) fn params<'a>(&self, path: &'a str) -> Option<Vec<(&'static str, &'a str)>> {
+        let Some(template) = self.path.strip_suffix("/{path}") else {
+            return match_template(self.path, path);
+        };
+        let (end, _) = path.match_indices('/').nth(template.matches('/').count())?;
+        let mut params = match_template(template, &path[..end])?;
+        params.push((PATH, &path[end + 1..]));
+        Some(params)
     }
 
-    /// Checks that the caller of `call` may make it.
+    /// Checks that the caller is allowed to make `call`.
     ///
     /// # Errors
-    /// 401 and 403; 404 for a project that the caller may not learn of, and for an unknown invitation; errors
-    /// of the catalog.
+    /// 401 or 403 if not. 404 for a project whose existence the caller must not learn of, and for an unknown
+    /// invitation. Also catalog errors.
     pub(crate) fn authorize(&self, call: &ApiCall) -> Result<(), Failure> {
         match self.access {
-            Access::Open => Ok(()),
-            Access::Participant => Ok(access::participant(call).map(drop)?),
-            Access::RoomCreator => Ok(access::must_be_creator(call)?),
+            AccessRule::Public => Ok(()),
+            AccessRule::Participant => Ok(access::participant(call).map(drop)?),
+            AccessRule::RoomCreator => Ok(access::require_room_creator(call)?),
             _ => self.authorize_user(call),
         }
     }
 
     fn authorize_user(&self, call: &ApiCall) -> Result<(), Failure> {
-        if self.access == Access::Invited {
-            call.team.invites().check(call.param("token"))?;
+        if self.access == AccessRule::Invitee {
+            call.services.invites().check(call.param("token"))?;
             if call.caller.is_none() {
                 return Ok(());
             }
         }
-        let caller = call.by()?;
+        let caller = call.require_caller()?;
         let is_admin = caller.is_admin() && caller.scopes == Scopes::Admin;
-        let refusal = match self.access {
-            Access::Open | Access::Present | Access::Sender | Access::Participant | Access::RoomCreator => {
+        let rejection = match self.access {
+            AccessRule::Public
+            | AccessRule::RecentLogin
+            | AccessRule::AnyCredentials
+            | AccessRule::Participant
+            | AccessRule::RoomCreator => None,
+            AccessRule::User if self.method == "GET" => None,
+            AccessRule::User | AccessRule::Invitee => {
+                caller.require_self_management()?;
                 None
             }
-            Access::User if self.method == "GET" => None,
-            Access::User | Access::Invited => {
-                caller.must_manage_own()?;
+            AccessRule::Token | AccessRule::TokenRevocation => {
+                caller.require_all_projects()?;
+                (caller.scopes == Scopes::Read).then_some(READ_ONLY_MESSAGE)
+            }
+            AccessRule::Writer => (caller.scopes == Scopes::Read).then_some(READ_ONLY_MESSAGE),
+            AccessRule::PasswordLogin => {
+                caller.require_password_login()?;
                 None
             }
-            Access::Token | Access::TokenEnd => {
-                caller.must_open_all_projects()?;
-                (caller.scopes == Scopes::Read).then_some(READS_ONLY)
-            }
-            Access::Writer => (caller.scopes == Scopes::Read).then_some(READS_ONLY),
-            Access::Own => {
-                caller.must_have_password()?;
+            AccessRule::PasswordInRequest => {
+                caller.require_password_in_request()?;
                 None
             }
-            Access::Password => {
-                caller.must_send_password()?;
+            AccessRule::Project(action) | AccessRule::RecentLoginIn(action) => {
+                call.services.access().check(caller, call.param("project"), action)?;
                 None
             }
-            Access::Project(action) | Access::PresentIn(action) => {
-                call.team.access().check(caller, call.param("project"), action)?;
-                None
-            }
-            Access::SelfOr(action) => {
-                let is_self = call.named("user")? == caller.user;
+            AccessRule::SelfOr(action) => {
+                let is_self = call.param_or_query("user")? == caller.user;
                 let action = if is_self { ProjectAction::Describe } else { action };
-                call.team.access().check(caller, call.param("project"), action)?;
+                call.services.access().check(caller, call.param("project"), action)?;
                 if is_self {
-                    caller.must_have_password()?;
+                    caller.require_password_login()?;
                 }
                 None
             }
-            Access::AdminOr(action) => match call.query()?.filled("project")? {
+            AccessRule::AdminOr(action) => match call.query()?.non_empty("project")? {
                 Some(project) => {
-                    call.team.access().check(caller, &project, action)?;
+                    call.services.access().check(caller, &project, action)?;
                     None
                 }
-                None => (!is_admin).then_some(NEEDS_ADMIN),
+                None => (!is_admin).then_some(ADMIN_ONLY_MESSAGE),
             },
-            Access::Admin => (!is_admin).then_some(NEEDS_ADMIN),
-            Access::PresentAdmin => {
-                caller.must_be_admin()?;
+            AccessRule::Admin => (!is_admin).then_some(ADMIN_ONLY_MESSAGE),
+            AccessRule::RecentAdmin => {
+                caller.require_admin()?;
                 None
             }
         };
-        if self.access.needs_presence() {
-            call.team.callers().check_presence(caller)?;
+        if self.access.needs_recent_login() {
+            call.services.callers().require_recent_login(caller)?;
         }
-        match refusal {
-            Some(what) => Err(Error::denied(what).into()),
+        match rejection {
+            Some(message) => Err(Error::denied(message).into()),
             None => Ok(()),
         }
     }
 }
 
-/// Returns the variable parts of a path if it has the form `own`.
-fn parts_of<'a>(own: &'static str, path: &'a str) -> Option<Vec<(&'static str, &'a str)>> {
-    let mut parts = Vec::new();
-    let mut given = path.split('/');
-    for own in own.split('/') {
-        let given = given.next()?;
-        match own.strip_prefix('{').and_then(|name| name.strip_suffix('}')) {
-            Some(name) if !given.is_empty() => parts.push((name, given)),
-            None if own == given => {}
+/// Returns the path parameters if `path` matches `template`.
+fn match_template<'a>(template: &'static str, path: &'a str) -> Option<Vec<(&'static str, &'a str)>> {
+    let mut params = Vec::new();
+    let mut actual = path.split('/');
+    for template in template.split('/') {
+        let actual = actual.next()?;
+        match template.strip_prefix('{').and_then(|name| name.strip_suffix('}')) {
+            Some(name) if !actual.is_empty() => params.push((name, actual)),
+            None if template == actual => {}
             _ => return None,
         }
     }
-    given.next().is_none().then_some(parts)
+    actual.next().is_none().then_some(params)
 }
 
-pub(crate) fn schema_of<T: ToSchema>(all: &mut Schemas) -> Value {
+pub(crate) fn schema_of<T: ToSchema>(schemas: &mut Schemas) -> Value {
     let name = T::name().into_owned();
     let mut found = vec![(name.clone(), <T as PartialSchema>::schema())];
     T::schemas(&mut found);
     for (name, schema) in found {
-        all.insert(name, serde_json::to_value(schema).expect("schemas become JSON"));
+        schemas.insert(name, serde_json::to_value(schema).expect("schemas serialize to JSON"));
     }
     json!({ "$ref": format!("#/components/schemas/{name}") })
 }

@@ -1,18 +1,19 @@
-//! Lets a long change go on after its request, for a client that prefers that. The client then asks how far
-//! the job is, can cancel it, and gets the answer at the end. Source: RFC 7240 § 4.1.
+//! Background jobs, which let a slow change continue after its request has returned, if the client prefers
+//! that. The client can then poll the job's progress, cancel it, and fetch the final response. Source: RFC
+//! 7240 § 4.1.
 //!
-//! Jobs are in memory only. A client that loses one repeats its request with the same Idempotency-Key.
+//! Jobs only exist in memory. A client that loses a job retries its request with the same `Idempotency-Key`.
 
 use crate::Rest;
 use crate::call::ApiCall;
-use crate::reply::{Outcome, Reply};
+use crate::reply::{HandlerResult, Reply};
 use http::header::{HeaderValue, LOCATION};
 use http::{HeaderMap, Response, StatusCode, request};
-use larder_api::{Body, Failure};
+use larder_api_common::{Body, Failure};
 use larder_core::stop::Stop;
 use larder_core::{Error, ErrorKind, hex};
-use larder_gate::{Lane, Reservation};
-use larder_team::ProjectAction;
+use larder_http::{Reservation, UserQueue};
+use larder_services::ProjectAction;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -24,38 +25,40 @@ use tokio::sync::{Notify, oneshot};
 use tracing::Instrument;
 use utoipa::ToSchema;
 
-/// The header in which a client asks for a job, and its value.
+/// The header with which a client requests a job, by sending `respond-async`.
 pub(crate) const PREFER: &str = "Prefer";
 const RESPOND_ASYNC: &str = "respond-async";
 const PREFERENCE_APPLIED: &str = "preference-applied";
 
-/// The time for which a request waits for its answer before it becomes a job.
-const WAIT: Duration = Duration::from_secs(1);
-/// The interval at which a job checks that its caller still has access.
-const CHECK: Duration = Duration::from_millis(500);
-/// The time for which the answer of a job is kept. It holds the user's memory for requests until then.
-const KEPT: Duration = Duration::from_secs(60);
-/// The most jobs of a user, with those that have ended.
-const JOBS_MAX: usize = 16;
-/// Random bytes of an id. Only the client that has begun a job knows it.
+/// How long a request waits for its result before it turns into a job.
+const SYNC_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a job checks that its caller still has access.
+const ACCESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a finished job's response is kept. The job holds its share of the user's memory budget until
+/// then.
+const RESULT_RETENTION: Duration = Duration::from_secs(60);
+/// Maximum number of jobs per user, including finished ones.
+const MAX_JOBS_PER_USER: usize = 16;
+/// Number of random bytes in a job ID. Only the client that started a job knows its ID.
 const ID_BYTES: usize = 16;
 
-/// How far a long change is.
+/// The progress of a background job.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct JobState {
-    /// Names the job in `/api/jobs/{id}`.
+    /// The job's ID, for use in `/api/jobs/{id}`.
     id: String,
-    /// The number of files and folders that it has reached.
+    /// The number of files and folders processed so far.
     done: u64,
-    /// True if it was cancelled, or its user has lost access. It then ends soon.
+    /// True if the job was canceled, or its user has lost access. The job then stops soon.
     cancelled: bool,
-    /// The status that the request would have had; null until the job has ended.
+    /// The HTTP status that the request would have returned. Null until the job has finished.
     status: Option<u16>,
-    /// The body that the request would have had: the result, or a problem.
-    answer: Option<Value>,
+    /// The body that the request would have returned: either the result or a problem.
+    #[serde(rename = "answer")]
+    response: Option<Value>,
 }
 
-/// The jobs of all users, by their ids.
+/// All users' jobs, by ID.
 #[derive(Default)]
 pub(crate) struct Jobs(Mutex<HashMap<String, Arc<Job>>>);
 
@@ -63,83 +66,87 @@ struct Job {
     id: String,
     user: String,
     stop: Stop,
-    /// The status and the body of the answer.
-    answer: OnceLock<(u16, Value)>,
-    /// Signalled when the client needs the answer no longer.
+    /// The status and body of the final response.
+    response: OnceLock<(u16, Value)>,
+    /// Signaled when the client no longer needs the response.
     dismissed: Notify,
 }
 
 /// A request that may become a job.
 pub(crate) struct JobRequest {
     pub(crate) call: ApiCall,
-    pub(crate) run: fn(&ApiCall) -> Outcome,
-    pub(crate) lane: Lane,
-    /// The memory for its body and its answer.
-    pub(crate) room: Option<Reservation>,
+    pub(crate) run: fn(&ApiCall) -> HandlerResult,
+    pub(crate) queue: UserQueue,
+    /// The memory reserved for the request body and the response.
+    pub(crate) reservation: Option<Reservation>,
 }
 
-/// Returns true if a client prefers a job to a long wait.
-pub(crate) fn is_preferred(headers: &HeaderMap) -> bool {
+/// Returns true if the client prefers a background job to a long wait.
+pub(crate) fn prefers_async(headers: &HeaderMap) -> bool {
     let values = headers.get_all(PREFER).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).any(|word| word.trim().eq_ignore_ascii_case(RESPOND_ASYNC))
+    values
+        .flat_map(|value| value.split(','))
+        .any(|preference| preference.trim().eq_ignore_ascii_case(RESPOND_ASYNC))
 }
 
 impl JobRequest {
-    /// Begins the change. Returns its answer if that comes soon, and otherwise 202 with the job.
+    /// Starts the change. Returns its response if it finishes quickly, and otherwise a 202 that describes the
+    /// job.
     ///
     /// # Errors
-    /// 429 if the user has too many jobs; errors of the handler.
+    /// 429 if the user has too many jobs, and errors from the handler.
     ///
     /// # Cancel safety
-    /// The job goes on if the future is dropped.
-    pub(crate) async fn answer(self, head: &request::Parts) -> Result<Response<Body>, Failure> {
-        let api = api_of(&self.call)?.clone();
+    /// The job keeps running if the future is dropped.
+    pub(crate) async fn start(self, head: &request::Parts) -> Result<Response<Body>, Failure> {
+        let api = require_http(&self.call)?.clone();
         let mut id = [0; ID_BYTES];
         (api.0.api.settings().random)(&mut id);
-        let job = api.0.jobs.add(hex::digits(&id), &self.call.by()?.user)?;
-        let address = self.call.team.link(&format!("/api/jobs/{}", job.id));
-        let (sender, mut early) = oneshot::channel();
+        let job = api.0.jobs.add(hex::encode(&id), &self.call.require_caller()?.user)?;
+        let url = self.call.services.url_for(&format!("/api/jobs/{}", job.id));
+        let (sender, mut result_receiver) = oneshot::channel();
         let work = self.run(job.clone(), sender, head.clone());
         let id = job.id.clone();
-        let work_and_forget = async move {
+        let task = async move {
             work.await;
-            api.0.jobs.forget(&id);
+            api.0.jobs.remove(&id);
         };
-        tokio::spawn(work_and_forget.in_current_span());
-        let outcome = match tokio::time::timeout(WAIT, &mut early).await {
+        tokio::spawn(task.in_current_span());
+        let outcome = match tokio::time::timeout(SYNC_RESPONSE_TIMEOUT, &mut result_receiver).await {
             Ok(outcome) => outcome.ok(),
             Err(_) => {
-                early.close();
-                early.try_recv().ok()
+                result_receiver.close();
+                result_receiver.try_recv().ok()
             }
         };
         if let Some(outcome) = outcome {
             return outcome.map(Reply::into_response);
         }
-        let mut response = Reply::json(StatusCode::ACCEPTED, &job.state()).into_response();
-        let headers = response.headers_mut();
+        let mut start = Reply::json(StatusCode::ACCEPTED, &job.state()).into_response();
+        let headers = start.headers_mut();
         headers.insert(PREFERENCE_APPLIED, HeaderValue::from_static(RESPOND_ASYNC));
-        headers.extend(HeaderValue::try_from(address).map(|address| (LOCATION, address)));
-        Ok(response)
+        headers.extend(HeaderValue::try_from(url).map(|url| (LOCATION, url)));
+        Ok(start)
     }
 
-    /// Makes the change. Its outcome goes to the request if that still waits, and otherwise to the job.
-    async fn run(self, job: Arc<Job>, request: oneshot::Sender<Outcome>, head: request::Parts) {
-        let Self { call, run, lane, room: _room } = self;
+    /// Runs the change. The result goes to the request if it is still waiting, and is otherwise stored in the
+    /// job.
+    async fn run(self, job: Arc<Job>, result_sender: oneshot::Sender<HandlerResult>, head: request::Parts) {
+        let Self { call, run, queue, reservation: _reservation } = self;
         let stop = job.stop.clone();
         let call = Arc::new(call);
-        let same = call.clone();
-        let mut work = pin!(lane.change(move || stop.during(|| run(&same))));
+        let shared_call = call.clone();
+        let mut work = pin!(queue.call_checked(move || stop.scope(|| run(&shared_call))));
         let outcome = loop {
-            match tokio::time::timeout(CHECK, &mut work).await {
+            match tokio::time::timeout(ACCESS_CHECK_INTERVAL, &mut work).await {
                 Ok(outcome) => break outcome,
-                Err(_) if may_go_on(&call, &lane) => {}
+                Err(_) if may_continue(&call, &queue) => {}
                 Err(_) => job.stop.set(),
             }
         };
-        if let Err(outcome) = request.send(outcome) {
-            job.answer.get_or_init(|| status_and_body(outcome, &head));
-            let _ = tokio::time::timeout(KEPT, job.dismissed.notified()).await;
+        if let Err(outcome) = result_sender.send(outcome) {
+            job.response.get_or_init(|| status_and_body(outcome, &head));
+            let _ = tokio::time::timeout(RESULT_RETENTION, job.dismissed.notified()).await;
         }
     }
 }
@@ -148,71 +155,76 @@ impl Jobs {
     fn add(&self, id: String, user: &str) -> Result<Arc<Job>, Failure> {
         let user = user.to_owned();
         let mut jobs = self.0.lock();
-        if jobs.values().filter(|job| job.user == user).count() >= JOBS_MAX {
-            let what = format!("{JOBS_MAX} long changes of this user are under way");
-            return Err(Error::new(ErrorKind::RateLimited, what).advise("wait until one has ended").into());
+        if jobs.values().filter(|job| job.user == user).count() >= MAX_JOBS_PER_USER {
+            let message = format!("this user already has {MAX_JOBS_PER_USER} background jobs");
+            return Err(Error::new(ErrorKind::RateLimited, message)
+                .with_hint("wait until one has finished")
+                .into());
         }
-        let job = Job { id, user, stop: Stop::new(), answer: OnceLock::new(), dismissed: Notify::new() };
+        let job = Job { id, user, stop: Stop::new(), response: OnceLock::new(), dismissed: Notify::new() };
         Ok(jobs.entry(job.id.clone()).or_insert(Arc::new(job)).clone())
     }
 
-    fn forget(&self, id: &str) {
+    fn remove(&self, id: &str) {
         self.0.lock().remove(id);
     }
 }
 
 impl Job {
     fn state(&self) -> JobState {
-        let (status, answer) = self.answer.get().cloned().unzip();
+        let (status, response) = self.response.get().cloned().unzip();
         JobState {
             id: self.id.clone(),
             done: self.stop.steps(),
             cancelled: self.stop.is_set(),
             status,
-            answer,
+            response,
         }
     }
 }
 
-/// Returns how far the job in the path is.
-pub(crate) fn one(call: &ApiCall) -> Outcome {
-    Ok(Reply::ok(&named(call)?.state()))
+/// Returns the progress of the job named in the path.
+pub(crate) fn status(call: &ApiCall) -> HandlerResult {
+    Ok(Reply::ok(&find_job(call)?.state()))
 }
 
-/// Cancels the job in the path. Its answer says what it has done.
-pub(crate) fn cancel(call: &ApiCall) -> Outcome {
-    named(call)?.stop.set();
+/// Cancels the job named in the path. Its final response reports what it had done by then.
+pub(crate) fn cancel(call: &ApiCall) -> HandlerResult {
+    find_job(call)?.stop.set();
     Ok(Reply::empty())
 }
 
-/// Forgets the job in the path, and cancels it unless it has ended.
-pub(crate) fn remove(call: &ApiCall) -> Outcome {
-    let job = named(call)?;
+/// Removes the job named in the path, canceling it if it is still running.
+pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
+    let job = find_job(call)?;
     job.stop.set();
     job.dismissed.notify_one();
-    api_of(call)?.0.jobs.forget(&job.id);
+    require_http(call)?.0.jobs.remove(&job.id);
     Ok(Reply::empty())
 }
 
-/// Returns true if the caller may still change the project. Other requests end with their connection.
-fn may_go_on(call: &ApiCall, lane: &Lane) -> bool {
-    let may_write = |by| call.team.access().check(by, call.param("project"), ProjectAction::Write).is_ok();
-    lane.check_account().is_ok() && call.caller.as_ref().is_some_and(may_write)
+/// Returns true if the caller still has write access to the project. Only jobs need this check, because other
+/// requests stop when their connection closes.
+fn may_continue(call: &ApiCall, queue: &UserQueue) -> bool {
+    let may_write =
+        |by| call.services.access().check(by, call.param("project"), ProjectAction::Write).is_ok();
+    queue.check_account().is_ok() && call.caller.as_ref().is_some_and(may_write)
 }
 
-fn named(call: &ApiCall) -> Result<Arc<Job>, Failure> {
-    let user = &call.by()?.user;
-    let job = api_of(call)?.0.jobs.0.lock().get(call.param("id")).filter(|job| job.user == *user).cloned();
-    Ok(job.ok_or_else(|| Error::not_found("this job is not known any more"))?)
+fn find_job(call: &ApiCall) -> Result<Arc<Job>, Failure> {
+    let user = &call.require_caller()?.user;
+    let job =
+        require_http(call)?.0.jobs.0.lock().get(call.param("id")).filter(|job| job.user == *user).cloned();
+    Ok(job.ok_or_else(|| Error::not_found("this job does not exist or has expired"))?)
 }
 
-fn api_of(call: &ApiCall) -> larder_core::Result<&Rest> {
-    call.api.as_ref().ok_or_else(|| Error::unsupported("jobs are available over HTTP only"))
+fn require_http(call: &ApiCall) -> larder_core::Result<&Rest> {
+    call.api.as_ref().ok_or_else(|| Error::unsupported("jobs are only available over HTTP"))
 }
 
-fn status_and_body(outcome: Outcome, head: &request::Parts) -> (u16, Value) {
+fn status_and_body(outcome: HandlerResult, head: &request::Parts) -> (u16, Value) {
     match outcome.and_then(|reply| Ok((reply.status().as_u16(), reply.value()?))) {
-        Ok(answer) => answer,
+        Ok(response) => response,
         Err(failure) => {
             failure.log(head);
             let problem = failure.into_problem();

@@ -1,31 +1,52 @@
-//! The REST API, for programs and commands that manage a server. A table lists its endpoints, and decides who
-//! may call them before a handler runs.
+//! Serves Larder's REST API, which applications and commands use to manage a server's users, projects and
+//! files.
 //!
-//! - `endpoint` and `table` say what an endpoint is, and list all of them. `access` says who may call one,
-//!   and `lookup` finds the one that a request calls.
-//! - `people`, `projects`, `files`, `sync`, `transfers` and `uploads` have the handlers. Most block, and know
-//!   neither HTTP nor sockets: `call` is what they get, `reply` what they return. Those that read a long
-//!   body while it arrives get what is in `streamed`. `append_locks` says which request appends to an upload.
-//! - `create`, `change` and `page` do what many handlers need: create something once, change what the client
-//!   has read, and return a list in pages.
-//! - `rooms` has the calls, the socket and the content of rooms.
-//! - `events` reads and describes what happens in projects. `values` has forms that many answers share.
-//! - `jobs` lets long changes go on after their request.
-//! - `server` describes the server to strangers, and its health to admins.
-//! - `openapi` and `docs_page` describe the endpoints, with the forms of `parameters`. `known_query` refuses
-//!   others.
+//! There are two entry points, which share the same handlers. [`Rest`] serves requests over HTTP once
+//! `larder-server` has authenticated them. [`RestCall`] executes a call in-process, for commands that run on
+//! the server's machine. Either way, the endpoint is looked up in a table, and its access rule is checked
+//! before its handler runs.
 //!
-//! The types that devices and commands use, too, are in `larder-messages`.
-//! Devices have a protocol of their own, which `larder-device-api` serves.
+//! Start reading at the `table` module, which lists every endpoint. The other modules are:
 //!
-//! See `docs/design/api.md`.
+//! - `endpoint` defines what an endpoint is, `access` who may call it, and `lookup` matches a request to one.
+//! - `people`, `projects`, `files`, `sync`, `transfers` and `uploads` contain the handlers. Most handlers are
+//!   blocking functions that know nothing about HTTP or sockets: they take an `ApiCall` from `call`, and
+//!   return a `Reply` from `reply`. Handlers that stream a large body take a `StreamedCall` from `streamed`,
+//!   and `append_locks` serializes their appends to an upload.
+//! - `create`, `conditional_update` and `page` provide idempotent creation, conditional updates and pagination.
+//! - `rooms` contains the endpoints, WebSocket and content relay for rooms.
+//! - `events` reads and formats project events, and `values` has types that many responses share.
+//! - `jobs` lets slow changes continue in the background.
+//! - `server` provides public information about the server, and its health for admins.
+//! - `openapi` and `docs_page` document the endpoints and their `parameters`, and `known_query` rejects
+//!   unknown parameters.
+//!
+//! Types that devices and commands also use are in `larder-rest-proto`. Devices sync through a separate
+//! protocol, which `larder-device-api` serves. See also `docs/design/api.md`.
+//!
+//! # Example
+//!
+//! List a user's projects in-process, without HTTP:
+//!
+//! ```
+//! use larder_rest_api::RestCall;
+//! use larder_services::{Caller, Services};
+//! use std::sync::Arc;
+//!
+//! fn print_projects(services: &Arc<Services>, caller: Caller) -> larder_core::Result<()> {
+//!     let call = RestCall { method: "GET".into(), path: "/api/projects".into(), body: None };
+//!     let page = call.run(services, caller)?;
+//!     println!("{}", page["items"]);
+//!     Ok(())
+//! }
+//! ```
 
 #![warn(unreachable_pub)]
 
 mod access;
 mod append_locks;
 mod call;
-mod change;
+mod conditional_update;
 mod create;
 mod docs_page;
 mod endpoint;
@@ -49,69 +70,71 @@ mod transfers;
 mod uploads;
 mod values;
 
-pub use call::{REPLACES, RoomToken};
-pub use files::archives::ChosenFiles;
+pub use call::{REPLACES_HEADER, RoomToken};
+pub use files::archives::ArchiveSelection;
 pub use files::drive_call::MountUser;
 pub use files::past::requested_state;
-pub use lookup::{carries_files, has, takes_password};
-pub use people::identities::PROVIDER_LOG_IN;
-pub use people::sessions::LogIn;
-pub use uploads::{ArrivingPiece, FormEvent, Multipart, receive_piece};
+pub use lookup::{carries_files, is_rest_path, takes_password};
+pub use people::identities::PROVIDER_LOGIN_PATH;
+pub use people::sessions::Login;
+pub use uploads::{FormEvent, IncomingPart, Multipart, receive_part};
 pub use values::health::{ActivitySample, HealthReport, HealthSource, HealthWarning, ScrubSummary};
-pub use values::user_limits::{UserLimiter, UserLimits};
+pub use values::user_limits::{UserLimits, UserLimitsHandle};
 
-use access::Access;
+use access::AccessRule;
 use bytes::Bytes;
 use call::{ApiCall, EarlierSecrets};
-use endpoint::{Endpoint, Handler, Returns};
+use endpoint::{Endpoint, Handler, ResponseKind};
 use files::drive_call::{self, DriveCall};
 use futures_util::future::BoxFuture;
 use http::header::{ACCEPT_ENCODING, AUTHORIZATION, HeaderValue};
 use http::{Method, Request, Response, Uri, request};
 use http_body::Body as _;
-use larder_api::{Api, AuthError, Body, Failure, Incoming, Query, SessionCookie, UnknownClient, answer};
+use larder_api_common::{
+    Api, AuthError, Body, Failure, Incoming, Query, SessionCookie, UnauthenticatedClient, response,
+};
 use larder_core::Error;
 use larder_drive::{Actor, Drive};
-use larder_gate::Coding;
+use larder_http::Coding;
 use larder_rooms::{RoomLimits, Rooms};
-use larder_team::{Caller, ProjectAction, Team};
+use larder_services::{Caller, ProjectAction, Services};
 use lookup::EndpointMatch;
-use reply::{Outcome, Reply};
+use reply::{HandlerResult, Reply};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::sync::{Arc, LazyLock};
 use streamed::StreamedCall;
 use table::ENDPOINTS;
 
-/// The header that overrides the method, for clients behind a proxy that passes only GET and POST. Source:
-/// tus 1.0, X-HTTP-Method-Override.
+/// The header that overrides the request method, for clients behind a proxy that only passes GET and POST.
+/// Source: tus 1.0, X-HTTP-Method-Override.
 const METHOD_OVERRIDE: &str = "x-http-method-override";
 
-/// Checks that the endpoint with this path has all parameters of a query.
+/// Checks that the endpoint at this path supports every parameter in `query`.
 ///
 /// # Errors
-/// Those of [`lookup::find`]; 400 for an unknown parameter.
+/// Errors from [`lookup::find`], and 400 for an unknown parameter.
 fn check_query(method: &str, path: &str, query: &Query<'_>) -> Result<(), Failure> {
     known_query::check(lookup::find(method, path)?.endpoint, query)
 }
 
-/// Checks the parameters of a call, and that its caller may make it.
+/// Validates a call's query parameters, and authorizes its caller.
 ///
 /// # Errors
-/// 400 for an unknown parameter; errors of [`Endpoint::authorize`].
-fn admit(endpoint: &Endpoint, call: &ApiCall) -> Result<(), Failure> {
+/// 400 for an unknown parameter, and errors from [`Endpoint::authorize`].
+fn validate_and_authorize(endpoint: &Endpoint, call: &ApiCall) -> Result<(), Failure> {
     known_query::check(endpoint, &call.query()?)?;
     endpoint.authorize(call)
 }
 
-/// What only the program knows.
+/// The dependencies and settings that the daemon supplies to the REST API.
 #[derive(Clone, Debug, Default)]
-pub struct RestParts {
-    /// The bandwidth limits of users; `None` if the program enforces none.
-    pub user_limiter: Option<UserLimiter>,
-    /// The health of the server; `None` if the program does not watch it.
+pub struct RestDeps {
+    /// Access to per-user bandwidth limits. `None` if the process does not enforce any.
+    pub user_limiter: Option<UserLimitsHandle>,
+    /// The source of health reports. `None` if the process does not monitor its health.
     pub health: Option<HealthSource>,
-    /// The limits of rooms.
+    /// Limits for rooms.
     pub rooms: RoomLimits,
 }
 
@@ -121,25 +144,25 @@ pub struct Rest(Arc<RestState>);
 
 struct RestState {
     api: Api,
-    parts: RestParts,
-    /// The requests that append to uploads at the moment.
+    deps: RestDeps,
+    /// The requests that are currently appending to uploads.
     append_locks: Arc<append_locks::AppendLocks>,
     /// The archives that can be downloaded.
     archives: files::archives::Archives,
-    /// The long changes that go on after their requests.
+    /// Background jobs.
     jobs: jobs::Jobs,
-    /// The pages of events that members share.
-    pages: events::SharedPages,
-    rooms: rooms::ServedRooms,
+    /// The cache of event pages that members share.
+    pages: events::PageCache,
+    rooms: rooms::RoomService,
 }
 
 impl Rest {
-    /// Creates the API.
-    pub fn new(api: Api, parts: RestParts) -> Self {
+    /// Creates the REST API on top of `api`, the state that it shares with the device API.
+    pub fn new(api: Api, deps: RestDeps) -> Self {
         Self(Arc::new(RestState {
-            rooms: rooms::ServedRooms::new(&api, parts.rooms.clone()),
+            rooms: rooms::RoomService::new(&api, deps.rooms.clone()),
             api,
-            parts,
+            deps,
             append_locks: Arc::default(),
             archives: Default::default(),
             jobs: Default::default(),
@@ -147,22 +170,24 @@ impl Rest {
         }))
     }
 
-    /// Returns the rooms.
+    /// Returns the server's rooms.
     pub fn rooms(&self) -> &Arc<Rooms> {
-        &self.0.rooms.all
+        &self.0.rooms.registry
     }
 
-    /// Returns the files of an archive that a client has requested, or `None` if it is not known any more.
-    pub fn archive(&self, id: &str) -> Option<ChosenFiles> {
+    /// Returns the files selected for an archive, or `None` if the ID is unknown or has expired.
+    pub fn archive(&self, id: &str) -> Option<ArchiveSelection> {
         self.0.archives.find(id)
     }
 
-    /// Answers a request. `caller` is the result of its authentication. Must run on a tokio runtime. The
-    /// future is boxed so that the compiler generates its code once, and not in each crate that awaits it.
+    /// Handles a request. `caller` is the result of authenticating it. Must be polled on a tokio runtime.
+    ///
+    /// The future is boxed so that the compiler generates its code once, rather than in every crate that
+    /// awaits it.
     ///
     /// # Cancel safety
-    /// Dropping the future aborts reads. A change that still waits for a thread does not start; one that has
-    /// started completes.
+    /// Dropping the future aborts reads. A write that is still waiting for a thread never starts, and one
+    /// that has started runs to completion.
     pub fn handle(
         &self,
         request: Request<Incoming>,
@@ -170,202 +195,217 @@ impl Rest {
     ) -> BoxFuture<'_, Response<Body>> {
         let (head, body) = request.into_parts();
         Box::pin(async move {
-            self.answer(&head, body, caller).await.unwrap_or_else(|failure| failure.into_logged(&head))
+            self.respond(&head, body, caller)
+                .await
+                .unwrap_or_else(|failure| failure.into_logged_response(&head))
         })
     }
 
-    /// Returns the call of a request, before it is authorised and has a body.
-    fn call(
+    /// Matches a request to its endpoint and builds the call, which is not yet authorized and has no body.
+    fn build_call(
         &self,
         head: &request::Parts,
         caller: Result<Caller, AuthError>,
     ) -> Result<(&'static Endpoint, ApiCall), Failure> {
-        let EndpointMatch { endpoint, params } = lookup::find(method_of(head), head.uri.path())?;
-        // A user with a wrong password, or with a session that has ended, must not get a second account.
-        let is_stranger =
+        let EndpointMatch { endpoint, params } = lookup::find(effective_method(head), head.uri.path())?;
+        // A client whose credentials were rejected does not count as anonymous. Otherwise, a user with a
+        // wrong password or an expired session could sign up for a second account when accepting an
+        // invitation.
+        let is_anonymous =
             !head.headers.contains_key(AUTHORIZATION) && head.extensions.get::<SessionCookie>().is_none();
-        let is_of_room = matches!(endpoint.access, Access::Participant | Access::RoomCreator);
+        let is_room_endpoint = matches!(endpoint.access, AccessRule::Participant | AccessRule::RoomCreator);
         let caller = match caller {
             Ok(caller) => Some(caller),
-            // Open endpoints refuse cross-site requests and clients over the rate limit, too.
-            Err(refusal @ (AuthError::NeedsCsrfToken | AuthError::TooMany(_))) => {
-                return Err(Failure::refused(refusal, endpoint.access.credentials()));
+            // Even endpoints that allow anonymous clients reject cross-site requests and rate-limited
+            // clients.
+            Err(rejection @ (AuthError::NeedsCsrfToken | AuthError::RateLimited(_))) => {
+                return Err(Failure::from_auth_error(rejection, endpoint.access.credentials()));
             }
-            Err(_) if endpoint.access == Access::Open => None,
-            Err(_) if is_of_room && !head.headers.contains_key(AUTHORIZATION) => None,
-            Err(_) if endpoint.access == Access::Invited && is_stranger => None,
-            Err(refusal) => return Err(Failure::refused(refusal, endpoint.access.credentials())),
+            Err(_) if endpoint.access == AccessRule::Public => None,
+            Err(_) if is_room_endpoint && !head.headers.contains_key(AUTHORIZATION) => None,
+            Err(_) if endpoint.access == AccessRule::Invitee && is_anonymous => None,
+            Err(rejection) => return Err(Failure::from_auth_error(rejection, endpoint.access.credentials())),
         };
         let uri = head.uri.clone();
-        let client = head.extensions.get::<UnknownClient>().map(|client| client.0.clone());
+        let client = head.extensions.get::<UnauthenticatedClient>().map(|client| client.0.clone());
         let call = ApiCall {
-            team: self.0.api.team().clone(),
+            services: self.0.api.services().clone(),
             api: Some(self.clone()),
             caller,
             client,
-            earlier: EarlierSecrets::from_request(head),
+            earlier_secrets: EarlierSecrets::from_request(head),
             room_token: head.extensions.get().cloned(),
             uri,
             params,
             body: Vec::new(),
-            request: None,
+            idempotent: None,
         };
         Ok((endpoint, call))
     }
 
-    /// Authorises the call, reads its body, and carries it out.
-    async fn answer(
+    /// Authorizes the call, reads its body, and runs its handler.
+    async fn respond(
         &self,
         head: &request::Parts,
         body: Incoming,
         caller: Result<Caller, AuthError>,
     ) -> Result<Response<Body>, Failure> {
-        let (endpoint, call) = self.call(head, caller)?;
-        let lane = match &call.caller {
-            Some(caller) => self.0.api.lane(caller),
-            None => self
-                .0
-                .api
-                .gate()
-                .lane(&access::participant(&call).map(|own| own.lane_name()).unwrap_or_default()),
+        let (endpoint, call) = self.build_call(head, caller)?;
+        let queue = match &call.caller {
+            Some(caller) => self.0.api.queue(caller),
+            None => self.0.api.pool().queue(
+                &access::participant(&call).map(|participant| participant.queue_name()).unwrap_or_default(),
+            ),
         };
-        // First of all, so that no stranger can make the server read a body.
-        let authorize = move || admit(endpoint, &call).map(|()| call);
-        let mut call = lane.call(authorize).await?;
-        if matches!(endpoint.returns, Returns::Socket) {
-            if endpoint.access == Access::Participant {
-                return rooms::socket::open(call, lane, head);
+        // Authorize first, so that an unauthorized client cannot make the server read a body.
+        let authorize = move || validate_and_authorize(endpoint, &call).map(|()| call);
+        let mut call = queue.call(authorize).await?;
+        if matches!(endpoint.returns, ResponseKind::Socket) {
+            if endpoint.access == AccessRule::Participant {
+                return rooms::socket::open(call, queue, head);
             }
-            return files::follow(call, &lane, head).await;
+            return files::follow(call, &queue, head).await;
         }
-        let bytes = match endpoint.run {
-            Handler::Whole(_) => endpoint.memory_bytes,
-            Handler::Streamed(_) => endpoint.memory_bytes.min(answer::length_max(&body)),
+        let memory_bytes = match endpoint.handler {
+            Handler::Buffered(_) => endpoint.memory_bytes,
+            Handler::Streamed(_) => endpoint.memory_bytes.min(response::max_length(&body)),
         };
-        let room = if bytes > 0 { Some(lane.room(bytes).await?) } else { None };
-        let run = match endpoint.run {
-            Handler::Whole(run) => run,
+        let reservation = if memory_bytes > 0 { Some(queue.reserve(memory_bytes).await?) } else { None };
+        let run = match endpoint.handler {
+            Handler::Buffered(run) => run,
             Handler::Streamed(run) => {
-                if endpoint.accepts_key() {
-                    let content = streamed::outline(head);
-                    call.request = call.repeatable(endpoint.method, &head.headers, &content)?;
+                if endpoint.accepts_idempotency_key() {
+                    let content = streamed::idempotency_content(head);
+                    call.idempotent = call.idempotent_request(endpoint.method, &head.headers, &content)?;
                 }
                 let headers = head.headers.clone();
                 let call = Arc::new(call);
                 let append_locks = self.0.append_locks.clone();
                 let method = head.method.clone();
-                return run(StreamedCall { call, method, headers, body, lane, append_locks, _room: room })
-                    .await;
+                return run(StreamedCall {
+                    call,
+                    method,
+                    headers,
+                    body,
+                    queue,
+                    append_locks,
+                    _reservation: reservation,
+                })
+                .await;
             }
         };
         if endpoint.takes.is_some() && !body.is_end_stream() {
-            call.body = answer::whole(&head.headers, body, answer::JSON, endpoint.body_bytes).await?;
+            call.body =
+                response::read_body(&head.headers, body, response::JSON, endpoint.max_body_bytes).await?;
         }
-        // The destination of a restore is in the query.
-        let queried = head.uri.query().map(|query| [query.as_bytes(), b"\n", &call.body[..]].concat());
-        let content = queried.as_deref().unwrap_or(&call.body);
-        call.request = call.repeatable(endpoint.method, &head.headers, content)?;
-        if endpoint.may_take_long && jobs::is_preferred(&head.headers) {
-            return jobs::JobRequest { call, run, lane, room }.answer(head).await;
+        // Include the query in the request's identity, because it holds the destination of a restore.
+        let with_query = head.uri.query().map(|query| [query.as_bytes(), b"\n", &call.body[..]].concat());
+        let content = with_query.as_deref().unwrap_or(&call.body);
+        call.idempotent = call.idempotent_request(endpoint.method, &head.headers, content)?;
+        if endpoint.can_run_as_job && jobs::prefers_async(&head.headers) {
+            return jobs::JobRequest { call, run, queue, reservation }.start(head).await;
         }
         let codings = head.headers.get_all(ACCEPT_ENCODING).iter().map(HeaderValue::as_bytes);
-        let coding = Coding::accepted(codings);
+        let coding = Coding::negotiate(codings);
         let run = move || Ok::<Reply, Failure>(run(&call)?.compressed(coding)?);
-        let reply = if head.method.is_safe() { lane.call(run).await? } else { lane.change(run).await? };
-        Ok(answer::charged(reply.into_response(), room))
+        let reply =
+            if head.method.is_safe() { queue.call(run).await? } else { queue.call_checked(run).await? };
+        Ok(response::with_reservation(reply.into_response(), reservation))
     }
 }
 
-/// Returns the method of a request, which a header may override.
-fn method_of(head: &request::Parts) -> &str {
-    let named = head.headers.get(METHOD_OVERRIDE).and_then(|method| method.to_str().ok());
-    named.filter(|_| head.method == Method::POST).unwrap_or(head.method.as_str())
+/// Returns a request's method, taking `X-HTTP-Method-Override` into account.
+fn effective_method(head: &request::Parts) -> &str {
+    let overridden = head.headers.get(METHOD_OVERRIDE).and_then(|method| method.to_str().ok());
+    overridden.filter(|_| head.method == Method::POST).unwrap_or(head.method.as_str())
 }
 
-/// A call of the REST API, as a command makes it: over HTTP, or without it on the server's machine.
+/// A REST API call made by a command, either over HTTP or in-process on the server's machine.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RestCall {
-    /// The method, such as `POST`.
+    /// The HTTP method, such as `POST`.
     pub method: String,
-    /// The path of the URL, with its query.
+    /// The URL's path, including the query.
     pub path: String,
-    /// The body.
+    /// The JSON body, if any.
     pub body: Option<Value>,
 }
 
 impl RestCall {
-    /// Carries out the call for `by`, and returns the JSON of the answer, or `null` if there is none. Blocks.
+    /// Executes the call in-process on behalf of `caller`, and returns the JSON response, or `null` if it has
+    /// no body. This blocks the calling thread.
     ///
     /// # Errors
-    /// The error kinds for the statuses that the same request gets over HTTP; `Unsupported` if its body has
-    /// to be read while it arrives.
-    pub fn run(&self, team: &Arc<Team>, by: Caller) -> larder_core::Result<Value> {
-        let (uri, body) = self.encoded()?;
+    /// The error kind that corresponds to the status that the same request would get over HTTP. `Unsupported`
+    /// if the endpoint streams its body.
+    pub fn run(&self, services: &Arc<Services>, caller: Caller) -> larder_core::Result<Value> {
+        let (uri, body) = self.encode()?;
         let EndpointMatch { endpoint, params } = lookup::find(&self.method, uri.path())?;
-        let team = team.clone();
+        let services = services.clone();
         let call = ApiCall {
-            team,
+            services,
             api: None,
-            caller: Some(by),
+            caller: Some(caller),
             client: None,
-            earlier: EarlierSecrets::default(),
+            earlier_secrets: EarlierSecrets::default(),
             room_token: None,
             uri,
             params,
             body,
-            request: None,
+            idempotent: None,
         };
-        admit(endpoint, &call)?;
-        match endpoint.run {
-            Handler::Whole(run) => run(&call)?.value(),
+        validate_and_authorize(endpoint, &call)?;
+        match endpoint.handler {
+            Handler::Buffered(run) => run(&call)?.value(),
             Handler::Streamed(_) => Err(Error::unsupported("this call needs an HTTP connection")),
         }
     }
 
-    /// Does the same on `drive`, whichever project the call names. `actor` owns the drive. With `mount_user`,
-    /// it does only what this user may do.
+    /// Executes the call directly on `drive`, regardless of which project the call names. `actor` must be the
+    /// drive's owner. If `mount_user` is given, the call is limited to what that user may do.
     ///
     /// # Errors
     /// `Unsupported` if the call needs more than a drive.
-    pub fn run_on(
+    pub fn run_on_drive(
         &self,
         drive: &Drive,
         actor: Actor,
         mount_user: Option<MountUser<'_>>,
     ) -> larder_core::Result<Value> {
-        let (uri, body) = self.encoded()?;
+        let (uri, body) = self.encode()?;
         let endpoint = lookup::find(&self.method, uri.path())?.endpoint;
         let run = endpoint.on_drive.ok_or_else(|| Error::unsupported("this call needs a server"))?;
-        let is_for_editors =
-            matches!(endpoint.access, Access::Project(ProjectAction::Read | ProjectAction::Write));
-        if mount_user.is_some() && !is_for_editors {
-            return Err(drive_call::refusal("only the owner of the drive may do that"));
+        let is_read_or_write =
+            matches!(endpoint.access, AccessRule::Project(ProjectAction::Read | ProjectAction::Write));
+        if mount_user.is_some() && !is_read_or_write {
+            return Err(drive_call::requires_root_error("only the owner of the drive may do that"));
         }
         run(&DriveCall { uri: &uri, body: &body, drive, actor, member: None, mount_user })?.value()
     }
 
     /// Returns the URL and the body, as they would arrive over HTTP.
-    fn encoded(&self) -> larder_core::Result<(Uri, Vec<u8>)> {
+    fn encode(&self) -> larder_core::Result<(Uri, Vec<u8>)> {
         let uri =
             self.path.parse::<Uri>().map_err(|error| Error::invalid("invalid path").with_source(error))?;
         Ok((uri, self.body.as_ref().map_or_else(Vec::new, |body| body.to_string().into_bytes())))
     }
 
-    /// Returns true if a server may want the password of the user: the token of a device is not enough.
+    /// Returns true if a device token may not be sufficient for this call, so that the server may require the
+    /// user's password.
     pub fn needs_password(&self) -> bool {
         let path = self.path.split('?').next().unwrap_or_default();
         lookup::find(&self.method, path).is_ok_and(|found| found.endpoint.access.needs_password())
     }
 }
 
-/// Returns the description of all endpoints. It is made once, because strangers can ask for it.
-fn document(_: &ApiCall) -> Outcome {
+/// Returns the OpenAPI document. It is generated only once, because anonymous clients can request it.
+fn document(_: &ApiCall) -> HandlerResult {
     static TEXT: LazyLock<Bytes> = LazyLock::new(|| openapi::document(ENDPOINTS).to_string().into());
     Ok(Reply::document(TEXT.clone()))
 }
 
-/// Shows the same as a page.
-fn docs(_: &ApiCall) -> Outcome {
+/// Returns the API documentation as an HTML page.
+fn docs(_: &ApiCall) -> HandlerResult {
     static TEXT: LazyLock<Bytes> = LazyLock::new(|| docs_page::render(&openapi::document(ENDPOINTS)).into());
     Ok(Reply::page(TEXT.clone()))
 }

@@ -1,22 +1,22 @@
-//! Describes the endpoints for people and programs, in the format OpenAPI 3.1. Source:
-//! <https://spec.openapis.org/oas/v3.1.1.html>
+//! Generates the OpenAPI 3.1 document for the endpoints. Source: <https://spec.openapis.org/oas/v3.1.1.html>
 
-use crate::call::{IDEMPOTENCY_KEY, KEY_MAX_BYTES};
-use crate::endpoint::{Endpoint, Returns, Schemas, schema_of};
+use crate::call::{IDEMPOTENCY_KEY, MAX_KEY_BYTES};
+use crate::endpoint::{Endpoint, ResponseKind, Schemas, schema_of};
 use crate::jobs::{JobState, PREFER};
 use crate::page;
 use crate::parameters::{ParameterFormat, path_schema};
 use http::StatusCode;
-use larder_core::ErrorKind;
+use larder_core::{ErrorCode, ErrorKind};
 use serde_json::{Map, Value, json};
 
 /// The description of the whole API.
-const ABOUT: &str = "Manages the people, the projects and the files of a Larder server. Log in with the name \
-    and the password of a user, or with a token. Large files are uploaded in chunks, or by WebDAV.";
+const API_DESCRIPTION: &str = "Manages the users, projects and files of a Larder server. Authenticate with a user name and \
+     password, or with a token. Large files are uploaded in chunks, or over WebDAV.";
 
-/// Returns the description of `endpoints`.
+/// Returns the OpenAPI document for `endpoints`.
 pub(crate) fn document(endpoints: &[Endpoint]) -> Value {
-    let mut schemas = Schemas::from([("Problem".to_owned(), problem())]);
+    let mut schemas =
+        Schemas::from([("Problem".to_owned(), problem()), ("ErrorCode".to_owned(), error_code_schema())]);
     let mut paths: Map<String, Value> = Map::new();
     for endpoint in endpoints {
         let operation = operation(endpoint, &mut schemas);
@@ -25,7 +25,7 @@ pub(crate) fn document(endpoints: &[Endpoint]) -> Value {
     }
     json!({
         "openapi": "3.1.0",
-        "info": { "title": "Larder", "version": env!("CARGO_PKG_VERSION"), "description": ABOUT },
+        "info": { "title": "Larder", "version": env!("CARGO_PKG_VERSION"), "description": API_DESCRIPTION },
         "paths": paths,
         "components": {
             "schemas": schemas,
@@ -33,25 +33,25 @@ pub(crate) fn document(endpoints: &[Endpoint]) -> Value {
                 "password": {
                     "type": "http",
                     "scheme": "basic",
-                    "description": "The name and the password of a user, or a token as the password",
+                    "description": "A user name and password, or a token as the password",
                 },
                 "token": {
                     "type": "http",
                     "scheme": "bearer",
-                    "description": "The token of a device, or an app password",
+                    "description": "A device token or an app password",
                 },
                 "room": {
                     "type": "apiKey",
                     "in": "header",
                     "name": "Larder-Room",
-                    "description": "The token of a participant, which `/api/rooms/{room_id}/join` returns",
+                    "description": "The participant token that `/api/rooms/{room_id}/join` returns",
                 },
                 "session": {
                     "type": "apiKey",
                     "in": "cookie",
                     "name": "__Host-larder",
-                    "description": "The cookie of `/api/auth/login`. Changes also need its `csrf_token`, in \
-                                    the header X-CSRF-Token",
+                    "description": "The cookie set by `/api/auth/login`. Changes also need its `csrf_token` in the \
+                         X-CSRF-Token header",
                 },
             },
         },
@@ -59,15 +59,15 @@ pub(crate) fn document(endpoints: &[Endpoint]) -> Value {
 }
 
 fn operation(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
-    let letters = format!("{}{}", endpoint.method.to_ascii_lowercase(), endpoint.path);
-    let words: Vec<&str> = letters
-        .split(|letter: char| !letter.is_ascii_alphanumeric())
+    let method_and_path = format!("{}{}", endpoint.method.to_ascii_lowercase(), endpoint.path);
+    let words: Vec<&str> = method_and_path
+        .split(|character: char| !character.is_ascii_alphanumeric())
         .filter(|word| !word.is_empty())
         .collect();
     let mut operation = json!({
         "operationId": words.join("_"),
-        "summary": endpoint.about,
-        "description": endpoint.access.about(),
+        "summary": endpoint.summary,
+        "description": endpoint.access.description(),
         "parameters": parameters(endpoint),
         "responses": responses(endpoint, schemas),
         "security": endpoint.access.security(),
@@ -77,12 +77,12 @@ fn operation(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
     }
     if let Some(schema_of) = endpoint.takes {
         let mut schema = schema_of(schemas);
-        let is_needed = has_required_fields(&schema, schemas);
-        if !is_needed {
+        let is_required = has_required_fields(&schema, schemas);
+        if !is_required {
             schema = json!({ "anyOf": [schema, { "type": "null" }] });
         }
         let content = json!({ "application/json": { "schema": schema } });
-        operation["requestBody"] = json!({ "required": is_needed, "content": content });
+        operation["requestBody"] = json!({ "required": is_required, "content": content });
     }
     for (media, schema_of) in endpoint.media {
         operation["requestBody"]["content"][media] = json!({ "schema": schema_of(schemas) });
@@ -90,7 +90,7 @@ fn operation(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
     operation
 }
 
-/// Returns true if an object without fields does not have the schema to which `reference` leads.
+/// Returns true if the schema that `reference` points to has required fields.
 fn has_required_fields(reference: &Value, schemas: &Schemas) -> bool {
     let name = reference["$ref"].as_str().and_then(|path| path.rsplit('/').next());
     let schema = name.and_then(|name| schemas.get(name));
@@ -103,44 +103,49 @@ fn parameters(endpoint: &Endpoint) -> Vec<Value> {
         let schema = path_schema(name);
         json!({ "name": name, "in": "path", "required": true, "schema": schema })
     };
-    let mut all: Vec<Value> = names.map(in_path).collect();
-    let of_list: &[_] = if matches!(endpoint.returns, Returns::List(_)) { &page::PARAMETERS } else { &[] };
-    for (name, form, about) in endpoint.query.iter().chain(of_list) {
-        let schema = form.schema();
-        let mut parameter = json!({ "name": name, "in": "query", "description": about, "schema": schema });
-        if *form == ParameterFormat::Needed {
+    let mut list: Vec<Value> = names.map(in_path).collect();
+    let list_params: &[_] =
+        if matches!(endpoint.returns, ResponseKind::List(_)) { &page::PARAMETERS } else { &[] };
+    for (name, format, description) in endpoint.query.iter().chain(list_params) {
+        let schema = format.schema();
+        let mut parameter =
+            json!({ "name": name, "in": "query", "description": description, "schema": schema });
+        if *format == ParameterFormat::RequiredText {
             parameter["required"] = json!(true);
         }
-        all.push(parameter);
+        list.push(parameter);
     }
-    if endpoint.accepts_key() {
-        let about = "Any text, such as a UUID. If the request is sent again with it within a day, nothing is \
-                     done twice, and the answer is the first one.";
-        let schema = json!({ "type": "string", "minLength": 1, "maxLength": KEY_MAX_BYTES });
-        all.push(json!({ "name": IDEMPOTENCY_KEY, "in": "header", "description": about, "schema": schema }));
-    }
-    if endpoint.may_take_long {
-        let about = "With `respond-async`, what takes longer than a second goes on as a job.";
-        all.push(
-            json!({ "name": PREFER, "in": "header", "description": about, "schema": { "type": "string" } }),
+    if endpoint.accepts_idempotency_key() {
+        let description = "Any text, such as a UUID. If the request is retried with the same key within a day, nothing \
+             is done twice and the original response is returned.";
+        let schema = json!({ "type": "string", "minLength": 1, "maxLength": MAX_KEY_BYTES });
+        list.push(
+            json!({ "name": IDEMPOTENCY_KEY, "in": "header", "description": description, "schema": schema }),
         );
     }
-    all
+    if endpoint.can_run_as_job {
+        let description =
+            "With `respond-async`, a request that takes longer than a second continues as a background job.";
+        list.push(
+            json!({ "name": PREFER, "in": "header", "description": description, "schema": { "type": "string" } }),
+        );
+    }
+    list
 }
 
 fn responses(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
     let (status, media, schema) = match endpoint.returns {
-        Returns::One(status, None) => (status, "", Value::Null),
-        Returns::One(status, Some(schema_of)) => (status, "application/json", schema_of(schemas)),
-        Returns::List(schema_of) => (200, "application/json", page::schema(&schema_of(schemas))),
-        Returns::File(schema_of) => (200, "application/json", schema_of(schemas)),
-        Returns::Document => (200, "application/json", json!({ "type": "object" })),
-        Returns::Content => {
+        ResponseKind::Single(status, None) => (status, "", Value::Null),
+        ResponseKind::Single(status, Some(schema_of)) => (status, "application/json", schema_of(schemas)),
+        ResponseKind::List(schema_of) => (200, "application/json", page::schema(&schema_of(schemas))),
+        ResponseKind::File(schema_of) => (200, "application/json", schema_of(schemas)),
+        ResponseKind::Document => (200, "application/json", json!({ "type": "object" })),
+        ResponseKind::Content => {
             (200, "application/octet-stream", json!({ "type": "string", "format": "binary" }))
         }
-        Returns::Archive => (200, "application/zip", json!({ "type": "string", "format": "binary" })),
-        Returns::Page => (200, "text/html", json!({ "type": "string" })),
-        Returns::Socket => (101, "", Value::Null),
+        ResponseKind::Archive => (200, "application/zip", json!({ "type": "string", "format": "binary" })),
+        ResponseKind::HtmlPage => (200, "text/html", json!({ "type": "string" })),
+        ResponseKind::Socket => (101, "", Value::Null),
     };
     let reason = StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason());
     let mut success = json!({ "description": reason.unwrap_or_default() });
@@ -148,26 +153,27 @@ fn responses(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
         success["content"] = json!({ media: { "schema": schema } });
     }
     let problem = json!({ "schema": { "$ref": "#/components/schemas/Problem" } });
-    let mut all = json!({
+    let mut by_status = json!({
         status.to_string(): success,
         "default": {
-            "description": "A problem. `kind` says what a program can do, `what` is for people",
+            "description": "A problem. `kind` is for applications, and `what` is for people",
             "content": { "application/problem+json": problem },
         },
     });
-    if endpoint.may_take_long {
+    if endpoint.can_run_as_job {
         let content = json!({ "application/json": { "schema": schema_of::<JobState>(schemas) } });
-        all["202"] = json!({ "description": "It goes on as a job", "content": content });
+        by_status["202"] =
+            json!({ "description": "The request continues as a background job", "content": content });
     }
-    if matches!(endpoint.returns, Returns::File(_) | Returns::Content) {
-        all["206"] = json!({ "description": "A range of the content", "content": { "*/*": {} } });
+    if matches!(endpoint.returns, ResponseKind::File(_) | ResponseKind::Content) {
+        by_status["206"] = json!({ "description": "A range of the content", "content": { "*/*": {} } });
     }
-    if matches!(endpoint.returns, Returns::File(_)) {
-        all["200"]["content"]["*/*"] = json!({});
-        all["303"] = json!({ "description": "A folder, whose description is at the `Location`" });
-        all["304"] = json!({ "description": "The client has the content already" });
+    if matches!(endpoint.returns, ResponseKind::File(_)) {
+        by_status["200"]["content"]["*/*"] = json!({});
+        by_status["303"] = json!({ "description": "A folder, whose metadata is at the `Location`" });
+        by_status["304"] = json!({ "description": "The client already has the content" });
     }
-    all
+    by_status
 }
 
 /// Returns the schema of an error. Source: RFC 9457, and `WireProblem` of the device protocol.
@@ -176,16 +182,35 @@ fn problem() -> Value {
     let kinds = format!("One of `{kinds}`. Later versions may add others");
     json!({
         "type": "object",
-        "required": ["type", "title", "status", "kind", "what"],
+        "required": ["type", "title", "status", "kind", "code", "what"],
         "properties": {
             "type": { "type": "string" },
-            "title": { "type": "string", "description": "The name of the status" },
+            "title": { "type": "string", "description": "The name of the HTTP status" },
             "status": { "type": "integer" },
             "kind": { "type": "string", "description": kinds },
+            "code": { "$ref": "#/components/schemas/ErrorCode" },
+            "params": {
+                "type": "object",
+                "description": "The parameters of the error code, if it has any",
+                "properties": {
+                    "name": { "type": "string" },
+                    "min": { "type": "integer" },
+                    "max": { "type": "integer" },
+                },
+            },
             "what": { "type": "string", "description": "What went wrong" },
             "hint": { "type": "string", "description": "What to do" },
         },
     })
+}
+
+/// Returns the schema that lists and explains all error codes.
+fn error_code_schema() -> Value {
+    let mut lines = vec!["The cause of an error. Later versions may add codes.".to_owned()];
+    for code in ErrorCode::ALL {
+        lines.push(format!("- `{}`: {}", code.as_str(), code.description()));
+    }
+    json!({ "type": "string", "enum": ErrorCode::ALL, "description": lines.join("\n") })
 }
 
 #[cfg(test)]
@@ -197,12 +222,23 @@ mod tests {
     const GUIDE: &str = include_str!("../../../docs/guide/api.md");
 
     #[test]
+    fn the_document_explains_each_error_code() {
+        let document = document(ENDPOINTS);
+        let schema = &document["components"]["schemas"]["ErrorCode"];
+        assert_eq!(schema["enum"], json!(ErrorCode::ALL));
+        let page = docs_page::render(&document);
+        for code in ErrorCode::ALL {
+            assert!(page.contains(code.as_str()), "{code:?}");
+        }
+    }
+
+    #[test]
     fn the_document_lists_each_endpoint() {
         let document = document(ENDPOINTS);
         let page = docs_page::render(&document);
-        for Endpoint { method, path, about, .. } in ENDPOINTS {
+        for Endpoint { method, path, summary: description, .. } in ENDPOINTS {
             let operation = &document["paths"][path][method.to_ascii_lowercase()];
-            assert_eq!(operation["summary"], *about, "{method} {path}");
+            assert_eq!(operation["summary"], *description, "{method} {path}");
             assert!(page.contains(&format!("<code>{method} {path}</code>")), "{method} {path}");
             let row = GUIDE.lines().find(|line| line.starts_with(&format!("| `{path}`")));
             assert!(row.is_some_and(|row| row.contains(method)), "{method} {path} is not in the guide");
@@ -210,13 +246,13 @@ mod tests {
         let paths = document["paths"].as_object().expect("the document has paths");
         let listed: usize =
             paths.values().map(|path| path.as_object().expect("the path has methods").len()).sum();
-        assert_eq!(listed, ENDPOINTS.len(), "two endpoints with the same address");
+        assert_eq!(listed, ENDPOINTS.len(), "two endpoints have the same method and path");
         let text = document.to_string();
         for name in text.split("#/components/schemas/").skip(1).filter_map(|rest| rest.split('"').next()) {
             assert!(document["components"]["schemas"][name].is_object(), "{name}");
             assert!(page.contains(&format!("<h3 id=\"{name}\">")), "{name}");
         }
-        assert!(!page.contains("src=") && !page.contains("://"), "a request to another address");
+        assert!(!page.contains("src=") && !page.contains("://"), "the page loads an external resource");
     }
 
     #[test]
@@ -226,13 +262,13 @@ mod tests {
             let all = document["paths"][path][method]["responses"].as_object();
             all.expect("there are responses").keys().cloned().collect::<Vec<_>>()
         };
-        let of_file = statuses("/api/projects/{project}/files/{path}", "get");
-        assert_eq!(of_file, ["200", "206", "303", "304", "default"]);
+        let file_statuses = statuses("/api/projects/{project}/files/{path}", "get");
+        assert_eq!(file_statuses, ["200", "206", "303", "304", "default"]);
         assert_eq!(statuses("/api/tus/{id}", "head"), ["200", "default"]);
     }
 
     #[test]
-    fn schemas_say_what_requests_may_contain() {
+    fn schemas_describe_request_constraints() {
         let document = document(ENDPOINTS);
         let change = &document["components"]["schemas"]["UserChange"];
         assert_eq!(change["additionalProperties"], false);

@@ -1,158 +1,171 @@
-//! Pages of lists. A client returns the cursor of a page to get the next one. Cursors are sealed, so they
-//! reveal nothing, and are valid only for the same user and the same list.
+//! Cursor-based pagination. A client passes a page's cursor back to get the next page.
+//!
+//! Cursors are encrypted, so they reveal nothing and are only valid for the same user and the same list.
 
 use crate::call::ApiCall;
 use crate::parameters::{Parameter, ParameterFormat};
-use crate::reply::{Outcome, Reply};
+use crate::reply::{HandlerResult, Reply};
 use http::Uri;
-use larder_api::{BODY_BYTES, Failure, Query};
+use larder_api_common::{Failure, MAX_BODY_BYTES, Query};
 use larder_core::{Error, Result, Timestamp, hex, stop};
-use larder_messages::ListPage;
+use larder_rest_proto::ListPage;
+use larder_services::{RecordPage, Services};
 use larder_store::catalog::RecordCursor;
-use larder_team::{RecordPage, Team};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// Entries in a page if the request has no limit.
-const LIMIT_DEFAULT: usize = 100;
-/// The most entries in a page.
-const LIMIT_MAX: usize = 1000;
-/// The most bytes of text in a page.
-pub(crate) const PAGE_TEXT_BYTES: usize = 1 << 20;
-/// The most entries in a page if each has a text that may be as long as a request, such as a path.
-pub(crate) const LONG_ENTRIES_MAX: usize = PAGE_TEXT_BYTES / BODY_BYTES;
-/// The most pages of records that are read for one page of a list. Filters may leave nothing of them.
-const READS_MAX: usize = 16;
+/// Default number of entries per page.
+const DEFAULT_LIMIT: usize = 100;
+/// Maximum number of entries per page.
+const MAX_LIMIT: usize = 1000;
+/// Maximum text size of a page, in bytes.
+pub(crate) const MAX_PAGE_TEXT_BYTES: usize = 1 << 20;
+/// Maximum number of entries per page if each can contain a string as long as a request body, such as a path.
+pub(crate) const MAX_LONG_ENTRIES: usize = MAX_PAGE_TEXT_BYTES / MAX_BODY_BYTES;
+/// Maximum number of record pages read to fill one list page. A limit is needed because filters may discard
+/// everything that a read returns.
+const MAX_READS_PER_PAGE: usize = 16;
 
-/// The parameters of every list.
+/// The query parameters that every list accepts.
 pub(crate) const PARAMETERS: [Parameter; 2] = [
     ("cursor", ParameterFormat::Text, "The `next_cursor` of the previous page"),
-    ("limit", ParameterFormat::Count(LIMIT_MAX), "The most entries in the page, up to 1,000; 100 without it"),
+    (
+        "limit",
+        ParameterFormat::Count(MAX_LIMIT),
+        "The maximum number of entries per page, up to 1,000. Defaults to 100",
+    ),
 ];
 
-/// Returns the error for a cursor that is not from an answer about the same list.
-pub(crate) fn wrong_cursor() -> Error {
+/// Returns the error for a cursor that was not issued for this list.
+pub(crate) fn invalid_cursor() -> Error {
     Error::invalid("cursor: expected the `next_cursor` of the same list")
 }
 
-/// The requested page of a list.
-pub(crate) struct Section<'a> {
-    /// Seals its cursors. Commands about a drive on their own machine get them as they are.
-    team: Option<&'a Team>,
-    /// The user and the list for which its cursors are valid.
+/// A request for one page of a list.
+pub(crate) struct PageRequest<'a> {
+    /// Used to encrypt cursors. `None` for a command on a local drive, which gets unencrypted cursors.
+    services: Option<&'a Services>,
+    /// The encryption context, which binds cursors to this user and list.
     context: String,
     after: Option<RecordCursor>,
     limit: usize,
-    /// How often the list is read to fill the page.
-    reads: usize,
+    /// Maximum number of reads to fill the page.
+    max_reads: usize,
 }
 
-impl<'a> Section<'a> {
-    /// Reads the cursor and the limit. `filter` contains everything that decides which entries the list has,
-    /// and their order.
+impl<'a> PageRequest<'a> {
+    /// Parses a call's cursor and limit. `filter` must contain everything that determines which entries the
+    /// list has, and their order.
     ///
     /// # Errors
-    /// 400 for a limit out of bounds, and for a cursor of another list.
+    /// 400 if the limit is out of range, or if the cursor belongs to another list.
     pub(crate) fn from_call(call: &'a ApiCall, filter: &str) -> Result<Self, Failure> {
-        Self::new(Some(&call.team), &call.by()?.user, &call.uri, filter)
+        Self::new(Some(&call.services), &call.require_caller()?.user, &call.uri, filter)
     }
 
-    /// Does the same for a request of `user` for `uri`.
-    pub(crate) fn new(team: Option<&'a Team>, user: &str, uri: &Uri, filter: &str) -> Result<Self, Failure> {
+    /// Like `from_call`, but for a request by `user` to `uri`.
+    pub(crate) fn new(
+        services: Option<&'a Services>,
+        user: &str,
+        uri: &Uri,
+        filter: &str,
+    ) -> Result<Self, Failure> {
         let query = Query::from_uri(uri)?;
-        let limit = query.limit(LIMIT_DEFAULT, LIMIT_MAX)?;
-        // Neither a name nor a path contains a line feed.
+        let limit = query.limit(DEFAULT_LIMIT, MAX_LIMIT)?;
+        // This is unambiguous, because neither a user name nor a URL path can contain a newline.
         let context = format!("{user}\n{}\n{filter}", uri.path());
-        let after = match query.filled("cursor")? {
+        let after = match query.non_empty("cursor")? {
             None => None,
             Some(text) => {
-                let cursor = match team {
-                    Some(team) => team.sealer()?.open(&context, &text),
-                    None => hex::bytes(&text),
+                let cursor = match services {
+                    Some(services) => services.cipher()?.decrypt(&context, &text),
+                    None => hex::decode(&text),
                 };
-                Some(RecordCursor(cursor.ok_or_else(wrong_cursor)?))
+                Some(RecordCursor(cursor.ok_or_else(invalid_cursor)?))
             }
         };
-        Ok(Self { team, context, after, limit, reads: READS_MAX })
+        Ok(Self { services, context, after, limit, max_reads: MAX_READS_PER_PAGE })
     }
 
-    /// Returns the place after which the page begins; `None` for the first one.
+    /// Returns the position after which the page starts, or `None` for the first page.
     pub(crate) fn after(&self) -> Option<&[u8]> {
         self.after.as_ref().map(|cursor| cursor.0.as_slice())
     }
 
-    /// Returns the most entries of the page.
+    /// Returns the maximum number of entries in the page.
     pub(crate) fn limit(&self) -> usize {
         self.limit
     }
 
-    /// Returns the `next_cursor` for the place where the next page begins.
-    pub(crate) fn sealed(&self, next: Option<&[u8]>) -> Result<Option<String>> {
-        Ok(match (next, self.team) {
-            (Some(next), Some(team)) => Some(team.sealer()?.seal(&self.context, next)),
-            _ => next.map(hex::digits),
+    /// Encodes the position where the next page starts as a `next_cursor`.
+    pub(crate) fn encode_cursor(&self, next: Option<&[u8]>) -> Result<Option<String>> {
+        Ok(match (next, self.services) {
+            (Some(next), Some(services)) => Some(services.cipher()?.encrypt(&self.context, next)),
+            _ => next.map(hex::encode),
         })
     }
 
-    /// Limits the page to fewer entries, because each of them is long.
+    /// Lowers the page's limit, for lists whose entries are large.
     pub(crate) fn at_most(self, limit: usize) -> Self {
         Self { limit: self.limit.min(limit.max(1)), ..self }
     }
 
-    /// Ends the page after one read, even if it is not full: the read also limits memory and time.
-    pub(crate) fn in_one_read(self) -> Self {
-        Self { reads: 1, ..self }
+    /// Ends the page after a single read even if it is not full. Use this if the read function cuts its
+    /// result short to bound memory and time, since reading again would defeat that.
+    pub(crate) fn single_read(self) -> Self {
+        Self { max_reads: 1, ..self }
     }
 
-    /// Reads records until the page is full, and returns it. `shown` makes an entry of a record.
+    /// Reads records until the page is full, and returns it. `to_entry` converts a record to an entry.
     pub(crate) fn fill<T, S: Serialize>(
         self,
         read: impl Fn(Option<&RecordCursor>, usize) -> Result<RecordPage<T>>,
-        shown: impl Fn(T) -> Result<S>,
-    ) -> Outcome {
+        to_entry: impl Fn(T) -> Result<S>,
+    ) -> HandlerResult {
         let mut after = self.after.clone();
         let limit = self.limit;
         let mut items = Vec::new();
-        for _ in 0..self.reads {
+        for _ in 0..self.max_reads {
             stop::check()?;
             let page = read(after.as_ref(), limit - items.len())?;
             for item in page.items {
-                items.push(shown(item)?);
+                items.push(to_entry(item)?);
             }
             after = page.next;
             if after.is_none() || items.len() >= limit {
                 break;
             }
         }
-        let next_cursor = self.sealed(after.as_ref().map(|cursor| cursor.0.as_slice()))?;
-        // As a value, so that the fields of the entries stay sorted.
+        let next_cursor = self.encode_cursor(after.as_ref().map(|cursor| cursor.0.as_slice()))?;
+        // Convert to a JSON value first, so that the entries' fields are serialized in sorted order.
         Ok(Reply::ok(&json!(ListPage { items, next_cursor })))
     }
 
-    /// Does the same for a short list, which was read as a whole. The entries are sorted by `key`, which is
-    /// unique. So a page begins after the last one even if that entry is gone.
+    /// Like `fill`, but for a short list that is already in memory. The entries are sorted by `key`, which
+    /// must be unique, so that a page can resume after the previous page's last entry even if that entry has
+    /// been removed.
     pub(crate) fn fill_from<T: Clone, S: Serialize>(
         self,
-        mut all: Vec<T>,
+        mut entries: Vec<T>,
         key: impl Fn(&T) -> String,
-        shown: impl Fn(T) -> Result<S>,
-    ) -> Outcome {
-        all.sort_by_cached_key(&key);
+        to_entry: impl Fn(T) -> Result<S>,
+    ) -> HandlerResult {
+        entries.sort_by_cached_key(&key);
         let read = |after: Option<&RecordCursor>, limit: usize| {
             let is_before = |entry: &T, after: &RecordCursor| key(entry).as_bytes() <= after.0.as_slice();
-            let start = after.map_or(0, |after| all.partition_point(|entry| is_before(entry, after)));
-            let items: Vec<T> = all[start..].iter().take(limit).cloned().collect();
-            let last = items.last().filter(|_| start + items.len() < all.len());
+            let start = after.map_or(0, |after| entries.partition_point(|entry| is_before(entry, after)));
+            let items: Vec<T> = entries[start..].iter().take(limit).cloned().collect();
+            let last = items.last().filter(|_| start + items.len() < entries.len());
             let next = last.map(|last| RecordCursor(key(last).into_bytes()));
             Ok(RecordPage { items, next })
         };
-        self.fill(read, shown)
+        self.fill(read, to_entry)
     }
 }
 
-/// Returns the key of an entry in a list that begins with the oldest.
-pub(crate) fn key_by_time(made: Timestamp, id: &str) -> String {
-    format!("{:020} {id}", made.0)
+/// Returns the sort key for an entry in a list that is ordered oldest first.
+pub(crate) fn key_by_time(created: Timestamp, id: &str) -> String {
+    format!("{:020} {id}", created.0)
 }
 
 /// Returns the schema of a page of values with the schema `item`.

@@ -1,37 +1,39 @@
-//! The result of a handler, before it becomes an HTTP response or the output of a command. `create` stores it
-//! for repeated requests, but without a cookie or a page: handlers that return these must not use `create`.
+//! A handler's result, before it becomes an HTTP response or a command's output.
+//!
+//! `create` stores replies for retried requests, but does not store cookies or HTML pages. Handlers that
+//! return those must not use `create`.
 
 use crate::call::RoomToken;
 use bytes::Bytes;
 use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};
-use larder_api::{Body, Failure, SessionCookie, answer};
+use larder_api_common::{Body, Failure, SessionCookie, response};
 use larder_core::{Error, Result};
-use larder_gate::{Coding, PLAIN_MAX_BYTES};
+use larder_http::{Coding, MAX_UNCOMPRESSED_BYTES};
 use serde::Serialize;
 use serde_json::Value;
 
 /// The result of a handler.
-pub(crate) type Outcome = Result<Reply, Failure>;
+pub(crate) type HandlerResult = Result<Reply, Failure>;
 
 /// A successful reply.
 #[derive(Clone)]
 pub(crate) struct Reply {
     status: StatusCode,
     content: Content,
-    /// The cookie of a session, if it changes.
+    /// The session cookie, if the reply changes it.
     cookie: Option<SessionCookie>,
-    /// The token for the cookie of a room.
+    /// The token to set in a room's cookie.
     room_cookie: Option<RoomToken>,
-    /// The coding of the content, if it is compressed.
+    /// The content encoding, if the content is compressed.
     coding: Option<Coding>,
 }
 
 #[derive(Clone)]
 enum Content {
-    Nothing,
+    Empty,
     Json(Bytes),
-    Page(Bytes),
+    Html(Bytes),
 }
 
 impl Reply {
@@ -41,58 +43,58 @@ impl Reply {
 
     /// Returns a reply with `value` as JSON.
     pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Self {
-        let text = serde_json::to_vec(value).expect("plain values become JSON");
+        let text = serde_json::to_vec(value).expect("plain values serialize to JSON");
         Self::new(status, Content::Json(text.into()))
     }
 
-    /// Sets the cookie of a session to this secret, or deletes it for `None`.
+    /// Sets the session cookie to `secret`, or deletes the cookie if it is `None`.
     pub(crate) fn with_cookie(self, secret: Option<String>) -> Self {
         Self { cookie: Some(SessionCookie(secret)), ..self }
     }
 
-    /// Sets the cookie of the room that the path names.
+    /// Sets the cookie for the room named in the path.
     pub(crate) fn with_room_cookie(self, secret: String) -> Self {
         Self { room_cookie: Some(RoomToken { secret, is_cookie: true }), ..self }
     }
 
-    /// Compresses long JSON for a client that accepts `coding`.
+    /// Compresses a large JSON body with `coding`, which is `None` if the client accepts no compression.
     ///
     /// # Errors
-    /// `Unavailable` if there is too little memory.
+    /// `Unavailable` if there is not enough memory.
     pub(crate) fn compressed(self, coding: Option<Coding>) -> Result<Self> {
         let (Content::Json(text), Some(coding)) = (&self.content, coding) else { return Ok(self) };
-        if text.len() <= PLAIN_MAX_BYTES {
+        if text.len() <= MAX_UNCOMPRESSED_BYTES {
             return Ok(self);
         }
-        let content = Content::Json(coding.compressed(text)?.into());
+        let content = Content::Json(coding.compress(text)?.into());
         Ok(Self { content, coding: Some(coding), ..self })
     }
 
-    /// Returns a reply with 200 and `value` as JSON.
+    /// Returns a 200 reply with `value` as JSON.
     pub(crate) fn ok(value: &impl Serialize) -> Self {
         Self::json(StatusCode::OK, value)
     }
 
     /// Returns a reply without a body.
     pub(crate) fn empty() -> Self {
-        Self::new(StatusCode::NO_CONTENT, Content::Nothing)
+        Self::new(StatusCode::NO_CONTENT, Content::Empty)
     }
 
-    /// Returns a reply with JSON text.
+    /// Returns a reply with JSON that is already serialized.
     pub(crate) fn document(text: Bytes) -> Self {
         Self::new(StatusCode::OK, Content::Json(text))
     }
 
-    /// Returns a reply with a page for browsers.
+    /// Returns a reply with an HTML page.
     pub(crate) fn page(text: Bytes) -> Self {
-        Self::new(StatusCode::OK, Content::Page(text))
+        Self::new(StatusCode::OK, Content::Html(text))
     }
 
-    /// Encodes the status and the JSON, to store them for a repeated request.
+    /// Encodes the status and JSON body, so that they can be stored for a retried request.
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         let text: &[u8] = match &self.content {
             Content::Json(text) => text,
-            Content::Nothing | Content::Page(_) => b"",
+            Content::Empty | Content::Html(_) => b"",
         };
         [&self.status.as_u16().to_be_bytes()[..], text].concat()
     }
@@ -102,10 +104,10 @@ impl Reply {
     /// # Errors
     /// `Corrupt` for damaged bytes.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self> {
-        let wrong = || Error::corrupt("damaged answer to an earlier request");
-        let (status, text) = bytes.split_first_chunk::<2>().ok_or_else(wrong)?;
-        let status = StatusCode::from_u16(u16::from_be_bytes(*status)).map_err(|_| wrong())?;
-        let content = if text.is_empty() { Content::Nothing } else { Content::Json(text.to_vec().into()) };
+        let damaged = || Error::corrupt("the stored response to an earlier request is damaged");
+        let (status, text) = bytes.split_first_chunk::<2>().ok_or_else(damaged)?;
+        let status = StatusCode::from_u16(u16::from_be_bytes(*status)).map_err(|_| damaged())?;
+        let content = if text.is_empty() { Content::Empty } else { Content::Json(text.to_vec().into()) };
         Ok(Self::new(status, content))
     }
 
@@ -114,15 +116,17 @@ impl Reply {
         self.status
     }
 
-    /// Returns the JSON as a value, or `null` if there is none.
+    /// Returns the body as a JSON value, or `null` if there is none.
     ///
     /// # Errors
-    /// `Unsupported` for a page.
+    /// `Unsupported` for an HTML page.
     pub(crate) fn value(self) -> Result<Value> {
         match self.content {
-            Content::Nothing => Ok(Value::Null),
-            Content::Json(text) => Ok(serde_json::from_slice(&text).expect("it was made of a value")),
-            Content::Page(_) => Err(Error::unsupported("this address shows a page for browsers")),
+            Content::Empty => Ok(Value::Null),
+            Content::Json(text) => {
+                Ok(serde_json::from_slice(&text).expect("the text was serialized from a value"))
+            }
+            Content::Html(_) => Err(Error::unsupported("this URL returns an HTML page")),
         }
     }
 
@@ -147,17 +151,17 @@ impl Reply {
 impl Content {
     fn into_response(self) -> Response<Body> {
         let (mut response, is_page) = match self {
-            Content::Nothing => return answer::empty(StatusCode::NO_CONTENT),
-            Content::Json(text) => (answer::bytes(answer::JSON, text), false),
-            Content::Page(text) => (answer::bytes("text/html", text), true),
+            Content::Empty => return response::empty(StatusCode::NO_CONTENT),
+            Content::Json(text) => (response::bytes(response::JSON, text), false),
+            Content::Html(text) => (response::bytes("text/html", text), true),
         };
-        // It is specific to one user and soon outdated.
+        // Responses are specific to one user and quickly become stale.
         response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         if is_page {
-            // As a map, they replace the headers above.
+            // Extending with a `HeaderMap` replaces the headers set above, rather than appending to them.
             response
                 .headers_mut()
-                .extend(http::HeaderMap::from_iter(larder_pages::PageKind::Reference.headers()));
+                .extend(http::HeaderMap::from_iter(larder_http::pages::PageKind::Reference.headers()));
         }
         response
     }

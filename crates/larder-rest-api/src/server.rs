@@ -1,29 +1,30 @@
-//! Says what this server is to pages whose user has not logged in yet, and to admins whether it is well.
+//! Public information about the server, for clients that have not logged in yet, and its health status, for
+//! admins.
 
 use crate::call::ApiCall;
-use crate::people::identities::PROVIDER_LOG_IN;
-use crate::reply::{Outcome, Reply};
+use crate::people::identities::PROVIDER_LOGIN_PATH;
+use crate::reply::{HandlerResult, Reply};
 use crate::values::health::{ActivitySample, HealthWarning, ScrubSummary};
 use larder_core::Error;
-use larder_messages::{time, words};
-use larder_team::{Team, VisibleProject};
+use larder_rest_proto::{time, words};
+use larder_services::{Services, VisibleProject};
 use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa::openapi::schema::{ArrayBuilder, ObjectBuilder};
 
-/// What strangers may know of this server.
+/// Public information about this server.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct ServerDescription {
-    /// The name of the program: `Larder`.
+    /// The product name: `Larder`.
     name: String,
     version: String,
-    /// The OpenID provider with which people can log in; null if there is none.
+    /// The OpenID provider that users can log in with. Null if none is configured.
     provider: Option<Provider>,
-    /// True while the first admin still has the password that the server has generated.
+    /// True while the first admin still has the password that the server generated.
     first_run: bool,
-    /// The URL under which people reach this server; null if the operator has named none.
+    /// The server's public URL. Null if none is configured.
     public_url: Option<String>,
-    /// The user who is logged in; null for a stranger.
+    /// The user who is logged in. Null for an anonymous client.
     user: Option<String>,
 }
 
@@ -32,95 +33,97 @@ pub(crate) struct ServerDescription {
 pub(crate) struct Provider {
     /// The display name.
     name: String,
-    /// The address that a page opens for a log-in. With `?to=` and a path, the browser comes back there.
+    /// The URL to open to start a login. Append `?to=` and a path to have the browser return there afterward.
     url: String,
 }
 
-/// What admins know of this server.
+/// The server's status, for admins.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct ServerStatus {
     version: String,
     /// When the process started.
     #[schema(format = DateTime)]
     started_at: String,
-    /// The bytes of the files of all projects, with deleted ones until their history ends.
+    /// The bytes used by the files of all projects, including deleted files that are still in the history.
     used: u64,
-    /// The approximate bytes that still fit on the disk.
+    /// The approximate free space on the disk, in bytes.
     available: u64,
     #[schema(schema_with = warnings)]
     warnings: Vec<HealthWarning>,
-    /// The last check of all stored bytes; null if there was none.
+    /// The last scrub, which verifies all stored data. Null if there has not been one.
     last_scrub: Option<LastScrub>,
-    /// The last day, at most since the start, in quarters of an hour. The last one has not ended.
+    /// Activity over the last day, or since startup if that is shorter, in 15-minute intervals. The last
+    /// interval is still in progress.
     activity: Vec<Activity>,
 }
 
-/// What a scrub has found.
+/// The result of a scrub.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct LastScrub {
     #[schema(format = DateTime)]
     ended_at: String,
-    /// The bytes that it read.
+    /// The number of bytes checked.
     checked: u64,
     /// The number of damaged files.
     damaged_files: usize,
-    /// Up to 20 of them, from projects of the caller only, each as `PROJECT/PATH`.
+    /// Up to 20 of the damaged files, each as `PROJECT/PATH`. Only includes the caller's own projects.
     damaged: Vec<String>,
 }
 
-/// What the server did during some time.
+/// The server's activity during one interval.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Activity {
-    /// The end of that time.
+    /// The end of the interval.
     #[schema(format = DateTime)]
     until: String,
     /// The bytes received from clients.
     received: u64,
-    /// The bytes sent to them.
+    /// The bytes sent to clients.
     sent: u64,
     requests: u64,
-    /// The requests that got a status from 500 on.
+    /// The number of requests that failed with a 5xx status.
     errors: u64,
-    /// The bytes of all files at the end.
+    /// The total size of all files at the end of the interval, in bytes.
     used: u64,
 }
 
 /// Describes the server.
-pub(crate) fn describe(call: &ApiCall) -> Outcome {
-    let team: &Team = &call.team;
-    let provider =
-        team.provider().map(|name| Provider { name: name.to_owned(), url: team.link(PROVIDER_LOG_IN) });
+pub(crate) fn describe(call: &ApiCall) -> HandlerResult {
+    let services: &Services = &call.services;
+    let provider = services
+        .oidc_provider_name()
+        .map(|name| Provider { name: name.to_owned(), url: services.url_for(PROVIDER_LOGIN_PATH) });
     Ok(Reply::ok(&ServerDescription {
         name: "Larder".to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         provider,
-        public_url: Some(team.link("")).filter(|url| !url.is_empty()),
-        first_run: team.accounts().has_first_password()?,
-        user: call.by().ok().map(|caller| caller.user.clone()),
+        public_url: Some(services.url_for("")).filter(|url| !url.is_empty()),
+        first_run: services.accounts().has_initial_password()?,
+        user: call.require_caller().ok().map(|caller| caller.user.clone()),
     }))
 }
 
 /// Returns the health of the server.
-pub(crate) fn status(call: &ApiCall) -> Outcome {
-    let source = call.api.as_ref().and_then(|api| api.0.parts.health.as_ref());
+pub(crate) fn status(call: &ApiCall) -> HandlerResult {
+    let source = call.api.as_ref().and_then(|api| api.0.deps.health.as_ref());
     let source = source.ok_or_else(|| Error::unsupported("only a running server has a status"))?;
     let report = source.0()?;
-    let own = call.team.access().visible_projects(call.by()?)?;
+    let visible_projects = call.services.access().visible_projects(call.require_caller()?)?;
     Ok(Reply::ok(&ServerStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        started_at: time::rfc3339(report.started),
+        started_at: time::rfc3339(report.started_at),
         used: report.used_bytes,
         available: report.available_bytes,
         warnings: report.warnings,
-        last_scrub: report.scrub.map(|scrub| shown_scrub(&scrub, &own)),
-        activity: report.samples.into_iter().map(shown_sample).collect(),
+        last_scrub: report.scrub.map(|scrub| describe_scrub(&scrub, &visible_projects)),
+        activity: report.samples.into_iter().map(describe_sample).collect(),
     }))
 }
 
-/// Admins do not see the files of projects of which they are not members.
-fn shown_scrub(scrub: &ScrubSummary, own: &[VisibleProject]) -> LastScrub {
+/// Formats a scrub summary, hiding files in projects that the admin is not a member of.
+fn describe_scrub(scrub: &ScrubSummary, visible_projects: &[VisibleProject]) -> LastScrub {
     let damaged = scrub.damaged.iter().filter_map(|(number, path)| {
-        let project = own.iter().find(|project| project.number == *number)?;
+        let project = visible_projects.iter().find(|project| project.number == *number)?;
         Some(format!("{}/{}", project.name, path.trim_start_matches('/')))
     });
     LastScrub {
@@ -131,9 +134,9 @@ fn shown_scrub(scrub: &ScrubSummary, own: &[VisibleProject]) -> LastScrub {
     }
 }
 
-fn shown_sample(sample: ActivitySample) -> Activity {
+fn describe_sample(sample: ActivitySample) -> Activity {
     Activity {
-        until: time::rfc3339(sample.until),
+        until: time::rfc3339(sample.ends_at),
         received: sample.received_bytes,
         sent: sample.sent_bytes,
         requests: sample.requests,
@@ -142,10 +145,10 @@ fn shown_sample(sample: ActivitySample) -> Activity {
     }
 }
 
-/// A list of warnings about the health of a server.
+/// Returns the schema for a list of health warnings.
 fn warnings() -> ArrayBuilder {
-    let about = "What an admin has to deal with, the most urgent first. It is empty if all is well.";
-    ArrayBuilder::new().items(warning()).description(Some(about))
+    let description = "Problems that need an admin's attention, most urgent first. Empty if all is well.";
+    ArrayBuilder::new().items(warning()).description(Some(description))
 }
 
 fn warning() -> ObjectBuilder {
@@ -156,7 +159,7 @@ fn warning() -> ObjectBuilder {
         "damaged_files",
         "incomplete_scrub",
         "not_stored",
-        "copy_late",
+        "backup_late",
         "low_space",
         "certificate_ends",
         "few_open_files",
@@ -168,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn warnings_are_the_words_that_values_become() {
+    fn warning_names_match_their_json_values() {
         use HealthWarning::*;
         let all = [
             Replaced,
@@ -177,7 +180,7 @@ mod tests {
             DamagedFiles,
             IncompleteScrub,
             NotStored,
-            CopyLate,
+            BackupLate,
             LowSpace,
             CertificateEnds,
             FewOpenFiles,

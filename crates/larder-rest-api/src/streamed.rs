@@ -1,38 +1,39 @@
-//! A call whose handler reads the body while it arrives, and builds the whole answer itself.
+//! Calls whose handler streams the request body and builds the entire response itself.
 
 use crate::append_locks::AppendLocks;
 use crate::call::ApiCall;
 use http::{HeaderMap, Method, Response, request};
-use larder_api::{Body, Failure, Incoming};
-use larder_gate::{Lane, Reservation};
+use larder_api_common::{Body, Failure, Incoming};
+use larder_http::{Reservation, UserQueue};
 use std::pin::Pin;
 use std::sync::Arc;
 
-/// The answer to such a call, once the handler has it.
-pub(crate) type PendingAnswer = Pin<Box<dyn Future<Output = Result<Response<Body>, Failure>> + Send>>;
+/// The future returned by a streaming handler.
+pub(crate) type PendingResponse = Pin<Box<dyn Future<Output = Result<Response<Body>, Failure>> + Send>>;
 
-/// A call that its caller may make, before its body has arrived.
+/// An authorized call whose body has not been read yet.
 pub(crate) struct StreamedCall {
-    /// The call without its body.
+    /// The call, without its body.
     pub(crate) call: Arc<ApiCall>,
     pub(crate) method: Method,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Incoming,
-    /// The queue of the caller's user for blocking work.
-    pub(crate) lane: Lane,
-    /// The requests that append to uploads at the moment.
+    /// The calling user's queue for blocking work.
+    pub(crate) queue: UserQueue,
+    /// The requests that are currently appending to uploads.
     pub(crate) append_locks: Arc<AppendLocks>,
-    /// Memory for what has arrived and is not stored yet.
-    pub(crate) _room: Option<Reservation>,
+    /// Memory reserved for data that has been received but not yet stored.
+    pub(crate) _reservation: Option<Reservation>,
 }
 
-/// Returns the content that identifies a call before its body has arrived: its query, and its headers about
-/// the upload.
-pub(crate) fn outline(head: &request::Parts) -> Vec<u8> {
-    let about = head.headers.iter().filter(|(name, _)| name.as_str().starts_with("upload-"));
-    let mut lines: Vec<Vec<u8>> =
-        about.map(|(name, value)| [name.as_str().as_bytes(), b":", value.as_bytes()].concat()).collect();
-    // A client may send them in another order.
+/// Returns the content that identifies a call for idempotency before its body has arrived: the query and the
+/// `Upload-*` headers.
+pub(crate) fn idempotency_content(head: &request::Parts) -> Vec<u8> {
+    let upload_headers = head.headers.iter().filter(|(name, _)| name.as_str().starts_with("upload-"));
+    let mut lines: Vec<Vec<u8>> = upload_headers
+        .map(|(name, value)| [name.as_str().as_bytes(), b":", value.as_bytes()].concat())
+        .collect();
+    // A retry may send the headers in a different order.
     lines.sort_unstable();
     lines.push(head.uri.query().unwrap_or_default().as_bytes().to_vec());
     lines.join(&b'\n')

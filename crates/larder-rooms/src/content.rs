@@ -1,14 +1,14 @@
-//! The bytes of a transfer: how the receiver reads them, and how the sender's pieces arrive. Only a whole
-//! piece that has passed its checks goes to a reader.
+//! The data path of a transfer: how the receiver reads content, and how the sender's parts arrive. A part is
+//! only passed to a reader once it is complete and has passed its checks.
 
-use crate::participant::must_be_accepted;
+use crate::participant::require_accepted;
 use crate::relay::{Checksums, Slot};
 use crate::room::Room;
 use crate::transfer::{SENDER_LEFT, Transfer};
 use crate::{MediaTypes, Participant};
 use bytes::Bytes;
-use larder_core::{Error, Result};
-use larder_messages::{ROOM_PIECE_DAMAGED, RoomStatus};
+use larder_core::{Error, ErrorCode, Result};
+use larder_rest_proto::RoomStatus;
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,18 +16,20 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The most bytes that a reader gets at a time. Even a slow line takes that many within the timeout.
-const STEP_MAX_BYTES: u64 = 128 << 10;
-/// How often a damaged piece is requested again.
-const REPEATS_MAX: u8 = 3;
-/// The bytes that are needed to judge the type of a file.
-const START_BYTES: u64 = 16;
+/// The maximum number of bytes returned per read. It is small enough that even a slow connection accepts it
+/// before the transfer times out.
+const MAX_READ_BYTES: u64 = 128 << 10;
+/// How many times a corrupted part is requested again.
+const MAX_RETRIES: u8 = 3;
+/// The number of leading bytes needed to detect a file's type.
+const SNIFF_BYTES: u64 = 16;
 
-/// A range of the content of a transfer, as it is sent. The receiver counts as present until it is dropped.
-pub struct Content {
+/// A reader for a range of a transfer's content, in its wire format. The receiver counts as present until the
+/// reader is dropped.
+pub struct ContentReader {
     receiver: Participant,
     transfer_id: String,
-    /// What is left to read.
+    /// The range that remains to be read.
     range: Range<u64>,
     wake: Arc<Notify>,
 }
@@ -39,93 +41,93 @@ enum Step {
     Sleep(Duration),
 }
 
-/// A piece that the sender is sending. If it is dropped before its end, the piece is requested again.
-pub struct ArrivingPiece {
+/// A part that the sender is uploading. If it is dropped before it is complete, the part is requested again.
+pub struct PartUpload {
     sender: Participant,
     transfer_id: String,
-    piece: u64,
-    upload: u64,
+    part: u64,
+    upload_number: u64,
     length_bytes: usize,
 }
 
 impl Participant {
-    /// Begins to read a range of the content, as the receiver. The range ends with the content at the latest.
+    /// Starts reading a range of the content as the receiver. The range is clamped to the end of the content.
     ///
     /// # Errors
-    /// `RateLimited` if the transfer did not count as running, and too many others do.
-    pub fn read(&self, transfer_id: &str, range: Range<u64>) -> Result<Content> {
+    /// `RateLimited` if the transfer was not running and too many others are.
+    pub fn read(&self, transfer_id: &str, range: Range<u64>) -> Result<ContentReader> {
         let mut room = self.room.lock();
-        let index = self.readable(&room, transfer_id)?;
-        room.admit_again(index)?;
+        let index = self.readable_index(&room, transfer_id)?;
+        room.admit_existing(index)?;
         let now = room.now();
         let transfer = &mut room.transfers[index];
-        let range = range.start..range.end.min(transfer.entry.pieces().content_bytes());
+        let range = range.start..range.end.min(transfer.entry.part_layout().content_bytes());
         let wake = Arc::<Notify>::default();
-        transfer.reading_began(now.tick);
+        transfer.on_read_started(now.tick);
         if !range.is_empty() {
             transfer.relay.add_reader(range.clone(), wake.clone());
         } else if transfer.entry.file_size == 0 {
-            transfer.arrived(0, now);
+            transfer.record_progress(0, now);
         }
         let transfer_id = transfer.entry.transfer_id.clone();
         room.update_all();
         if !range.is_empty() && room.transfers[index].relay.position(&wake).is_none() {
-            return Err(Error::conflict(SENDER_LEFT));
+            return Err(Error::conflict(SENDER_LEFT).with_code(ErrorCode::SenderLeft));
         }
-        Ok(Content { receiver: self.clone(), transfer_id, range, wake })
+        Ok(ContentReader { receiver: self.clone(), transfer_id, range, wake })
     }
 
-    /// Returns the checksums of a transfer, which its receiver computes.
+    /// Returns a transfer's checksums, which are computed as the receiver reads.
     pub fn checksums(&self, transfer_id: &str) -> Result<Arc<Mutex<Checksums>>> {
         let room = self.room.lock();
-        Ok(room.transfers[self.readable(&room, transfer_id)?].relay.checksums.clone())
+        Ok(room.transfers[self.readable_index(&room, transfer_id)?].relay.checksums.clone())
     }
 
-    /// Checks that [`Participant::read`] is allowed, and changes nothing.
-    pub fn may_read(&self, transfer_id: &str) -> Result<()> {
-        self.readable(&self.room.lock(), transfer_id).map(drop)
+    /// Checks that [`Participant::read`] is allowed, without changing anything.
+    pub fn check_readable(&self, transfer_id: &str) -> Result<()> {
+        self.readable_index(&self.room.lock(), transfer_id).map(drop)
     }
 
-    fn readable(&self, room: &Room, transfer_id: &str) -> Result<usize> {
-        let index = self.as_receiver(room, transfer_id)?;
-        room.transfers[index].must_be_alive()?;
-        must_be_accepted(&room.transfers[index]).map(|()| index)
+    fn readable_index(&self, room: &Room, transfer_id: &str) -> Result<usize> {
+        let index = self.find_as_receiver(room, transfer_id)?;
+        room.transfers[index].require_not_stopped()?;
+        require_accepted(&room.transfers[index]).map(|()| index)
     }
 
-    /// Begins to send the piece that was requested with this first chunk, as the sender.
+    /// Starts uploading the requested part that begins at `first_chunk`, as the sender.
     ///
     /// # Errors
-    /// `Conflict` if the piece is not needed.
-    pub fn send_piece(&self, transfer_id: &str, first_chunk: u64) -> Result<ArrivingPiece> {
+    /// `Conflict` if the part is not needed.
+    pub fn begin_part(&self, transfer_id: &str, first_chunk: u64) -> Result<PartUpload> {
         let mut room = self.room.lock();
-        let index = self.as_sender(&room, transfer_id)?;
-        room.uploads += 1;
-        let upload = room.uploads;
+        let index = self.find_as_sender(&room, transfer_id)?;
+        room.upload_count += 1;
+        let upload_number = room.upload_count;
         let transfer = &mut room.transfers[index];
-        transfer.must_be_alive()?;
-        let pieces = transfer.entry.pieces();
-        let piece = first_chunk / pieces.chunks();
-        let is_piece = first_chunk.is_multiple_of(pieces.chunks());
-        let slot = transfer.relay.slots.get_mut(&piece).filter(|slot| is_piece && slot.whole.is_none());
-        let slot = slot.ok_or_else(not_needed)?;
-        let plain = pieces.plain_range(piece);
-        let length_bytes = (plain.end - plain.start + pieces.seal_bytes()) as usize;
-        slot.upload = upload;
-        slot.arriving = Vec::with_capacity(length_bytes);
+        transfer.require_not_stopped()?;
+        let layout = transfer.entry.part_layout();
+        let part = first_chunk / layout.chunks_per_part();
+        let is_aligned = first_chunk.is_multiple_of(layout.chunks_per_part());
+        let slot = transfer.relay.slots.get_mut(&part).filter(|slot| is_aligned && slot.complete.is_none());
+        let slot = slot.ok_or_else(part_not_needed_error)?;
+        let plaintext_range = layout.plaintext_range(part);
+        let length_bytes = (plaintext_range.end - plaintext_range.start + layout.overhead_bytes()) as usize;
+        slot.upload_number = upload_number;
+        slot.buffer = Vec::with_capacity(length_bytes);
         let transfer_id = transfer.entry.transfer_id.clone();
-        Ok(ArrivingPiece { sender: self.clone(), transfer_id, piece, upload, length_bytes })
+        Ok(PartUpload { sender: self.clone(), transfer_id, part, upload_number, length_bytes })
     }
 }
 
-impl Content {
-    /// Returns the next bytes, or `None` at the end of the range. It waits while the transfer is paused or
-    /// its sender is away.
+impl ContentReader {
+    /// Returns the next bytes, or `None` at the end of the range. Waits while the transfer is paused or its
+    /// sender is disconnected.
     ///
     /// # Errors
-    /// `Conflict` or `NotFound` if the transfer has ended, or if newer readers have replaced this one.
+    /// `Conflict` or `NotFound` if the transfer has been terminated, or newer readers have replaced this one.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         while !self.range.is_empty() {
             match self.step()? {
@@ -146,31 +148,31 @@ impl Content {
         let index = self.index(room)?;
         let now = room.now();
         let transfer = &mut room.transfers[index];
-        let Some(position) = transfer.relay.position(&self.wake) else { return Err(transfer.ended()) };
-        let pieces = transfer.entry.pieces();
+        let Some(position) = transfer.relay.position(&self.wake) else { return Err(transfer.ended_error()) };
+        let layout = transfer.entry.part_layout();
         if transfer.status() == RoomStatus::Paused {
             return Ok(Step::Wait);
         }
-        let Some(bytes) = transfer.relay.bytes_at(position, pieces) else { return Ok(Step::Wait) };
-        let mut length = STEP_MAX_BYTES.min(bytes.len() as u64).min(self.range.end - position);
+        let Some(bytes) = transfer.relay.bytes_at(position, layout) else { return Ok(Step::Wait) };
+        let mut length = MAX_READ_BYTES.min(bytes.len() as u64).min(self.range.end - position);
         if let Some(bucket) = &mut room.bandwidth {
-            length = length.min(bucket.piece_bytes());
+            length = length.min(bucket.grant_bytes());
             if let Err(at) = bucket.reserve(length, now.tick) {
                 return Ok(Step::Sleep(at.since(now.tick)));
             }
             bucket.spend(length);
         }
-        room.host.relayed_bytes.fetch_add(length, Ordering::Relaxed);
+        room.shared.relayed_bytes.fetch_add(length, Ordering::Relaxed);
         self.range.start = position + length;
         transfer.relay.advance(&self.wake, position..self.range.start);
-        let share = u128::from(transfer.relay.taken_bytes()) * u128::from(pieces.file_size);
-        transfer.arrived((share / u128::from(pieces.content_bytes())) as u64, now);
+        let scaled = u128::from(transfer.relay.delivered_bytes()) * u128::from(layout.file_size);
+        transfer.record_progress((scaled / u128::from(layout.content_bytes())) as u64, now);
         room.update(index, now);
         Ok(Step::Return(bytes.slice(..length as usize)))
     }
 }
 
-impl Drop for Content {
+impl Drop for ContentReader {
     fn drop(&mut self) {
         let mut room = self.receiver.room.lock();
         if let Ok(index) = self.index(&room) {
@@ -180,103 +182,106 @@ impl Drop for Content {
     }
 }
 
-impl ArrivingPiece {
-    /// Adds bytes.
+impl PartUpload {
+    /// Appends bytes to the part.
     ///
     /// # Errors
-    /// `Conflict` if the piece is not needed any more; `Invalid` if it is too long.
-    pub fn add(&mut self, bytes: &[u8]) -> Result<()> {
+    /// `Conflict` if the part is no longer needed; `Invalid` if it is too long.
+    pub fn append(&mut self, bytes: &[u8]) -> Result<()> {
         let mut room = self.sender.room.lock();
         let now = room.now().tick;
         let (index, slot) = self.slot(&mut room)?;
-        if slot.arriving.len() + bytes.len() > self.length_bytes {
-            return Err(self.damaged(&mut room, &format!("expected {} bytes", self.length_bytes)));
+        if slot.buffer.len() + bytes.len() > self.length_bytes {
+            return Err(self.reject_corrupt(&mut room, &format!("expected {} bytes", self.length_bytes)));
         }
-        slot.arriving.extend_from_slice(bytes);
+        slot.buffer.extend_from_slice(bytes);
         room.transfers[index].touch(now);
         Ok(())
     }
 
-    /// Ends the piece, and passes it on if it `matches` its checksum.
+    /// Completes the part, and passes it to the readers. `checksum_matches` is false if the part does not
+    /// match the checksum that the sender gave.
     ///
     /// # Errors
-    /// `Invalid` for a damaged piece, which is requested again; `Unsupported` for a file of a type that is
-    /// refused, whose transfer fails; `Conflict` if the piece is not needed any more.
-    pub fn end(self, matches: bool) -> Result<()> {
+    /// `Invalid` for a corrupted part, which is requested again; `Unsupported` for a disallowed file type,
+    /// which fails the transfer; `Conflict` if the part is no longer needed.
+    pub fn finish(self, checksum_matches: bool) -> Result<()> {
         let mut room = self.sender.room.lock();
         let (index, slot) = self.slot(&mut room)?;
-        let bytes = std::mem::take(&mut slot.arriving);
+        let bytes = std::mem::take(&mut slot.buffer);
         if bytes.len() != self.length_bytes {
-            return Err(self.damaged(&mut room, &format!("expected {} bytes", self.length_bytes)));
+            return Err(self.reject_corrupt(&mut room, &format!("expected {} bytes", self.length_bytes)));
         }
-        if !matches {
-            return Err(self.damaged(&mut room, "wrong checksum"));
+        if !checksum_matches {
+            return Err(self.reject_corrupt(&mut room, "wrong checksum"));
         }
-        store(&mut room, index, self.piece, bytes.into())
+        store_part(&mut room, index, self.part, bytes.into())
     }
 
     fn slot<'a>(&self, room: &'a mut Room) -> Result<(usize, &'a mut Slot)> {
-        let index = room.index_of(&self.transfer_id).ok_or_else(not_needed)?;
-        let slot = room.transfers[index].relay.slots.get_mut(&self.piece);
-        let slot = slot.filter(|slot| slot.upload == self.upload && slot.whole.is_none());
-        Ok((index, slot.ok_or_else(not_needed)?))
+        let index = room.index_of(&self.transfer_id).ok_or_else(part_not_needed_error)?;
+        let slot = room.transfers[index].relay.slots.get_mut(&self.part);
+        let slot = slot.filter(|slot| slot.upload_number == self.upload_number && slot.complete.is_none());
+        Ok((index, slot.ok_or_else(part_not_needed_error)?))
     }
 
-    /// Requests the piece again, or lets the transfer fail. Returns the error for the sender.
-    fn damaged(&self, room: &mut Room, why: &str) -> Error {
+    /// Requests the part again, or fails the transfer after too many attempts. Returns the error for the
+    /// sender.
+    fn reject_corrupt(&self, room: &mut Room, reason: &str) -> Error {
         if let Ok((index, slot)) = self.slot(room) {
-            *slot = Slot { faults: slot.faults + 1, ..Slot::default() };
-            if slot.faults > REPEATS_MAX {
-                room.transfers[index].fail(format!("a piece has arrived damaged again and again: {why}"));
+            *slot = Slot { corrupt_count: slot.corrupt_count + 1, ..Slot::default() };
+            if slot.corrupt_count > MAX_RETRIES {
+                let reason = format!("a part repeatedly arrived corrupted: {reason}");
+                room.transfers[index].fail(ErrorCode::PartDamaged, reason);
             }
             room.update_all();
         }
-        Error::invalid(format!("body: {ROOM_PIECE_DAMAGED}: {why}"))
+        Error::invalid(format!("body: the part is corrupted: {reason}")).with_code(ErrorCode::PartDamaged)
     }
 }
 
-impl Drop for ArrivingPiece {
+impl Drop for PartUpload {
     fn drop(&mut self) {
         let mut room = self.sender.room.lock();
         if let Ok((_, slot)) = self.slot(&mut room) {
-            *slot = Slot { faults: slot.faults, ..Slot::default() };
+            *slot = Slot { corrupt_count: slot.corrupt_count, ..Slot::default() };
             room.update_all();
         }
     }
 }
 
-/// Gives a whole piece to the readers, unless a file of a refused type begins in it.
-fn store(room: &mut Room, index: usize, piece: u64, bytes: Bytes) -> Result<()> {
+/// Hands a complete part to the readers, unless a file of a disallowed type starts in it.
+fn store_part(room: &mut Room, index: usize, part: u64, bytes: Bytes) -> Result<()> {
     let now = room.now();
     let transfer = &mut room.transfers[index];
-    let checked = check_types(&room.host.parts.limits.types, transfer, piece, &bytes);
+    let checked = check_types(&room.shared.deps.limits.types, transfer, part, &bytes);
     if let Err(error) = &checked {
-        transfer.fail(error.what().to_owned());
-    } else if let Some(slot) = transfer.relay.slots.get_mut(&piece) {
-        slot.whole = Some(bytes);
+        transfer.fail(error.code(), error.message().to_owned());
+    } else if let Some(slot) = transfer.relay.slots.get_mut(&part) {
+        slot.complete = Some(bytes);
     }
     room.update(index, now);
     checked
 }
 
-fn check_types(types: &MediaTypes, transfer: &Transfer, piece: u64, bytes: &[u8]) -> Result<()> {
+fn check_types(types: &MediaTypes, transfer: &Transfer, part: u64, bytes: &[u8]) -> Result<()> {
     let entry = &transfer.entry;
-    if types.allow_all() || entry.sealed {
+    if types.allows_all() || entry.sealed {
         return Ok(());
     }
-    let range = entry.pieces().plain_range(piece);
+    let range = entry.part_layout().plaintext_range(part);
     let single = transfer.files.is_empty().then_some((&entry.filename, entry.file_size));
     let mut start = 0;
     for (name, size) in transfer.files.iter().map(|file| (&file.path, file.size)).chain(single) {
-        let end = start + size.min(START_BYTES);
+        let end = start + size.min(SNIFF_BYTES);
         if size > 0 && range.start <= start && end <= range.end {
-            types.check_start(name, &bytes[(start - range.start) as usize..(end - range.start) as usize])?;
+            types.check_magic(name, &bytes[(start - range.start) as usize..(end - range.start) as usize])?;
         }
         start += size;
     }
     Ok(())
 }
 
-fn not_needed() -> Error {
-    Error::conflict("this piece is not needed").advise("send what FILE_SHARE_REQUEST asks for")
+fn part_not_needed_error() -> Error {
+    Error::conflict("this part is not needed").with_hint("only send parts that a FILE_SHARE_REQUEST asks for")
 }

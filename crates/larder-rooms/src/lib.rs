@@ -1,14 +1,41 @@
-//! Rooms, in which people send files to one another. A receiver reads content, and the room asks the sender
-//! for the next pieces. All of it is in memory: this crate uses no disk and knows nothing of HTTP.
+//! Rooms, in which people send files to each other through the server.
 //!
-//! - [`Rooms`] opens rooms, and finds their participants. A [`Participant`] can do all the rest.
-//! - `room` has the people and transfers of one room, and `outbox` the messages that wait for a socket.
-//! - `offer` and `media` check what is offered, and `lists` bounds the memory for its lists of files.
-//! - `transfer` has the states and their timeouts.
-//! - `relay` has the pieces on their way. `content` takes them in, and gives them out.
+//! Transfers are driven by the receiver: as it reads content, the room requests the next parts from the
+//! sender. Everything is kept in memory. This crate never touches the disk and is independent of HTTP.
 //!
-//! Each room has one lock, which is never held while anything waits. See `docs/design/rooms.md` and
-//! `docs/decisions/0530-receivers-pull-through-memory.md`.
+//! Start with [`Rooms`], which creates rooms and authenticates their participants. All other operations are
+//! methods of [`Participant`]. A participant receives messages through a [`Connection`], reads a transfer
+//! through [`ContentReader`], and uploads parts through [`PartUpload`].
+//!
+//! The internal modules are:
+//!
+//! - `room`: the participants and transfers of one room.
+//! - `outbox`: the messages queued for a socket.
+//! - `offer` and `media`: validation of offers.
+//! - `lists`: the memory limit for file lists.
+//! - `transfer`: transfer states and timeouts.
+//! - `relay` and `content`: the buffer of parts in flight, and its input and output.
+//!
+//! Each room has a single lock, which is never held while waiting. See `docs/design/rooms.md` and
+//! `docs/decisions/0530-rooms-relay-through-memory.md`.
+//!
+//! # Example
+//! Create a room, join it as a guest, and offer a file to everyone:
+//!
+//! ```
+//! use larder_core::Result;
+//! use larder_rest_proto::{NewRoom, RoomJoin, RoomOffer, RoomTransfer};
+//! use larder_rooms::{RoomUser, Rooms, not_joined};
+//!
+//! fn offer_file(rooms: &Rooms, creator: RoomUser, proof: String) -> Result<RoomTransfer> {
+//!     rooms.open(&NewRoom { room_id: "4827".into(), proof: proof.clone() }, creator)?;
+//!
+//!     let joined = rooms.join("4827", &RoomJoin { proof, name: "Anna".into() }, None, None)?;
+//!     let sender = rooms.find_by_token("4827", &joined.token).ok_or_else(not_joined)?;
+//!
+//!     sender.offer(RoomOffer { filename: "notes.txt".into(), file_size: 1024, ..RoomOffer::default() })
+//! }
+//! ```
 
 #![warn(unreachable_pub)]
 
@@ -20,18 +47,18 @@ mod outbox;
 mod participant;
 mod relay;
 mod room;
+mod timeouts;
 mod transfer;
 
-pub use content::{ArrivingPiece, Content};
+pub use content::{ContentReader, PartUpload};
 pub use media::MediaTypes;
 pub use participant::{Connection, Participant};
 pub use relay::Checksums;
-pub use transfer::SILENCE_MAX;
+pub use timeouts::RoomTimeouts;
 
-use larder_core::{Error, ErrorKind, Result, Timestamp, hex};
-use larder_gate::AccountCheck;
-use larder_messages::{JoinedRoom, NewRoom, OpenedRoom, RoomJoin};
+use larder_core::{AccountCheck, Error, ErrorCode, ErrorKind, Result, Timestamp, hex};
 use larder_policy::{Rate, Tick};
+use larder_rest_proto::{JoinedRoom, NewRoom, OpenedRoom, RoomJoin};
 use lists::ListMemory;
 use parking_lot::Mutex;
 use room::Room;
@@ -42,146 +69,166 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// How often [`Rooms::sweep`] should run.
-pub const SWEEP_PAUSE: Duration = Duration::from_millis(500);
-/// The most rooms that one user has open.
-const ROOMS_PER_USER: usize = 10;
-/// A room that has been empty for this time gives way to another one of its creator. A reload is shorter.
-const GIVES_WAY_AFTER: Duration = Duration::from_secs(5);
+pub const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+/// The maximum number of open rooms per user.
+const MAX_ROOMS_PER_USER: usize = 10;
+/// A room that has been empty for this long can be evicted in favor of a new room by the same creator. A page
+/// reload takes less time than this.
+const EVICTABLE_AFTER: Duration = Duration::from_secs(5);
 
 /// The limits that an operator can set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoomLimits {
-    /// The most transfers at a time that one user sends in all rooms, or one guest.
+    /// The maximum number of concurrent transfers sent by one user across all rooms, or by one guest.
     pub user_transfers: usize,
-    /// The most transfers at a time in one room.
+    /// The maximum number of concurrent transfers in one room.
     pub room_transfers: usize,
-    /// The bandwidth of all transfers of one room.
+    /// The bandwidth limit shared by all transfers in a room.
     pub bandwidth: Option<Rate>,
-    /// The size of the largest file.
-    pub file_max_bytes: Option<u64>,
-    /// The files that may be sent.
+    /// The maximum file size.
+    pub max_file_bytes: Option<u64>,
+    /// The file types that may be sent.
     pub types: MediaTypes,
+    /// How long transfers wait for their participants.
+    pub timeouts: RoomTimeouts,
 }
 
 impl Default for RoomLimits {
     fn default() -> Self {
-        let types = MediaTypes::default();
-        Self { user_transfers: 5, room_transfers: 10, bandwidth: None, file_max_bytes: None, types }
+        Self {
+            user_transfers: 5,
+            room_transfers: 10,
+            bandwidth: None,
+            max_file_bytes: None,
+            types: MediaTypes::default(),
+            timeouts: RoomTimeouts::default(),
+        }
     }
 }
 
-/// The present time, on both clocks.
+/// The current time on both the monotonic clock and the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// For timeouts.
+    /// The monotonic time, for timeouts.
     pub tick: Tick,
-    /// For people.
+    /// The wall-clock time, for display.
     pub time: Timestamp,
 }
 
-/// What rooms need from the program.
-pub struct RoomParts {
-    /// The limits.
+/// The configuration and dependencies of [`Rooms`].
+pub struct RoomDeps {
+    /// The configured limits.
     pub limits: RoomLimits,
-    /// Returns the present time.
+    /// Returns the current time.
     pub clock: Box<dyn Fn() -> Now + Send + Sync>,
     /// Fills a slice with unpredictable bytes.
     pub random: fn(&mut [u8]),
-    /// Returns true if two clients have a shorter way to each other than that through the server.
-    pub are_near: fn(IpAddr, IpAddr) -> bool,
+    /// Returns true if two clients have a shorter route to each other than through the server.
+    pub can_connect_directly: fn(IpAddr, IpAddr) -> bool,
 }
 
-/// A user who opens or joins a room.
+/// A user who creates or joins a room.
 #[derive(Clone)]
 pub struct RoomUser {
     /// The name of the account.
     pub name: String,
-    /// Once this fails, the room ends, or the participant is removed.
+    /// Checks that the user still has access. Once this fails, the user's rooms are closed and the user is
+    /// removed from other rooms.
     pub check: AccountCheck,
 }
 
-/// The numbers of all rooms together.
+/// Metrics across all rooms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RoomCounts {
-    /// The rooms that are open.
+    /// The number of open rooms.
     pub rooms: u64,
-    /// The participants who have a socket.
+    /// The number of connected participants.
     pub participants: u64,
-    /// The transfers that count towards the limits.
+    /// The number of transfers that count toward the limits.
     pub transfers: u64,
-    /// The content that receivers have taken since the start.
+    /// The bytes of content delivered to receivers since startup.
     pub relayed_bytes: u64,
 }
 
 /// All rooms of a server.
 pub struct Rooms {
-    host: Arc<RoomHost>,
-    /// No room is locked while this is.
+    shared: Arc<SharedState>,
+    /// Never lock a room while holding this lock.
     rooms: Mutex<HashMap<String, OpenRoom>>,
 }
 
 struct OpenRoom {
     creator: String,
-    /// Comparing hashes takes constant time.
-    proof: blake3::Hash,
+    /// The hash of the room's proof, which is the secret that clients present in order to join. Hashes are
+    /// compared because that takes constant time.
+    proof_hash: blake3::Hash,
     room: Arc<Mutex<Room>>,
 }
 
-/// What all rooms use.
-struct RoomHost {
-    parts: RoomParts,
-    /// For each room, the users who send there, once for each transfer. No other lock is taken under it.
+/// The state shared by all rooms.
+struct SharedState {
+    deps: RoomDeps,
+    /// For each room, the names of the users who are sending, with one entry per running transfer. No other
+    /// lock is taken while this one is held.
     senders: Mutex<HashMap<String, Vec<String>>>,
-    /// No other lock is taken under it.
+    /// The memory used by file lists. No other lock is taken while this one is held.
     lists: Mutex<ListMemory>,
     relayed_bytes: AtomicU64,
 }
 
-impl RoomHost {
-    fn random_digits(&self, bytes: usize) -> String {
+impl SharedState {
+    fn random_hex(&self, bytes: usize) -> String {
         let mut random = vec![0; bytes];
-        (self.parts.random)(&mut random);
-        hex::digits(&random)
+        (self.deps.random)(&mut random);
+        hex::encode(&random)
     }
 }
 
 impl Rooms {
-    /// Creates a server's rooms, of which none is open.
-    pub fn new(parts: RoomParts) -> Self {
-        let host =
-            RoomHost { parts, senders: Mutex::default(), lists: Mutex::default(), relayed_bytes: 0.into() };
-        Self { host: Arc::new(host), rooms: Mutex::default() }
+    /// Creates an empty set of rooms.
+    pub fn new(deps: RoomDeps) -> Self {
+        let shared =
+            SharedState { deps, senders: Mutex::default(), lists: Mutex::default(), relayed_bytes: 0.into() };
+        Self { shared: Arc::new(shared), rooms: Mutex::default() }
     }
 
-    /// Opens a room, or gives the same one of the same user another day.
+    /// Creates a room. If the same user already has this room open with the same proof, extends its lifetime
+    /// to another day from now.
     ///
     /// # Errors
-    /// `Exists` if another room has the id; `RateLimited` if the user has too many.
-    pub fn open(&self, new: &NewRoom, creator: RoomUser) -> Result<OpenedRoom> {
-        let is_plain = new.room_id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-        if !(1..=64).contains(&new.room_id.len()) || !is_plain {
+    /// `Exists` if another room has the ID; `RateLimited` if the user has too many rooms.
+    pub fn open(&self, request: &NewRoom, creator: RoomUser) -> Result<OpenedRoom> {
+        let is_valid_id =
+            request.room_id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+        if !(1..=64).contains(&request.room_id.len()) || !is_valid_id {
             return Err(Error::invalid("room_id: expected 1 to 64 letters, digits, - and _"));
         }
-        if !(16..=128).contains(&new.proof.len()) {
-            return Err(Error::invalid("proof: expected 16 to 128 letters"));
+        if !(16..=128).contains(&request.proof.len()) {
+            return Err(Error::invalid("proof: expected 16 to 128 characters"));
         }
-        let proof = blake3::hash(new.proof.as_bytes());
-        if self.room(&new.room_id).is_none() {
-            self.end_one_of(&creator.name);
+        let proof_hash = blake3::hash(request.proof.as_bytes());
+        if self.room(&request.room_id).is_none() {
+            self.evict_empty_room(&creator.name);
         }
         let mut rooms = self.rooms.lock();
-        let room = match rooms.get(&new.room_id) {
-            // Other users get no answer about the proof, because their attempts are not counted here.
-            Some(open) if open.creator == creator.name && open.proof == proof => open.room.clone(),
-            Some(_) => return Err(Error::exists("another room has this number").advise("choose another")),
-            None if rooms.values().filter(|open| open.creator == creator.name).count() >= ROOMS_PER_USER => {
-                let what = format!("user {} already has {ROOMS_PER_USER} rooms open", creator.name);
-                return Err(too_many(what).advise("end one, or close its page"));
+        let room = match rooms.get(&request.room_id) {
+            // Check the creator as well as the proof. Other users must not learn whether their proof matches,
+            // because failed attempts are not counted on this path.
+            Some(open) if open.creator == creator.name && open.proof_hash == proof_hash => open.room.clone(),
+            Some(_) => return Err(Error::exists("another room has this number").with_hint("choose another")),
+            None if rooms.values().filter(|open| open.creator == creator.name).count()
+                >= MAX_ROOMS_PER_USER =>
+            {
+                let message = format!("user {} already has {MAX_ROOMS_PER_USER} rooms open", creator.name);
+                return Err(rate_limited(message).with_hint("close one, or close its page"));
             }
             None => {
                 let name = creator.name.clone();
-                let room = Arc::new(Mutex::new(Room::new(self.host.clone(), &new.room_id, creator)));
-                rooms.insert(new.room_id.clone(), OpenRoom { creator: name, proof, room: room.clone() });
+                let room = Arc::new(Mutex::new(Room::new(self.shared.clone(), &request.room_id, creator)));
+                rooms.insert(
+                    request.room_id.clone(),
+                    OpenRoom { creator: name, proof_hash, room: room.clone() },
+                );
                 room
             }
         };
@@ -189,30 +236,31 @@ impl Rooms {
         room.lock().renew()
     }
 
-    /// Ends the room of a user that has been empty longest, if the user may not have more.
-    fn end_one_of(&self, user: &str) {
+    /// If the user is at the room limit, closes their room that has been empty the longest.
+    fn evict_empty_room(&self, user: &str) {
         let rooms = self.rooms.lock();
-        let own = rooms.iter().filter(|(_, open)| open.creator == user);
-        let own: Vec<_> = own.map(|(id, open)| (id.clone(), open.room.clone())).collect();
+        let user_rooms = rooms.iter().filter(|(_, open)| open.creator == user);
+        let user_rooms: Vec<_> = user_rooms.map(|(id, open)| (id.clone(), open.room.clone())).collect();
         drop(rooms);
-        let emptiest = own.iter().map(|(id, room)| (room.lock().empty_time(), id)).max();
-        if let Some((_, id)) =
-            emptiest.filter(|(time, _)| own.len() >= ROOMS_PER_USER && *time >= GIVES_WAY_AFTER)
+        let longest_empty = user_rooms.iter().map(|(id, room)| (room.lock().empty_time(), id)).max();
+        if let Some((_, id)) = longest_empty
+            .filter(|(time, _)| user_rooms.len() >= MAX_ROOMS_PER_USER && *time >= EVICTABLE_AFTER)
         {
-            self.end(id);
+            self.close(id);
         }
     }
 
-    /// Returns the user who has opened a room, or `None` if it is not open.
+    /// Returns the user who created a room, or `None` if the room is not open.
     pub fn creator(&self, room_id: &str) -> Option<String> {
         self.rooms.lock().get(room_id).map(|open| open.creator.clone())
     }
 
-    /// Lets a client with the right proof in. With the `token` of an earlier time, it is the same
-    /// participant, even if the server has forgotten the token.
+    /// Admits a client that presents the correct proof. A client that passes its earlier `token` rejoins as
+    /// the same participant, even if the server has forgotten that token.
     ///
     /// # Errors
-    /// `NotFound` for a wrong proof, as for a room that is not open; `RateLimited` if the room is full.
+    /// `NotFound` for a wrong proof or a room that is not open, which are indistinguishable; `RateLimited` if
+    /// the room is full.
     pub fn join(
         &self,
         room_id: &str,
@@ -221,54 +269,57 @@ impl Rooms {
         user: Option<RoomUser>,
     ) -> Result<JoinedRoom> {
         let proof = blake3::hash(join.proof.as_bytes());
-        let room = self.rooms.lock().get(room_id).filter(|open| open.proof == proof).map(|o| o.room.clone());
+        let room =
+            self.rooms.lock().get(room_id).filter(|open| open.proof_hash == proof).map(|o| o.room.clone());
         let room = room.ok_or_else(|| {
-            Error::not_found("no open room has this code").advise("check the code, or ask for a new one")
+            Error::not_found("no open room has this code")
+                .with_code(ErrorCode::RoomNotFound)
+                .with_hint("check the code, or ask for a new one")
         })?;
         let token = token.filter(|token| offer::is_hex(token, 64));
-        let token = token.map_or_else(|| self.host.random_digits(32), str::to_owned);
-        let participant_id = room.lock().join(key_of(room_id, &token), &join.name, user)?;
+        let token = token.map_or_else(|| self.shared.random_hex(32), str::to_owned);
+        let participant_id = room.lock().join(token_hash(room_id, &token), &join.name, user)?;
         Ok(JoinedRoom { participant_id, token })
     }
 
     /// Returns the participant who has this token.
-    pub fn with_token(&self, room_id: &str, token: &str) -> Option<Participant> {
-        let key = key_of(room_id, token);
-        Participant::find(&self.room(room_id)?, &|person| person.key == key)
+    pub fn find_by_token(&self, room_id: &str, token: &str) -> Option<Participant> {
+        let key = token_hash(room_id, token);
+        Participant::find(&self.room(room_id)?, &|person| person.token_hash == key)
     }
 
     /// Returns the first participant who has joined as this user.
-    pub fn of_user(&self, room_id: &str, user: &str) -> Option<Participant> {
+    pub fn find_by_user(&self, room_id: &str, user: &str) -> Option<Participant> {
         Participant::find(&self.room(room_id)?, &|person| person.user_name() == Some(user))
     }
 
-    /// Ends a room with all its transfers.
-    pub fn end(&self, room_id: &str) {
+    /// Closes a room and cancels all of its transfers.
+    pub fn close(&self, room_id: &str) {
         let open = self.rooms.lock().remove(room_id);
         if let Some(open) = open {
-            open.room.lock().end();
+            open.room.lock().close();
         }
     }
 
-    /// Applies the timeouts, and removes users who have lost access. Returns true if a room is still open.
+    /// Applies timeouts, and removes users who have lost access. Returns true if any room is still open.
     pub fn sweep(&self) -> bool {
-        for room in self.all() {
-            // A check may read the catalog, so the room is not locked meanwhile.
-            let (creator, mut users) = room.lock().checks();
+        for room in self.all_rooms() {
+            // A check may read the catalog, so do not hold the room's lock while checking.
+            let (creator, mut users) = room.lock().access_checks();
             users.retain(|(_, check)| check.check().is_err());
             if creator.check().is_err() || !room.lock().sweep(&users) {
                 self.rooms.lock().retain(|_, open| !Arc::ptr_eq(&open.room, &room));
-                room.lock().end();
+                room.lock().close();
             }
         }
         !self.rooms.lock().is_empty()
     }
 
-    /// Returns the numbers of all rooms.
+    /// Returns metrics across all rooms.
     pub fn counts(&self) -> RoomCounts {
-        let relayed_bytes = self.host.relayed_bytes.load(Ordering::Relaxed);
+        let relayed_bytes = self.shared.relayed_bytes.load(Ordering::Relaxed);
         let mut counts = RoomCounts { relayed_bytes, ..RoomCounts::default() };
-        for room in self.all() {
+        for room in self.all_rooms() {
             let room = room.lock();
             counts.rooms += 1;
             counts.participants +=
@@ -278,7 +329,7 @@ impl Rooms {
         counts
     }
 
-    fn all(&self) -> Vec<Arc<Mutex<Room>>> {
+    fn all_rooms(&self) -> Vec<Arc<Mutex<Room>>> {
         self.rooms.lock().values().map(|open| open.room.clone()).collect()
     }
 
@@ -287,16 +338,16 @@ impl Rooms {
     }
 }
 
-/// Returns the error for a client that is not in a room. It does not show whether the room is open.
+/// Returns the error for a client that has not joined a room. It does not reveal whether the room is open.
 pub fn not_joined() -> Error {
-    Error::not_found("the room is not open, or you have not joined it").advise("join it with its code")
+    Error::not_found("the room is not open, or you have not joined it").with_hint("join it with its code")
 }
 
-/// Returns what a room stores in place of a token.
-fn key_of(room_id: &str, token: &str) -> blake3::Hash {
+/// Returns the hash that a room stores instead of a token.
+fn token_hash(room_id: &str, token: &str) -> blake3::Hash {
     blake3::hash(format!("{room_id}/{token}").as_bytes())
 }
 
-fn too_many(what: String) -> Error {
-    Error::new(ErrorKind::RateLimited, what)
+fn rate_limited(message: String) -> Error {
+    Error::new(ErrorKind::RateLimited, message)
 }

@@ -1,14 +1,16 @@
-//! The media types that may be sent, by the name of a file and by its first bytes. This keeps honest people
-//! from mistakes. Two who agree can always wrap or seal a file.
+//! Restricts which media types may be sent, based on a file's name and leading bytes. This only guards
+//! against honest mistakes, since two cooperating users can always wrap or encrypt a file.
 
 use larder_core::{Error, ErrorKind, Result};
 use std::fmt;
 use std::str::FromStr;
 
 const ZIP: &str = "application/zip";
-/// Parts of the names of types whose files are zip archives.
-const ZIPPED: [&str; 5] = ["zip", "openxmlformats", "opendocument", "java-archive", "android.package"];
-/// Bytes at an offset, and the type that they show. Sources: WHATWG MIME Sniffing § 6, and magic(5).
+/// Substrings of the media types whose files are zip archives.
+const ZIP_BASED_TYPES: [&str; 5] =
+    ["zip", "openxmlformats", "opendocument", "java-archive", "android.package"];
+/// Magic bytes, with their offset and the type they indicate. Sources: WHATWG MIME Sniffing § 6, and
+/// magic(5).
 const MAGIC: [(usize, &[u8], &str); 16] = [
     (0, b"\x89PNG\r\n\x1a\n", "image/png"),
     (0, b"\xff\xd8\xff", "image/jpeg"),
@@ -28,36 +30,40 @@ const MAGIC: [(usize, &[u8], &str); 16] = [
     (0, b"\0asm", "application/wasm"),
 ];
 
-/// A list such as `image/*,application/pdf,!image/gif`. A type is refused if it matches an entry with `!`, or
-/// if there are entries without `!` and it matches none of them. The default allows all.
+/// A media type filter, such as `image/*,application/pdf,!image/gif`. A type is rejected if it matches an
+/// entry that starts with `!`, or if there are entries without `!` and it matches none of them. The default
+/// allows everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MediaTypes(Vec<String>);
 
 impl MediaTypes {
     /// Returns true if all files may be sent.
-    pub(crate) fn allow_all(&self) -> bool {
+    pub(crate) fn allows_all(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Checks the type that the name of a file shows, and the one that its sender has `declared`.
+    /// Checks the type implied by a file's name, and the type that the sender has `declared`.
     pub(crate) fn check_name(&self, name: &str, declared: Option<&str>) -> Result<()> {
-        if self.allow_all() {
+        if self.allows_all() {
             return Ok(());
         }
-        self.check(name, type_of(name))?;
+        self.check(name, type_from_name(name))?;
         let declared = declared.and_then(|media| media.split(';').next()).filter(|media| !media.is_empty());
         declared.map_or(Ok(()), |media| self.check(name, &media.trim().to_ascii_lowercase()))
     }
 
-    /// Checks the first bytes of a file whose name has passed.
-    pub(crate) fn check_start(&self, name: &str, start: &[u8]) -> Result<()> {
-        let named = type_of(name);
-        let shown = MAGIC.iter().find(|(at, magic, _)| start.get(*at..at + magic.len()) == Some(magic));
-        match shown.map(|(.., media)| *media) {
-            Some(ZIP) if ZIPPED.iter().any(|part| named.contains(part)) => Ok(()),
+    /// Checks the leading bytes of a file whose name has already been accepted.
+    pub(crate) fn check_magic(&self, name: &str, leading_bytes: &[u8]) -> Result<()> {
+        let by_name = type_from_name(name);
+        let by_magic = MAGIC
+            .iter()
+            .find(|(offset, magic, _)| leading_bytes.get(*offset..offset + magic.len()) == Some(magic));
+        match by_magic.map(|(.., media)| *media) {
+            Some(ZIP) if ZIP_BASED_TYPES.iter().any(|part| by_name.contains(part)) => Ok(()),
             Some(media) => self.check(name, media),
-            // It is not what its name says. A script needs no first line.
-            None if named != "application/x-sh" && MAGIC.iter().any(|(.., media)| *media == named) => {
+            // The name implies a type with known magic bytes, but the content lacks them, so treat the type
+            // as unknown. Scripts are exempt, because they do not need a shebang line.
+            None if by_name != "application/x-sh" && MAGIC.iter().any(|(.., media)| *media == by_name) => {
                 self.check(name, "application/octet-stream")
             }
             None => Ok(()),
@@ -72,15 +78,16 @@ impl MediaTypes {
         if is_allowed && !self.0.iter().filter_map(|entry| entry.strip_prefix('!')).any(matches) {
             return Ok(());
         }
-        let what = format!("{name}: this server does not pass on files of the type {media}");
-        Err(Error::new(ErrorKind::Unsupported, what).advise(format!("its list of types is {self}")))
+        let message = format!("{name}: this server does not relay files of type {media}");
+        Err(Error::new(ErrorKind::Unsupported, message)
+            .with_hint(format!("the server's type filter is {self}")))
     }
 }
 
-fn type_of(name: &str) -> &'static str {
+fn type_from_name(name: &str) -> &'static str {
     match name.rsplit_once('.') {
-        // The table has no type of their own for them.
-        Some((_, end)) if ["exe", "dll"].iter().any(|own| end.eq_ignore_ascii_case(own)) => {
+        // `mime_guess` has no specific type for these extensions.
+        Some((_, extension)) if ["exe", "dll"].iter().any(|own| extension.eq_ignore_ascii_case(own)) => {
             "application/x-msdownload"
         }
         _ => mime_guess::from_path(name).first_raw().unwrap_or("application/octet-stream"),
@@ -120,7 +127,7 @@ mod tests {
     use larder_testkit::fuzz_text;
 
     #[test]
-    fn names_and_first_bytes_decide() {
+    fn filters_by_name_and_magic_bytes() {
         const WORD: &str = "application/vnd.openxmlformats-officedocument.wordprocessingml.document";
         let rows: [(&str, &str, &[u8], bool); 11] = [
             ("", "a.exe", b"MZ", true),
@@ -137,7 +144,7 @@ mod tests {
         ];
         for (list, name, start, expected) in rows {
             let types: MediaTypes = list.parse().expect("the list is valid");
-            let checked = types.check_name(name, None).and_then(|()| types.check_start(name, start));
+            let checked = types.check_name(name, None).and_then(|()| types.check_magic(name, start));
             assert_eq!(checked.is_ok(), expected, "{list}: {name}");
         }
         let types: MediaTypes = "!text/html".parse().expect("the list is valid");
@@ -145,12 +152,12 @@ mod tests {
     }
 
     #[test]
-    fn no_list_of_types_panics_and_printed_ones_come_back() {
+    fn fuzzed_filters_never_panic_and_round_trip() {
         assert!(["image", "*/*", "!", "a/b c"].iter().all(|list| list.parse::<MediaTypes>().is_err()));
         fuzz_text(&["image/*, application/pdf,!image/gif"], |text| {
             let Ok(types) = text.parse::<MediaTypes>() else { return };
             assert_eq!(types.to_string().parse::<MediaTypes>().ok(), Some(types.clone()));
-            let _ = types.check_name(text, Some(text)).and(types.check_start(text, text.as_bytes()));
+            let _ = types.check_name(text, Some(text)).and(types.check_magic(text, text.as_bytes()));
         });
     }
 }

@@ -1,34 +1,34 @@
-//! Checks what a participant offers. It changes nothing of it, because the description is signed.
+//! Validates offers. An offer's metadata is never modified, because it is signed.
 
 use crate::RoomLimits;
-use larder_core::{ByteSize, Error, ErrorKind, Name, Result};
-use larder_messages::{
-    ROOM_CHUNK_BYTES, ROOM_FILES_MAX, ROOM_FOLDERS_MAX, RoomFile, RoomOffer, RoomTransfer, room_folder_count,
+use larder_core::{ByteSize, Error, ErrorKind, ErrorParams, Name, Result};
+use larder_rest_proto::{
+    MAX_ROOM_FILES, MAX_ROOM_FOLDERS, ROOM_CHUNK_BYTES, RoomFile, RoomOffer, RoomTransfer, room_folder_count,
 };
 
-/// The largest number that JavaScript holds exactly.
-const SIZE_MAX_BYTES: u64 = (1 << 53) - 1;
-/// The longest path in a list, in bytes. Source: PATH_MAX of Linux.
-const PATH_MAX_BYTES: usize = 4096;
-/// The longest signature, hash or media type, in bytes.
-const FIELD_MAX_BYTES: usize = 160;
-/// The most letters of a reason.
-const REASON_MAX_LETTERS: usize = 300;
+/// The largest integer that JavaScript can represent exactly.
+const MAX_SIZE_BYTES: u64 = (1 << 53) - 1;
+/// The maximum length of a path in a file list in bytes, matching `PATH_MAX` on Linux.
+const MAX_PATH_BYTES: usize = 4096;
+/// The maximum length of a signature, hash or media type, in bytes.
+const MAX_FIELD_BYTES: usize = 160;
+/// The maximum length of a reason, in characters.
+const MAX_REASON_CHARS: usize = 300;
 
-/// Returns the description of a valid offer, without the ids.
+/// Validates an offer, and returns its transfer metadata without the IDs.
 ///
 /// # Errors
-/// `Invalid`; `TooLarge` and `Unsupported` for a file that the limits refuse.
-pub(crate) fn described(offer: &RoomOffer, limits: &RoomLimits) -> Result<RoomTransfer> {
-    Name::new(&offer.filename).map_err(|error| error.about("filename"))?;
+/// `Invalid`; `TooLarge` or `Unsupported` for a file that the limits reject.
+pub(crate) fn validate(offer: &RoomOffer, limits: &RoomLimits) -> Result<RoomTransfer> {
+    Name::new(&offer.filename).map_err(|error| error.context("filename"))?;
     let chunk_size = offer.chunk_size.unwrap_or(ROOM_CHUNK_BYTES);
     if !(16 << 10..=512 << 10).contains(&chunk_size) {
         return Err(Error::invalid("chunk_size: expected 16384 to 524288"));
     }
-    if offer.file_size > SIZE_MAX_BYTES {
-        return Err(Error::invalid(format!("file_size: expected at most {SIZE_MAX_BYTES}")));
+    if offer.file_size > MAX_SIZE_BYTES {
+        return Err(Error::invalid(format!("file_size: expected at most {MAX_SIZE_BYTES}")));
     }
-    let mime_type = short("mime_type", &offer.mime_type)?;
+    let mime_type = validate_field("mime_type", &offer.mime_type)?;
     if offer.files.is_empty() {
         check_size(&offer.filename, offer.file_size, limits)?;
         limits.types.check_name(&offer.filename, mime_type.as_deref())?;
@@ -44,26 +44,28 @@ pub(crate) fn described(offer: &RoomOffer, limits: &RoomLimits) -> Result<RoomTr
         chunk_size,
         total_chunks: offer.file_size.div_ceil(chunk_size.into()),
         offer_sealed: offer.sealed,
-        signature: short("signature", &offer.signature)?,
+        signature: validate_field("signature", &offer.signature)?,
         ..RoomTransfer::default()
     })
 }
 
 fn check_list(files: &[RoomFile], total_bytes: u64, limits: &RoomLimits) -> Result<()> {
-    if files.len() > ROOM_FILES_MAX || room_folder_count(files) > ROOM_FOLDERS_MAX {
-        let what = format!("files: more than {ROOM_FILES_MAX}, or more than {ROOM_FOLDERS_MAX} folders");
-        return Err(Error::new(ErrorKind::TooLarge, what).advise("send them in parts, or as an archive"));
+    if files.len() > MAX_ROOM_FILES || room_folder_count(files) > MAX_ROOM_FOLDERS {
+        let message = format!("files: more than {MAX_ROOM_FILES}, or more than {MAX_ROOM_FOLDERS} folders");
+        return Err(
+            Error::new(ErrorKind::TooLarge, message).with_hint("send them in batches, or as an archive")
+        );
     }
     if files.iter().try_fold(0_u64, |sum, file| sum.checked_add(file.size)) != Some(total_bytes) {
         return Err(Error::invalid("file_size: expected the sum of the sizes in `files`"));
     }
     for RoomFile { path, size, .. } in files {
         let folder = path.strip_suffix('/');
-        if path.len() > PATH_MAX_BYTES || (folder.is_some() && *size > 0) {
+        if path.len() > MAX_PATH_BYTES || (folder.is_some() && *size > 0) {
             return Err(Error::invalid("files: a path is too long, or a folder has a size"));
         }
         for name in folder.unwrap_or(path).split('/') {
-            Name::new(name).map_err(|error| error.about("files"))?;
+            Name::new(name).map_err(|error| error.context("files"))?;
         }
         if folder.is_none() {
             check_size(path, *size, limits)?;
@@ -74,41 +76,43 @@ fn check_list(files: &[RoomFile], total_bytes: u64, limits: &RoomLimits) -> Resu
 }
 
 fn check_size(name: &str, size_bytes: u64, limits: &RoomLimits) -> Result<()> {
-    let Some(max) = limits.file_max_bytes.filter(|max| size_bytes > *max) else { return Ok(()) };
-    let what = format!("{name}: this server passes on files of at most {}", ByteSize(max));
-    Err(Error::new(ErrorKind::TooLarge, what))
+    let Some(max) = limits.max_file_bytes.filter(|max| size_bytes > *max) else { return Ok(()) };
+    let message = format!("{name}: this server only relays files of up to {}", ByteSize(max));
+    Err(Error::new(ErrorKind::TooLarge, message).with_params(ErrorParams::max(max)))
 }
 
-/// Returns the memory that a list takes.
+/// Returns the memory used by a file list.
 pub(crate) fn list_bytes(files: &[RoomFile]) -> usize {
     files.iter().map(|file| size_of::<RoomFile>() + file.path.len()).sum()
 }
 
-/// Returns a field that is passed on unread.
+/// Validates an opaque field that is only relayed.
 ///
 /// # Errors
-/// `Invalid` if it is too long.
-pub(crate) fn short(field: &str, text: &Option<String>) -> Result<Option<String>> {
-    if text.as_ref().is_some_and(|text| text.len() > FIELD_MAX_BYTES || text.contains(char::is_control)) {
-        return Err(Error::invalid(format!("{field}: expected at most {FIELD_MAX_BYTES} printable letters")));
+/// `Invalid` if it is too long or contains control characters.
+pub(crate) fn validate_field(field: &str, text: &Option<String>) -> Result<Option<String>> {
+    if text.as_ref().is_some_and(|text| text.len() > MAX_FIELD_BYTES || text.contains(char::is_control)) {
+        return Err(Error::invalid(format!(
+            "{field}: expected at most {MAX_FIELD_BYTES} printable characters"
+        )));
     }
     Ok(text.clone())
 }
 
-/// Returns the start of a text for people, without letters that control a terminal or turn the direction.
-pub(crate) fn cleaned(text: &str, max_letters: usize) -> String {
-    let straight =
+/// Truncates text for display, and strips control characters and bidirectional overrides.
+pub(crate) fn sanitize(text: &str, max_chars: usize) -> String {
+    let without_bidi =
         text.trim().chars().filter(|c| !matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}'));
-    straight.filter(|letter| !letter.is_control()).take(max_letters).collect()
+    without_bidi.filter(|character| !character.is_control()).take(max_chars).collect()
 }
 
-/// Does the same for the reason of an end.
-pub(crate) fn reason(text: &str) -> String {
-    cleaned(text, REASON_MAX_LETTERS)
+/// Sanitizes the reason given for a rejection or failure, as `sanitize` does.
+pub(crate) fn sanitize_reason(text: &str) -> String {
+    sanitize(text, MAX_REASON_CHARS)
 }
 
-/// Returns the id of a transfer as the room stores it. Some clients write it as a UUID.
-pub(crate) fn plain_id(id: &str) -> String {
+/// Normalizes a transfer ID. Some clients format it as a UUID.
+pub(crate) fn normalize_id(id: &str) -> String {
     id.replace('-', "").to_ascii_lowercase()
 }
 

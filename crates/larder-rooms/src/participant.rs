@@ -1,45 +1,53 @@
-//! What a participant can do in a room, and who may do what. A transfer between two others looks like none.
+//! The operations of a room's participants, and their permission checks. To a participant, a transfer between
+//! two other participants appears not to exist.
 
-use crate::offer::{self, plain_id, short};
-use crate::outbox::{Inbox, Outbox, text_of};
+use crate::offer::{self, normalize_id, validate_field};
+use crate::outbox::{Inbox, Outbox, serialize};
 use crate::room::{Person, Room};
-use crate::transfer::{News, Transfer};
-use crate::{RoomUser, not_joined, too_many};
-use larder_core::{Error, Result};
-use larder_gate::AccountCheck;
-use larder_messages::{
+use crate::transfer::{Notification, Transfer};
+use crate::{RoomUser, not_joined, rate_limited};
+use larder_core::{AccountCheck, Error, ErrorCode, Result};
+use larder_rest_proto::{
     RoomAccept, RoomEntry, RoomFile, RoomMessage, RoomOffer, RoomReport, RoomStatus, RoomTransfer,
 };
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-/// A participant of a room. Its methods fail with `NotFound` once it is not in the room any more, and for a
-/// transfer that does not concern it; with `Denied` for what only the other end may do; and with `Conflict`
-/// if the state of the transfer does not allow the call.
+/// A participant in a room.
+///
+/// Methods fail with `NotFound` if the participant is no longer in the room or is not involved in the
+/// transfer, with `Denied` for operations reserved for the other side, and with `Conflict` if the transfer's
+/// state does not allow the call.
 #[derive(Clone)]
 pub struct Participant {
     pub(crate) room: Arc<Mutex<Room>>,
     pub(crate) id: String,
     account: RoomUser,
-    /// The user who has opened the room, if this is a guest.
+    /// The room's creator, if this participant is a guest.
     guest_of: Option<String>,
 }
 
-/// The messages for one socket. Its participant is online until it is dropped.
+/// The stream of messages for one socket. The participant counts as online until this is dropped.
 pub struct Connection {
     inbox: Inbox,
     room: Arc<Mutex<Room>>,
 }
 
 impl Connection {
-    /// Returns the next message, or `None` if the socket has to close.
+    /// Returns the next message, or `None` if the socket must be closed.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<String> {
         self.inbox.next().await
+    }
+
+    /// Returns how long the participant may stay silent before the socket must be closed.
+    pub fn silence_timeout(&self) -> Duration {
+        self.room.lock().shared.deps.limits.timeouts.socket_silence()
     }
 }
 
@@ -51,77 +59,79 @@ impl Drop for Connection {
 }
 
 impl Participant {
-    pub(crate) fn find(room: &Arc<Mutex<Room>>, is_meant: &dyn Fn(&Person) -> bool) -> Option<Self> {
+    pub(crate) fn find(room: &Arc<Mutex<Room>>, predicate: &dyn Fn(&Person) -> bool) -> Option<Self> {
         let locked = room.lock();
-        let person = locked.people.iter().find(|person| is_meant(person))?;
-        let of_guests = RoomUser { name: format!("room {}", locked.id), ..locked.creator.clone() };
-        let account = person.user.clone().unwrap_or(of_guests);
+        let person = locked.people.iter().find(|person| predicate(person))?;
+        let guest_account = RoomUser { name: format!("room {}", locked.id), ..locked.creator.clone() };
+        let account = person.user.clone().unwrap_or(guest_account);
         let guest_of = person.user.is_none().then(|| locked.creator.name.clone());
         Some(Self { room: room.clone(), id: person.id.clone(), account, guest_of })
     }
 
-    /// Returns the user who has joined; `None` for a guest.
+    /// Returns the participant's user name, or `None` for a guest.
     pub fn user(&self) -> Option<&str> {
         self.guest_of.is_none().then_some(&self.account.name)
     }
 
-    /// Returns the account whose limits apply, and the check of its access. The guests of a room share one,
-    /// which depends on the creator.
+    /// Returns the account whose limits apply, and its access check. All guests in a room share one account,
+    /// whose access depends on the room's creator.
     pub fn account(&self) -> (&str, &AccountCheck) {
         (&self.account.name, &self.account.check)
     }
 
-    /// Returns the name of the lane in which its requests get threads and memory. The guests in all rooms of
-    /// a user share one: with a lane for each room, those of four rooms could fill the gate.
-    pub fn lane_name(&self) -> String {
+    /// Returns the name of the per-user queue through which this participant's requests get threads and
+    /// memory. The guests in all of a user's rooms share one queue. With a queue per room, the guests of four
+    /// rooms could exhaust the thread pool.
+    pub fn queue_name(&self) -> String {
         self.guest_of.as_ref().map_or_else(|| self.account.name.clone(), |user| format!("guests of {user}"))
     }
 
     /// Returns the room as this participant sees it.
     pub fn room(&self) -> RoomEntry {
-        self.room.lock().shown_to(&self.id)
+        self.room.lock().view_for(&self.id)
     }
 
-    /// Begins to collect the messages for a socket. `browser` is the address of the client if it is one.
-    pub fn connect(&self, browser: Option<IpAddr>) -> Connection {
-        let (outbox, inbox) = Outbox::new(browser);
+    /// Starts queuing messages for a new socket. `browser_address` is the client's IP address if the client
+    /// is a browser.
+    pub fn connect(&self, browser_address: Option<IpAddr>) -> Connection {
+        let (outbox, inbox) = Outbox::new(browser_address);
         self.room.lock().connect(&self.id, outbox);
         Connection { inbox, room: self.room.clone() }
     }
 
-    /// Passes a message on to another participant.
+    /// Relays a message to another participant.
     ///
     /// # Errors
-    /// `NotFound` if that one is not online; `RateLimited` if it does not keep up.
+    /// `NotFound` if the recipient is not online; `RateLimited` if the recipient is not keeping up.
     pub fn signal(&self, to: &str, mut fields: Map<String, Value>) -> Result<()> {
         fields.retain(|name, _| name != "type" && name != "from");
-        let text = text_of(&RoomMessage::Signal { from: self.id.clone(), fields });
+        let text = serialize(&RoomMessage::Signal { from: self.id.clone(), fields });
         let mut room = self.room.lock();
         room.person(&self.id).ok_or_else(not_joined)?;
         let other = room.people.iter_mut().find(|person| person.id == to && !person.sockets.is_empty());
         let other = other.ok_or_else(|| Error::not_found("to: this participant is not online"))?;
-        if other.sockets.iter().any(Outbox::is_crowded) {
-            return Err(too_many("to: too many messages wait for this participant".to_owned()));
+        if other.sockets.iter().any(Outbox::is_congested) {
+            return Err(rate_limited("to: too many messages are queued for this participant".to_owned()));
         }
         other.send(&text);
         Ok(())
     }
 
-    /// Makes an offer, or repeats one.
+    /// Makes or repeats an offer.
     ///
     /// # Errors
-    /// `Invalid`; `TooLarge`, `Unsupported` and `RateLimited` for what the limits refuse.
+    /// `Invalid`; `TooLarge`, `Unsupported` or `RateLimited` if the limits reject the offer.
     pub fn offer(&self, offer: RoomOffer) -> Result<RoomTransfer> {
-        let host = self.room.lock().host.clone();
-        let id = offer.transfer_id.as_deref().map_or_else(|| host.random_digits(16), plain_id);
+        let shared = self.room.lock().shared.clone();
+        let id = offer.transfer_id.as_deref().map_or_else(|| shared.random_hex(16), normalize_id);
         if !offer::is_hex(&id, 32) {
             return Err(Error::invalid("transfer_id: expected 32 hexadecimal digits"));
         }
-        let hash = short("file_hash", &offer.file_hash)?;
-        let hash_signature = short("hash_signature", &offer.hash_signature)?;
-        let is_whole = offer.transfer_id.is_none() || !offer.filename.is_empty();
-        // A long list takes some milliseconds, in which the room goes on.
-        let entry = is_whole.then(|| offer::described(&offer, &host.parts.limits)).transpose()?;
+        let hash = validate_field("file_hash", &offer.file_hash)?;
+        let hash_signature = validate_field("hash_signature", &offer.hash_signature)?;
+        let has_metadata = offer.transfer_id.is_none() || !offer.filename.is_empty();
+        // Validating a long list takes a few milliseconds, so do it without holding the room's lock.
+        let entry = has_metadata.then(|| offer::validate(&offer, &shared.deps.limits)).transpose()?;
         let mut room = self.room.lock();
         let now = room.now().tick;
         let index = match (entry, room.index_of(&id)) {
@@ -133,55 +143,59 @@ impl Participant {
                     sender_id: self.id.clone(),
                     ..entry
                 };
-                self.add_offer(&mut room, Transfer::new(entry, Arc::new(offer.files), now))?
+                let transfer =
+                    Transfer::new(entry, Arc::new(offer.files), room.shared.deps.limits.timeouts, now);
+                self.add_offer(&mut room, transfer)?
             }
             (Some(entry), Some(index)) => self.repeat_offer(&mut room, index, &entry).map(|()| index)?,
-            (None, _) => self.as_sender(&room, &id)?,
+            (None, _) => self.find_as_sender(&room, &id)?,
         };
         for transfer in room.transfers.iter_mut().filter(|transfer| transfer.entry.offer_id == id) {
             let entry = &mut transfer.entry;
             if hash.is_some() && (&entry.file_hash, &entry.hash_signature) != (&hash, &hash_signature) {
                 entry.file_hash.clone_from(&hash);
                 entry.hash_signature.clone_from(&hash_signature);
-                transfer.news.get_or_insert(News::Change);
+                transfer.notification.get_or_insert(Notification::Change);
             }
         }
-        Ok(announced(&mut room, index))
+        Ok(update_and_describe(&mut room, index))
     }
 
-    fn add_offer(&self, room: &mut Room, new: Transfer) -> Result<usize> {
+    fn add_offer(&self, room: &mut Room, transfer: Transfer) -> Result<usize> {
         room.person(&self.id).ok_or_else(not_joined)?;
-        // Transfers can outlive their offer, and what concerns its id would concern them.
-        let mut of_others = room.transfers.iter().filter(|old| old.entry.sender_id != self.id);
-        if of_others.any(|old| old.entry.offer_id == new.entry.offer_id) {
-            return Err(Error::exists("transfer_id: another offer has this id"));
+        // Reject an ID that another sender's transfers still use as their offer ID. Transfers can outlive
+        // their offer, and operations on the new offer would affect them.
+        let mut foreign = room.transfers.iter().filter(|old| old.entry.sender_id != self.id);
+        if foreign.any(|old| old.entry.offer_id == transfer.entry.offer_id) {
+            return Err(Error::exists("transfer_id: another offer has this ID"));
         }
-        if let Some(receiver) = &new.entry.receiver_id {
+        if let Some(receiver) = &transfer.entry.receiver_id {
             if *receiver == self.id || room.person(receiver).is_none() {
                 return Err(Error::invalid("receiver_id: expected another participant of the room"));
             }
             room.admit(&self.id)?;
         }
-        room.add(new)
+        room.add(transfer)
     }
 
-    /// Lets all of an offer go on that a timeout has ended, for example while the sender's machine slept.
-    fn repeat_offer(&self, room: &mut Room, index: usize, new: &RoomTransfer) -> Result<()> {
+    /// Handles an offer that is sent again. Revives the offer and any of its transfers that have timed out,
+    /// for example while the sender's machine was asleep.
+    fn repeat_offer(&self, room: &mut Room, index: usize, repeated: &RoomTransfer) -> Result<()> {
         let now = room.now().tick;
         let old = &room.transfers[index].entry;
         let is_same = (&old.sender_id, &old.offer_id) == (&self.id, &old.transfer_id)
             && (&old.filename, old.file_size, old.chunk_size)
-                == (&new.filename, new.file_size, new.chunk_size)
-            && (&old.receiver_id, old.file_count) == (&new.receiver_id, new.file_count);
+                == (&repeated.filename, repeated.file_size, repeated.chunk_size)
+            && (&old.receiver_id, old.file_count) == (&repeated.receiver_id, repeated.file_count);
         if !is_same {
-            return Err(Error::exists("transfer_id: another offer has this id"));
+            return Err(Error::exists("transfer_id: another offer has this ID"));
         }
         let id = old.offer_id.clone();
-        if room.transfers[index].has_lapsed && old.receiver_id.is_some() && !old.accepted {
+        if room.transfers[index].has_timed_out() && old.receiver_id.is_some() && !old.accepted {
             room.admit(&self.id)?;
         }
         for transfer in room.transfers.iter_mut().filter(|transfer| transfer.entry.offer_id == id) {
-            if transfer.has_lapsed {
+            if transfer.has_timed_out() {
                 transfer.revive(now);
             } else if !transfer.entry.accepted {
                 transfer.touch(now);
@@ -190,208 +204,218 @@ impl Participant {
         Ok(())
     }
 
-    /// Accepts an offer. For an offer for all, it returns a transfer of this participant's own.
+    /// Accepts an offer. For an offer made to everyone, returns a separate transfer for this participant.
     ///
     /// # Errors
-    /// `RateLimited` if too many transfers run.
+    /// `RateLimited` if too many transfers are running.
     pub fn accept(&self, transfer_id: &str, accept: &RoomAccept) -> Result<RoomTransfer> {
-        short("signature", &accept.signature)?;
+        validate_field("signature", &accept.signature)?;
         let mut room = self.room.lock();
-        let index = self.own_transfer(&mut room, transfer_id, true)?;
+        let index = self.find_or_create_receiving_transfer(&mut room, transfer_id, true)?;
         let now = room.now().tick;
-        let address = |id: &str| room.person(id)?.sockets.last()?.browser;
-        let ends = address(&room.transfers[index].entry.sender_id).zip(address(&self.id));
-        let parts = &room.host.parts;
-        // The server cannot look at the first bytes on another way.
-        let may_pass_by = parts.limits.types.allow_all();
-        let is_direct = may_pass_by && ends.is_some_and(|(one, other)| (parts.are_near)(one, other));
+        let address = |id: &str| room.person(id)?.sockets.last()?.browser_address;
+        let addresses = address(&room.transfers[index].entry.sender_id).zip(address(&self.id));
+        let deps = &room.shared.deps;
+        // The server cannot check file types if the content bypasses it.
+        let may_bypass_server = deps.limits.types.allows_all();
+        let is_direct = may_bypass_server
+            && addresses.is_some_and(|(one, other)| (deps.can_connect_directly)(one, other));
         let transfer = &mut room.transfers[index];
-        transfer.must_be_alive()?;
+        transfer.require_not_stopped()?;
         transfer.relay.is_in_order |= accept.verifies;
         let entry = &mut transfer.entry;
         entry.verifies |= accept.verifies;
         if !entry.accepted {
-            entry.accepted = true;
             entry.accept_sealed = accept.sealed;
             entry.sealed = accept.sealed && entry.offer_sealed;
             entry.accept_signature.clone_from(&accept.signature);
             entry.direct = is_direct && !entry.sealed;
             let RoomTransfer { room_id, transfer_id, .. } = &*entry;
             entry.content_url = Some(format!("/api/rooms/{room_id}/file-transfer/{transfer_id}/content"));
-            transfer.news = Some(News::Accept);
+            transfer.accept();
         }
         transfer.touch(now);
-        Ok(announced(&mut room, index))
+        Ok(update_and_describe(&mut room, index))
     }
 
-    /// Rejects an offer. An offer for all stays for the others.
+    /// Rejects an offer. An offer made to everyone remains open for the others.
     pub fn reject(&self, transfer_id: &str, reason: Option<&str>) -> Result<RoomTransfer> {
         let mut room = self.room.lock();
-        let index = self.own_transfer(&mut room, transfer_id, false)?;
+        let index = self.find_or_create_receiving_transfer(&mut room, transfer_id, false)?;
         let transfer = &mut room.transfers[index];
         if !transfer.has_ended() {
-            transfer.reject(reason.map(offer::reason));
+            transfer.reject(reason.map(offer::sanitize_reason));
         } else if transfer.status() != RoomStatus::Rejected {
-            return Err(transfer.ended());
+            return Err(transfer.ended_error());
         }
-        Ok(announced(&mut room, index))
+        Ok(update_and_describe(&mut room, index))
     }
 
-    /// Returns the transfer in which this participant receives an offer. For an offer for all, it is made if
-    /// there is none, and for one who `accepts` also in place of one that has gone wrong.
-    fn own_transfer(&self, room: &mut Room, transfer_id: &str, accepts: bool) -> Result<usize> {
+    /// Returns the transfer through which this participant receives an offer. For an offer made to everyone,
+    /// the transfer is created if necessary. If `is_accepting` is set, it also replaces an earlier transfer
+    /// that failed.
+    fn find_or_create_receiving_transfer(
+        &self,
+        room: &mut Room,
+        transfer_id: &str,
+        is_accepting: bool,
+    ) -> Result<usize> {
         let index = room.find(&self.id, transfer_id)?;
-        let named = &room.transfers[index];
-        if named.entry.sender_id == self.id {
-            return Err(only("receiver"));
+        let requested = &room.transfers[index];
+        if requested.entry.sender_id == self.id {
+            return Err(reserved_for_error("receiver"));
         }
-        let offer = room.index_of(&named.entry.offer_id).map(|index| &room.transfers[index]);
+        let offer = room.index_of(&requested.entry.offer_id).map(|index| &room.transfers[index]);
         let Some(offer) = offer.filter(|offer| offer.entry.receiver_id.is_none()) else { return Ok(index) };
-        // The same after a restart of the server, so that the address of a download stays valid.
-        let key = room.person(&self.id).ok_or_else(not_joined)?.key;
+        // Derive the ID deterministically, so that a download URL stays valid after a server restart.
+        let key = room.person(&self.id).ok_or_else(not_joined)?.token_hash;
         let id =
             blake3::keyed_hash(key.as_bytes(), offer.entry.offer_id.as_bytes()).to_hex()[..32].to_owned();
         let earlier = room.index_of(&id);
         if let Some(earlier) = earlier {
-            let own = &room.transfers[earlier];
-            if !own.concerns(&self.id) || own.entry.offer_id != offer.entry.offer_id {
-                return Err(Error::exists("another offer has the id of this transfer"));
+            let existing = &room.transfers[earlier];
+            if !existing.involves(&self.id) || existing.entry.offer_id != offer.entry.offer_id {
+                return Err(Error::exists("another offer already has this transfer's ID"));
             }
-            if !accepts || own.must_be_alive().is_ok() {
+            if !is_accepting || existing.require_not_stopped().is_ok() {
                 return Ok(earlier);
             }
         }
-        offer.must_be_alive()?;
-        if accepts {
+        offer.require_not_stopped()?;
+        if is_accepting {
             room.admit(&offer.entry.sender_id)?;
         }
         let entry =
             RoomTransfer { transfer_id: id, receiver_id: Some(self.id.clone()), ..offer.entry.clone() };
-        let new = Transfer::new(entry, offer.files.clone(), room.now().tick);
+        let transfer =
+            Transfer::new(entry, offer.files.clone(), room.shared.deps.limits.timeouts, room.now().tick);
         if let Some(earlier) = earlier {
             room.transfers.remove(earlier);
         }
-        room.add(new)
+        room.add(transfer)
     }
 
-    /// Pauses a transfer, or lets it go on.
+    /// Pauses or resumes a transfer.
     ///
     /// # Errors
-    /// `RateLimited` if it did not count as running, and too many others do.
+    /// `RateLimited` if the transfer was not running and too many others are.
     pub fn set_paused(&self, transfer_id: &str, is_paused: bool) -> Result<RoomTransfer> {
         let mut room = self.room.lock();
         let index = room.find(&self.id, transfer_id)?;
         let now = room.now().tick;
         let transfer = &room.transfers[index];
-        must_be_accepted(transfer)?;
+        require_accepted(transfer)?;
         if !transfer.has_ended() {
-            room.admit_again(index)?;
+            room.admit_existing(index)?;
         }
         room.transfers[index].set_paused(is_paused, now)?;
-        Ok(announced(&mut room, index))
+        Ok(update_and_describe(&mut room, index))
     }
 
-    /// Cancels a transfer. The sender can also cancel an offer for all, and with it all its transfers.
+    /// Cancels a transfer. The sender can also cancel an offer made to everyone, which cancels all of its
+    /// transfers.
     pub fn cancel(&self, transfer_id: &str) -> Result<()> {
         let mut room = self.room.lock();
         let index = room.find(&self.id, transfer_id)?;
         if room.transfers[index].entry.receiver_id.is_none() {
-            self.as_sender(&room, transfer_id)?;
+            self.find_as_sender(&room, transfer_id)?;
         }
         let who = if room.transfers[index].entry.sender_id == self.id { "sender" } else { "receiver" };
-        for transfer in named(&mut room, index) {
-            if transfer.has_lapsed {
-                transfer.reopen();
-            }
-            transfer.cancel(Some(format!("the {who} has cancelled it")));
+        for transfer in transfer_and_children(&mut room, index) {
+            transfer.cancel_on_request(format!("the {who} canceled the transfer"));
         }
         room.update_all();
         Ok(())
     }
 
-    /// Takes a report of the receiver, or an error of the sender.
+    /// Handles a report from the receiver, or an error from the sender.
     ///
     /// # Errors
-    /// `RateLimited` if the transfer did not count as running and would go on, and too many others run.
+    /// `RateLimited` if the report would resume a transfer that was not running, and too many others are.
     pub fn report(&self, transfer_id: &str, report: &RoomReport) -> Result<RoomTransfer> {
-        let signature = short("signature", &report.signature)?;
+        let signature = validate_field("signature", &report.signature)?;
         let mut room = self.room.lock();
         let now = room.now();
         let index = match &report.error {
-            Some(_) => {
-                self.as_sender(&room, transfer_id).or_else(|_| self.as_receiver(&room, transfer_id))?
-            }
-            None => self.as_receiver(&room, transfer_id)?,
+            Some(_) => self
+                .find_as_sender(&room, transfer_id)
+                .or_else(|_| self.find_as_receiver(&room, transfer_id))?,
+            None => self.find_as_receiver(&room, transfer_id)?,
         };
         let transfer = &room.transfers[index];
-        if let Some(why) = &report.error {
+        if let Some(message) = &report.error {
             let is_sender = transfer.entry.sender_id == self.id;
-            // What a browser has got stays completed.
-            let unfinished =
-                named(&mut room, index).filter(|t| !is_sender || !t.has_ended() || t.entry.verifies);
-            unfinished.for_each(|transfer| transfer.fail(offer::reason(why)));
-            return Ok(announced(&mut room, index));
+            // An error from the sender does not fail a transfer that has already ended, unless the receiver
+            // verifies the content. A download that a browser has completed therefore stays completed.
+            let unfinished = transfer_and_children(&mut room, index)
+                .filter(|t| !is_sender || !t.has_ended() || t.entry.verifies);
+            unfinished.for_each(|transfer| {
+                transfer.fail(ErrorCode::TransferFailed, offer::sanitize_reason(message))
+            });
+            return Ok(update_and_describe(&mut room, index));
         }
-        must_be_accepted(transfer)?;
-        transfer.must_be_alive()?;
+        require_accepted(transfer)?;
+        transfer.require_not_stopped()?;
         let is_last = report.verified || report.bytes_transferred >= Some(transfer.entry.file_size);
         if !is_last && !transfer.has_ended() {
-            room.admit_again(index)?;
+            room.admit_existing(index)?;
         }
         let transfer = &mut room.transfers[index];
-        transfer.receiver_acted(now.tick);
+        transfer.on_receiver_activity(now.tick);
         if report.verified {
-            transfer.arrived(transfer.entry.file_size, now);
-            transfer.entry.verified = true;
-            transfer.entry.verified_signature = signature;
-            transfer.news = Some(News::Change);
+            transfer.mark_verified(signature, now);
         } else if let Some(bytes) = report.bytes_transferred {
             transfer.relay.is_in_order = true;
-            transfer.arrived(bytes, now);
+            transfer.record_progress(bytes, now);
         }
-        Ok(announced(&mut room, index))
+        Ok(update_and_describe(&mut room, index))
     }
 
-    /// Returns a transfer, or an offer for all.
+    /// Returns a transfer, or an offer made to everyone.
     pub fn transfer(&self, transfer_id: &str) -> Result<RoomTransfer> {
         let room = self.room.lock();
-        Ok(room.transfers[room.find(&self.id, transfer_id)?].shown(room.now().tick))
+        Ok(room.transfers[room.find(&self.id, transfer_id)?].snapshot(room.now().tick))
     }
 
-    /// Returns its list of files, which is empty for a single file.
+    /// Returns a transfer's file list, which is empty for a single file.
     pub fn files(&self, transfer_id: &str) -> Result<Arc<Vec<RoomFile>>> {
         let room = self.room.lock();
         Ok(room.transfers[room.find(&self.id, transfer_id)?].files.clone())
     }
 
-    pub(crate) fn as_sender(&self, room: &Room, transfer_id: &str) -> Result<usize> {
+    pub(crate) fn find_as_sender(&self, room: &Room, transfer_id: &str) -> Result<usize> {
         let index = room.find(&self.id, transfer_id)?;
-        if room.transfers[index].entry.sender_id == self.id { Ok(index) } else { Err(only("sender")) }
+        if room.transfers[index].entry.sender_id == self.id {
+            Ok(index)
+        } else {
+            Err(reserved_for_error("sender"))
+        }
     }
 
-    pub(crate) fn as_receiver(&self, room: &Room, transfer_id: &str) -> Result<usize> {
+    pub(crate) fn find_as_receiver(&self, room: &Room, transfer_id: &str) -> Result<usize> {
         let index = room.find(&self.id, transfer_id)?;
         let receiver = room.transfers[index].entry.receiver_id.as_ref();
-        if receiver == Some(&self.id) { Ok(index) } else { Err(only("receiver")) }
+        if receiver == Some(&self.id) { Ok(index) } else { Err(reserved_for_error("receiver")) }
     }
 }
 
-/// Returns the transfer at `index`, and if it is an offer for all, its transfers.
-fn named(room: &mut Room, index: usize) -> impl Iterator<Item = &mut Transfer> {
+/// Returns the transfer at `index`. If it is an offer made to everyone, also returns the transfers that were
+/// created from it.
+fn transfer_and_children(room: &mut Room, index: usize) -> impl Iterator<Item = &mut Transfer> {
     let id = room.transfers[index].entry.transfer_id.clone();
     room.transfers.iter_mut().filter(move |t| t.entry.transfer_id == id || t.entry.offer_id == id)
 }
 
 /// Sends the messages about a change, and returns the transfer.
-fn announced(room: &mut Room, index: usize) -> RoomTransfer {
+fn update_and_describe(room: &mut Room, index: usize) -> RoomTransfer {
     room.update_all();
-    room.transfers[index].shown(room.now().tick)
+    room.transfers[index].snapshot(room.now().tick)
 }
 
-pub(crate) fn must_be_accepted(transfer: &Transfer) -> Result<()> {
-    if transfer.entry.accepted { Ok(()) } else { Err(Error::conflict("the transfer is not accepted")) }
+pub(crate) fn require_accepted(transfer: &Transfer) -> Result<()> {
+    if transfer.entry.accepted { Ok(()) } else { Err(Error::conflict("the transfer has not been accepted")) }
 }
 
-fn only(who: &str) -> Error {
+fn reserved_for_error(who: &str) -> Error {
     Error::denied(format!("only the {who} of the transfer may do that"))
 }

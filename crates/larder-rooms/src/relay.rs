@@ -1,48 +1,51 @@
-//! The pieces of one transfer on their way from the sender to the receiver. It holds only those that a reader
-//! takes next, so a slow receiver fills no memory and stalls no request of the sender.
+//! Buffers the parts of one transfer between sender and receiver. Only the parts that a reader needs next are
+//! held, so a slow receiver neither fills memory nor stalls the sender's requests.
 
 use bytes::Bytes;
-use larder_messages::RoomPieces;
+use larder_rest_proto::RoomPieces;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// The most pieces of a transfer in memory, with the one that each reader's connection is still sending.
-/// Seven on their way fill 350 MB/s at a round trip of 20 ms.
-const PIECES_MAX: u64 = 8;
-/// The most readers of a transfer. Chromium on Android reads three ranges at a time, and a connection that
-/// has broken stays for a while. The oldest one gives way.
-const READERS_MAX: usize = 4;
-/// The most separate ranges that are remembered as taken.
-const RANGES_MAX: usize = 64;
+/// The maximum number of parts in memory per transfer, including the part that each reader's connection is
+/// still sending. Seven parts in flight sustain 350 MB/s at a round-trip time of 20 ms.
+const MAX_BUFFERED_PARTS: u64 = 8;
+/// The maximum number of readers per transfer, beyond which the oldest is evicted. Chromium on Android reads
+/// three ranges at a time, and a broken connection lingers for a while.
+const MAX_READERS: usize = 4;
+/// The maximum number of disjoint ranges tracked as delivered.
+const MAX_RANGES: usize = 64;
 
-/// The checksums of the content that has passed, for the requests of a receiver who reads it as an archive.
+/// Checksums of the content relayed so far, shared between the requests of a receiver who downloads it as an
+/// archive.
 #[derive(Default)]
 pub struct Checksums {
-    /// How much of the content they cover, from its beginning.
-    pub bytes: u64,
-    /// The CRC-32 of each file so far. Those of the last one may cover only a part of it.
-    pub of_files: Vec<u32>,
+    /// The length of the content prefix that the checksums cover.
+    pub covered_bytes: u64,
+    /// The CRC-32 of each file so far. The last checksum may cover only part of its file.
+    pub per_file: Vec<u32>,
 }
 
-/// The readers of a transfer, and the pieces for them. Positions are those in the content as it is sent.
+/// The readers of a transfer, and the parts buffered for them. Positions are offsets into the content in its
+/// wire format.
 #[derive(Default)]
 pub(crate) struct Relay {
     readers: Vec<Reader>,
     pub(crate) slots: BTreeMap<u64, Slot>,
-    /// What the receiver has taken, in order.
-    taken: Vec<Range<u64>>,
-    /// True if the receiver has all that lies before its position, even what has not passed the relay.
+    /// The ranges delivered to the receiver, sorted.
+    delivered: Vec<Range<u64>>,
+    /// True if the receiver has everything before its position, including data that did not pass through the
+    /// relay.
     pub(crate) is_in_order: bool,
     pub(crate) checksums: Arc<Mutex<Checksums>>,
 }
 
 struct Reader {
-    /// What it has still to take.
+    /// The range that remains to be read.
     range: Range<u64>,
-    /// Also identifies the reader.
+    /// Wakes the reader when there may be more to read. The pointer also identifies the reader.
     wake: Arc<Notify>,
 }
 
@@ -52,27 +55,28 @@ impl Drop for Reader {
     }
 }
 
-/// The place of a piece that a reader needs.
+/// The buffer for a part that a reader needs.
 #[derive(Default)]
 pub(crate) struct Slot {
     pub(crate) is_requested: bool,
-    /// The number of the request that sends it. A later one replaces it.
-    pub(crate) upload: u64,
-    /// What that request has sent so far.
-    pub(crate) arriving: Vec<u8>,
-    pub(crate) whole: Option<Bytes>,
-    /// How often it has arrived damaged.
-    pub(crate) faults: u8,
+    /// The sequence number of the HTTP request that is uploading the part. A later request supersedes it.
+    pub(crate) upload_number: u64,
+    /// The bytes that this request has sent so far.
+    pub(crate) buffer: Vec<u8>,
+    pub(crate) complete: Option<Bytes>,
+    /// How many times the part has arrived corrupted.
+    pub(crate) corrupt_count: u8,
 }
 
 impl Relay {
-    /// Adds a reader of a range that is not empty.
+    /// Adds a reader for a non-empty range.
     pub(crate) fn add_reader(&mut self, range: Range<u64>, wake: Arc<Notify>) {
-        if self.readers.is_empty() && (self.taken.is_empty() || self.is_in_order) {
-            // The first reader may have bytes from before a restart of the server. A later one may be the
-            // last of several ranges.
-            self.note_taken(0..range.start);
-        } else if self.readers.len() >= READERS_MAX {
+        if self.readers.is_empty() && (self.delivered.is_empty() || self.is_in_order) {
+            // If the first reader starts in the middle, assume that the receiver got the earlier bytes before
+            // a server restart. That cannot be assumed for a later reader, which may be reading the last of
+            // several ranges.
+            self.record_delivered(0..range.start);
+        } else if self.readers.len() >= MAX_READERS {
             self.readers.remove(0);
         }
         self.readers.push(Reader { range, wake });
@@ -91,77 +95,77 @@ impl Relay {
         self.readers.iter().find(|reader| Arc::ptr_eq(&reader.wake, wake)).map(|reader| reader.range.start)
     }
 
-    /// Returns the rest of the piece at a position, if it has arrived.
-    pub(crate) fn bytes_at(&self, position: u64, pieces: RoomPieces) -> Option<Bytes> {
-        let whole = self.slots.get(&(position / pieces.sent_bytes()))?.whole.as_ref()?;
-        Some(whole.slice((position % pieces.sent_bytes()) as usize..))
+    /// Returns the remainder of the part at `position`, if the part has arrived.
+    pub(crate) fn bytes_at(&self, position: u64, layout: RoomPieces) -> Option<Bytes> {
+        let complete = self.slots.get(&(position / layout.wire_bytes()))?.complete.as_ref()?;
+        Some(complete.slice((position % layout.wire_bytes()) as usize..))
     }
 
-    /// Returns true if it is the receiver's turn: each reader has bytes to take.
-    pub(crate) fn waits_for_readers(&self, pieces: RoomPieces) -> bool {
+    /// Returns true if the transfer is waiting on the receiver, because every reader has bytes available.
+    pub(crate) fn is_waiting_on_readers(&self, layout: RoomPieces) -> bool {
         self.has_readers()
-            && self.readers.iter().all(|reader| self.bytes_at(reader.range.start, pieces).is_some())
+            && self.readers.iter().all(|reader| self.bytes_at(reader.range.start, layout).is_some())
     }
 
-    /// Moves a reader past what it has taken. At the end of its range, it is removed.
-    pub(crate) fn advance(&mut self, wake: &Arc<Notify>, taken: Range<u64>) {
+    /// Advances a reader past the bytes it has read, and removes it at the end of its range.
+    pub(crate) fn advance(&mut self, wake: &Arc<Notify>, delivered: Range<u64>) {
         if let Some(reader) = self.readers.iter_mut().find(|reader| Arc::ptr_eq(&reader.wake, wake)) {
-            reader.range.start = taken.end;
+            reader.range.start = delivered.end;
         }
         self.readers.retain(|reader| !reader.range.is_empty());
-        self.note_taken(taken);
+        self.record_delivered(delivered);
     }
 
-    /// Returns how much of the content the receiver has taken, each byte counted once.
-    pub(crate) fn taken_bytes(&self) -> u64 {
-        self.taken.iter().map(|range| range.end - range.start).sum()
+    /// Returns how many distinct bytes have been delivered to the receiver.
+    pub(crate) fn delivered_bytes(&self) -> u64 {
+        self.delivered.iter().map(|range| range.end - range.start).sum()
     }
 
-    fn note_taken(&mut self, mut new: Range<u64>) {
-        self.taken.retain(|old| {
-            let touches = old.start <= new.end && new.start <= old.end;
+    fn record_delivered(&mut self, mut range: Range<u64>) {
+        self.delivered.retain(|old| {
+            let touches = old.start <= range.end && range.start <= old.end;
             if touches {
-                new = old.start.min(new.start)..old.end.max(new.end);
+                range = old.start.min(range.start)..old.end.max(range.end);
             }
             !touches
         });
-        self.taken.insert(self.taken.partition_point(|old| old.start < new.start), new);
-        self.taken.truncate(RANGES_MAX);
+        self.delivered.insert(self.delivered.partition_point(|old| old.start < range.start), range);
+        self.delivered.truncate(MAX_RANGES);
     }
 
-    /// Makes a slot for each piece that a reader needs next, drops all others, and wakes the readers.
-    pub(crate) fn plan(&mut self, pieces: RoomPieces) {
-        let ahead = PIECES_MAX / self.readers.len().max(1) as u64 - 1;
+    /// Creates a slot for each part that a reader needs next, drops all other slots, and wakes the readers.
+    pub(crate) fn update_slots(&mut self, layout: RoomPieces) {
+        let parts_per_reader = MAX_BUFFERED_PARTS / self.readers.len().max(1) as u64 - 1;
         let needed = |reader: &Reader| {
-            let first = reader.range.start / pieces.sent_bytes();
-            first..reader.range.end.div_ceil(pieces.sent_bytes()).min(first + ahead)
+            let first = reader.range.start / layout.wire_bytes();
+            first..reader.range.end.div_ceil(layout.wire_bytes()).min(first + parts_per_reader)
         };
-        self.slots.retain(|piece, _| self.readers.iter().any(|reader| needed(reader).contains(piece)));
+        self.slots.retain(|part, _| self.readers.iter().any(|reader| needed(reader).contains(part)));
         for reader in &self.readers {
-            for piece in needed(reader) {
-                self.slots.entry(piece).or_default();
+            for part in needed(reader) {
+                self.slots.entry(part).or_default();
             }
             reader.wake.notify_one();
         }
     }
 
-    /// Returns the pieces to request now.
+    /// Returns the parts to request now, and marks them as requested.
     pub(crate) fn claim_requests(&mut self) -> Vec<u64> {
         let mut due = Vec::new();
-        for (piece, slot) in &mut self.slots {
-            if slot.whole.is_none() && !std::mem::replace(&mut slot.is_requested, true) {
-                due.push(*piece);
+        for (part, slot) in &mut self.slots {
+            if slot.complete.is_none() && !std::mem::replace(&mut slot.is_requested, true) {
+                due.push(*part);
             }
         }
         due
     }
 
-    /// Lets the missing pieces be requested again.
-    pub(crate) fn forget_requests(&mut self) {
+    /// Allows the missing parts to be requested again.
+    pub(crate) fn reset_requests(&mut self) {
         self.slots.values_mut().for_each(|slot| slot.is_requested = false);
     }
 
-    /// Ends all readers, and frees all pieces.
+    /// Drops all readers and frees all parts.
     pub(crate) fn clear(&mut self) {
         self.readers.clear();
         self.slots.clear();

@@ -1,352 +1,490 @@
-//! One transfer of a room, or an offer for all: its state and its timeouts. [`FileTransfer`] decides the
-//! state, as for all transfers. This module turns presence and time into its inputs, and checks no
-//! permission.
+//! The state machine of a single room transfer, or of an offer to everyone, including its timeouts.
+//!
+//! [`State`] lists the states. Transitions come from participants' requests, from their presence, and from
+//! the clock. Permissions are checked in `participant`, not here.
 
-use crate::Now;
 use crate::relay::Relay;
-use larder_core::{Error, Result};
-use larder_messages::{ROOM_NO_ACTIVITY, RoomFile, RoomMessage, RoomStatus, RoomTransfer, time};
-use larder_policy::transfer::{TransferInput, fine_percent_of};
-use larder_policy::{FileTransfer, Tick, TransferMeter, TransferSource, TransferState};
+use crate::{Now, RoomTimeouts};
+use larder_core::{Error, ErrorCode, Result};
+use larder_policy::transfer::precise_percent_of;
+use larder_policy::{Tick, TransferMeter};
+use larder_rest_proto::{RoomFile, RoomMessage, RoomStatus, RoomTransfer, time};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A transfer is paused once its receiver is gone for this time.
-const RECEIVER_GONE: Duration = Duration::from_secs(5);
-/// It is cancelled once its sender is gone for this time.
-const SENDER_GONE: Duration = Duration::from_secs(120);
-/// Missing pieces are requested again after this time without activity. A request may have got lost.
-const REQUEST_AGAIN: Duration = Duration::from_secs(10);
-/// It is cancelled after this time without activity, if both ends are there and neither pauses.
-const NO_ACTIVITY: Duration = Duration::from_secs(30);
-/// A socket has to end after this time without a sign of life. A machine that sleeps closes none, and must
-/// count as gone before its transfers are cancelled for lack of activity. A pong has two thirds of this time.
-pub const SILENCE_MAX: Duration = NO_ACTIVITY.saturating_sub(Duration::from_secs(6));
-/// It fails if it is not accepted, or paused, for this time.
-const EXPIRY: Duration = Duration::from_secs(3600);
-/// The error of a transfer whose sender was away for too long.
+/// A transfer is paused once its receiver has been absent for this long.
+const RECEIVER_ABSENCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A transfer fails if it stays unaccepted or paused for this long.
+const PERSON_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The error message of a transfer whose sender has left, or has been absent for too long.
 pub(crate) const SENDER_LEFT: &str = "the sender has left";
 
-/// A transfer, or an offer for all.
+/// A transfer, or an offer to everyone.
 pub(crate) struct Transfer {
-    /// The description. [`Transfer::shown`] adds the state.
+    /// The metadata that the sender and the receiver have agreed on. [`Transfer::snapshot`] adds the state
+    /// and the progress.
     pub(crate) entry: RoomTransfer,
+    /// The list of files, which is empty for a single file.
     pub(crate) files: Arc<Vec<RoomFile>>,
-    /// The memory that the list takes.
+    /// The memory used by `files`.
     pub(crate) list_bytes: usize,
+    /// The content in flight, and the downloads that are reading it.
     pub(crate) relay: Relay,
-    /// The message that is due, whether or not the status has changed.
-    pub(crate) news: Option<News>,
-    /// True if a timeout has ended it, and not a person. The same offer then begins it again.
-    pub(crate) has_lapsed: bool,
-    state: FileTransfer,
+    /// A message that must be sent even if the status has not changed.
+    pub(crate) notification: Option<Notification>,
+    state: State,
+    /// The number of plaintext bytes that the receiver has. It never decreases.
+    done_bytes: u64,
     meter: TransferMeter,
-    is_rejected: bool,
-    /// True while the receiver is gone. It is paused then, and has no place in the limits.
-    is_receiver_away: bool,
-    /// True while a person has paused it. The receiver's return does not end that.
-    is_held: bool,
-    /// True once the receiver has requested content. From then on, its socket alone does not count as
-    /// presence: the page may stay open while the download has broken off.
+    timeouts: RoomTimeouts,
+    /// True once the receiver has requested content. From then on, an open socket no longer counts as
+    /// presence, because the page can stay open after its download has been interrupted.
     has_read: bool,
     sender_left_at: Option<Tick>,
     receiver_left_at: Option<Tick>,
     wait: Wait,
-    /// The last activity, or the start of this wait.
-    since: Tick,
-    requested_at: Tick,
-    /// The status, the absence of the sender, and the bytes in the last message.
+    /// When the current timeout started: the time of the last activity, or of the last change of `wait`.
+    timer_started_at: Tick,
+    parts_requested_at: Tick,
+    /// What the last message reported: the status, whether the sender was absent, and the progress.
     announced: (RoomStatus, bool, u64),
 }
 
-/// The kind of a message about a transfer.
+/// The state of a transfer.
+enum State {
+    /// Not accepted yet. An offer to everyone stays in this state, because each receiver gets a new transfer.
+    Offered,
+    /// Accepted, but no bytes have arrived since the transfer was accepted, was resumed, or lost its sender.
+    Waiting,
+    /// Bytes are arriving.
+    Running,
+    /// No content is relayed until every cause of the pause is gone.
+    Paused(PausedBy),
+    /// The receiver has all bytes. Until the receiver has verified them, the transfer can still fail.
+    Completed { verified: bool },
+    /// Stopped by a timeout. The sender can restart the transfer by repeating the offer.
+    TimedOut(Timeout),
+    /// Stopped by an error. This state is final.
+    Failed(Reason),
+    /// Stopped by a participant, or because a participant or the room is gone. This state is final.
+    Cancelled(Reason),
+    /// Declined by the receiver, who may have given a reason. This state is final.
+    Rejected(Option<String>),
+}
+
+/// Why a transfer is paused.
 #[derive(Clone, Copy)]
-pub(crate) enum News {
+enum PausedBy {
+    /// A participant paused it, and only a participant can resume it.
+    User,
+    /// The receiver is absent. The transfer resumes when the receiver returns.
+    Absence,
+    /// A participant paused it, and the receiver is absent too.
+    Both,
+}
+
+/// The timeout that stopped a transfer.
+#[derive(Clone, Copy)]
+enum Timeout {
+    SenderLeft,
+    NoActivity,
+    NotAccepted,
+    NotResumed,
+}
+
+/// Why a transfer did not complete.
+#[derive(Clone)]
+struct Reason {
+    code: ErrorCode,
+    message: String,
+}
+
+/// The kind of message to send about a transfer.
+#[derive(Clone, Copy)]
+pub(crate) enum Notification {
     Offer,
     Accept,
     Change,
 }
 
-/// What a transfer waits for.
+/// What a transfer is waiting for, which determines the timeout that applies.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wait {
-    /// A person has to accept or resume it, or a page has to compare hashes.
+    /// A person has to accept or resume the transfer, or a browser is comparing hashes.
     Person,
-    /// Bytes should move.
+    /// Bytes should be flowing.
     Bytes,
-    /// Something with a timeout of its own, or nothing.
+    /// Nothing, or something that has its own timeout.
     Other,
 }
 
-/// Which ends of a transfer have a socket. That of the receiver counts only if the transfer may run.
+/// Which side of a transfer has an open socket. The receiver's socket counts only if the room's limits allow
+/// the transfer to run.
 #[derive(Clone, Copy)]
 pub(crate) struct Presence {
     pub(crate) sender: bool,
     pub(crate) receiver: bool,
 }
 
+impl Timeout {
+    /// Returns the status that participants see.
+    fn status(self) -> RoomStatus {
+        match self {
+            Timeout::SenderLeft | Timeout::NoActivity => RoomStatus::Cancelled,
+            Timeout::NotAccepted | Timeout::NotResumed => RoomStatus::Failed,
+        }
+    }
+
+    fn reason(self) -> Reason {
+        let (code, message) = match self {
+            Timeout::SenderLeft => (ErrorCode::SenderLeft, SENDER_LEFT),
+            Timeout::NoActivity => (ErrorCode::NoActivity, "no activity"),
+            Timeout::NotAccepted => (ErrorCode::TransferExpired, "it was not accepted for an hour"),
+            Timeout::NotResumed => (ErrorCode::TransferExpired, "it was paused for an hour"),
+        };
+        Reason { code, message: message.to_owned() }
+    }
+}
+
 impl Transfer {
-    /// Creates a transfer that is not accepted.
-    pub(crate) fn new(entry: RoomTransfer, files: Arc<Vec<RoomFile>>, now: Tick) -> Self {
+    /// Creates a transfer that has not been accepted yet.
+    pub(crate) fn new(
+        entry: RoomTransfer,
+        files: Arc<Vec<RoomFile>>,
+        timeouts: RoomTimeouts,
+        now: Tick,
+    ) -> Self {
         Self {
-            state: FileTransfer::new(entry.file_size, vec![source_of(&entry)]),
             entry,
             list_bytes: crate::offer::list_bytes(&files),
             files,
             relay: Relay::default(),
-            news: Some(News::Offer),
-            has_lapsed: false,
+            notification: Some(Notification::Offer),
+            state: State::Offered,
+            done_bytes: 0,
             meter: TransferMeter::new(now, 0),
-            is_rejected: false,
-            is_receiver_away: false,
-            is_held: false,
+            timeouts,
             has_read: false,
             sender_left_at: None,
             receiver_left_at: None,
             wait: Wait::Person,
-            since: now,
-            requested_at: now,
+            timer_started_at: now,
+            parts_requested_at: now,
             announced: (RoomStatus::Pending, false, 0),
         }
     }
 
+    /// Returns the status that participants see.
     pub(crate) fn status(&self) -> RoomStatus {
-        match self.state.state() {
-            TransferState::Pending => RoomStatus::Pending,
-            TransferState::InProgress => RoomStatus::Active,
-            TransferState::Paused => RoomStatus::Paused,
-            TransferState::Completed => RoomStatus::Completed,
-            TransferState::Failed => RoomStatus::Failed,
-            TransferState::Cancelled if self.is_rejected => RoomStatus::Rejected,
-            TransferState::Cancelled => RoomStatus::Cancelled,
+        match self.state {
+            State::Offered | State::Waiting => RoomStatus::Pending,
+            State::Running => RoomStatus::Active,
+            State::Paused(_) => RoomStatus::Paused,
+            State::Completed { .. } => RoomStatus::Completed,
+            State::TimedOut(timeout) => timeout.status(),
+            State::Failed(_) => RoomStatus::Failed,
+            State::Cancelled(_) => RoomStatus::Cancelled,
+            State::Rejected(_) => RoomStatus::Rejected,
         }
     }
 
+    /// Returns true if the transfer has completed or has been stopped, which includes a timeout.
     pub(crate) fn has_ended(&self) -> bool {
-        self.state.state().has_ended()
+        !matches!(self.state, State::Offered | State::Waiting | State::Running | State::Paused(_))
     }
 
-    /// Returns true if it counts towards the limits. One whose receiver is gone holds nothing.
+    /// Returns true if a timeout has stopped the transfer, so that [`Transfer::revive`] can restart it.
+    pub(crate) fn has_timed_out(&self) -> bool {
+        matches!(self.state, State::TimedOut(_))
+    }
+
+    /// Returns true if the transfer counts toward the limits. A transfer whose receiver is absent does not,
+    /// because it uses no resources.
     pub(crate) fn is_running(&self) -> bool {
         self.relay.has_readers()
-            || (self.entry.receiver_id.is_some() && !self.has_ended() && !self.is_receiver_away)
+            || (self.entry.receiver_id.is_some() && !self.has_ended() && !self.is_receiver_absent())
     }
 
-    /// Returns true if a participant may know of it.
-    pub(crate) fn concerns(&self, id: &str) -> bool {
+    /// Returns true if the participant `id` may see this transfer.
+    pub(crate) fn involves(&self, id: &str) -> bool {
         self.entry.sender_id == id || self.entry.receiver_id.as_ref().is_none_or(|receiver| receiver == id)
     }
 
-    /// Checks that it has not ended, or is completed: the last bytes may have got lost on their way.
-    pub(crate) fn must_be_alive(&self) -> Result<()> {
-        if self.has_ended() && self.status() != RoomStatus::Completed { Err(self.ended()) } else { Ok(()) }
+    /// Fails if the transfer has been stopped. A completed transfer passes, because the last bytes may have
+    /// been lost in transit and the receiver may need them again.
+    pub(crate) fn require_not_stopped(&self) -> Result<()> {
+        if self.has_ended() && self.status() != RoomStatus::Completed {
+            Err(self.ended_error())
+        } else {
+            Ok(())
+        }
     }
 
-    pub(crate) fn ended(&self) -> Error {
-        let why = self.entry.error.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-        Error::conflict(format!("the transfer has ended{why}"))
+    /// Returns the error for a request that arrives after the transfer has ended.
+    pub(crate) fn ended_error(&self) -> Error {
+        match self.error() {
+            (_, Some(message)) => Error::conflict(format!("the transfer has ended: {message}")),
+            (_, None) => Error::conflict("the transfer has ended"),
+        }
     }
 
-    /// Returns what participants see of it.
-    pub(crate) fn shown(&self, now: Tick) -> RoomTransfer {
+    /// Returns the code and the message that explain why the transfer was stopped.
+    fn error(&self) -> (Option<ErrorCode>, Option<String>) {
+        let reason = match &self.state {
+            State::TimedOut(timeout) => timeout.reason(),
+            State::Failed(reason) | State::Cancelled(reason) => reason.clone(),
+            State::Rejected(message) => return (Some(ErrorCode::TransferRejected), message.clone()),
+            _ => return (None, None),
+        };
+        (Some(reason.code), Some(reason.message))
+    }
+
+    /// Returns the transfer as participants see it.
+    pub(crate) fn snapshot(&self, now: Tick) -> RoomTransfer {
         let RoomTransfer { file_size, chunk_size, total_chunks, .. } = self.entry;
         let status = self.status();
-        let done = self.state.done_bytes();
+        let done = self.done_bytes;
         let speed = if status == RoomStatus::Active { self.meter.speed_bytes_per_s(now) } else { 0 };
-        let is_whole = status == RoomStatus::Completed;
-        let waiting_for = if self.is_sender_away() {
+        let is_complete = status == RoomStatus::Completed;
+        let waiting_for = if self.is_sender_absent() {
             Some(self.entry.sender_id.clone())
+        } else if matches!(self.state, State::Paused(PausedBy::Absence)) {
+            self.entry.receiver_id.clone()
         } else {
-            self.entry
-                .receiver_id
-                .clone()
-                .filter(|_| self.is_receiver_away && !self.is_held && !self.has_ended())
+            None
         };
+        let (error_code, error) = self.error();
         RoomTransfer {
             status,
             bytes_transferred: done,
-            chunks_sent: if is_whole { total_chunks } else { done / u64::from(chunk_size) },
-            progress_percent: if is_whole { 100.0 } else { fine_percent_of(done, file_size).min(99.99) },
+            chunks_sent: if is_complete { total_chunks } else { done / u64::from(chunk_size) },
+            progress_percent: if is_complete {
+                100.0
+            } else {
+                precise_percent_of(done, file_size).min(99.99)
+            },
             speed_bytes_per_s: speed,
             eta_seconds: (speed > 0).then(|| (file_size - done).div_ceil(speed)),
-            lapsed: self.has_lapsed,
+            error,
+            error_code,
+            lapsed: self.has_timed_out(),
             waiting_for,
+            verified: matches!(self.state, State::Completed { verified: true }),
             ..self.entry.clone()
         }
     }
 
-    fn is_sender_away(&self) -> bool {
+    fn is_sender_absent(&self) -> bool {
         self.sender_left_at.is_some() && !self.has_ended()
     }
 
-    /// Notes activity.
-    pub(crate) fn touch(&mut self, now: Tick) {
-        self.since = now;
+    fn is_receiver_absent(&self) -> bool {
+        matches!(self.state, State::Paused(PausedBy::Absence | PausedBy::Both))
     }
 
-    /// Notes that the receiver is at work, which ends a pause that its absence has caused.
-    pub(crate) fn receiver_acted(&mut self, now: Tick) {
-        self.since = now;
-        self.receiver_left_at = None;
-        if std::mem::take(&mut self.is_receiver_away) && !self.is_held {
-            self.apply(TransferInput::Resume);
+    /// Records activity, which restarts the current timeout.
+    pub(crate) fn touch(&mut self, now: Tick) {
+        self.timer_started_at = now;
+    }
+
+    /// Records that the receiver has accepted the offer.
+    pub(crate) fn accept(&mut self) {
+        if matches!(self.state, State::Offered) {
+            self.state = State::Waiting;
+            self.entry.accepted = true;
+            self.notification = Some(Notification::Accept);
         }
     }
 
-    /// Notes that the receiver requests content.
-    pub(crate) fn reading_began(&mut self, now: Tick) {
-        self.has_read = true;
-        self.receiver_acted(now);
+    /// Records activity by the receiver, which lifts a pause caused by the receiver's absence.
+    pub(crate) fn on_receiver_activity(&mut self, now: Tick) {
+        self.timer_started_at = now;
+        self.receiver_left_at = None;
+        match self.state {
+            State::Paused(PausedBy::Absence) => self.state = State::Waiting,
+            State::Paused(PausedBy::Both) => self.state = State::Paused(PausedBy::User),
+            _ => {}
+        }
     }
 
-    /// Notes that the receiver has this many plain bytes.
-    pub(crate) fn arrived(&mut self, done_bytes: u64, now: Now) {
-        self.receiver_acted(now.tick);
+    /// Records that the receiver has requested content.
+    pub(crate) fn on_read_started(&mut self, now: Tick) {
+        self.has_read = true;
+        self.on_receiver_activity(now);
+    }
+
+    /// Records that the receiver has `done_bytes` bytes of plaintext.
+    pub(crate) fn record_progress(&mut self, done_bytes: u64, now: Now) {
+        let done_bytes = done_bytes.min(self.entry.file_size);
+        self.on_receiver_activity(now.tick);
         if self.entry.started_at.is_none() {
             self.entry.started_at = Some(time::rfc3339(now.time));
-            // What the receiver had before says nothing about the speed.
-            self.meter = TransferMeter::new(now.tick, done_bytes.min(self.entry.file_size));
+            // Bytes that the receiver already had must not count toward the speed.
+            self.meter = TransferMeter::new(now.tick, done_bytes);
         }
-        self.apply(TransferInput::Arrived(done_bytes));
-        self.meter.arrived(now.tick, self.state.done_bytes());
+        if !self.has_ended() {
+            self.done_bytes = self.done_bytes.max(done_bytes);
+            if self.done_bytes == self.entry.file_size {
+                self.state = State::Completed { verified: false };
+            } else if matches!(self.state, State::Waiting) && self.sender_left_at.is_none() {
+                self.state = State::Running;
+            }
+        }
+        self.meter.record_progress(now.tick, self.done_bytes);
     }
 
-    /// Pauses it for a person, or lets it go on.
+    /// Records that the receiver has stored and verified all content.
+    pub(crate) fn mark_verified(&mut self, signature: Option<String>, now: Now) {
+        self.record_progress(self.entry.file_size, now);
+        if let State::Completed { verified } = &mut self.state {
+            *verified = true;
+            self.entry.verified_signature = signature;
+            self.notification = Some(Notification::Change);
+        }
+    }
+
+    /// Pauses or resumes an accepted transfer at a participant's request.
     pub(crate) fn set_paused(&mut self, is_paused: bool, now: Tick) -> Result<()> {
         if self.has_ended() {
-            return Err(self.ended());
+            return Err(self.ended_error());
         }
-        self.is_held = is_paused;
-        // The status stays if the receiver's absence has paused it.
-        self.news.get_or_insert(News::Change);
-        self.receiver_acted(now);
-        self.apply(if is_paused { TransferInput::Pause } else { TransferInput::Resume });
+        // Always send a message: the status does not change if the receiver's absence had already paused it.
+        self.notification.get_or_insert(Notification::Change);
+        self.on_receiver_activity(now);
+        if is_paused {
+            self.state = State::Paused(PausedBy::User);
+        } else if matches!(self.state, State::Paused(_)) {
+            self.state = State::Waiting;
+        }
         Ok(())
     }
 
-    /// Cancels it, unless it has ended. Its readers end in any case.
-    pub(crate) fn cancel(&mut self, why: Option<String>) {
+    /// Cancels the transfer unless it has ended, and disconnects its readers in either case. A transfer that
+    /// has timed out keeps its status and its error, but can no longer be restarted.
+    pub(crate) fn cancel(&mut self, code: ErrorCode, message: &str) {
         self.relay.clear();
-        self.has_lapsed = false;
-        if !self.has_ended() {
-            self.apply(TransferInput::Cancel);
-            self.entry.error = why;
+        if let State::TimedOut(timeout) = self.state {
+            self.state = match timeout.status() {
+                RoomStatus::Failed => State::Failed(timeout.reason()),
+                _ => State::Cancelled(timeout.reason()),
+            };
+        } else if !self.has_ended() {
+            self.state = State::Cancelled(Reason { code, message: message.to_owned() });
         }
     }
 
-    pub(crate) fn reject(&mut self, why: Option<String>) {
-        self.is_rejected = true;
-        self.news = Some(News::Change);
-        self.cancel(why);
-    }
-
-    /// Lets it fail, also if it is completed and not verified, or if only a timeout has ended it.
-    pub(crate) fn fail(&mut self, why: String) {
+    /// Cancels the transfer at a participant's request. Unlike [`Transfer::cancel`], this also replaces the
+    /// error of a timeout.
+    pub(crate) fn cancel_on_request(&mut self, message: String) {
         self.relay.clear();
-        self.reopen();
+        if self.has_timed_out() {
+            self.notification.get_or_insert(Notification::Change);
+        } else if self.has_ended() {
+            return;
+        }
+        self.state = State::Cancelled(Reason { code: ErrorCode::TransferCancelled, message });
+    }
+
+    /// Records that the receiver has declined the transfer, unless it has ended.
+    pub(crate) fn reject(&mut self, message: Option<String>) {
         if !self.has_ended() {
-            self.apply(TransferInput::GivenUp(why.clone()));
-            self.entry.error = Some(why);
+            self.relay.clear();
+            self.state = State::Rejected(message);
+            self.notification = Some(Notification::Change);
         }
     }
 
-    /// Takes back an end that is not final, so that another one can follow.
-    pub(crate) fn reopen(&mut self) {
-        let has_lapsed = std::mem::take(&mut self.has_lapsed);
-        if has_lapsed || (self.status() == RoomStatus::Completed && !self.entry.verified) {
-            self.reset_state();
-            self.news.get_or_insert(News::Change);
+    /// Marks the transfer as failed. This also applies after a timeout, and to a completed transfer that has
+    /// not been verified.
+    pub(crate) fn fail(&mut self, code: ErrorCode, message: String) {
+        self.relay.clear();
+        if matches!(self.state, State::TimedOut(_) | State::Completed { verified: false }) {
+            self.notification.get_or_insert(Notification::Change);
+        } else if self.has_ended() {
+            return;
         }
+        self.state = State::Failed(Reason { code, message });
     }
 
-    /// Begins again after a timeout. A receiver who has accepted it only has to request content.
+    /// Restarts a transfer that has timed out. A receiver who had accepted it does not have to accept again,
+    /// and only needs to request the content.
     pub(crate) fn revive(&mut self, now: Tick) {
-        self.reset_state();
-        self.has_lapsed = false;
-        self.entry.error = None;
         self.entry.completed_at = None;
         self.sender_left_at = None;
-        self.since = now;
-        self.news = Some(if self.entry.accepted { News::Change } else { News::Offer });
-        self.is_held = false;
-        self.is_receiver_away = self.entry.accepted;
-        if self.is_receiver_away {
-            self.apply(TransferInput::Pause);
+        self.timer_started_at = now;
+        if self.entry.accepted {
+            self.state = State::Paused(PausedBy::Absence);
+            self.notification = Some(Notification::Change);
+        } else {
+            self.state = State::Offered;
+            self.notification = Some(Notification::Offer);
         }
     }
 
-    fn reset_state(&mut self) {
-        let done_bytes = self.state.done_bytes();
-        let source = source_of(&self.entry);
-        self.state = FileTransfer::new(self.entry.file_size, vec![source]);
-        self.state.restore_progress(done_bytes);
-    }
-
-    /// Applies an input that does nothing to a transfer that has ended.
-    fn apply(&mut self, input: TransferInput) {
-        let _ = self.state.handle(input);
-    }
-
-    /// Follows the presence of both ends and the time. Returns the pieces to request from the sender.
+    /// Applies the presence of both sides and the timeouts. Returns the parts to request from the sender.
     pub(crate) fn update(&mut self, present: Presence, now: Now) -> Vec<u64> {
-        self.follow_sender(present.sender, now.tick);
-        self.follow_receiver(present.receiver, now.tick);
-        self.follow_time(now.tick);
+        self.track_sender(present.sender, now.tick);
+        self.track_receiver(present.receiver, now.tick);
+        self.apply_timeouts(now.tick);
         if self.has_ended() && self.entry.completed_at.is_none() {
             self.entry.completed_at = Some(time::rfc3339(now.time));
         }
-        self.relay.plan(self.entry.pieces());
+        self.relay.update_slots(self.entry.part_layout());
         if !present.sender || self.status() == RoomStatus::Paused {
             return Vec::new();
         }
-        if now.tick.since(self.since.max(self.requested_at)) >= REQUEST_AGAIN {
-            self.relay.forget_requests();
+        if now.tick.since(self.timer_started_at.max(self.parts_requested_at)) >= self.timeouts.request_retry()
+        {
+            self.relay.reset_requests();
         }
         let due = self.relay.claim_requests();
         if !due.is_empty() {
-            self.requested_at = now.tick;
+            self.parts_requested_at = now.tick;
         }
         due
     }
 
-    fn follow_sender(&mut self, is_there: bool, now: Tick) {
-        if is_there == self.sender_left_at.is_some() {
-            let source = source_of(&self.entry);
-            self.apply(if is_there { TransferInput::Online(source) } else { TransferInput::Offline(source) });
-        }
-        if is_there {
+    fn track_sender(&mut self, is_present: bool, now: Tick) {
+        if is_present {
             self.sender_left_at = None;
-        } else if now.since(*self.sender_left_at.get_or_insert(now)) >= SENDER_GONE {
-            self.lapse(SENDER_LEFT);
+            return;
+        }
+        if matches!(self.state, State::Running) {
+            self.state = State::Waiting;
+        }
+        if now.since(*self.sender_left_at.get_or_insert(now)) >= self.timeouts.sender_disconnect() {
+            self.time_out(Timeout::SenderLeft);
         }
     }
 
-    fn follow_receiver(&mut self, has_socket: bool, now: Tick) {
-        if !self.entry.accepted || self.has_ended() {
+    fn track_receiver(&mut self, has_socket: bool, now: Tick) {
+        if !matches!(self.state, State::Waiting | State::Running | State::Paused(_)) {
             return;
         }
         if self.relay.has_readers() || (has_socket && !self.has_read) {
             self.receiver_left_at = None;
-            if self.is_receiver_away {
-                self.receiver_acted(now);
+            if self.is_receiver_absent() {
+                self.on_receiver_activity(now);
             }
-        } else if now.since(*self.receiver_left_at.get_or_insert(now)) >= RECEIVER_GONE {
-            self.is_receiver_away = true;
-            self.apply(TransferInput::Pause);
+        } else if now.since(*self.receiver_left_at.get_or_insert(now)) >= RECEIVER_ABSENCE_TIMEOUT {
+            self.state = match self.state {
+                State::Paused(PausedBy::User | PausedBy::Both) => State::Paused(PausedBy::Both),
+                _ => State::Paused(PausedBy::Absence),
+            };
         }
     }
 
-    fn follow_time(&mut self, now: Tick) {
-        let is_over = self.has_ended() && !self.relay.has_readers();
-        // The server closes the connection of a receiver who takes nothing, which pauses the transfer. So a
-        // download that is paused in the browser is not lost.
-        let is_receivers_turn = self.relay.waits_for_readers(self.entry.pieces());
-        // On the direct path, the last byte counts only after the check, which may take minutes.
-        let awaits_check =
-            self.entry.direct && !self.has_read && self.state.done_bytes() + 1 == self.entry.file_size;
-        let wait = if is_over {
+    fn apply_timeouts(&mut self, now: Tick) {
+        let is_finished = self.has_ended() && !self.relay.has_readers();
+        // A receiver that stops reading does not stall the transfer: the server closes its connection, which
+        // pauses the transfer instead. That way, a download that is paused in the browser is not lost.
+        let is_receivers_turn = self.relay.is_waiting_on_readers(self.entry.part_layout());
+        // In a direct transfer, where the content goes from browser to browser without the server, the
+        // receiver reports the last byte only after it has checked the hash, which can take minutes.
+        let awaits_check = self.entry.direct && !self.has_read && self.done_bytes + 1 == self.entry.file_size;
+        let wait = if is_finished {
             Wait::Other
-        } else if !self.entry.accepted || self.status() == RoomStatus::Paused || awaits_check {
+        } else if matches!(self.state, State::Offered | State::Paused(_)) || awaits_check {
             Wait::Person
         } else if self.sender_left_at.is_some() || self.receiver_left_at.is_some() || is_receivers_turn {
             Wait::Other
@@ -354,41 +492,40 @@ impl Transfer {
             Wait::Bytes
         };
         if std::mem::replace(&mut self.wait, wait) != wait {
-            self.since = now;
+            self.timer_started_at = now;
         }
-        if wait == Wait::Bytes && now.since(self.since) >= NO_ACTIVITY {
-            self.lapse(ROOM_NO_ACTIVITY);
-        } else if wait == Wait::Person && now.since(self.since) >= EXPIRY {
-            let state = if self.entry.accepted { "paused" } else { "not accepted" };
-            self.relay.clear();
-            self.apply(TransferInput::Expired);
-            self.entry.error = Some(format!("it was {state} for an hour"));
-            self.has_lapsed = true;
+        if wait == Wait::Bytes && now.since(self.timer_started_at) >= self.timeouts.stall {
+            self.time_out(Timeout::NoActivity);
+        } else if wait == Wait::Person && now.since(self.timer_started_at) >= PERSON_TIMEOUT {
+            self.time_out(if self.entry.accepted { Timeout::NotResumed } else { Timeout::NotAccepted });
         }
     }
 
-    fn lapse(&mut self, why: &str) {
-        let has_lapsed = self.has_lapsed || !self.has_ended();
-        self.cancel(Some(why.to_owned()));
-        self.has_lapsed = has_lapsed;
+    /// Stops the transfer unless it has ended, and disconnects its readers in either case.
+    fn time_out(&mut self, timeout: Timeout) {
+        self.relay.clear();
+        if !self.has_ended() {
+            self.state = State::TimedOut(timeout);
+        }
     }
 
-    /// Returns true if its participants have to get a message about another thing than progress.
+    /// Returns true if participants must be told about a change other than progress.
     pub(crate) fn has_changed(&self) -> bool {
-        self.news.is_some() || (self.status(), self.is_sender_away()) != (self.announced.0, self.announced.1)
+        self.notification.is_some()
+            || (self.status(), self.is_sender_absent()) != (self.announced.0, self.announced.1)
     }
 
-    /// Returns the message that is due, if there is one.
+    /// Returns the message that is due, if any, and marks it as sent.
     pub(crate) fn claim_message(&mut self, now: Tick) -> Option<RoomMessage> {
-        let has_moved = self.state.done_bytes() != self.announced.2;
-        if !(self.has_changed() || (has_moved && self.meter.claim_report(now))) {
+        let has_progressed = self.done_bytes != self.announced.2;
+        if !(self.has_changed() || (has_progressed && self.meter.claim_report(now))) {
             return None;
         }
-        self.announced = (self.status(), self.is_sender_away(), self.state.done_bytes());
-        let transfer = self.shown(now);
-        Some(match (self.news.take(), transfer.status) {
-            (Some(News::Offer), _) => RoomMessage::FileShareOffer { transfer },
-            (Some(News::Accept), _) => RoomMessage::FileShareAccept { transfer },
+        self.announced = (self.status(), self.is_sender_absent(), self.done_bytes);
+        let transfer = self.snapshot(now);
+        Some(match (self.notification.take(), transfer.status) {
+            (Some(Notification::Offer), _) => RoomMessage::FileShareOffer { transfer },
+            (Some(Notification::Accept), _) => RoomMessage::FileShareAccept { transfer },
             (_, RoomStatus::Completed) => RoomMessage::FileShareComplete { transfer },
             (_, RoomStatus::Rejected) => {
                 RoomMessage::FileShareReject { reason: transfer.error.clone(), transfer }
@@ -396,8 +533,4 @@ impl Transfer {
             _ => RoomMessage::FileShareProgress { transfer },
         })
     }
-}
-
-fn source_of(entry: &RoomTransfer) -> TransferSource {
-    TransferSource::Device(entry.sender_id.clone())
 }

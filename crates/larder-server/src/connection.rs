@@ -1,17 +1,18 @@
-//! Serves the requests of one connection, and closes it cleanly. `listener` accepts it, and `router` answers
-//! the requests. Each reason to close has a wait of its own, in which an answer can still be sent.
+//! Serves the requests on one connection and closes it gracefully. `listener` accepts the connection, and
+//! `router` handles the requests. Each reason for closing has its own grace period, during which a response
+//! can still be sent.
 //!
-//! A client that closes its sending side has left: hyper drops its request, and that ends the work for it. A
-//! client that goes on reading looks the same, but only tools such as `nc` do that.
+//! A client that half-closes the connection is treated as gone: hyper drops its request, which cancels the
+//! work. Such a client could still be reading, but only tools such as `nc` do that.
 
 use super::connection_access::ConnectionAccess;
 use super::connection_account::ConnectionAccount;
 use super::connection_pool::ConnectionSlot;
 use super::lease_gate::{ConnectionGate, GatedStream};
 use super::request_body::{self, UnreadBody};
-use super::router::Web;
+use super::router::HttpService;
 use super::stream::{LimitedStream, OpenSocket};
-use super::tls::challenges::PROTOCOL;
+use super::tls::challenges::ACME_ALPN_PROTOCOL;
 use crate::bandwidth::accounts::AccountTree;
 use axum::body::{Body, Bytes, HttpBody};
 use futures_util::StreamExt;
@@ -35,37 +36,37 @@ use tokio::sync::{Notify, watch};
 use tokio_rustls::TlsAcceptor;
 
 /// Maximum time for a TLS handshake.
-const HANDSHAKE: Duration = Duration::from_secs(10);
-/// Maximum size of a head; the same as in the framing guard.
-const HEADER_MAX_BYTES: usize = super::framing::HEAD_MAX_BYTES;
-/// Time that a connection which is closed for a new one has to send the rest of an answer.
-const CLOSE_WAIT: Duration = Duration::from_secs(1);
-/// Time that a connection has to send the rest of an answer once its client has lost access. All transfers of
-/// a removed device end within a second.
-const LOST_WAIT: Duration = Duration::from_millis(500);
-/// Time at shutdown for a new connection to send its first request.
-const FIRST_REQUEST: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum size of a request head, matching the limit in `framing`.
+const MAX_HEADER_BYTES: usize = super::framing::MAX_HEAD_BYTES;
+/// The grace period for finishing a response on a connection that is being closed to make room for a new one.
+const REPLACED_GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// The grace period for finishing a response after the client has lost access. It ensures that all transfers
+/// of a removed device stop within a second.
+const ACCESS_LOST_GRACE_PERIOD: Duration = Duration::from_millis(500);
+/// How long a new connection may take to send its first request during shutdown.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The reason for closing a connection that its client keeps open.
+/// Why the server closes a connection that the client has kept open.
 enum CloseReason {
-    /// A new connection needs its place.
+    /// A new connection needs its slot.
     Replaced,
     /// The client has lost access.
     AccessLost,
-    /// The server shuts down.
+    /// The server is shutting down.
     Shutdown,
 }
 
 pub(crate) struct Connection {
     /// Address of the client, or of a proxy.
     pub peer: SocketAddr,
-    /// Answers the requests.
-    pub web: Arc<Web>,
+    /// Handles the requests.
+    pub http_service: Arc<HttpService>,
     /// How long the client may be idle or stalled.
     pub client_timeout: Duration,
     /// Accounts that transferred bytes are charged to.
     pub accounts: Arc<AccountTree>,
-    /// Its slot among all connections.
+    /// The connection's slot in the pool.
     pub slot: Arc<ConnectionSlot>,
     pub open_socket: Arc<OpenSocket>,
     /// Set at shutdown.
@@ -81,13 +82,13 @@ impl Connection {
         match tls {
             None => self.serve(socket).await,
             Some(acceptor) => {
-                let shaken = tokio::select! {
-                    shaken = tokio::time::timeout(HANDSHAKE, acceptor.accept(socket)) => shaken,
+                let handshake = tokio::select! {
+                    handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket)) => handshake,
                     () = self.slot.close_requested() => return,
                 };
-                match shaken {
-                    // An authority has seen the certificate that it wanted to see.
-                    Ok(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(PROTOCOL) => {}
+                match handshake {
+                    // This was an ACME CA validating a challenge certificate, so there is nothing to serve.
+                    Ok(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(ACME_ALPN_PROTOCOL) => {}
                     Ok(Ok(stream)) => self.serve(stream).await,
                     Ok(Err(error)) => tracing::debug!(peer = %self.peer, %error, "TLS handshake failed"),
                     Err(_) => tracing::debug!(peer = %self.peer, "TLS handshake timed out"),
@@ -97,66 +98,67 @@ impl Connection {
     }
 
     async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(self, socket: S) {
-        let access = ConnectionAccess::new(self.web.auth.team());
+        let access = ConnectionAccess::new(self.http_service.auth.services());
         let account = Arc::new(ConnectionAccount::new(&self.accounts, self.slot.clone(), access));
         let access_lost = account.access.lost();
-        let awaits_answer = &AtomicBool::new(false);
-        let gate = &self.web.gate.as_ref().map(ConnectionGate::new);
+        let is_awaiting_response = &AtomicBool::new(false);
+        let gate = &self.http_service.gate.as_ref().map(ConnectionGate::new);
         let stream =
             LimitedStream::new(socket, account.clone(), self.open_socket.clone(), self.client_timeout);
         let address = self.peer.ip();
-        let asked = Notify::new();
+        let request_received = Notify::new();
         let service = service_fn(|request: Request<Incoming>| {
-            asked.notify_one();
-            let web = self.web.clone();
+            request_received.notify_one();
+            let http_service = self.http_service.clone();
             let account = account.clone();
             let open_socket = self.open_socket.clone();
-            let busy = Busy::new(&self.slot);
+            let busy = BusyGuard::new(&self.slot);
             async move {
-                let (request, unread) = request_body::separate(request, &account);
-                awaits_answer.store(true, Ordering::Relaxed);
-                // Pinned, because the future has some 4 KB, and `await` would copy it.
-                let mut response = pin!(web.answer(request, address, &account)).await;
-                awaits_answer.store(false, Ordering::Relaxed);
-                gate.iter().for_each(|gate| gate.answered(&response));
+                let (request, unread) = request_body::wrap(request, &account);
+                is_awaiting_response.store(true, Ordering::Relaxed);
+                // Pinned in place, because the future is about 4 KB and `await` would copy it.
+                let mut response = pin!(http_service.handle(request, address, &account)).await;
+                is_awaiting_response.store(false, Ordering::Relaxed);
+                gate.iter().for_each(|gate| gate.record_response(&response));
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-                    open_socket.upgrade();
+                    open_socket.mark_upgraded();
                     busy.0.mark_upgraded();
-                } else if !read_rest(unread, &busy.0, &account.access).await {
+                } else if !drain_body(unread, &busy.0, &account.access).await {
                     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
                 }
-                Ok::<_, Infallible>(response.map(|body| AnswerBody { body, _busy: busy }))
+                Ok::<_, Infallible>(response.map(|body| ResponseBody { body, _busy: busy }))
             }
         });
         let stream = TokioIo::new(GatedStream::new(stream, gate.clone()));
         let mut connection =
-            pin!(protocol(self.client_timeout).serve_connection(stream, service).with_upgrades());
-        // Each request polls the connection. `FuturesUnordered` polls this future only after it was woken,
-        // because a poll takes several locks, some of which all connections share.
+            pin!(http_builder(self.client_timeout).serve_connection(stream, service).with_upgrades());
+        // The `select!` below is polled for every request. Wrapping `close_reason` in `FuturesUnordered`
+        // means that it is polled only when it was woken itself. This matters because polling it takes
+        // several locks, some of which are shared by all connections.
         let mut reasons = FuturesUnordered::from_iter([close_reason(&self.slot, access_lost, self.stop)]);
-        let ended = tokio::select! {
+        let result = tokio::select! {
             biased;
-            ended = connection.as_mut() => ended,
+            result = connection.as_mut() => result,
             Some(reason) = reasons.next() => match reason {
                 CloseReason::Replaced => {
                     connection.as_mut().graceful_shutdown();
-                    let ended = end_for_another(connection.as_mut(), &self.slot, &self.open_socket).await;
-                    let Some(ended) = ended else { return };
-                    ended
+                    let result = finish_replaced(connection.as_mut(), &self.slot, &self.open_socket).await;
+                    let Some(result) = result else { return };
+                    result
                 }
                 CloseReason::AccessLost => {
                     connection.as_mut().graceful_shutdown();
-                    let ended = end_without_access(connection.as_mut(), awaits_answer, &self.open_socket);
-                    let Some(ended) = ended.await else { return };
-                    ended
+                    let result = finish_after_access_lost(connection.as_mut(), is_awaiting_response, &self.open_socket);
+                    let Some(result) = result.await else { return };
+                    result
                 }
                 CloseReason::Shutdown => {
                     // A new connection may be about to send its first request, and hyper would close it
                     // without reading.
-                    let first = tokio::time::timeout(FIRST_REQUEST, asked.notified());
+                    let first_request = tokio::time::timeout(FIRST_REQUEST_TIMEOUT, request_received.notified());
                     tokio::select! {
-                        ended = connection.as_mut() => ended,
-                        _ = first => {
+                        result = connection.as_mut() => result,
+                        _ = first_request => {
                             connection.as_mut().graceful_shutdown();
                             connection.await
                         }
@@ -164,7 +166,7 @@ impl Connection {
                 }
             },
         };
-        if let Err(error) = ended {
+        if let Err(error) = result {
             tracing::debug!(peer = %self.peer, %error, "connection failed");
         }
     }
@@ -184,96 +186,100 @@ async fn close_reason(
     }
 }
 
-/// Lets a connection end that is closed for a new one. Returns `None` if that takes too long.
-async fn end_for_another<C: Future>(
+/// Waits for a connection to finish after it was told to close to make room for a new one. Returns `None` on
+/// timeout.
+async fn finish_replaced<C: Future>(
     mut connection: Pin<&mut C>,
     slot: &ConnectionSlot,
     socket: &OpenSocket,
 ) -> Option<C::Output> {
     loop {
-        // A single poll closes an idle connection. Half a head is not worth waiting for, because the rest may
-        // never come.
+        // A single poll closes an idle connection. A partial request head is not worth waiting for, because
+        // the rest may never arrive.
         let is_busy = slot.is_busy() || socket.is_writing();
-        let wait = if is_busy { CLOSE_WAIT } else { Duration::ZERO };
+        let wait = if is_busy { REPLACED_GRACE_PERIOD } else { Duration::ZERO };
         match tokio::time::timeout(wait, connection.as_mut()).await {
-            Ok(ended) => return Some(ended),
-            // A request arrived at that moment, and is answered.
+            Ok(result) => return Some(result),
+            // A request has just arrived, so keep waiting for its response.
             Err(_) if slot.is_busy() => {}
             Err(_) => return None,
         }
     }
 }
 
-/// Lets a connection end whose client has lost access. Returns `None` if that takes too long.
-async fn end_without_access<C: Future>(
+/// Waits for a connection to finish after its client has lost access. Returns `None` on timeout.
+async fn finish_after_access_lost<C: Future>(
     mut connection: Pin<&mut C>,
-    awaits_answer: &AtomicBool,
+    is_awaiting_response: &AtomicBool,
     socket: &OpenSocket,
 ) -> Option<C::Output> {
     loop {
-        // A whole request gets its answer: it may be the one that ended the access.
-        let is_answering = awaits_answer.load(Ordering::Relaxed) && !socket.is_receiving();
-        match tokio::time::timeout(LOST_WAIT, connection.as_mut()).await {
-            Ok(ended) => return Some(ended),
-            Err(_) if is_answering => {}
+        // A fully received request still gets its response, because it may be the request that revoked the
+        // access.
+        let is_responding = is_awaiting_response.load(Ordering::Relaxed) && !socket.is_receiving();
+        match tokio::time::timeout(ACCESS_LOST_GRACE_PERIOD, connection.as_mut()).await {
+            Ok(result) => return Some(result),
+            Err(_) if is_responding => {}
             Err(_) => return None,
         }
     }
 }
 
-/// Returns the settings of hyper.
-fn protocol(header_timeout: Duration) -> http1::Builder {
+/// Returns the hyper configuration.
+fn http_builder(header_timeout: Duration) -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder
         .timer(TokioTimer::new())
         .header_read_timeout(header_timeout)
         // hyper accepts up to 100 header fields. It is slower if the maximum is set, even to the same number.
         // Source: the documentation of `Builder::max_headers`.
-        .max_header_size(HEADER_MAX_BYTES);
+        .max_header_size(MAX_HEADER_BYTES);
     builder
 }
 
-/// Reads the rest of a body that a service did not read. Returns false if the connection must close after the
-/// answer.
-async fn read_rest(unread: Option<UnreadBody>, slot: &ConnectionSlot, access: &ConnectionAccess) -> bool {
-    let rest = unread.and_then(|unread| unread.remaining());
-    let is_stranger = access.stranger().is_some();
-    if rest.is_some() || is_stranger {
-        // Clients that send slowly must not keep others from connecting.
+/// Drains the part of a request body that the service did not read. Returns false if the connection must be
+/// closed after the response.
+async fn drain_body(unread: Option<UnreadBody>, slot: &ConnectionSlot, access: &ConnectionAccess) -> bool {
+    let rest = unread.and_then(|unread| unread.take_remainder());
+    let is_anonymous = access.anonymous_address().is_some();
+    if rest.is_some() || is_anonymous {
+        // Mark the connection as idle, so that it can be closed to make room. Clients that send slowly must
+        // not keep others from connecting.
         slot.idle();
     }
     let Some(rest) = rest else { return true };
-    let is_read = rest.read().await;
-    if !is_stranger {
-        // Nor must those without a login that read slowly.
+    let is_drained = rest.drain().await;
+    if !is_anonymous {
+        // An anonymous client's connection stays idle, so that reading the response slowly cannot keep others
+        // from connecting either.
         slot.busy();
     }
-    is_read
+    is_drained
 }
 
-/// Marks the connection as busy while a request is being answered.
-struct Busy(Arc<ConnectionSlot>);
+/// Marks the connection as busy while a request is being handled.
+struct BusyGuard(Arc<ConnectionSlot>);
 
-impl Busy {
+impl BusyGuard {
     fn new(slot: &Arc<ConnectionSlot>) -> Self {
         slot.busy();
         Self(slot.clone())
     }
 }
 
-impl Drop for Busy {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         self.0.idle();
     }
 }
 
-/// The body of an answer. The connection counts as busy until the body has been sent.
-struct AnswerBody {
+/// A response body that keeps the connection marked as busy until it has been sent.
+struct ResponseBody {
     body: Body,
-    _busy: Busy,
+    _busy: BusyGuard,
 }
 
-impl HttpBody for AnswerBody {
+impl HttpBody for ResponseBody {
     type Data = Bytes;
     type Error = axum::Error;
 

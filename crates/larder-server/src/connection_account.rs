@@ -1,8 +1,8 @@
-//! Charges the bytes of a connection to the account of the user or device that sends requests on it. `router`
-//! names the user after the log-in. Until then, only the limits of the whole server apply.
+//! Charges a connection's traffic to the user or device that sends requests on it. `router` sets the user
+//! after authentication. Until then, only the server-wide limits apply.
 
 use super::auth::password_events::PasswordUse;
-use super::auth::refusal::Refusal;
+use super::auth::rejection::Rejection;
 use super::connection_access::ConnectionAccess;
 use super::connection_pool::ConnectionSlot;
 use crate::bandwidth::accounts::{AccountTree, LimitPair, LimitedAccount};
@@ -16,16 +16,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub(crate) struct ConnectionAccount {
     accounts: Arc<AccountTree>,
     state: Mutex<AccountState>,
-    /// Incremented with each change of the account.
+    /// Incremented whenever the connection is charged to a different user or device.
     version: AtomicUsize,
     slot: Arc<ConnectionSlot>,
     pub access: ConnectionAccess,
 }
 
 struct AccountState {
-    who: Option<(String, Option<String>)>,
-    /// The limits of the user. They are kept alive here while the device is charged.
-    user: Option<Arc<LimitPair>>,
+    charged_to: Option<(String, Option<String>)>,
+    /// The user's limits. Holding them here keeps the user's account alive while traffic is charged to one of
+    /// the user's devices.
+    user_limits: Option<Arc<LimitPair>>,
     limits: Arc<LimitPair>,
     /// The last use of the user's password.
     password_use: PasswordUse,
@@ -39,9 +40,9 @@ impl ConnectionAccount {
         access: ConnectionAccess,
     ) -> Self {
         let state = AccountState {
-            who: None,
-            user: None,
-            limits: accounts.top().clone(),
+            charged_to: None,
+            user_limits: None,
+            limits: accounts.root().clone(),
             password_use: PasswordUse::default(),
         };
         let version = AtomicUsize::new(1);
@@ -52,56 +53,60 @@ impl ConnectionAccount {
     ///
     /// # Errors
     /// `Busy` if the user has too many connections.
-    pub(crate) fn charge_to(&self, user: &str, device: Option<&str>) -> Result<(), Refusal> {
+    pub(crate) fn charge_to(&self, user: &str, device: Option<&str>) -> Result<(), Rejection> {
         let mut state = self.state.lock();
-        if state.who.as_ref().is_some_and(|(of, by)| of == user && by.as_deref() == device) {
+        if state.charged_to.as_ref().is_some_and(|(current_user, current_device)| {
+            current_user == user && current_device.as_deref() == device
+        }) {
             return Ok(());
         }
-        if !self.slot.belongs_to(user) {
-            return Err(Refusal::Busy);
+        if !self.slot.assign_to(user) {
+            return Err(Rejection::Busy);
         }
-        let of_user = self.accounts.limits(LimitedAccount::User(user.to_owned()), self.accounts.top());
+        let user_limits = self.accounts.limits(LimitedAccount::User(user.to_owned()), self.accounts.root());
         state.limits = match device {
-            Some(id) => self.accounts.limits(LimitedAccount::Device(id.to_owned()), &of_user),
-            None => of_user.clone(),
+            Some(id) => self.accounts.limits(LimitedAccount::Device(id.to_owned()), &user_limits),
+            None => user_limits.clone(),
         };
-        state.user = Some(of_user);
-        state.who = Some((user.to_owned(), device.map(str::to_owned)));
+        state.user_limits = Some(user_limits);
+        state.charged_to = Some((user.to_owned(), device.map(str::to_owned)));
         state.password_use = PasswordUse::default();
         self.version.fetch_add(1, Ordering::Release);
         Ok(())
     }
 
-    /// Returns true if an event may be due because a client at `address` has sent the password of the user.
+    /// Returns true if it may be time to record another audit event for the use of the user's password by the
+    /// client at `address`.
     pub(crate) fn is_password_event_due(&self, address: Option<IpAddr>) -> bool {
         self.state.lock().password_use.is_due(address, tick())
     }
 
-    /// Marks the connection as idle while a client without a login sends the rest of its request. Returns
-    /// `None` for other clients, and false if too many such requests come from the same address.
-    pub(crate) fn wait_for_stranger(&self) -> Option<bool> {
-        let address = self.access.stranger()?;
+    /// Marks the connection as idle while an anonymous client sends the rest of its request. Returns `None`
+    /// for authenticated clients, and `Some(false)` if too many such requests come from the same address.
+    pub(crate) fn begin_anonymous_wait(&self) -> Option<bool> {
+        let address = self.access.anonymous_address()?;
         // Behind a proxy, another client may have logged in on this connection before.
-        self.state.lock().who = None;
-        Some(self.slot.wait_for_stranger(address))
+        self.state.lock().charged_to = None;
+        Some(self.slot.begin_anonymous_wait(address))
     }
 
     /// Marks the connection as busy again, because the whole request has arrived.
-    pub(crate) fn end_wait(&self) {
+    pub(crate) fn end_anonymous_wait(&self) {
         self.slot.busy();
     }
 
     /// Waits for `delay`. Meanwhile the connection counts as idle, so it may be closed for a new one.
     pub(crate) async fn idle_during<T>(&self, delay: impl Future<Output = T>) -> T {
         self.slot.idle();
-        let done = delay.await;
+        let output = delay.await;
         self.slot.busy();
-        done
+        output
     }
 
-    /// Returns the limits that apply, if the account changed since version `seen`, and updates `seen`.
-    pub(crate) fn changed(&self, seen: &mut usize) -> Option<Arc<LimitPair>> {
+    /// Returns the limits that apply, if the account changed since version `seen_version`, and updates
+    /// `seen_version`.
+    pub(crate) fn limits_if_changed(&self, seen_version: &mut usize) -> Option<Arc<LimitPair>> {
         let version = self.version.load(Ordering::Acquire);
-        (std::mem::replace(seen, version) != version).then(|| self.state.lock().limits.clone())
+        (std::mem::replace(seen_version, version) != version).then(|| self.state.lock().limits.clone())
     }
 }

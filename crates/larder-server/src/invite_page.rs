@@ -1,16 +1,16 @@
-//! The page of an invitation: describes it, and lets people sign up, or join with their account. Then the web
-//! app shows them the project.
+//! The invitation page. It describes the invitation, lets people sign up or join with an existing account,
+//! and then redirects them to the project in the web app.
 //!
-//! It works without scripts, and only translates: the REST API decides everything. [`super::browser`]
-//! refuses its forms if another site sends them.
+//! The page works without scripts and is only an adapter: all decisions are made by the REST API.
+//! [`super::request_guard`] rejects cross-site submissions of its forms.
 
 use super::auth::basic::Auth;
-use super::auth::refusal::refused;
+use super::auth::rejection::rejection_response;
 use super::auth::{cookie, form};
-use super::browser::RequestGuard;
-use super::html::{SentForm, page};
+use super::html::{SubmittedForm, page};
 use super::proxy::Client;
-use super::proxy::request_client::described;
+use super::proxy::request_client::describe_client;
+use super::request_guard::RequestGuard;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -19,22 +19,22 @@ use axum::{Extension, Router};
 use http::request::Builder;
 use http::{Request, StatusCode, Uri, header};
 use http_body_util::BodyExt;
-use larder_api::{AuthError, SessionCookie, UnknownClient};
+use larder_api_common::{AuthError, SessionCookie, UnauthenticatedClient};
 use larder_core::percent::encoded;
-use larder_pages::escaped;
-use larder_rest::{LogIn, Rest};
-use larder_team::{Caller, OPERATOR};
+use larder_http::pages::escape_html;
+use larder_rest_api::{Login, Rest};
+use larder_services::{Caller, OPERATOR};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// The service for these pages.
+/// The state for the invitation pages.
 #[derive(Clone)]
 pub struct InvitePages {
     /// Checks the passwords of users who join with their account.
     pub auth: Arc<Auth>,
-    /// Has the calls about invitations.
+    /// The REST API, which implements invitations.
     pub rest: Rest,
-    /// Knows if a request came by HTTPS.
+    /// Determines whether a request came over HTTPS.
     pub guard: Arc<RequestGuard>,
 }
 
@@ -44,54 +44,57 @@ pub fn router(pages: InvitePages) -> Router {
 }
 
 async fn show(State(pages): State<InvitePages>, uri: Uri) -> Response {
-    shown(&pages.invitation(&uri).await, None)
+    render(&pages.invitation(&uri).await, None)
 }
 
-/// Adds a new user if the form has a name. Otherwise, the user joins whose credentials it has. Both are then
-/// logged in, and see the files of the project.
+/// Accepts an invitation. If the form has a `name` field, a new user is created. Otherwise the user whose
+/// credentials are in the form joins. Either way, the user is then logged in and redirected to the project.
 async fn accept(
     State(pages): State<InvitePages>,
     Extension(client): Extension<Client>,
     request: Request<Body>,
 ) -> Response {
-    let (head, body) = request.into_parts();
-    let invitation = pages.invitation(&head.uri).await;
+    let (parts, body) = request.into_parts();
+    let invitation = pages.invitation(&parts.uri).await;
     if invitation.status != StatusCode::OK {
-        return shown(&invitation, None);
+        return render(&invitation, None);
     }
-    let Some(form) = SentForm::read(body).await else { return StatusCode::BAD_REQUEST.into_response() };
-    let sender = described(client.address, &head.headers);
-    let log_in = |sent| pages.auth.log_in(sent, &head.headers, client.address);
-    let mut account = String::new();
-    let mut who = Err(AuthError::Unknown);
+    let Some(form) = SubmittedForm::read(body).await else { return StatusCode::BAD_REQUEST.into_response() };
+    let client_info = describe_client(client.address, &parts.headers);
+    let log_in = |login| pages.auth.log_in(login, &parts.headers, client.address);
+    let mut new_account_json = String::new();
+    let mut auth_result = Err(AuthError::Unknown);
     let name = form.field("name");
     if name.is_some() {
-        account = json!({ "name": name, "password": form.field("password") }).to_string();
+        new_account_json = json!({ "name": name, "password": form.field("password") }).to_string();
     } else {
-        match log_in(form::log_in(&form)).await {
-            Ok(caller) => who = Ok(Caller { client: Some(sender.clone()), ..caller }),
-            Err(refusal) => {
-                let again = |problem| shown(&invitation, Some(&Answer::refused(problem)));
-                return form::problem(&refusal).map_or_else(|| refused(&refusal), again);
+        match log_in(form::parse_login(&form)).await {
+            Ok(caller) => auth_result = Ok(Caller { client: Some(client_info.clone()), ..caller }),
+            Err(rejection) => {
+                let show_again = |problem| render(&invitation, Some(&ApiResponse::rejected(problem)));
+                return form::problem(&rejection).map_or_else(|| rejection_response(&rejection), show_again);
             }
         }
     }
-    let call = Request::post(path_of_call(&head.uri, "/accept"));
-    let accepted = pages.ask(call.extension(UnknownClient(sender)), account, who.clone()).await;
+    let call = Request::post(api_path(&parts.uri, "/accept"));
+    let accepted = pages
+        .call_api(call.extension(UnauthenticatedClient(client_info)), new_account_json, auth_result.clone())
+        .await;
     if accepted.status != StatusCode::CREATED {
-        return shown(&invitation, Some(&accepted));
+        return render(&invitation, Some(&accepted));
     }
     if let Some(user) = name {
-        who = log_in(LogIn { user, ..form::log_in(&form) }).await.map_err(|_| AuthError::Unknown);
+        auth_result =
+            log_in(Login { user, ..form::parse_login(&form) }).await.map_err(|_| AuthError::Unknown);
     }
-    let begun = pages.ask(Request::post("/api/auth/login"), "{}".to_owned(), who).await;
-    let is_secure = pages.guard.is_secure(client, &head.headers);
-    let project = accepted.value["name"].as_str().unwrap_or_default();
+    let login_response = pages.call_api(Request::post("/api/auth/login"), "{}".to_owned(), auth_result).await;
+    let is_secure = pages.guard.is_secure(client, &parts.headers);
+    let project = accepted.body["name"].as_str().unwrap_or_default();
     let mut response =
         (StatusCode::SEE_OTHER, [(header::LOCATION, format!("../p/{}?welcome", encoded(project)))])
             .into_response();
-    // Without a session, the app asks for the password.
-    if let Some(session) = begun.session {
+    // If no session could be started, the web app will ask for the password.
+    if let Some(session) = login_response.session_secret {
         response.headers_mut().insert(header::SET_COOKIE, cookie::set(Some(&session), is_secure));
     }
     response
@@ -99,45 +102,45 @@ async fn accept(
 
 impl InvitePages {
     /// Requests the description of the invitation.
-    async fn invitation(&self, page: &Uri) -> Answer {
-        self.ask(Request::get(path_of_call(page, "")), String::new(), Err(AuthError::Unknown)).await
+    async fn invitation(&self, page: &Uri) -> ApiResponse {
+        self.call_api(Request::get(api_path(page, "")), String::new(), Err(AuthError::Unknown)).await
     }
 
-    /// Makes a call of the REST API.
-    async fn ask(&self, call: Builder, body: String, who: Result<Caller, AuthError>) -> Answer {
+    /// Calls the REST API.
+    async fn call_api(&self, call: Builder, body: String, caller: Result<Caller, AuthError>) -> ApiResponse {
         let call = call.header(header::CONTENT_TYPE, "application/json").body(Body::from(body));
-        let call = call.expect("the path is made of parts of a valid one");
-        let response = self.rest.handle(call.map(larder_api::incoming), who).await;
+        let call = call.expect("the path is built from a valid path");
+        let response = self.rest.handle(call.map(larder_api_common::incoming), caller).await;
         let status = response.status();
-        let session = response.extensions().get::<SessionCookie>().and_then(|cookie| cookie.0.clone());
+        let session_secret = response.extensions().get::<SessionCookie>().and_then(|cookie| cookie.0.clone());
         let text = response.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-        Answer { status, value: serde_json::from_slice(&text).unwrap_or_default(), session }
+        ApiResponse { status, body: serde_json::from_slice(&text).unwrap_or_default(), session_secret }
     }
 }
 
-/// An answer of the REST API.
-struct Answer {
+/// A response from the REST API.
+struct ApiResponse {
     status: StatusCode,
-    value: Value,
-    /// The secret of a session that began.
-    session: Option<String>,
+    body: Value,
+    /// The secret of the session that the call started, if any.
+    session_secret: Option<String>,
 }
 
-impl Answer {
-    /// Returns the answer to a user with wrong credentials. It is not 401: the browser would ask for a
-    /// password itself.
-    fn refused(what: &str) -> Self {
-        Self { status: StatusCode::FORBIDDEN, value: json!({ "what": what }), session: None }
+impl ApiResponse {
+    /// Returns the response for wrong credentials. It uses 403, because a 401 would make the browser show its
+    /// own password prompt.
+    fn rejected(message: &str) -> Self {
+        Self { status: StatusCode::FORBIDDEN, body: json!({ "what": message }), session_secret: None }
     }
 
     /// Returns a field, escaped for a page.
     fn text(&self, field: &str) -> String {
-        escaped(self.value[field].as_str().unwrap_or_default())
+        escape_html(self.body[field].as_str().unwrap_or_default())
     }
 
-    /// Returns the permissions of the role in the answer.
-    fn abilities(&self) -> &'static str {
-        match self.value["role"].as_str() {
+    /// Describes what the role in the response allows.
+    fn permissions(&self) -> &'static str {
+        match self.body["role"].as_str() {
             Some("owner") => "read and change files, and manage the project",
             Some("editor") => "read and change files",
             _ => "read files",
@@ -145,29 +148,33 @@ impl Answer {
     }
 }
 
-/// Shows an invitation with its forms, and why it could not be accepted, if that was tried.
-fn shown(invitation: &Answer, refusal: Option<&Answer>) -> Response {
-    let problem = |answer: &Answer| format!("<p role=\"alert\">Error: {}</p>\n", answer.text("what"));
+/// Renders an invitation and its forms, with the error from a failed attempt to accept it, if any.
+fn render(invitation: &ApiResponse, rejection: Option<&ApiResponse>) -> Response {
+    let problem =
+        |response: &ApiResponse| format!("<p role=\"alert\">Error: {}</p>\n", response.text("what"));
     if invitation.status != StatusCode::OK {
-        let joined = "<p>If you have joined with it, <a href=\"../\">open the files</a>.</p>\n";
-        return page(invitation.status, &format!("<h1>Invitation</h1>\n{}{joined}", problem(invitation)));
+        let already_joined_hint = "<p>If you have already joined, <a href=\"../\">open the files</a>.</p>\n";
+        return page(
+            invitation.status,
+            &format!("<h1>Invitation</h1>\n{}{already_joined_hint}", problem(invitation)),
+        );
     }
-    let [project, by, end] = ["project", "by", "expires"].map(|field| invitation.text(field));
-    let by = if by == OPERATOR { "The operator of this server" } else { by.as_str() };
-    let day = end.split('T').next().unwrap_or_default();
-    let abilities = invitation.abilities();
+    let [project, inviter, expires] = ["project", "by", "expires"].map(|field| invitation.text(field));
+    let inviter = if inviter == OPERATOR { "The operator of this server" } else { inviter.as_str() };
+    let day = expires.split('T').next().unwrap_or_default();
+    let permissions = invitation.permissions();
     let content = format!(
-        "<h1>{by} invites you to {project}</h1>\n<p>You can {abilities} there. The invitation ends on \
-         {day}.</p>\n{}{}{}",
-        refusal.map(problem).unwrap_or_default(),
+        "<h1>{inviter} invites you to {project}</h1>\n<p>You can {permissions} there. The invitation \
+         expires on {day}.</p>\n{}{}{}",
+        rejection.map(problem).unwrap_or_default(),
         include_str!("invite.html"),
         form::html("Log in and join"),
     );
-    page(refusal.map_or(StatusCode::OK, |refusal| refusal.status), &content)
+    page(rejection.map_or(StatusCode::OK, |rejection| rejection.status), &content)
 }
 
-/// Returns the path of a call about the invitation of a page.
-fn path_of_call(page: &Uri, action: &str) -> String {
+/// Returns the API path for `action` on the invitation in the page's URL.
+fn api_path(page: &Uri, action: &str) -> String {
     let token = page.path().rsplit('/').next().unwrap_or_default();
     format!("/api/invites/{token}{action}")
 }
@@ -186,15 +193,15 @@ mod tests {
     }
 
     #[test]
-    fn names_are_never_markup() {
-        let value = json!({ "project": "<script>", "by": "\"eve\"", "expires": "2026-12-20T18:00:00Z" });
-        let invitation = Answer { status: StatusCode::OK, value, session: None };
-        let refusal = Answer { status: StatusCode::CONFLICT, ..Answer::refused("<b>") };
-        let response = shown(&invitation, Some(&refusal));
+    fn names_are_html_escaped() {
+        let body = json!({ "project": "<script>", "by": "\"eve\"", "expires": "2026-12-20T18:00:00Z" });
+        let invitation = ApiResponse { status: StatusCode::OK, body, session_secret: None };
+        let rejection = ApiResponse { status: StatusCode::CONFLICT, ..ApiResponse::rejected("<b>") };
+        let response = render(&invitation, Some(&rejection));
         assert_eq!(response.status(), StatusCode::CONFLICT);
         let page = text(response);
-        for shown in ["&lt;script&gt;", "&quot;eve&quot;", "&lt;b&gt;"] {
-            assert!(page.contains(shown), "{shown}: {page}");
+        for expected in ["&lt;script&gt;", "&quot;eve&quot;", "&lt;b&gt;"] {
+            assert!(page.contains(expected), "{expected}: {page}");
         }
         assert!(!page.contains("<script") && !page.contains("<b>"), "{page}");
     }

@@ -1,9 +1,13 @@
-//! Holds back what a server says while it may be untrue. Only a drive with several servers needs this.
+//! Holds back responses until they are known to survive a failover. Only a cluster of several servers needs
+//! this.
 //!
-//! An answer passes after it is made: first all that it may show has to be stored where the next owner finds
-//! it, and then the lease has to hold. So the answer was true at a moment during its request. Sockets, event
-//! streams and listings go on after their head, so each of their writes passes, too, and they end with the
-//! lease. The content of a file was fixed before its head, and is not held back.
+//! A response is checked after it has been produced. First, every commit that it might reflect must be stored
+//! where the next primary will find it. Then the lease must still be valid. Together, these guarantee that
+//! the response was true at some moment during its request.
+//!
+//! WebSockets, event streams and listings keep producing data after their headers, so each of their writes is
+//! checked too, and they are closed when the lease expires. A file's content is fixed before its headers are
+//! sent, so it is not held back.
 
 use axum::body::{Body, HttpBody};
 use axum::response::{IntoResponse, Response};
@@ -19,103 +23,113 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::AbortHandle;
 
-/// Why a request is refused.
-pub const NO_LEASE: &str = "this server cannot confirm that it owns the drive";
-/// Interval at which a connection looks whether the lease has come back.
-const CLOSED_CHECK: Duration = Duration::from_millis(500);
+/// The error message for requests that are rejected because the server holds no lease.
+pub const NO_LEASE: &str = "this server cannot confirm that it is the primary";
+/// How often a connection checks whether the lease has been regained.
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What the owner of a drive knows about its right to answer.
+/// The primary's lease, which gives it the right to respond to requests.
 pub trait Lease: Send + Sync {
-    /// Returns how long no other server can own the drive; zero without a lease. Never blocks.
-    fn left(&self) -> Duration;
+    /// Returns how much longer no other server can become primary, or zero if there is no lease. Never
+    /// blocks.
+    fn remaining(&self) -> Duration;
 
-    /// Returns true if the next owner would have every commit so far. Never blocks.
+    /// Returns true if the next primary would have every commit made so far. Never blocks.
     fn is_stored(&self) -> bool;
 
-    /// Waits until it would.
+    /// Blocks until the next primary would have every commit made so far.
     ///
     /// # Errors
-    /// `Unavailable` if that will not happen.
+    /// `Unavailable` if that will never happen.
     fn wait_stored(&self) -> Result<()>;
 }
 
-/// The gate that all answers of a server pass.
+/// The check that all of a server's responses must pass.
 pub struct LeaseGate {
     lease: Arc<dyn Lease>,
-    /// The number of waits that have begun. One runs at a time, for all answers that were made before it.
-    begun: AtomicU64,
-    /// The number of the last one that has succeeded.
-    succeeded: Arc<tokio::sync::Mutex<u64>>,
+    /// The number of calls to `wait_stored` that have been started. Only one such wait runs at a time, and it
+    /// covers all responses produced before it started.
+    waits_started: AtomicU64,
+    /// The sequence number of the last successful wait.
+    last_successful_wait: Arc<tokio::sync::Mutex<u64>>,
 }
 
 impl LeaseGate {
     /// Creates the gate for `lease`.
     pub fn new(lease: Arc<dyn Lease>) -> Self {
-        Self { lease, begun: AtomicU64::new(0), succeeded: Arc::default() }
+        Self { lease, waits_started: AtomicU64::new(0), last_successful_wait: Arc::default() }
     }
 
-    /// Makes an answer while the lease holds, and lets it pass. A request that waits for the database ends
-    /// with the lease, so that its client can turn to the next owner.
-    pub(crate) async fn answer(&self, making: impl Future<Output = Response>, is_of_api: bool) -> Response {
-        let made = tokio::select! {
+    /// Runs `pending` to produce a response while the lease is valid, and releases the response once it
+    /// passes the check. A request that is waiting for the database fails when the lease expires, so that its
+    /// client can move on to the next primary.
+    pub(crate) async fn guard_response(
+        &self,
+        pending: impl Future<Output = Response>,
+        is_api: bool,
+    ) -> Response {
+        let response = tokio::select! {
             biased;
-            () = self.closed() => return refusal(is_of_api),
-            made = making => made,
+            () = self.lease_expired() => return no_lease_response(is_api),
+            response = pending => response,
         };
-        if self.pass().await { made } else { refusal(is_of_api) }
+        if self.wait_for_release().await { response } else { no_lease_response(is_api) }
     }
 
-    /// Returns true once what was made before this call may be shown, and false if it must not be.
-    pub async fn pass(&self) -> bool {
+    /// Waits until everything produced before this call may be sent to clients. Returns false if it must not
+    /// be sent.
+    pub async fn wait_for_release(&self) -> bool {
         let is_stored = self.lease.is_stored()
             || tokio::select! {
-                is_stored = self.stored() => is_stored,
-                () = self.closed() => false,
+                is_stored = self.wait_until_stored() => is_stored,
+                () = self.lease_expired() => false,
             };
-        is_stored && self.is_open()
+        is_stored && self.has_lease()
     }
 
-    fn is_open(&self) -> bool {
-        !self.lease.left().is_zero()
+    fn has_lease(&self) -> bool {
+        !self.lease.remaining().is_zero()
     }
 
-    async fn stored(&self) -> bool {
-        let earlier = self.begun.load(Ordering::SeqCst);
-        let mut succeeded = self.succeeded.clone().lock_owned().await;
-        if *succeeded > earlier {
+    async fn wait_until_stored(&self) -> bool {
+        let waits_started_before = self.waits_started.load(Ordering::SeqCst);
+        let mut last_successful_wait = self.last_successful_wait.clone().lock_owned().await;
+        if *last_successful_wait > waits_started_before {
             return true;
         }
-        let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+        let number = self.waits_started.fetch_add(1, Ordering::SeqCst) + 1;
         let lease = self.lease.clone();
-        let waited = tokio::task::spawn_blocking(move || lease.wait_stored().map(|()| *succeeded = number));
+        let waited =
+            tokio::task::spawn_blocking(move || lease.wait_stored().map(|()| *last_successful_wait = number));
         matches!(waited.await, Ok(Ok(())))
     }
 
-    async fn closed(&self) {
-        while self.is_open() {
-            tokio::time::sleep(self.lease.left()).await;
+    async fn lease_expired(&self) {
+        while self.has_lease() {
+            tokio::time::sleep(self.lease.remaining()).await;
         }
     }
 }
 
-/// Returns the answer in place of one that has not passed. A change that was requested may have happened.
-fn refusal(is_of_api: bool) -> Response {
+/// Returns the response that replaces one that failed the check. The requested change may still have been
+/// applied.
+fn no_lease_response(is_api: bool) -> Response {
     let status = StatusCode::SERVICE_UNAVAILABLE;
-    let mut response = if is_of_api {
-        larder_api::problem(status, ErrorKind::Unavailable, NO_LEASE).map(Body::new)
+    let mut response = if is_api {
+        larder_api_common::problem(status, ErrorKind::Unavailable, NO_LEASE).map(Body::new)
     } else {
         (status, format!("{NO_LEASE}\n")).into_response()
     };
     response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("2"));
-    // The next connection may reach the owner.
+    // A new connection may reach the primary.
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     response
 }
 
-/// The gate of one connection.
+/// The lease check for one connection.
 pub(crate) struct ConnectionGate {
     gate: Arc<LeaseGate>,
-    /// True if the last answer is still being made while it is sent.
+    /// True if the most recent response is live, meaning that it is still being produced while it is sent.
     is_live: AtomicBool,
 }
 
@@ -124,8 +138,10 @@ impl ConnectionGate {
         Arc::new(Self { gate: gate.clone(), is_live: AtomicBool::new(false) })
     }
 
-    /// Takes the answer that is sent next. A success has passed, and so have all bytes before it.
-    pub(crate) fn answered(&self, response: &Response) {
+    /// Records whether the response that will be sent next is live. Only a successful response clears the
+    /// flag, because it has passed the check, and that check also covers any unsent bytes of earlier
+    /// responses.
+    pub(crate) fn record_response(&self, response: &Response) {
         let has_length = response.body().size_hint().exact().is_some()
             || response.headers().contains_key(header::CONTENT_LENGTH);
         if !has_length || response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -136,26 +152,27 @@ impl ConnectionGate {
     }
 }
 
-/// Bytes that wait at the gate.
-struct Passage {
+/// Bytes that are waiting to pass the check.
+struct PendingWrite {
     bytes: usize,
-    has_passed: Pin<Box<dyn Future<Output = bool> + Send>>,
+    is_released: Pin<Box<dyn Future<Output = bool> + Send>>,
 }
 
 /// The socket of a connection.
-enum Link<S> {
+enum GatedSocket<S> {
     Plain(S),
-    /// A task closes it at the end of the lease. Its user may be waiting for the store, and not look at it.
+    /// A socket that a separate task closes when the lease expires. A separate task is needed because the
+    /// task that uses the socket may be waiting for the store instead of polling the socket.
     Watched(Arc<Mutex<WatchedSocket<S>>>, AbortHandle),
 }
 
 struct WatchedSocket<S> {
     socket: Option<S>,
-    /// The task that has used it last.
-    user: Waker,
+    /// Wakes the task that last used the socket.
+    waker: Waker,
 }
 
-impl<S: Unpin> Link<S> {
+impl<S: Unpin> GatedSocket<S> {
     fn poll<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -165,14 +182,14 @@ impl<S: Unpin> Link<S> {
             Self::Plain(socket) => call(Pin::new(socket), context),
             Self::Watched(watched, _) => {
                 let mut watched = watched.lock();
-                watched.user.clone_from(context.waker());
+                watched.waker.clone_from(context.waker());
                 call(Pin::new(watched.socket.as_mut().ok_or_else(|| io::Error::other(NO_LEASE))?), context)
             }
         }
     }
 }
 
-impl<S> Drop for Link<S> {
+impl<S> Drop for GatedSocket<S> {
     fn drop(&mut self) {
         if let Self::Watched(watched, task) = self {
             task.abort();
@@ -181,73 +198,83 @@ impl<S> Drop for Link<S> {
     }
 }
 
-/// Closes the socket of a live answer once the lease has ended.
-async fn close_with_lease<S>(own: Arc<ConnectionGate>, watched: Arc<Mutex<WatchedSocket<S>>>) {
-    own.gate.closed().await;
-    while !own.is_live.load(Ordering::SeqCst) {
-        tokio::time::sleep(CLOSED_CHECK).await;
-        own.gate.closed().await;
+/// Closes the socket of a live response once the lease has expired.
+async fn close_on_lease_expiry<S>(
+    connection_gate: Arc<ConnectionGate>,
+    watched: Arc<Mutex<WatchedSocket<S>>>,
+) {
+    connection_gate.gate.lease_expired().await;
+    while !connection_gate.is_live.load(Ordering::SeqCst) {
+        tokio::time::sleep(LEASE_POLL_INTERVAL).await;
+        connection_gate.gate.lease_expired().await;
     }
     let mut watched = watched.lock();
     watched.socket = None;
-    watched.user.wake_by_ref();
+    watched.waker.wake_by_ref();
 }
 
-/// A connection whose live answers pass the gate. Its writer must offer the same bytes until they are taken.
+/// A connection whose live responses must pass the lease check. The writer must keep offering the same bytes
+/// until they are accepted.
 pub(crate) struct GatedStream<S> {
-    link: Link<S>,
+    socket_state: GatedSocket<S>,
     gate: Option<Arc<ConnectionGate>>,
     is_vectored: bool,
-    /// How many of the next bytes have passed.
-    passed_bytes: usize,
-    passage: Option<Passage>,
+    /// How many of the upcoming bytes have already passed the check.
+    released_bytes: usize,
+    pending_write: Option<PendingWrite>,
 }
 
 impl<S: AsyncWrite + Send + 'static> GatedStream<S> {
     pub(crate) fn new(socket: S, gate: Option<Arc<ConnectionGate>>) -> Self {
         let is_vectored = socket.is_write_vectored();
-        let link = match gate.clone() {
-            None => Link::Plain(socket),
-            Some(own) => {
-                let watched = WatchedSocket { socket: Some(socket), user: Waker::noop().clone() };
+        let socket_state = match gate.clone() {
+            None => GatedSocket::Plain(socket),
+            Some(connection_gate) => {
+                let watched = WatchedSocket { socket: Some(socket), waker: Waker::noop().clone() };
                 let watched = Arc::new(Mutex::new(watched));
-                Link::Watched(watched.clone(), tokio::spawn(close_with_lease(own, watched)).abort_handle())
+                GatedSocket::Watched(
+                    watched.clone(),
+                    tokio::spawn(close_on_lease_expiry(connection_gate, watched)).abort_handle(),
+                )
             }
         };
-        Self { link, gate, is_vectored, passed_bytes: 0, passage: None }
+        Self { socket_state, gate, is_vectored, released_bytes: 0, pending_write: None }
     }
 }
 
 impl<S> GatedStream<S> {
     fn live_gate(&self) -> Option<Arc<LeaseGate>> {
-        self.gate.as_ref().filter(|own| own.is_live.load(Ordering::SeqCst)).map(|own| own.gate.clone())
+        self.gate
+            .as_ref()
+            .filter(|connection_gate| connection_gate.is_live.load(Ordering::SeqCst))
+            .map(|connection_gate| connection_gate.gate.clone())
     }
 
     /// Returns how many of the `offered` bytes may be written.
-    fn poll_passed(&mut self, context: &mut Context<'_>, offered: usize) -> Poll<io::Result<usize>> {
+    fn poll_released(&mut self, context: &mut Context<'_>, offered: usize) -> Poll<io::Result<usize>> {
         let Some(gate) = self.live_gate() else {
-            self.passage = None;
+            self.pending_write = None;
             return Poll::Ready(Ok(offered));
         };
-        if self.passed_bytes == 0 {
-            let passage = self.passage.get_or_insert_with(|| Passage {
+        if self.released_bytes == 0 {
+            let pending_write = self.pending_write.get_or_insert_with(|| PendingWrite {
                 bytes: offered,
-                has_passed: Box::pin(async move { gate.pass().await }),
+                is_released: Box::pin(async move { gate.wait_for_release().await }),
             });
-            let has_passed = ready!(passage.has_passed.as_mut().poll(context));
-            let bytes = passage.bytes;
-            self.passage = None;
-            if !has_passed {
+            let is_released = ready!(pending_write.is_released.as_mut().poll(context));
+            let bytes = pending_write.bytes;
+            self.pending_write = None;
+            if !is_released {
                 return Poll::Ready(Err(io::Error::other(NO_LEASE)));
             }
-            self.passed_bytes = bytes;
+            self.released_bytes = bytes;
         }
-        Poll::Ready(Ok(self.passed_bytes.min(offered)))
+        Poll::Ready(Ok(self.released_bytes.min(offered)))
     }
 
-    fn written(&mut self, polled: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+    fn record_written(&mut self, polled: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(bytes)) = polled {
-            self.passed_bytes = self.passed_bytes.saturating_sub(bytes);
+            self.released_bytes = self.released_bytes.saturating_sub(bytes);
         }
         polled
     }
@@ -259,16 +286,17 @@ impl<S: AsyncRead + Unpin> AsyncRead for GatedStream<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.get_mut().link.poll(context, |socket, context| socket.poll_read(context, buffer))
+        self.get_mut().socket_state.poll(context, |socket, context| socket.poll_read(context, buffer))
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for GatedStream<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        let passed = ready!(this.poll_passed(context, bytes.len()))?;
-        let polled = this.link.poll(context, |socket, context| socket.poll_write(context, &bytes[..passed]));
-        this.written(polled)
+        let released = ready!(this.poll_released(context, bytes.len()))?;
+        let polled =
+            this.socket_state.poll(context, |socket, context| socket.poll_write(context, &bytes[..released]));
+        this.record_written(polled)
     }
 
     fn poll_write_vectored(
@@ -278,14 +306,14 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for GatedStream<S> {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let total = parts.iter().map(|part| part.len()).sum();
-        let passed = ready!(this.poll_passed(context, total))?;
-        let polled = this.link.poll(context, |socket, context| {
-            match parts.iter().find(|part| passed < total && !part.is_empty()) {
-                Some(first) => socket.poll_write(context, &first[..passed.min(first.len())]),
+        let released = ready!(this.poll_released(context, total))?;
+        let polled = this.socket_state.poll(context, |socket, context| {
+            match parts.iter().find(|part| released < total && !part.is_empty()) {
+                Some(first) => socket.poll_write(context, &first[..released.min(first.len())]),
                 None => socket.poll_write_vectored(context, parts),
             }
         });
-        this.written(polled)
+        this.record_written(polled)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -293,11 +321,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for GatedStream<S> {
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.get_mut().link.poll(context, S::poll_flush)
+        self.get_mut().socket_state.poll(context, S::poll_flush)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.get_mut().link.poll(context, S::poll_shutdown)
+        self.get_mut().socket_state.poll(context, S::poll_shutdown)
     }
 }
 
@@ -308,14 +336,15 @@ mod tests {
     use std::sync::mpsc;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    /// A drive that always has a commit in flight. Each message stores those so far.
+    /// A drive that always has a commit in flight. Each message on the channel lets one call to `wait_stored`
+    /// succeed.
     struct BusyDrive {
         has_lease: AtomicBool,
         stores: Mutex<mpsc::Receiver<()>>,
     }
 
     impl Lease for BusyDrive {
-        fn left(&self) -> Duration {
+        fn remaining(&self) -> Duration {
             Duration::from_millis(self.has_lease.load(Ordering::SeqCst).into())
         }
 
@@ -328,42 +357,42 @@ mod tests {
         }
     }
 
-    fn busy() -> (Arc<BusyDrive>, Arc<LeaseGate>, mpsc::Sender<()>) {
+    fn busy_drive() -> (Arc<BusyDrive>, Arc<LeaseGate>, mpsc::Sender<()>) {
         let (store, stores) = mpsc::channel();
         let drive = Arc::new(BusyDrive { has_lease: true.into(), stores: Mutex::new(stores) });
         (drive.clone(), Arc::new(LeaseGate::new(drive)), store)
     }
 
     #[tokio::test]
-    async fn an_answer_needs_a_wait_that_began_after_it_and_the_lease() {
-        let (drive, gate, store) = busy();
-        let [mut first, mut second, mut third] = [0; 3].map(|_| Box::pin(gate.pass()));
+    async fn response_needs_the_lease_and_a_wait_that_started_later() {
+        let (drive, gate, store) = busy_drive();
+        let [mut first, mut second, mut third] = [0; 3].map(|_| Box::pin(gate.wait_for_release()));
         assert_eq!([&mut first, &mut second, &mut third].map(FutureExt::now_or_never), [None; 3]);
         store.send(()).expect("the drive waits");
         assert!(first.await && (&mut second).now_or_never().is_none());
         store.send(()).expect("the drive waits");
         assert!(second.await && third.await, "they share a wait");
-        let mut waiting = Box::pin(gate.pass());
+        let mut waiting = Box::pin(gate.wait_for_release());
         assert!((&mut waiting).now_or_never().is_none());
         drive.has_lease.store(false, Ordering::SeqCst);
         assert!(!waiting.await);
     }
 
     #[tokio::test]
-    async fn a_socket_sends_only_what_is_stored_and_ends_with_the_lease() {
-        let (drive, gate, store) = busy();
-        let own = ConnectionGate::new(&gate);
+    async fn live_socket_sends_only_stored_data_and_closes_with_the_lease() {
+        let (drive, gate, store) = busy_drive();
+        let connection_gate = ConnectionGate::new(&gate);
         let (near, mut far) = tokio::io::duplex(64);
-        let mut stream = GatedStream::new(near, Some(own.clone()));
-        own.answered(&"a file".into_response());
+        let mut stream = GatedStream::new(near, Some(connection_gate.clone()));
+        connection_gate.record_response(&"a file".into_response());
         assert!(stream.write(b"a file").now_or_never().is_some());
-        own.answered(&StatusCode::SWITCHING_PROTOCOLS.into_response());
+        connection_gate.record_response(&StatusCode::SWITCHING_PROTOCOLS.into_response());
         assert!(stream.write(b"early").now_or_never().is_none());
         store.send(()).expect("the drive waits");
         assert_eq!(stream.write(b"early, late").await.expect("it is written"), "early".len());
         drive.has_lease.store(false, Ordering::SeqCst);
         let mut received = String::new();
-        far.read_to_string(&mut received).await.expect("the socket is closed while its user is busy");
+        far.read_to_string(&mut received).await.expect("the socket is closed even though nobody polls it");
         assert_eq!(received, "a fileearly");
         assert!(stream.read(&mut [0]).await.is_err() && stream.write(b", late").await.is_err());
     }

@@ -1,13 +1,13 @@
-//! Accepts connections up to a limit, and lets them finish at shutdown. `connection_pool` chooses which one
-//! closes for a new one. Event streams must end first at shutdown: their connections last as long as their
-//! clients.
+//! Accepts connections up to a limit, and drains them at shutdown. `connection_pool` chooses which connection
+//! to close to make room for a new one. At shutdown, event streams are closed first, because they would
+//! otherwise stay open for as long as their clients do.
 //!
 //! See `docs/design/http.md`.
 
 use super::connection::Connection;
 use super::connection_pool::ConnectionPool;
-use super::counts::HttpCounts;
-use super::router::Web;
+use super::counters::HttpCounters;
+use super::router::HttpService;
 use super::stream::OpenSocket;
 use super::tls::Tls;
 use crate::bandwidth::accounts::AccountTree;
@@ -21,63 +21,65 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-/// Maximum number of connections, without WebSockets.
-const CONNECTIONS_MAX: usize = 1024;
-/// Maximum number of WebSockets besides them. A user can have 64.
-const SOCKETS_MAX: usize = 10_240;
-/// File descriptors that connections leave to the store, to commands and to mounts.
+/// The maximum number of connections, excluding WebSockets.
+const MAX_CONNECTIONS: usize = 1024;
+/// The maximum number of WebSockets, in addition to regular connections. One user can have 64.
+const MAX_WEBSOCKETS: usize = 10_240;
+/// File descriptors reserved for the store, commands and mounts.
 const RESERVED_FILES: u64 = 512;
-/// Number of connections that are always allowed, even if few descriptors are left.
-const CONNECTIONS_MIN: usize = 64;
+/// The number of connections that are always allowed, even if the file descriptor limit is low.
+const MIN_CONNECTIONS: usize = 64;
 /// Maximum time at shutdown for running requests to finish.
-const DRAIN: Duration = Duration::from_secs(10);
-/// The same if another server takes over, because all clients wait until then.
-const HAND_OVER_DRAIN: Duration = Duration::from_millis(500);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The shorter drain timeout used when another server takes over, because all clients have to wait until the
+/// drain is complete.
+const FAILOVER_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A listening socket, and what serves its connections.
+/// A listening socket and the services behind it.
 pub struct HttpListener {
     /// The socket.
     pub listener: TcpListener,
     /// Certificate and key, for TLS.
     pub tls: Option<Arc<Tls>>,
-    /// Answers the requests.
-    pub web: Web,
-    /// How long a client may take for a request header, or stall in the middle of a message. An idle
-    /// connection is also closed after this time.
+    /// Handles the requests.
+    pub http_service: HttpService,
+    /// How long a client may take to send a request's headers, or may stall in the middle of a message. An
+    /// idle connection is also closed after this time.
     pub client_timeout: Duration,
     /// Accounts that transferred bytes are charged to.
     pub accounts: Arc<AccountTree>,
     /// Counts connections and bytes.
-    pub counts: Arc<HttpCounts>,
+    pub counters: Arc<HttpCounters>,
 }
 
 impl HttpListener {
     /// Starts a task that serves until `stop` is set, and then lets running requests finish.
-    // A future is compiled with the crate that spawns it, and the program is compiled for size.
+    // Not inlined, because a future is compiled in the crate that spawns it, and the binary crate is
+    // optimized for size.
     #[inline(never)]
     pub fn spawn(self, stop: watch::Receiver<bool>) -> JoinHandle<()> {
         tokio::spawn(self.run(stop))
     }
 
     async fn run(self, mut stop: watch::Receiver<bool>) {
-        let Self { listener, tls, web, client_timeout, accounts, counts } = self;
-        let web = Arc::new(web);
-        let [connections_max, sockets_max] = limits();
-        let pool = ConnectionPool::new(connections_max, sockets_max);
+        let Self { listener, tls, http_service, client_timeout, accounts, counters } = self;
+        let http_service = Arc::new(http_service);
+        let [max_connections, max_websockets] = connection_limits();
+        let pool = ConnectionPool::new(max_connections, max_websockets);
         let mut connections = JoinSet::new();
         let stopping = stop.clone();
-        let api = web.api.clone();
+        let api = http_service.api.clone();
         let mut serve = |socket, peer: SocketAddr| {
             while connections.try_join_next().is_some() {}
-            let Some(slot) = pool.enter(web.guard.counted_address(peer.ip())) else {
-                counts.refused.fetch_add(1, Ordering::Relaxed);
+            let Some(slot) = pool.admit(http_service.guard.counted_address(peer.ip())) else {
+                counters.rejected_connections.fetch_add(1, Ordering::Relaxed);
                 return;
             };
             let slot = Arc::new(slot);
-            let open_socket = Arc::new(OpenSocket::new(slot.clone(), counts.clone()));
+            let open_socket = Arc::new(OpenSocket::new(slot.clone(), counters.clone()));
             let connection = Connection {
                 peer,
-                web: web.clone(),
+                http_service: http_service.clone(),
                 client_timeout,
                 accounts: accounts.clone(),
                 slot,
@@ -93,28 +95,29 @@ impl HttpListener {
                 _ = stop.wait_for(|stop| *stop) => break,
             }
         }
-        // Event streams last for as long as their devices stay connected, so the connections would never end.
-        api.streams().end();
-        let waiting: Vec<std::net::TcpStream> = accept::close(listener);
-        for socket in waiting.into_iter().filter_map(|socket| TcpStream::from_std(socket).ok()) {
-            // A client that has left already has no address.
+        // Close the event streams first. They last for as long as their devices stay connected, so their
+        // connections would never finish draining.
+        api.streams().shut_down();
+        let backlog: Vec<std::net::TcpStream> = accept::close(listener);
+        for socket in backlog.into_iter().filter_map(|socket| TcpStream::from_std(socket).ok()) {
+            // A client that has already disconnected has no address.
             if let Ok(peer) = socket.peer_addr() {
                 serve(socket, peer);
             }
         }
         let drained = async { while connections.join_next().await.is_some() {} };
-        let limit = if web.gate.is_some() { HAND_OVER_DRAIN } else { DRAIN };
-        if tokio::time::timeout(limit, drained).await.is_err() {
+        let drain_timeout = if http_service.gate.is_some() { FAILOVER_DRAIN_TIMEOUT } else { DRAIN_TIMEOUT };
+        if tokio::time::timeout(drain_timeout, drained).await.is_err() {
             tracing::warn!("requests aborted at shutdown");
         }
     }
 }
 
-/// Returns how many connections, and how many WebSockets besides them, leave enough descriptors for
-/// everything else.
-fn limits() -> [usize; 2] {
+/// Returns the maximum number of regular connections and the maximum number of WebSockets. They are chosen to
+/// leave enough file descriptors for the rest of the process.
+fn connection_limits() -> [usize; 2] {
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let left = usize::try_from(files.saturating_sub(RESERVED_FILES)).unwrap_or(usize::MAX);
-    let connections_max = CONNECTIONS_MAX.min(left.max(CONNECTIONS_MIN));
-    [connections_max, SOCKETS_MAX.min(left.saturating_sub(connections_max))]
+    let available = usize::try_from(files.saturating_sub(RESERVED_FILES)).unwrap_or(usize::MAX);
+    let max_connections = MAX_CONNECTIONS.min(available.max(MIN_CONNECTIONS));
+    [max_connections, MAX_WEBSOCKETS.min(available.saturating_sub(max_connections))]
 }

@@ -1,10 +1,11 @@
-//! Pages besides WebDAV: the web app, a health check and metrics.
+//! Serves the web app, the health check and the metrics.
 
 use super::auth::basic::Auth;
-use super::auth::refusal::refused;
+use super::auth::rejection::rejection_response;
 use super::auth::sender;
 use super::proxy::Client;
 use super::proxy::base_path::BasePath;
+use crate::web_app;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
@@ -12,62 +13,64 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use larder_core::Result;
 use larder_drive::{Drive, Usage};
-use larder_gate::Coding;
-use larder_pages::PageKind;
+use larder_http::Coding;
+use larder_http::pages::PageKind;
 use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
-/// Maximum time for the store to answer a health check.
-const PROBE: Duration = Duration::from_secs(5);
+/// The timeout for the store to respond to a health check.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which the result of a health check is reused.
-const PROBE_COUNTS: Duration = Duration::from_secs(1);
-/// DAV compliance classes in the answer to OPTIONS on `/`, which Windows requests before `/dav/`.
-const COMPLIANCE: &str = "1, 2, 3";
-/// Methods that are possible above `/dav/`. The WebDAV service answers PROPFIND.
-const ALLOWED: &str = "GET, HEAD, OPTIONS, PROPFIND";
+const PROBE_CACHE_TTL: Duration = Duration::from_secs(1);
+/// The DAV compliance classes that are reported for OPTIONS on `/`. Windows sends that request before it
+/// accesses `/dav/`.
+const DAV_COMPLIANCE_CLASSES: &str = "1, 2, 3";
+/// The methods allowed on paths outside `/dav/`. PROPFIND is handled by the WebDAV service.
+const ALLOWED_METHODS: &str = "GET, HEAD, OPTIONS, PROPFIND";
 
-/// Returns the text of `/metrics`. Its argument is `None` if the disk does not answer.
-pub type MetricsText = Arc<dyn Fn(Option<Usage>) -> String + Send + Sync>;
+/// A callback that renders `/metrics`. Its argument is `None` if the disk does not respond.
+pub type MetricsRenderer = Arc<dyn Fn(Option<Usage>) -> String + Send + Sync>;
 
-/// What the pages of the server itself need: its health and its metrics.
+/// The state for the health check and metrics endpoints.
 #[derive(Clone)]
 pub struct PagesState {
     auth: Arc<Auth>,
-    metrics: MetricsText,
+    render_metrics: MetricsRenderer,
     /// Time and result of the last health check.
-    probed: Arc<Mutex<Option<(Instant, bool)>>>,
+    last_probe: Arc<Mutex<Option<(Instant, bool)>>>,
 }
 
 impl PagesState {
-    /// Creates the pages of the server of `auth`.
-    pub fn new(auth: Arc<Auth>, metrics: MetricsText) -> Self {
-        Self { auth, metrics, probed: Arc::default() }
+    /// Creates the state for the server that `auth` belongs to.
+    pub fn new(auth: Arc<Auth>, render_metrics: MetricsRenderer) -> Self {
+        Self { auth, render_metrics, last_probe: Arc::default() }
     }
 
-    /// Asks the drive of the first project. Returns `None` after a timeout, for example if the disk hangs.
-    async fn ask<T: Send + 'static>(&self, question: fn(&Drive) -> Result<T>) -> Option<T> {
-        let drive = self.auth.team().home().clone();
-        let asked = tokio::task::spawn_blocking(move || question(&drive));
-        tokio::time::timeout(PROBE, asked).await.ok()?.ok()?.ok()
+    /// Queries the first project's drive. Returns `None` on an error or a timeout, for example if the disk
+    /// hangs.
+    async fn query_drive<T: Send + 'static>(&self, query: fn(&Drive) -> Result<T>) -> Option<T> {
+        let drive = self.auth.services().home().clone();
+        let task = tokio::task::spawn_blocking(move || query(&drive));
+        tokio::time::timeout(PROBE_TIMEOUT, task).await.ok()?.ok()?.ok()
     }
 
-    /// Returns true if the store answers. Concurrent calls share one check.
+    /// Returns true if the store responds. Concurrent calls share one check.
     async fn is_alive(&self) -> bool {
-        let mut probed = self.probed.lock().await;
-        if let Some((at, is_alive)) = *probed
-            && at.elapsed() < PROBE_COUNTS
+        let mut last_probe = self.last_probe.lock().await;
+        if let Some((at, is_alive)) = *last_probe
+            && at.elapsed() < PROBE_CACHE_TTL
         {
             return is_alive;
         }
-        let is_alive = self.ask(|drive| drive.quota().probe()).await.is_some();
-        *probed = Some((Instant::now(), is_alive));
+        let is_alive = self.query_drive(|drive| drive.quota().probe()).await.is_some();
+        *last_probe = Some((Instant::now(), is_alive));
         is_alive
     }
 
-    /// Checks whether this client may see metrics: any program on this machine, and admins from elsewhere.
-    async fn may_see(&self, client: Client, headers: &HeaderMap) -> Result<(), Response> {
+    /// Checks that the client may see metrics. Any local client may, while remote clients must be admins.
+    async fn authorize_metrics(&self, client: Client, headers: &HeaderMap) -> Result<(), Response> {
         if client.is_local {
             return Ok(());
         }
@@ -75,13 +78,13 @@ impl PagesState {
         match caller.map(|caller| caller.is_admin()) {
             Ok(true) => Ok(()),
             Ok(false) => Err((StatusCode::FORBIDDEN, "only admins can see this page\n").into_response()),
-            Err(refusal) => Err(refused(&refusal)),
+            Err(rejection) => Err(rejection_response(&rejection)),
         }
     }
 }
 
 /// Returns the routes of the pages.
-pub fn router(shown: PagesState) -> Router {
+pub fn router(state: PagesState) -> Router {
     Router::new()
         .route("/", get(app).options(options))
         .route("/assets/{name}", get(asset))
@@ -91,83 +94,83 @@ pub fn router(shown: PagesState) -> Router {
         .route("/manifest.webmanifest", get(asset))
         .route("/service-worker.js", get(asset))
         .route("/healthz", get(health))
-        // Browsers ask for an icon with the first page.
+        // Browsers request this icon automatically when they load a page.
         .route("/favicon.ico", get(StatusCode::NO_CONTENT))
         .route("/metrics", get(metrics))
-        .fallback(others)
-        .with_state(shown)
+        .fallback(fallback)
+        .with_state(state)
 }
 
-/// Returns the page of the web app, which shows what the address names.
+/// Returns the web app's HTML page. The app does its own routing based on the URL.
 async fn app(request: Request) -> Response {
-    (PageKind::App.headers(), larder_web::page(BasePath::from_request(request.extensions()))).into_response()
+    (PageKind::App.headers(), web_app::page(BasePath::from_request(request.extensions()))).into_response()
 }
 
 /// Returns a file of the web app.
 async fn asset(uri: Uri, headers: HeaderMap) -> Response {
     let path = uri.path().trim_start_matches('/');
-    let Some(asset) = larder_web::asset(path) else {
+    let Some(asset) = web_app::asset(path) else {
         return StatusCode::NOT_FOUND.into_response();
     };
-    let kept = if asset.is_immutable { "public, max-age=31536000, immutable" } else { "no-cache" };
-    let about = [
-        (header::CONTENT_TYPE, asset.media),
-        (header::CACHE_CONTROL, kept),
+    let cache_control = if asset.is_immutable { "public, max-age=31536000, immutable" } else { "no-cache" };
+    let asset_headers = [
+        (header::CONTENT_TYPE, asset.media_type),
+        (header::CACHE_CONTROL, cache_control),
         (header::VARY, "accept-encoding"),
     ];
-    let policy = larder_pages::worker_headers(path);
+    let policy = larder_http::pages::worker_headers(path);
     let offers = headers.get_all(header::ACCEPT_ENCODING).iter();
     let offers = offers.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     let without_zstd = offers.filter(|offer| !offer.trim_ascii().starts_with(b"zstd"));
-    if Coding::accepted(without_zstd) == Some(Coding::Gzip) {
-        (about, policy, [(header::CONTENT_ENCODING, Coding::Gzip.name())], asset.gzip).into_response()
+    if Coding::negotiate(without_zstd) == Some(Coding::Gzip) {
+        (asset_headers, policy, [(header::CONTENT_ENCODING, Coding::Gzip.name())], asset.gzip).into_response()
     } else {
-        (about, policy, asset.plain()).into_response()
+        (asset_headers, policy, asset.decompress()).into_response()
     }
 }
 
 async fn options() -> Response {
-    let headers = [("dav", COMPLIANCE), ("ms-author-via", "DAV"), ("allow", ALLOWED)];
+    let headers = [("dav", DAV_COMPLIANCE_CLASSES), ("ms-author-via", "DAV"), ("allow", ALLOWED_METHODS)];
     (StatusCode::OK, headers).into_response()
 }
 
-/// Answers a request for any other address: with the web app, if that shows a page there.
-async fn others(request: Request) -> Response {
+/// Handles all other paths, serving the web app if the path is one of its pages.
+async fn fallback(request: Request) -> Response {
     let method = request.method();
     let path = request.uri().path();
-    let what = "Larder serves files below /dav/\n";
-    let is_page = path.split('/').nth(1).is_some_and(|first| larder_web::PAGES.contains(&first));
+    let message = "Larder serves files under /dav/\n";
+    let is_page = path.split('/').nth(1).is_some_and(|first| web_app::PAGES.contains(&first));
     if is_page && matches!(*method, Method::GET | Method::HEAD) {
         app(request).await
     } else if method == Method::OPTIONS && path == "*" {
-        // Asks about the server as a whole. Source: RFC 9110 § 9.3.7.
+        // `OPTIONS *` asks about the server as a whole. Source: RFC 9110 § 9.3.7.
         options().await
     } else if method.is_safe() {
-        (StatusCode::NOT_FOUND, what).into_response()
+        (StatusCode::NOT_FOUND, message).into_response()
     } else {
-        (StatusCode::METHOD_NOT_ALLOWED, [("allow", ALLOWED)], what).into_response()
+        (StatusCode::METHOD_NOT_ALLOWED, [("allow", ALLOWED_METHODS)], message).into_response()
     }
 }
 
-async fn health(State(shown): State<PagesState>) -> Response {
-    if shown.is_alive().await {
+async fn health(State(state): State<PagesState>) -> Response {
+    if state.is_alive().await {
         "ok\n".into_response()
     } else {
-        (StatusCode::SERVICE_UNAVAILABLE, "the store does not answer\n").into_response()
+        (StatusCode::SERVICE_UNAVAILABLE, "the store is not responding\n").into_response()
     }
 }
 
 async fn metrics(
-    State(shown): State<PagesState>,
+    State(state): State<PagesState>,
     Extension(client): Extension<Client>,
     headers: HeaderMap,
 ) -> Response {
-    if let Err(refused) = shown.may_see(client, &headers).await {
-        return refused;
+    if let Err(rejected) = state.authorize_metrics(client, &headers).await {
+        return rejected;
     }
-    let usage = shown.ask(|drive| drive.quota().usage()).await;
-    let text = shown.metrics.clone();
-    // Some of the numbers of a device are in its index.
+    let usage = state.query_drive(|drive| drive.quota().usage()).await;
+    let text = state.render_metrics.clone();
+    // This may block, because some of a device's metrics are read from its index.
     let Ok(text) = tokio::task::spawn_blocking(move || text(usage)).await else {
         return StatusCode::INTERNAL_SERVER_ERROR.into_response();
     };

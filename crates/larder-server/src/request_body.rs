@@ -1,17 +1,17 @@
-//! Reads the bodies of requests, also the rest that a service did not read.
+//! Reads request bodies, and drains whatever a service leaves unread.
 //!
-//! Someone without a login can make the server wait for a body, but takes no place from others with it: the
-//! connection counts as idle, and only for a few seconds.
+//! An anonymous client can make the server wait for a body, but cannot crowd out other clients that way. The
+//! connection counts as idle, and the wait is limited to a few seconds.
 //!
-//! Many clients send the whole body before they read the answer, also of an upload that is refused. If the
-//! connection closed with unread bytes, it would be reset, and the answer would be lost. Sources: RFC 9112 §
-//! 9.3 and § 9.6.
+//! Many clients send the whole body before they read the response, even when an upload is rejected. Closing
+//! the connection with unread data would reset it, and the response would be lost. See RFC 9112 § 9.3 and
+//! § 9.6.
 
 use super::connection_account::ConnectionAccount;
 use http::{HeaderMap, Request, header};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
-use larder_api::BodyError;
+use larder_api_common::BodyError;
 use parking_lot::Mutex;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,108 +19,108 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::Sleep;
 
-/// The most bytes that are read so that the connection can carry further requests.
-const READ_MAX_BYTES: u64 = 256 << 10;
-/// Maximum time for that.
-const READ_MAX: Duration = Duration::from_secs(2);
-/// Maximum time for the body of a client without a login, which sends a form of some KiB at most.
-const STRANGER_MAX: Duration = Duration::from_secs(5);
+/// The maximum number of bytes to drain in order to keep a connection reusable.
+const MAX_DRAIN_BYTES: u64 = 256 << 10;
+/// The timeout for draining a body.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for an anonymous client's body, which is a form of a few KiB at most.
+const ANONYMOUS_BODY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The body of a request. If it is dropped before its end, [`UnreadBody`] gets the rest.
+/// A request body. If it is dropped before the end, the remainder is handed to [`UnreadBody`].
 pub(crate) struct RequestBody {
-    /// `None` after the end, and after an error.
+    /// `None` once the body has ended or failed.
     body: Option<Incoming>,
-    /// True once a part was requested. A client that waits for 100 Continue sends it only then.
-    is_requested: bool,
+    /// False while the client is waiting for 100 Continue, which is sent when the body is first polled.
+    is_client_sending: bool,
     /// `None` for a request without a body.
     unread: Option<UnreadBody>,
     account: Arc<ConnectionAccount>,
     wait: BodyWait,
 }
 
-/// The wait for the rest of a body.
+/// Whether the server has had to wait for the body, and for whom.
 enum BodyWait {
-    /// All that was read had arrived already.
+    /// The server has not had to wait so far.
     NotYet,
-    /// For a client who has logged in, or who has a share link.
-    OfUser,
-    /// For any other client, until this time is over.
-    OfStranger(Pin<Box<Sleep>>),
+    /// Waiting for an authenticated user or a share link visitor.
+    Authenticated,
+    /// Waiting for an anonymous client, until this deadline.
+    Anonymous(Pin<Box<Sleep>>),
 }
 
 /// Receives the rest of a request's body that a service does not read.
 #[derive(Clone, Default)]
-pub(crate) struct UnreadBody(Arc<Mutex<Option<Rest>>>);
+pub(crate) struct UnreadBody(Arc<Mutex<Option<Remainder>>>);
 
 /// The unread rest of a request's body.
-pub(crate) struct Rest {
+pub(crate) struct Remainder {
     body: Incoming,
-    /// True if the client sends it without being asked.
-    is_requested: bool,
+    /// True if the client will send the remainder without waiting for 100 Continue.
+    is_client_sending: bool,
 }
 
-/// Separates the body of a request, so that its rest can be read once the request is answered. Returns `None`
-/// for a request without a body.
-pub(crate) fn separate(
+/// Wraps a request's body so that any unread remainder can be drained once the response is ready. The second
+/// value is `None` if the request has no body.
+pub(crate) fn wrap(
     request: Request<Incoming>,
     account: &Arc<ConnectionAccount>,
 ) -> (Request<RequestBody>, Option<UnreadBody>) {
     let unread = (!request.body().is_end_stream()).then(UnreadBody::default);
-    let is_requested = unread.is_none() || !waits(request.headers());
-    let separated = |body| RequestBody {
+    let is_client_sending = unread.is_none() || !expects_continue(request.headers());
+    let wrap_body = |body| RequestBody {
         body: Some(body),
-        is_requested,
+        is_client_sending,
         unread: unread.clone(),
         account: account.clone(),
         wait: BodyWait::NotYet,
     };
-    (request.map(separated), unread)
+    (request.map(wrap_body), unread)
 }
 
 /// Returns true if the client waits for 100 Continue before it sends the body. Source: RFC 9110 § 10.1.1.
-fn waits(headers: &HeaderMap) -> bool {
+fn expects_continue(headers: &HeaderMap) -> bool {
     headers.get(header::EXPECT).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
 }
 
 impl UnreadBody {
-    /// Returns the rest, or `None` if the body was read to its end.
-    pub(crate) fn remaining(&self) -> Option<Rest> {
+    /// Takes the unread remainder of the body. Returns `None` if the body was read to its end.
+    pub(crate) fn take_remainder(&self) -> Option<Remainder> {
         self.0.lock().take()
     }
 }
 
-impl Rest {
-    /// Reads the rest and drops it. Returns false if the connection must close after the answer, because the
-    /// rest is too long, takes too long, or will not be sent.
-    pub(crate) async fn read(self) -> bool {
-        let Self { mut body, is_requested } = self;
-        if !is_requested || body.size_hint().lower() > READ_MAX_BYTES {
+impl Remainder {
+    /// Drains the remainder. Returns false if the connection must be closed after the response, because the
+    /// remainder is too long, too slow, or will never be sent.
+    pub(crate) async fn drain(self) -> bool {
+        let Self { mut body, is_client_sending } = self;
+        if !is_client_sending || body.size_hint().lower() > MAX_DRAIN_BYTES {
             return false;
         }
         let read = async {
-            let mut left = READ_MAX_BYTES;
+            let mut remaining = MAX_DRAIN_BYTES;
             while let Some(frame) = body.frame().await {
                 let length = frame.ok()?.data_ref().map_or(0, |bytes| bytes.len() as u64);
-                left = left.checked_sub(length)?;
+                remaining = remaining.checked_sub(length)?;
             }
             Some(())
         };
-        tokio::time::timeout(READ_MAX, read).await.is_ok_and(|read| read.is_some())
+        tokio::time::timeout(DRAIN_TIMEOUT, read).await.is_ok_and(|read| read.is_some())
     }
 }
 
 impl RequestBody {
-    /// Waits for the client. Fails if it has no login, and takes too long or makes too many requests wait.
+    /// Waits for more data. Fails if an anonymous client takes too long or has too many requests waiting.
     fn poll_wait(&mut self, context: &mut Context<'_>) -> Poll<BodyError> {
         if let BodyWait::NotYet = self.wait {
-            self.wait = match self.account.wait_for_stranger() {
-                None => BodyWait::OfUser,
-                Some(true) => BodyWait::OfStranger(Box::pin(tokio::time::sleep(STRANGER_MAX))),
+            self.wait = match self.account.begin_anonymous_wait() {
+                None => BodyWait::Authenticated,
+                Some(true) => BodyWait::Anonymous(Box::pin(tokio::time::sleep(ANONYMOUS_BODY_TIMEOUT))),
                 Some(false) => return Poll::Ready("too many requests from this address".into()),
             };
         }
-        let BodyWait::OfStranger(end) = &mut self.wait else { return Poll::Pending };
-        end.as_mut().poll(context).map(|()| "the request took too long".into())
+        let BodyWait::Anonymous(deadline) = &mut self.wait else { return Poll::Pending };
+        deadline.as_mut().poll(context).map(|()| "the request took too long".into())
     }
 }
 
@@ -132,15 +132,15 @@ impl Body for RequestBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
-        self.is_requested = true;
+        self.is_client_sending = true;
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         let Poll::Ready(frame) = Pin::new(body).poll_frame(context) else {
             return self.poll_wait(context).map(|error| Some(Err(error)));
         };
         if !matches!(frame, Some(Ok(_))) {
             self.body = None;
-            if let BodyWait::OfStranger(_) = self.wait {
-                self.account.end_wait();
+            if let BodyWait::Anonymous(_) = self.wait {
+                self.account.end_anonymous_wait();
             }
         }
         Poll::Ready(frame.map(|frame| frame.map_err(Into::into)))
@@ -160,7 +160,7 @@ impl Drop for RequestBody {
         if let (Some(body), Some(unread)) = (self.body.take(), &self.unread)
             && !body.is_end_stream()
         {
-            *unread.0.lock() = Some(Rest { body, is_requested: self.is_requested });
+            *unread.0.lock() = Some(Remainder { body, is_client_sending: self.is_client_sending });
         }
     }
 }

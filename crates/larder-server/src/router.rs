@@ -1,37 +1,38 @@
-//! Routes a request: authenticates its sender, and passes it to WebDAV, the device API, the share links or
-//! the pages.
+//! Authenticates each request and routes it to WebDAV, the REST or device API, share links, or the other
+//! pages.
 
 use super::archives;
 use super::auth::basic::Auth;
-use super::auth::rates::RequestRates;
-use super::auth::refusal::{Refusal, refused};
+use super::auth::rate_limit::RateLimiter;
+use super::auth::rejection::{Rejection, rejection_response};
 use super::auth::{body, cookie, device_token, rooms, sender, session};
-use super::browser::{self, RequestGuard};
 use super::connection_account::ConnectionAccount;
-use super::counts::HttpCounts;
-use super::dav_projects::{DavAnswerer, DavProjects};
+use super::counters::HttpCounters;
+use super::dav_projects::{DavHandler, DavProjects};
 use super::file_content;
 use super::lease_gate::LeaseGate;
-use super::nextcloud::address::{AddressTarget, FilesBelow};
-use super::nextcloud::uploads::Uploads;
+use super::nextcloud::uploads::ChunkedUploads;
+use super::nextcloud::urls::{FilesRoot, UrlTarget};
 use super::nextcloud::{previews, tus};
 use super::proxy::Client;
-use super::proxy::base_path::{BasePath, is_below};
-use super::proxy::request_client::{REQUEST_ID, described, new_request_id};
+use super::proxy::base_path::{BasePath, is_under};
+use super::proxy::request_client::{REQUEST_ID, describe_client, new_request_id};
 use super::request_body::RequestBody;
+use super::request_guard::{self, RequestGuard};
 use super::shares::{self, Shares};
 use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
-use larder_api::{
-    AcceptedCredentials, Api, AuthError, BodyError, Failure, SessionCookie, UnknownClient, without_secrets,
+use larder_api_common::{
+    AcceptedCredentials, Api, AuthError, BodyError, Failure, SessionCookie, UnauthenticatedClient,
+    redact_secrets,
 };
 use larder_core::{Error, ErrorKind};
 use larder_device_api::DeviceApi;
-use larder_rest::{Rest, RoomToken, carries_files, takes_password};
+use larder_rest_api::{Rest, RoomToken, carries_files, takes_password};
 use larder_rooms::Participant;
-use larder_team::Caller;
+use larder_services::Caller;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -40,23 +41,23 @@ use std::time::Instant;
 use tower_service::Service;
 use tracing::{Instrument, Level, Span};
 
-/// Challenge for pages, which log in themselves. The scheme is unknown to browsers: for a known
-/// one, they would ask the user for a password.
+/// The challenge sent to web pages, which handle login themselves. It uses a scheme that browsers do not
+/// know, because a known scheme would make them show their own password prompt.
 const PAGE_CHALLENGE: HeaderValue = HeaderValue::from_static("Session realm=\"Larder\"");
-/// The call whose body has the credentials.
-const LOG_IN: &str = "/api/auth/login";
+/// The endpoint that takes credentials in its body.
+const LOGIN_PATH: &str = "/api/auth/login";
 
 /// All services of the HTTP server.
-pub struct Web {
-    /// Finds the senders of requests.
+pub struct HttpService {
+    /// Authenticates requests.
     pub auth: Arc<Auth>,
-    /// Limits the requests of each user.
-    pub rates: RequestRates,
+    /// Enforces request rate limits.
+    pub rate_limiter: RateLimiter,
     /// WebDAV.
     pub dav: DavProjects,
     /// The threads and streams that all requests share.
     pub api: Api,
-    /// The protocol of devices.
+    /// The device API.
     pub devices: DeviceApi,
     /// The REST API.
     pub rest: Rest,
@@ -67,67 +68,71 @@ pub struct Web {
     /// Checks that apply to every request.
     pub guard: Arc<RequestGuard>,
     /// Counts the requests.
-    pub counts: Arc<HttpCounts>,
-    /// What all answers pass, if several servers can own the drive.
+    pub counters: Arc<HttpCounters>,
+    /// The lease check that every response must pass, if this server is part of a cluster.
     pub gate: Option<Arc<LeaseGate>>,
 }
 
-impl Web {
-    /// Answers a request that came from `peer`. Its bytes are charged to the user who sent it.
-    pub(crate) async fn answer(
+impl HttpService {
+    /// Handles a request from `peer`. Its traffic is charged to the user who sent it.
+    pub(crate) async fn handle(
         &self,
         mut request: Request<RequestBody>,
         peer: IpAddr,
         connection: &ConnectionAccount,
     ) -> Response {
         let started = Instant::now();
-        let client = self.guard.receive(&mut request, peer);
+        let client = self.guard.prepare_request(&mut request, peer);
         let id = new_request_id();
         request.headers_mut().insert(REQUEST_ID, id.clone());
-        rooms::turn(&mut request);
+        rooms::rewrite_legacy_path(&mut request);
         let method = request.method().clone();
         let path = request.uri().path();
-        let is_file = is_below(path, "/dav") || is_below(path, "/remote.php");
-        let is_of_api = is_below(path, "/api");
-        // Over plain HTTP, only the cookie shows that a page loads a picture or opens a socket.
-        let is_of_page = browser::is_of_page(request.headers())
-            || (is_of_api && cookie::secret(request.headers(), false).is_some());
+        let is_file_request = is_under(path, "/dav") || is_under(path, "/remote.php");
+        let is_api = is_under(path, "/api");
+        // Browsers omit the request mode over plain HTTP, so there the session cookie is the only sign that a
+        // page is loading an image or opening a WebSocket.
+        let is_from_page = request_guard::is_from_page(request.headers())
+            || (is_api && cookie::secret(request.headers(), false).is_some());
         let span = {
-            let path = || without_secrets(path);
-            // The user is known later.
+            let path = || redact_secrets(path);
+            // The user is recorded after authentication.
             tracing::debug_span!("request", ?id, %method, path = &*path(), user = tracing::field::Empty)
         };
-        let mut response = match browser::check(&request, client.proxies, &self.guard.hosts) {
+        let mut handle = match request_guard::check(&request, client.proxy_count, &self.guard.hosts) {
             Ok(()) => {
-                // Pinned, because the future has some 3 KB, and `instrument` and `await` would each copy it.
-                let answer = pin!(self.dispatch(request, client, connection));
-                let answer = answer.instrument(span.clone());
+                // Pinned in place, because the future is about 3 KB and `instrument` and `await` would each
+                // copy it.
+                let pending = pin!(self.dispatch(request, client, connection));
+                let pending = pending.instrument(span.clone());
                 match &self.gate {
-                    None => answer.await,
-                    Some(gate) => Box::pin(gate.answer(answer, is_of_api)).await,
+                    None => pending.await,
+                    Some(gate) => Box::pin(gate.guard_response(pending, is_api)).await,
                 }
             }
-            Err((status, why)) => {
-                span.in_scope(|| tracing::debug!(why, %peer, "request refused"));
-                browser::refusal((status, why), is_of_api)
+            Err((status, reason)) => {
+                span.in_scope(|| tracing::debug!(reason, %peer, "request rejected"));
+                request_guard::rejection_response((status, reason), is_api)
             }
         };
-        let is_refusal = response.status().is_client_error() || response.status().is_server_error();
-        if is_file && is_refusal {
-            // This layer may have refused it. The WebDAV service has set these headers already.
-            larder_pages::guard(response.headers_mut());
+        let is_rejection = handle.status().is_client_error() || handle.status().is_server_error();
+        if is_file_request && is_rejection {
+            // Needed if this layer rejected the request. Otherwise the WebDAV service has already set these
+            // headers.
+            larder_http::pages::harden_file(handle.headers_mut());
         }
-        // Files have their own headers, which let a browser show them.
-        if !is_file || is_refusal {
-            larder_pages::harden(response.headers_mut());
+        // Successful file responses keep their own security headers, which allow a browser to display the
+        // file.
+        if !is_file_request || is_rejection {
+            larder_http::pages::harden(handle.headers_mut());
         }
-        if is_of_page && response.status() == StatusCode::UNAUTHORIZED {
-            response.headers_mut().insert(header::WWW_AUTHENTICATE, PAGE_CHALLENGE);
+        if is_from_page && handle.status() == StatusCode::UNAUTHORIZED {
+            handle.headers_mut().insert(header::WWW_AUTHENTICATE, PAGE_CHALLENGE);
         }
-        response.headers_mut().insert(REQUEST_ID, id);
-        self.counts.answered(method.as_str(), response.status().as_u16(), started.elapsed());
-        span.in_scope(|| tracing::debug!(status = response.status().as_u16(), "answered"));
-        response
+        handle.headers_mut().insert(REQUEST_ID, id);
+        self.counters.record_response(method.as_str(), handle.status().as_u16(), started.elapsed());
+        span.in_scope(|| tracing::debug!(status = handle.status().as_u16(), "answered"));
+        handle
     }
 
     async fn dispatch(
@@ -136,29 +141,30 @@ impl Web {
         client: Client,
         connection: &ConnectionAccount,
     ) -> Response {
-        connection.access.begin(client.address);
-        if archives::turn(&mut request, &self.rest) || file_content::turn(&mut request) {
-            return file_content::adapted(self.dav(request, client, connection, None).await);
+        connection.access.begin_request(client.address);
+        if archives::rewrite_request(&mut request, &self.rest) || file_content::rewrite_request(&mut request)
+        {
+            return file_content::adapt_response(self.dav(request, client, connection, None).await);
         }
-        if let Some(place) = previews::place(&mut request) {
+        if let Some(target) = previews::resolve_target(&mut request) {
             // Boxed, so that it does not enlarge the futures of other requests.
-            return Box::pin(self.nextcloud(request, place, client, connection)).await;
+            return Box::pin(self.nextcloud(request, target, client, connection)).await;
         }
         let path = request.uri().path();
-        if path == LOG_IN && request.method() == Method::POST {
+        if path == LOGIN_PATH && request.method() == Method::POST {
             Box::pin(self.log_in(request, None, client, connection)).await
-        } else if let Some(room) = rooms::room_of(path).map(str::to_owned) {
+        } else if let Some(room) = rooms::room_id(path).map(str::to_owned) {
             Box::pin(self.room(request, &room, client, connection)).await
-        } else if is_below(path, "/api") {
+        } else if is_under(path, "/api") {
             let base = BasePath::from_request(request.extensions()).to_owned();
-            tus::with_address_below(self.api(request, client, connection).await, &base)
-        } else if is_below(path, "/dav") || request.method().as_str() == "PROPFIND" {
-            // Explorer and Finder list the folders above a drive, too.
+            tus::with_location_prefix(self.api(request, client, connection).await, &base)
+        } else if is_under(path, "/dav") || request.method().as_str() == "PROPFIND" {
+            // Explorer and Finder also send PROPFIND for the folders above `/dav/`.
             self.dav(request, client, connection, None).await
-        } else if is_below(path, shares::PREFIX) {
+        } else if is_under(path, shares::PREFIX) {
             Box::pin(self.share(request, client, connection)).await
-        } else if let Err(refusal) = self.rates.count_stranger(client) {
-            self.refuse(&refusal, client.address)
+        } else if let Err(rejection) = self.rate_limiter.count_anonymous(client) {
+            self.reject(&rejection, client.address)
         } else {
             request.extensions_mut().insert(client);
             let Ok(response) = self.pages.clone().call(request).await;
@@ -166,50 +172,53 @@ impl Web {
         }
     }
 
-    /// Answers a client of Nextcloud.
+    /// Handles a request from a Nextcloud client.
     async fn nextcloud(
         &self,
         mut request: Request<RequestBody>,
-        place: AddressTarget,
+        target: UrlTarget,
         client: Client,
         connection: &ConnectionAccount,
     ) -> Response {
-        let place = match place {
-            AddressTarget::Upload(place) => place,
-            AddressTarget::Files(files) => {
-                let Some(creation) = tus::creation(&request, &files) else {
-                    files.align_destination(request.headers_mut());
+        let target = match target {
+            UrlTarget::Upload(target) => target,
+            UrlTarget::Files(files) => {
+                let Some(creation) = tus::creation_url(&request, &files) else {
+                    files.normalize_destination(request.headers_mut());
                     return self.dav(request, client, connection, Some(files)).await;
                 };
-                let server = self.guard.url(&request, client);
+                let server = self.guard.server_url(&request, client);
                 *request.uri_mut() = creation;
-                return tus::with_address_below(self.api(request, client, connection).await, &server);
+                return tus::with_location_prefix(self.api(request, client, connection).await, &server);
             }
         };
         let caller = sender::caller(&self.auth, request.headers(), client.address).await;
         let caller = match self.admit_to_files(caller, request.headers(), client, connection).await {
-            Ok(caller) => Caller { client: Some(described(client.address, request.headers())), ..caller },
-            Err(refusal) => return self.refuse(&refusal, client.address),
+            Ok(caller) => {
+                Caller { client: Some(describe_client(client.address, request.headers())), ..caller }
+            }
+            Err(rejection) => return self.reject(&rejection, client.address),
         };
-        let team = self.auth.team();
+        let services = self.auth.services();
         let base = BasePath::from_request(request.extensions()).to_owned();
         let access = &connection.access;
         access.depend_on_caller(&caller);
-        let uploads = Uploads { api: &self.api, dav: &self.dav, team, caller, access, base: &base };
-        uploads.answer(place, request).await
+        let uploads =
+            ChunkedUploads { api: &self.api, dav: &self.dav, services, caller, access, base_path: &base };
+        uploads.response(target, request).await
     }
 
-    /// Answers a request for files. `files` says where they are for a client of Nextcloud.
+    /// Handles a WebDAV request. For a Nextcloud client, `files` is the URL prefix that it uses.
     async fn dav(
         &self,
         request: Request<RequestBody>,
         client: Client,
         connection: &ConnectionAccount,
-        files: Option<FilesBelow>,
+        files: Option<FilesRoot>,
     ) -> Response {
         let address = client.address;
-        // Pages link to files, but make changes with the API.
-        let is_read = browser::is_reading(request.method());
+        // Sessions are accepted only for reads. Pages link to files, but make changes through the API.
+        let is_read = request_guard::is_read_only(request.method());
         let session = if is_read { self.session(&request, client) } else { None };
         let caller = match session {
             Some(caller) => caller,
@@ -217,36 +226,36 @@ impl Web {
         };
         let caller = match self.admit_to_files(caller, request.headers(), client, connection).await {
             Ok(caller) => caller,
-            Err(refusal) => return self.refuse(&refusal, address),
+            Err(rejection) => return self.reject(&rejection, address),
         };
-        if files.as_ref().is_some_and(|files| !files.belong_to(&caller.user)) {
+        if files.as_ref().is_some_and(|files| !files.belongs_to(&caller.user)) {
             return StatusCode::NOT_FOUND.into_response();
         }
-        let named = match &files {
-            Some(files) => self.dav.named_below(&request, &files.prefix),
-            None => self.dav.named(&request),
+        let requested = match &files {
+            Some(files) => self.dav.nextcloud_projects(&request, &files.prefix),
+            None => self.dav.requested_projects(&request),
         };
-        let answerer = match files.as_ref().and_then(|files| files.history) {
-            // Boxed, so that the futures of other requests have no room for it.
-            Some(place) => Box::pin(self.dav.history(caller, place, named.is_change)).await,
-            None => self.dav.answerer(caller, named).await,
+        let handler = match files.as_ref().and_then(|files| files.history) {
+            // Boxed to keep the future small for requests that never get here.
+            Some(target) => Box::pin(self.dav.history_handler(caller, target, requested.is_change)).await,
+            None => self.dav.handler(caller, requested).await,
         };
-        match answerer {
-            Ok(DavAnswerer { mut service, user, account_check }) => {
+        match handler {
+            Ok(DavHandler { mut service, user, account_check }) => {
                 connection.access.depend_on(account_check.clone());
                 if let Some(files) = files {
                     service = self.dav.for_nextcloud(&service, &files.prefix);
                 }
-                let service = service.behind(BasePath::from_request(request.extensions()));
-                service.handle_while(request, user, account_check).await.map(Body::new)
+                let service = service.with_base_path(BasePath::from_request(request.extensions()));
+                service.handle_with_check(request, user, account_check).await.map(Body::new)
             }
-            Err(error) => self.not_entered(&error, address),
+            Err(error) => self.project_error_response(&error, address),
         }
     }
 
-    /// Returns the caller of a request with the cookie of a session, and without other credentials.
-    fn session<B>(&self, request: &Request<B>, client: Client) -> Option<Result<Caller, Refusal>> {
-        session::caller(self.auth.team(), &self.guard, request, client)
+    /// Authenticates a request that has a session cookie and no other credentials.
+    fn session<B>(&self, request: &Request<B>, client: Client) -> Option<Result<Caller, Rejection>> {
+        session::caller(self.auth.services(), &self.guard, request, client)
     }
 
     async fn api(
@@ -265,7 +274,7 @@ impl Web {
         self.call_api(request, caller, client, connection).await
     }
 
-    /// Answers a request about a room. A wrong code counts like a wrong password.
+    /// Handles a request for a room. A wrong code is rate limited like a wrong password.
     async fn room(
         &self,
         mut request: Request<RequestBody>,
@@ -274,19 +283,22 @@ impl Web {
         connection: &ConnectionAccount,
     ) -> Response {
         if room.contains('%') {
-            // Another spelling would get other attempts.
-            return Failure::invalid("room_id", "expected no escapes").into_response().map(Body::new);
+            // Otherwise each alternative encoding of the ID would get its own allowance of attempts.
+            return Failure::invalid("room_id", "must not be percent-encoded").into_response().map(Body::new);
         }
         let is_secure = self.guard.is_secure(client, request.headers());
         let token = rooms::token(&request, room, is_secure);
-        let participant = token.as_ref().and_then(|token| self.rest.rooms().with_token(room, &token.secret));
+        let participant =
+            token.as_ref().and_then(|token| self.rest.rooms().find_by_token(room, &token.secret));
         if let Some(token) = token {
             request.extensions_mut().insert(token);
         }
-        // After a restart of the server, receivers try a right code until the room is open again.
+        // Count attempts only for open rooms. After a server restart, receivers keep retrying the correct
+        // code until the room is reopened.
         let is_guess = rooms::is_join(&request) && self.rest.rooms().creator(room).is_some();
-        let attempt = match is_guess.then(|| self.auth.begin(&format!("room {room}"), client.address)) {
-            Some(Err(refusal)) => return self.refuse_call(&refusal, client.address),
+        let attempt = match is_guess.then(|| self.auth.begin_attempt(&format!("room {room}"), client.address))
+        {
+            Some(Err(rejection)) => return self.reject_call(&rejection, client.address),
             attempt => attempt.and_then(Result::ok),
         };
         let is_logged_in = request.headers().contains_key(header::AUTHORIZATION)
@@ -296,9 +308,13 @@ impl Web {
             None => self.api(request, client, connection).await,
         };
         if let Some(attempt) = attempt {
-            // Only a log-in makes an address a known one.
+            // Never finish the attempt as a success, because only a real login may mark an address as known.
+            // `Busy` refunds the attempt without doing that.
             let is_wrong = response.status() == StatusCode::NOT_FOUND;
-            self.auth.end::<()>(attempt, &Err(if is_wrong { Refusal::Unknown } else { Refusal::Busy }));
+            self.auth.finish_attempt::<()>(
+                attempt,
+                &Err(if is_wrong { Rejection::BadCredentials } else { Rejection::Busy }),
+            );
         }
         if let Some(RoomToken { secret, .. }) = response.extensions_mut().remove() {
             response.headers_mut().append(header::SET_COOKIE, cookie::set_room(room, &secret, is_secure));
@@ -306,8 +322,8 @@ impl Web {
         response
     }
 
-    /// Passes on a request whose only credential is the token of a participant. The limits are those of a
-    /// user, not those of strangers.
+    /// Forwards a request whose only credential is a participant's token. It is rate limited like a user
+    /// rather than an anonymous client.
     async fn call_in_room(
         &self,
         mut request: Request<RequestBody>,
@@ -316,27 +332,34 @@ impl Web {
         connection: &ConnectionAccount,
     ) -> Response {
         let (account, check) = participant.account();
-        let counted = match connection.charge_to(account, None) {
-            Ok(()) if carries_files(request.uri().path()) => self.rates.delay_file_user(account).await,
-            charged => charged.and_then(|()| self.rates.count_user(account)),
+        let rate_check = match connection.charge_to(account, None) {
+            Ok(()) if carries_files(request.uri().path()) => {
+                self.rate_limiter.throttle_user_files(account).await
+            }
+            charged => charged.and_then(|()| self.rate_limiter.count_user(account)),
         };
-        if let Err(refusal) = counted {
-            return self.refuse_call(&refusal, client.address);
+        if let Err(rejection) = rate_check {
+            return self.reject_call(&rejection, client.address);
         }
         connection.access.depend_on(check.clone());
-        let unknown = UnknownClient(described(client.address, request.headers()));
-        request.extensions_mut().insert(unknown);
-        self.rest.handle(request.map(larder_api::incoming), Err(AuthError::Unknown)).await.map(Body::new)
+        let client_info = UnauthenticatedClient(describe_client(client.address, request.headers()));
+        request.extensions_mut().insert(client_info);
+        self.rest
+            .handle(request.map(larder_api_common::incoming), Err(AuthError::Unknown))
+            .await
+            .map(Body::new)
     }
 
-    /// Returns the problem for a call that does not reach the API.
-    fn refuse_call(&self, refusal: &Refusal, address: IpAddr) -> Response {
-        self.note(refusal, address);
-        let failure = Failure::refused(device_token::refusal(refusal), AcceptedCredentials::Either);
+    /// Returns the problem document for a call that is rejected before it reaches the API.
+    fn reject_call(&self, rejection: &Rejection, address: IpAddr) -> Response {
+        self.record_rejection(rejection, address);
+        let failure =
+            Failure::from_auth_error(device_token::rejection(rejection), AcceptedCredentials::Either);
         failure.into_response().map(Body::new)
     }
 
-    /// Answers a request whose body has the credentials: a log-in, or a change in a `session`.
+    /// Handles a request with credentials in its body: either a login, or a change that requires
+    /// reauthentication within a `session`.
     async fn log_in(
         &self,
         request: Request<RequestBody>,
@@ -352,7 +375,7 @@ impl Web {
     async fn call_api<B>(
         &self,
         mut request: Request<B>,
-        caller: Result<Caller, Refusal>,
+        caller: Result<Caller, Rejection>,
         client: Client,
         connection: &ConnectionAccount,
     ) -> Response
@@ -362,39 +385,39 @@ impl Web {
     {
         let headers = request.headers();
         let is_secure = self.guard.is_secure(client, headers);
-        let who = match caller {
+        let auth_result = match caller {
             Ok(caller) => {
-                let caller = Caller { client: Some(described(client.address, headers)), ..caller };
-                let counted = match self.admit(&caller, headers, client.address, connection) {
+                let caller = Caller { client: Some(describe_client(client.address, headers)), ..caller };
+                let rate_check = match self.admit(&caller, headers, client.address, connection) {
                     Ok(()) if carries_files(request.uri().path()) => {
-                        self.rates.delay_file_user(&caller.user).await
+                        self.rate_limiter.throttle_user_files(&caller.user).await
                     }
-                    admitted => admitted.and_then(|()| self.rates.count_user(&caller.user)),
+                    admitted => admitted.and_then(|()| self.rate_limiter.count_user(&caller.user)),
                 };
-                counted.map(|()| caller)
+                rate_check.map(|()| caller)
             }
-            Err(refusal) => Err(self.rates.count_stranger(client).err().unwrap_or(refusal)),
+            Err(rejection) => Err(self.rate_limiter.count_anonymous(client).err().unwrap_or(rejection)),
         };
-        if let Ok(caller) = &who {
+        if let Ok(caller) = &auth_result {
             connection.access.depend_on_caller(caller);
         }
-        let who = who.map_err(|refusal| {
-            self.note(&refusal, client.address);
-            device_token::refusal(&refusal)
+        let auth_result = auth_result.map_err(|rejection| {
+            self.record_rejection(&rejection, client.address);
+            device_token::rejection(&rejection)
         });
         let secret = cookie::secret(headers, is_secure).map(str::to_owned);
-        if who.is_err() {
-            let client = UnknownClient(described(client.address, headers));
+        if auth_result.is_err() {
+            let client = UnauthenticatedClient(describe_client(client.address, headers));
             request.extensions_mut().insert(client);
         }
         if let Some(secret) = secret {
             request.extensions_mut().insert(SessionCookie(Some(secret)));
         }
-        let request = request.map(larder_api::incoming);
-        let response = if larder_rest::has(request.uri().path()) {
-            self.rest.handle(request, who)
+        let request = request.map(larder_api_common::incoming);
+        let response = if larder_rest_api::is_rest_path(request.uri().path()) {
+            self.rest.handle(request, auth_result)
         } else {
-            self.devices.handle(request, who)
+            self.devices.handle(request, auth_result)
         };
         let mut response = response.await.map(Body::new);
         if let Some(SessionCookie(secret)) = response.extensions_mut().remove() {
@@ -404,7 +427,7 @@ impl Web {
         response
     }
 
-    /// Answers a request about a share link.
+    /// Handles a request for a share link.
     async fn share(
         &self,
         request: Request<RequestBody>,
@@ -412,85 +435,87 @@ impl Web {
         connection: &ConnectionAccount,
     ) -> Response {
         let link = self.shares.link(request.uri().path());
-        let counted = match &link {
-            Ok(link) => self.rates.count_visitor(&link.id, client),
-            Err(_) => self.rates.count_stranger(client),
+        let rate_check = match &link {
+            Ok(link) => self.rate_limiter.count_visitor(&link.id, client),
+            Err(_) => self.rate_limiter.count_anonymous(client),
         };
-        if let Err(refusal) = counted {
-            return self.refuse(&refusal, client.address);
+        if let Err(rejection) = rate_check {
+            return self.reject(&rejection, client.address);
         }
-        self.shares.answer(request, link, client, connection).await
+        self.shares.response(request, link, client, connection).await
     }
 
-    /// Returns the caller of a request for files if it may be processed, without a description of the client.
-    /// Over the limit of requests, this waits.
+    /// Admits a file request and returns its caller, without the client description filled in. Waits if the
+    /// caller is over the rate limit.
     async fn admit_to_files(
         &self,
-        caller: Result<Caller, Refusal>,
+        caller: Result<Caller, Rejection>,
         headers: &HeaderMap,
         client: Client,
         connection: &ConnectionAccount,
-    ) -> Result<Caller, Refusal> {
+    ) -> Result<Caller, Rejection> {
         let caller = match caller {
             Ok(caller) => caller,
-            Err(refusal) => {
-                let delayed = connection.idle_during(self.rates.delay_file_stranger(client)).await;
-                return Err(delayed.err().unwrap_or(refusal));
+            Err(rejection) => {
+                let delayed =
+                    connection.idle_during(self.rate_limiter.throttle_anonymous_files(client)).await;
+                return Err(delayed.err().unwrap_or(rejection));
             }
         };
         self.admit(&caller, headers, client.address, connection)?;
-        self.rates.delay_file_user(&caller.user).await.map(|()| caller)
+        self.rate_limiter.throttle_user_files(&caller.user).await.map(|()| caller)
     }
 
-    /// Charges the connection to the caller, and notes that the caller's token is used.
+    /// Charges the connection's traffic to the caller, and records the use of the caller's credentials.
     fn admit(
         &self,
         caller: &Caller,
         headers: &HeaderMap,
         address: IpAddr,
         connection: &ConnectionAccount,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), Rejection> {
         if tracing::enabled!(Level::DEBUG) {
             Span::current().record("user", caller.user.as_str());
         }
         connection.charge_to(&caller.user, caller.token().map(|token| token.id.as_str()))?;
-        // A log-in by the body of a request has an event of its own.
+        // Only credentials in a header are recorded here, because a login through the request body records
+        // its own event.
         let has_credentials = headers.contains_key(header::AUTHORIZATION);
-        // Most requests cause no event that describes the client.
-        let with_client = || Caller { client: Some(described(address, headers)), ..caller.clone() };
+        // Built lazily, because most requests do not record an event.
+        let with_client = || Caller { client: Some(describe_client(address, headers)), ..caller.clone() };
         if has_credentials && connection.is_password_event_due(Some(address)) {
-            self.auth.events().used(&with_client());
+            self.auth.events().record_use(&with_client());
         }
-        if self.auth.team().callers().is_use_due(caller) {
-            let team = self.auth.team().clone();
+        if self.auth.services().callers().is_use_due(caller) {
+            let services = self.auth.services().clone();
             let caller = with_client();
-            tokio::task::spawn_blocking(move || team.callers().note_use(&caller));
+            tokio::task::spawn_blocking(move || services.callers().record_use(&caller));
         }
         Ok(())
     }
 
-    /// Returns the response to a caller who cannot enter the project.
-    fn not_entered(&self, error: &Error, address: IpAddr) -> Response {
+    /// Returns the response for a caller who cannot open the project.
+    fn project_error_response(&self, error: &Error, address: IpAddr) -> Response {
         if error.kind() == ErrorKind::NotFound {
-            return (StatusCode::NOT_FOUND, format!("{}\n", error.what())).into_response();
+            return (StatusCode::NOT_FOUND, format!("{}\n", error.message())).into_response();
         }
         tracing::error!(%address, %error, "permission check failed");
-        self.refuse(&Refusal::Busy, address)
+        self.reject(&Rejection::Busy, address)
     }
 
-    /// Counts a refusal that may come from guessing a password.
-    fn note(&self, refusal: &Refusal, address: IpAddr) {
-        if matches!(refusal, Refusal::TooFast(_)) {
+    /// Records a rejection that could be the result of password guessing.
+    fn record_rejection(&self, rejection: &Rejection, address: IpAddr) {
+        if matches!(rejection, Rejection::RateLimited(_)) {
             return;
         }
-        self.counts.unauthorized.fetch_add(1, Ordering::Relaxed);
-        if let Refusal::TooMany(wait_s) = refusal {
-            self.auth.events().exhausted(address, *wait_s);
+        self.counters.unauthorized_requests.fetch_add(1, Ordering::Relaxed);
+        if let Rejection::TooManyAttempts(wait_s) = rejection {
+            self.auth.events().log_rate_limited(address, *wait_s);
         }
     }
 
-    fn refuse(&self, refusal: &Refusal, address: IpAddr) -> Response {
-        self.note(refusal, address);
-        refused(refusal)
+    fn reject(&self, rejection: &Rejection, address: IpAddr) -> Response {
+        self.record_rejection(rejection, address);
+        rejection_response(rejection)
     }
 }

@@ -1,13 +1,13 @@
-//! The byte stream between a client and hyper. It limits the rate, guards the message framing, counts bytes,
-//! and closes stalled connections.
+//! The byte stream between a client and hyper. It applies bandwidth limits, validates message framing, counts
+//! bytes and closes stalled connections.
 //!
-//! Up is the direction from clients, down that to clients. If the length of a message is ambiguous, the
-//! message is replaced by a few bytes that hyper rejects. The client then gets a 400 and the connection ends
-//! before anything acts on the message.
+//! "Up" means from the client, and "down" means to the client. A message with an ambiguous length is replaced
+//! by a few bytes that hyper rejects, so the client gets a 400 and the connection closes before anything acts
+//! on the message.
 
 use super::connection_account::ConnectionAccount;
 use super::connection_pool::ConnectionSlot;
-use super::counts::HttpCounts;
+use super::counters::HttpCounters;
 use super::framing::Framing;
 use crate::bandwidth::shaper::StreamShare;
 use larder_policy::StreamClass;
@@ -21,40 +21,41 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-/// Minimum number of bytes that a peer must send within each timeout, in the middle of a message.
-const PROGRESS_MIN_BYTES: usize = 1024;
+/// The minimum number of bytes that a peer must send per timeout period while it is in the middle of a
+/// message. A slower peer is treated as stalled.
+const MIN_PROGRESS_BYTES: usize = 1024;
 
-/// Time in which the rest of a refused message is read. If a socket is closed with unread bytes, the
-/// connection is reset and the peer may never see the answer. Source: RFC 9112 § 9.6; 30 s as in Apache and
-/// nginx.
-const LINGER: Duration = Duration::from_secs(30);
-/// Maximum time in which the peer sends nothing, as in Apache.
-const LINGER_PAUSE: Duration = Duration::from_secs(2);
-/// Bytes that are read at once in that time.
-const LINGER_BYTES: usize = 16 << 10;
+/// How long to keep draining a rejected message. Closing a socket with unread data resets the connection, and
+/// the peer may never see the response. See RFC 9112 § 9.6. Apache and nginx also use 30 s.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the peer may stay silent while its message is being drained, as in Apache.
+const LINGER_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The size of the buffer used for draining.
+const LINGER_BUFFER_BYTES: usize = 16 << 10;
 
-/// Replaces an ambiguous message. A NUL is invalid anywhere in a head. The empty line ends the head, because
-/// hyper checks a head that arrives in pieces only once it is complete.
+/// The bytes that hyper receives in place of the rest of an ambiguous message. A NUL is invalid anywhere in a
+/// request head. The empty line terminates the head, because hyper validates a head that arrives in several
+/// reads only once it is complete.
 const POISON: &[u8] = b"\0\r\n\r\n";
 
-/// Keeps the slot of a connection until its socket is closed, and counts the connection.
+/// Holds a connection's slot until its socket is closed, and counts the connection as open.
 pub(crate) struct OpenSocket {
-    counts: Arc<HttpCounts>,
+    counters: Arc<HttpCounters>,
     /// True once the connection no longer carries HTTP.
     upgraded: AtomicBool,
-    /// True while the peer has not accepted all that was written.
+    /// True while a write is blocked on the peer.
     writing: AtomicBool,
-    /// True while the body of a message has not arrived as a whole.
+    /// True while a request body is still being received.
     receiving: AtomicBool,
     _slot: Arc<ConnectionSlot>,
 }
 
 impl OpenSocket {
     /// Counts a connection that took `slot`.
-    pub(crate) fn new(slot: Arc<ConnectionSlot>, counts: Arc<HttpCounts>) -> Self {
-        counts.connections.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn new(slot: Arc<ConnectionSlot>, counters: Arc<HttpCounters>) -> Self {
+        counters.connections.fetch_add(1, Ordering::Relaxed);
         Self {
-            counts,
+            counters,
             upgraded: AtomicBool::new(false),
             writing: AtomicBool::new(false),
             receiving: AtomicBool::new(false),
@@ -63,16 +64,16 @@ impl OpenSocket {
     }
 
     /// Marks the end of HTTP on this connection, so that the framing is no longer checked.
-    pub(crate) fn upgrade(&self) {
+    pub(crate) fn mark_upgraded(&self) {
         self.upgraded.store(true, Ordering::Release);
     }
 
-    /// Returns true while the peer has not accepted all that was written.
+    /// Returns true while a write is blocked on the peer.
     pub(crate) fn is_writing(&self) -> bool {
         self.writing.load(Ordering::Relaxed)
     }
 
-    /// Returns true while the body of a message has not arrived as a whole.
+    /// Returns true while a request body is still being received.
     pub(crate) fn is_receiving(&self) -> bool {
         self.receiving.load(Ordering::Relaxed)
     }
@@ -80,7 +81,7 @@ impl OpenSocket {
 
 impl Drop for OpenSocket {
     fn drop(&mut self) {
-        self.counts.connections.fetch_sub(1, Ordering::Relaxed);
+        self.counters.connections.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -94,29 +95,29 @@ pub(crate) struct LimitedStream<S> {
     down: StreamShare,
     framing: Option<Framing>,
     socket: Arc<OpenSocket>,
-    /// Rest of [`POISON`] to deliver, once a message was refused.
+    /// The remainder of [`POISON`] to deliver, once a message has been rejected.
     poison: Option<&'static [u8]>,
     read_stall: StallTimer,
     write_stall: StallTimer,
     /// Bytes received since the peer last made enough progress.
     progress_bytes: usize,
-    closing: CloseStep,
+    close_step: CloseStep,
 }
 
 /// The steps of closing a connection.
 enum CloseStep {
     Open,
-    /// Drops the rest of a refused body while the client still sends it. KIO gives up without reading the
-    /// answer if it sees the end of our side before that.
-    DropsBody(Box<[u8]>),
-    Closes,
-    /// Drops the bytes after an ambiguous message.
-    DropsRest(Box<[u8]>),
+    /// Draining the rest of a rejected body while the client is still sending it. KDE's WebDAV client (KIO)
+    /// gives up without reading the response if our side closes first.
+    DrainingBody(Box<[u8]>),
+    Closing,
+    /// Draining the bytes that follow an ambiguous message.
+    DrainingRest(Box<[u8]>),
 }
 
 impl<S> LimitedStream<S> {
-    /// Wraps `inner`, which carries HTTP/1 until [`OpenSocket::upgrade`] is called. Reads and writes fail
-    /// if the peer stalls for `timeout`.
+    /// Wraps `inner`, which carries HTTP/1 until [`OpenSocket::mark_upgraded`] is called. Reads and writes
+    /// fail if the peer stalls for `timeout`.
     pub(crate) fn new(
         inner: S,
         account: Arc<ConnectionAccount>,
@@ -124,8 +125,9 @@ impl<S> LimitedStream<S> {
         timeout: Duration,
     ) -> Self {
         let mut account_version = 0;
-        let limits =
-            account.changed(&mut account_version).expect("the first call returns the current limits");
+        let limits = account
+            .limits_if_changed(&mut account_version)
+            .expect("the first call returns the current limits");
         Self {
             inner,
             account,
@@ -138,15 +140,15 @@ impl<S> LimitedStream<S> {
             read_stall: StallTimer::new(timeout),
             write_stall: StallTimer::new(timeout),
             progress_bytes: 0,
-            closing: CloseStep::Open,
+            close_step: CloseStep::Open,
         }
     }
 
-    /// Charges what moves next to the present account.
+    /// Charges subsequent traffic to the connection's current account.
     fn update_account(&mut self) {
-        if let Some(limits) = self.account.changed(&mut self.account_version) {
-            self.up.enter(&limits.up);
-            self.down.enter(&limits.down);
+        if let Some(limits) = self.account.limits_if_changed(&mut self.account_version) {
+            self.up.switch_to(&limits.up);
+            self.down.switch_to(&limits.down);
         }
     }
 }
@@ -163,8 +165,8 @@ impl StallTimer {
         Self { timer: Box::pin(tokio::time::sleep(timeout)), timeout, running: false }
     }
 
-    /// Stops the timer, because the peer made progress or need not.
-    fn end(&mut self) {
+    /// Stops the timer, because the peer has made progress or is not expected to.
+    fn stop(&mut self) {
         self.running = false;
     }
 
@@ -187,19 +189,19 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if let Some(poison) = &mut this.poison {
-            give(poison, buffer);
+            put_poison(poison, buffer);
             return Poll::Ready(Ok(()));
         }
         if this.socket.upgraded.load(Ordering::Acquire) {
             this.framing = None;
         }
-        let inside_body = this.framing.as_ref().is_some_and(Framing::inside_body);
-        // Bodies are charged before they are read, and heads afterwards: a connection that waits for a
-        // request must not queue for bandwidth.
+        let inside_body = this.framing.as_ref().is_some_and(Framing::is_inside_body);
+        // Bandwidth for a body is requested before it is read, but a request head is charged afterward,
+        // because a connection that is only waiting for a request must not queue for bandwidth.
         let wanted = if inside_body { buffer.remaining() } else { 0 };
         this.update_account();
         let Poll::Ready(allowed) = this.up.poll_allowed(context, StreamClass::Bulk, wanted) else {
-            this.read_stall.end();
+            this.read_stall.stop();
             return Poll::Pending;
         };
         let allowed = if inside_body { allowed } else { buffer.remaining() };
@@ -209,8 +211,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
         } else {
             let mut part = ReadBuf::new(buffer.initialize_unfilled_to(allowed));
             let polled = Pin::new(&mut this.inner).poll_read(context, &mut part);
-            let got = part.filled().len();
-            buffer.advance(got);
+            let read_bytes = part.filled().len();
+            buffer.advance(read_bytes);
             polled
         };
         match polled {
@@ -218,39 +220,39 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
             Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
             Poll::Pending if inside_body => return this.read_stall.poll(context),
             Poll::Pending => {
-                this.read_stall.end();
+                this.read_stall.stop();
                 return Poll::Pending;
             }
         }
-        let got = buffer.filled().len() - before;
-        this.progress_bytes += got;
-        if this.progress_bytes >= PROGRESS_MIN_BYTES {
-            this.read_stall.end();
+        let read_bytes = buffer.filled().len() - before;
+        this.progress_bytes += read_bytes;
+        if this.progress_bytes >= MIN_PROGRESS_BYTES {
+            this.read_stall.stop();
             this.progress_bytes = 0;
         }
-        this.up.moved(got);
-        this.socket.counts.received_bytes.fetch_add(got as u64, Ordering::Relaxed);
+        this.up.record_transferred(read_bytes);
+        this.socket.counters.received_bytes.fetch_add(read_bytes as u64, Ordering::Relaxed);
         if let Some(framing) = &mut this.framing {
             let fed = framing.feed(&buffer.filled()[before..]);
-            this.socket.receiving.store(framing.inside_body(), Ordering::Relaxed);
-            if let Err(fine) = fed {
-                buffer.set_filled(before + fine);
-                give(this.poison.insert(POISON), buffer);
+            this.socket.receiving.store(framing.is_inside_body(), Ordering::Relaxed);
+            if let Err(valid_bytes) = fed {
+                buffer.set_filled(before + valid_bytes);
+                put_poison(this.poison.insert(POISON), buffer);
             }
         }
         Poll::Ready(Ok(()))
     }
 }
 
-/// Copies as much of `poison` as fits into `buffer`. An empty rest reads as the end of the stream.
-fn give(poison: &mut &'static [u8], buffer: &mut ReadBuf<'_>) {
+/// Copies as much of `poison` as fits into `buffer`. Once it is used up, reads report the end of the stream.
+fn put_poison(poison: &mut &'static [u8], buffer: &mut ReadBuf<'_>) {
     let (now, later) = poison.split_at(poison.len().min(buffer.remaining()));
     buffer.put_slice(now);
     *poison = later;
 }
 
 impl<S: AsyncWrite + Unpin> LimitedStream<S> {
-    fn written(
+    fn finish_write(
         &mut self,
         polled: Poll<io::Result<usize>>,
         context: &mut Context<'_>,
@@ -259,49 +261,54 @@ impl<S: AsyncWrite + Unpin> LimitedStream<S> {
         match polled {
             Poll::Pending => self.write_stall.poll(context),
             Poll::Ready(Ok(bytes)) => {
-                self.write_stall.end();
-                self.down.moved(bytes);
-                self.socket.counts.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+                self.write_stall.stop();
+                self.down.record_transferred(bytes);
+                self.socket.counters.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
                 Poll::Ready(Ok(bytes))
             }
             failed => failed,
         }
     }
 
-    /// Limits the time in which the peer accepts nothing of what the layers below still have to send.
-    fn accepted(&mut self, polled: Poll<io::Result<()>>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    /// Applies the stall timeout to flushing data that lower layers have buffered.
+    fn finish_flush(
+        &mut self,
+        polled: Poll<io::Result<()>>,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
         if polled.is_pending() {
             return self.write_stall.poll(context);
         }
-        self.write_stall.end();
+        self.write_stall.stop();
         polled
     }
 }
 
 impl<S: AsyncRead + Unpin> LimitedStream<S> {
-    /// Returns space for bytes to drop, and starts both timers for [`LimitedStream::poll_linger`]. They are
-    /// free, because nothing else is read or written.
-    fn begin_to_linger(&mut self) -> Box<[u8]> {
-        self.read_stall.timer.as_mut().reset(Instant::now() + LINGER_PAUSE);
-        self.write_stall.timer.as_mut().reset(Instant::now() + LINGER);
-        vec![0; LINGER_BYTES].into()
+    /// Returns a scratch buffer, and starts both timers for [`LimitedStream::poll_linger`]. The stall timers
+    /// can be reused because nothing else is read or written at this point.
+    fn start_linger(&mut self) -> Box<[u8]> {
+        self.read_stall.timer.as_mut().reset(Instant::now() + LINGER_IDLE_TIMEOUT);
+        self.write_stall.timer.as_mut().reset(Instant::now() + LINGER_TIMEOUT);
+        vec![0; LINGER_BUFFER_BYTES].into()
     }
 
-    /// Reads and drops bytes until the peer closes its side or sends nothing more, or until [`LINGER`] has
-    /// passed.
+    /// Reads and drops bytes until the peer closes its side or sends nothing more, or until
+    /// [`LINGER_TIMEOUT`] has passed.
     fn poll_linger(&mut self, context: &mut Context<'_>) -> Poll<()> {
         while self.write_stall.timer.as_mut().poll(context).is_pending() {
-            let (CloseStep::DropsBody(space) | CloseStep::DropsRest(space)) = &mut self.closing else {
+            let (CloseStep::DrainingBody(scratch) | CloseStep::DrainingRest(scratch)) = &mut self.close_step
+            else {
                 break;
             };
-            let allowed = ready!(self.up.poll_allowed(context, StreamClass::Bulk, space.len()));
-            let mut buffer = ReadBuf::new(&mut space[..allowed.min(LINGER_BYTES)]);
+            let allowed = ready!(self.up.poll_allowed(context, StreamClass::Bulk, scratch.len()));
+            let mut buffer = ReadBuf::new(&mut scratch[..allowed.min(LINGER_BUFFER_BYTES)]);
             match Pin::new(&mut self.inner).poll_read(context, &mut buffer) {
                 Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
-                    let got = buffer.filled().len();
-                    self.up.moved(got);
-                    self.socket.counts.received_bytes.fetch_add(got as u64, Ordering::Relaxed);
-                    self.read_stall.timer.as_mut().reset(Instant::now() + LINGER_PAUSE);
+                    let read_bytes = buffer.filled().len();
+                    self.up.record_transferred(read_bytes);
+                    self.socket.counters.received_bytes.fetch_add(read_bytes as u64, Ordering::Relaxed);
+                    self.read_stall.timer.as_mut().reset(Instant::now() + LINGER_IDLE_TIMEOUT);
                 }
                 Poll::Ready(_) => break,
                 Poll::Pending => {
@@ -320,7 +327,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for LimitedStream<S> {
         this.update_account();
         let allowed = ready!(this.down.poll_allowed(context, StreamClass::Bulk, bytes.len()));
         let polled = Pin::new(&mut this.inner).poll_write(context, &bytes[..allowed.min(bytes.len())]);
-        this.written(polled, context)
+        this.finish_write(polled, context)
     }
 
     fn poll_write_vectored(
@@ -338,7 +345,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for LimitedStream<S> {
             let first = parts.iter().find(|part| !part.is_empty()).map_or(&[][..], |part| part);
             Pin::new(&mut this.inner).poll_write(context, &first[..allowed.min(first.len())])
         };
-        this.written(polled, context)
+        this.finish_write(polled, context)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -348,35 +355,35 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for LimitedStream<S> {
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let polled = Pin::new(&mut this.inner).poll_flush(context);
-        this.accepted(polled, context)
+        this.finish_flush(polled, context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         loop {
-            match this.closing {
+            match this.close_step {
                 CloseStep::Open => {
-                    let is_complete = this.framing.as_ref().is_none_or(Framing::between_messages);
-                    this.closing = if is_complete || this.poison.is_some() {
-                        CloseStep::Closes
+                    let is_complete = this.framing.as_ref().is_none_or(Framing::is_between_messages);
+                    this.close_step = if is_complete || this.poison.is_some() {
+                        CloseStep::Closing
                     } else {
-                        CloseStep::DropsBody(this.begin_to_linger())
+                        CloseStep::DrainingBody(this.start_linger())
                     };
                 }
-                CloseStep::DropsBody(_) => {
+                CloseStep::DrainingBody(_) => {
                     ready!(this.poll_linger(context));
-                    this.closing = CloseStep::Closes;
+                    this.close_step = CloseStep::Closing;
                 }
-                CloseStep::Closes => {
-                    // TLS sends a last message.
+                CloseStep::Closing => {
+                    // TLS still has to send its closing message.
                     let polled = Pin::new(&mut this.inner).poll_shutdown(context);
-                    ready!(this.accepted(polled, context))?;
+                    ready!(this.finish_flush(polled, context))?;
                     if this.poison.is_none() {
                         return Poll::Ready(Ok(()));
                     }
-                    this.closing = CloseStep::DropsRest(this.begin_to_linger());
+                    this.close_step = CloseStep::DrainingRest(this.start_linger());
                 }
-                CloseStep::DropsRest(_) => return this.poll_linger(context).map(Ok),
+                CloseStep::DrainingRest(_) => return this.poll_linger(context).map(Ok),
             }
         }
     }

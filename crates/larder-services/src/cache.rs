@@ -1,4 +1,4 @@
-//! Cache of access records. Any change of access invalidates it.
+//! A cache for the records that determine access. Any change to access rights invalidates the whole cache.
 
 use larder_core::Result;
 use parking_lot::Mutex;
@@ -6,8 +6,8 @@ use std::borrow::Borrow;
 use std::collections::HashMap;
 use std::hash::Hash;
 
-/// The most entries. At this limit the cache is cleared, which costs one read for each entry.
-const KEPT_MAX: usize = 4096;
+/// The maximum number of entries. At this limit the cache is cleared, which costs one extra read per entry.
+const MAX_ENTRIES: usize = 4096;
 
 /// Cached values, each with the [access version](crate::Records::access_version) at which it was read.
 pub(crate) struct Cache<K, V>(Mutex<HashMap<K, (u64, V)>>);
@@ -19,10 +19,10 @@ impl<K, V> Default for Cache<K, V> {
 }
 
 impl<K: Eq + Hash, V: Clone> Cache<K, V> {
-    /// Returns the value for `key`, and calls `read` on a cache miss. `version` is the access version that
-    /// the caller got before this call. `None` is not cached: unauthenticated requests could fill the cache
-    /// with it.
-    pub(crate) fn find<Q>(
+    /// Returns the value for `key`, and calls `read` on a cache miss. `version` is the access version, which
+    /// the caller must have read before this call. `None` is not cached, because unauthenticated requests
+    /// could otherwise fill the cache with misses.
+    pub(crate) fn get_or_read<Q>(
         &self,
         key: &Q,
         version: u64,
@@ -32,18 +32,18 @@ impl<K: Eq + Hash, V: Clone> Cache<K, V> {
         K: Borrow<Q>,
         Q: Eq + Hash + ToOwned<Owned = K> + ?Sized,
     {
-        if let Some((at, value)) = self.0.lock().get(key)
-            && *at == version
+        if let Some((cached_version, value)) = self.0.lock().get(key)
+            && *cached_version == version
         {
             return Ok(Some(value.clone()));
         }
         let found = read(key)?;
         if let Some(value) = &found {
-            let mut kept = self.0.lock();
-            if kept.len() >= KEPT_MAX {
-                kept.clear();
+            let mut entries = self.0.lock();
+            if entries.len() >= MAX_ENTRIES {
+                entries.clear();
             }
-            kept.insert(key.to_owned(), (version, value.clone()));
+            entries.insert(key.to_owned(), (version, value.clone()));
         }
         Ok(found)
     }
@@ -55,7 +55,7 @@ mod tests {
     use std::cell::Cell;
 
     #[test]
-    fn an_answer_is_read_once_until_the_version_changes() {
+    fn value_is_cached_until_the_version_changes() {
         let cache: Cache<u8, i32> = Cache::default();
         let reads = Cell::new(0);
         let find = |version| {
@@ -63,21 +63,21 @@ mod tests {
                 reads.set(reads.get() + 1);
                 Ok(Some(reads.get()))
             };
-            cache.find(&7_u8, version, read).expect("nothing fails")
+            cache.get_or_read(&7_u8, version, read).expect("nothing fails")
         };
         assert_eq!([find(0), find(0), find(1), find(1)], [Some(1), Some(1), Some(2), Some(2)]);
     }
 
     #[test]
-    fn unknown_keys_take_no_memory() {
+    fn misses_are_not_cached_and_size_is_bounded() {
         let cache: Cache<u32, u32> = Cache::default();
-        for key in 0..2 * KEPT_MAX as u32 {
-            cache.find(&key, 0, |_| Ok(None)).expect("nothing fails");
+        for key in 0..2 * MAX_ENTRIES as u32 {
+            cache.get_or_read(&key, 0, |_| Ok(None)).expect("nothing fails");
         }
         assert!(cache.0.lock().is_empty());
-        for key in 0..2 * KEPT_MAX as u32 {
-            cache.find(&key, 0, |key| Ok(Some(*key))).expect("nothing fails");
+        for key in 0..2 * MAX_ENTRIES as u32 {
+            cache.get_or_read(&key, 0, |key| Ok(Some(*key))).expect("nothing fails");
         }
-        assert!(cache.0.lock().len() <= KEPT_MAX);
+        assert!(cache.0.lock().len() <= MAX_ENTRIES);
     }
 }

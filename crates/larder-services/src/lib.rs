@@ -1,18 +1,35 @@
-//! The people of a server: accounts, tokens, and what each of them may do in a project.
+//! The server's application services: accounts, authentication, projects, access control, share links,
+//! uploads, transfers and schedules.
 //!
-//! [`Team`] hands out services, such as [`Accounts`] and [`Uploads`]. Each owns its state, and gets the
-//! services that it uses when it is made, so none depends on a later one. [`Access::enter`] is the only way
-//! to a project's drive: it decides what a caller may do there.
+//! Start with [`Services`], which builds the services, such as [`Accounts`] and [`Uploads`], and provides
+//! access to them. Each service owns its state and receives its dependencies at construction, so there are no
+//! dependency cycles. A request is first authenticated into a [`Caller`]. [`Access::open_project`] then checks the
+//! caller's permissions, and is the only way for a request to reach a project's drive.
 //!
-//! Everything is stored as versioned records of the server's catalog, so concurrent changes conflict instead
-//! of undoing each other, and each change is recorded in the audit log by the commit that makes it.
+//! All state is stored as versioned records in the server's catalog, so concurrent changes conflict rather
+//! than overwrite each other; see [`retry`]. The commit that makes a change also writes its audit log event.
 //!
-//! In `# Errors` sections, errors of the catalog or the store are those of [`larder_store::Catalog`]:
-//! `Corrupt` for damaged data, `NoSpace` or `QuotaExceeded` for a full disk, and `OutOfMemory` or
-//! `Unavailable` if the system lacks other resources.
+//! In `# Errors` sections, catalog errors and store errors mean those of [`larder_store::Catalog`]: `Corrupt`
+//! for damaged data, `NoSpace` or `QuotaExceeded` for a full disk, and `OutOfMemory` or `Unavailable` if the
+//! system runs out of other resources.
 //!
-//! This crate knows no HTTP. All calls block: asynchronous callers run them on a blocking thread, except
-//! those that say that they are cheap enough for each request.
+//! This crate is independent of HTTP. All calls block, so async callers must run them on a blocking thread,
+//! except for those documented as cheap enough for every request.
+//!
+//! # Example
+//! Authenticate a token and open a project for reading:
+//!
+//! ```
+//! use larder_core::{Error, Result};
+//! use larder_services::{HOME, ProjectAction, ProjectHandle, Services};
+//!
+//! fn open_home(services: &Services, token: &str) -> Result<ProjectHandle> {
+//!     let Some(caller) = services.callers().token_caller(token)? else {
+//!         return Err(Error::denied("unknown or expired token"));
+//!     };
+//!     services.access().open_project(&caller, HOME, ProjectAction::Read)
+//! }
+//! ```
 
 #![warn(unreachable_pub)]
 
@@ -23,7 +40,7 @@ mod cache;
 mod callers;
 mod drives;
 mod format;
-mod holders;
+mod hosts;
 mod idempotency;
 mod invites;
 mod logins;
@@ -31,136 +48,147 @@ mod members;
 mod passwords;
 mod projects;
 mod records;
-mod removal;
 mod schedules;
-mod seal_key;
+mod secrets_key;
 mod shares;
 mod sweeps;
 mod tokens;
 mod transfers;
 mod uploads;
+mod user_removal;
 
-pub use access::{Access, HOME, ProjectAction, ProjectHandle, VisibleProject, permit};
+pub use access::{Access, HOME, ProjectAction, ProjectHandle, VisibleProject, authorize};
 pub use accounts::{ADMIN, Accounts, NewPassword, WRONG_CODE, WRONG_PASSWORD};
 pub use audit::{AuditFilter, AuditLog};
-pub use callers::{AccountStamp, Caller, Callers, OPERATOR, PRESENCE, Proof, SERVER, STRANGER};
+pub use callers::{
+    ANONYMOUS, AccountFingerprint, Caller, Callers, Credentials, OPERATOR, RECENT_LOGIN_WINDOW, SERVER,
+};
 pub use drives::Drives;
-pub use holders::{CacheLink, Caches, HolderConnection, Holders, ListedHolder};
-pub use idempotency::{FirstAnswer, MultiStepRequest, RepeatableRequest, Repeats, RequestName, StepIds};
-pub use invites::{Invites, Joined, SignUp};
-pub use larder_messages::{
+pub use hosts::{CacheLink, Caches, HostConnection, HostDevices, HostInfo};
+pub use idempotency::{
+    IdempotencyStore, IdempotentRequest, MultiStepRequest, PriorResponse, RequestIdentity, StepIds,
+};
+pub use invites::{AcceptedInvite, Invites, SignUp};
+pub use larder_rest_proto::{
     AccountState, NewInvite, NewMember, NewProject, NewShare, NewUser, ProjectChange, Resolution, RunOutcome,
     Scopes, ServerRole, ServerTask, ShareKind, ShareUpdate, TokenKind, UserChange,
 };
 pub use logins::{
-    ConfirmedIdentity, ListedSession, LogInLink, LogIns, NewPasskey, PREFERENCES_MAX_BYTES, TotpSecret,
+    LoginLink, Logins, MAX_PREFERENCES_BYTES, NewPasskey, SessionInfo, TotpSecret, VerifiedIdentity,
 };
 pub use members::{ChangedMember, Members};
-pub use passwords::{PASSWORD_MAX_BYTES, generated_password};
-pub use projects::{ListedProject, Projects};
+pub use passwords::{MAX_PASSWORD_BYTES, generate_password};
+pub use projects::{ProjectInfo, Projects};
 pub use records::{
-    Account, AuditEntry, AuditEvent, BrowserSession, FolderPair, FormerHistory, GuardRecord, Invite, LastRun,
-    LastUse, LinkVisits, LinkedIdentity, LoggedTransferEvent, Member, Passkey, Precondition, Prepared,
-    Project, RecordChanges, RecordPage, Records, RequestClient, Schedule, ScheduledRun, ScheduledTask,
-    SecondFactor, ShareLink, Stored, Token, Transfer, UnknownFields, Upload, UploadState, UploadedFile,
-    Versioned, is_token,
+    Account, AuditEntry, AuditEvent, BrowserSession, FolderPair, FormerRetention, GuardRecord, InviteRecord,
+    LastRun, LastUse, LinkVisits, LinkedIdentity, LoggedTransferEvent, MemberRecord, Passkey, Precondition,
+    Prepared, ProjectRecord, RecordChanges, RecordPage, Records, RequestClient, Schedule, ScheduledRun,
+    ScheduledTask, SecondFactor, ShareLink, Stored, Token, Transfer, UnknownFields, Upload, UploadState,
+    UploadedFile, Versioned, looks_like_token,
 };
-pub use schedules::{ClaimedRun, NewSchedule, RunClaim, RunReport, Schedules};
-pub use shares::{OpenShare, ShareLinks};
+pub use schedules::{ClaimedRun, RunClaim, RunReport, ScheduleSpec, Schedules};
+pub use shares::{ShareLinks, ShareTarget};
 pub use tokens::{NewToken, Tokens};
-pub use transfers::{NewTransfer, TransferFilter, TransferNews, TransferReport, TransferStatus, Transfers};
+pub use transfers::{
+    NewTransfer, TransferFilter, TransferNotification, TransferReport, TransferStatus, Transfers,
+};
 pub use uploads::{
-    NewUpload, NumberedPiece, PieceWriter, Pieces, UploadDestination, UploadSettings, UploadStatus, Uploads,
+    NumberedPart, PartLayout, PartWriter, UploadDestination, UploadSettings, UploadSpec, UploadStatus,
+    Uploads,
 };
 
 use larder_core::{DAY_NS, Error, ErrorKind, ProjectNumber, Result};
 use larder_drive::{Clock, Drive, retry_on_conflict};
 use larder_store::ProjectStore;
-use seal_key::SealKey;
+use secrets_key::SecretsKey;
 use std::sync::Arc;
 
-/// How long events of the audit log are kept by default: a year.
-const AUDIT_NS: i64 = 365 * DAY_NS;
+/// The default audit log retention: one year.
+const DEFAULT_AUDIT_RETENTION_NS: i64 = 365 * DAY_NS;
 
-/// The dependencies of a team.
+/// The dependencies of [`Services`].
 #[derive(Clone)]
-pub struct TeamParts {
-    /// The catalogs and chunks of all projects. The catalog of the first one has the records of the whole
-    /// server.
+pub struct ServicesDeps {
+    /// The catalogs and chunks of all projects. The catalog of `home` also holds the server-wide records.
     pub store: Arc<dyn ProjectStore>,
-    /// The drive of the first project. It is built on the catalog in `store`.
+    /// The drive of `home`, the first project. It must be built on the catalog in `store`.
     pub home: Arc<Drive>,
-    /// The only source of the time.
+    /// The clock that all services use.
     pub clock: Clock,
     /// Fills a slice with unpredictable bytes.
     pub random: fn(&mut [u8]),
 }
 
-/// Settings of a team.
+/// The settings of [`Services`].
 #[derive(Clone, Debug)]
-pub struct TeamSettings {
-    /// How long events of the audit log are kept, in nanoseconds.
-    pub audit_ns: i64,
-    /// Sizes and limits of uploads that can be resumed.
+pub struct ServicesSettings {
+    /// How long audit log events are kept, in nanoseconds.
+    pub audit_retention_ns: i64,
+    /// Sizes and limits for resumable uploads.
     pub uploads: UploadSettings,
-    /// The public URL of the server, without a slash at its end; empty if it is not known.
+    /// The server's public URL without a trailing slash, or empty if unknown.
     pub public_url: String,
-    /// The display name of the OpenID provider with which people can log in, if there is one.
-    pub provider: Option<String>,
+    /// The display name of the OpenID provider, if one is configured.
+    pub oidc_provider_name: Option<String>,
 }
 
-impl Default for TeamSettings {
+impl Default for ServicesSettings {
     fn default() -> Self {
         let uploads = UploadSettings::default();
-        Self { audit_ns: AUDIT_NS, uploads, public_url: String::new(), provider: None }
+        Self {
+            audit_retention_ns: DEFAULT_AUDIT_RETENTION_NS,
+            uploads,
+            public_url: String::new(),
+            oidc_provider_name: None,
+        }
     }
 }
 
-/// What services are made of. Each takes only the parts that it needs.
-struct ServiceParts {
+/// The shared dependencies of the services. Each service takes only those it needs.
+struct SharedDeps {
     records: Records,
     home: Arc<Drive>,
     clock: Clock,
     random: fn(&mut [u8]),
-    seal_key: Arc<SealKey>,
+    secrets_key: Arc<SecretsKey>,
     callers: Arc<Callers>,
-    holders: Arc<Holders>,
+    hosts: Arc<HostDevices>,
     drives: Arc<Drives>,
     access: Arc<Access>,
 }
 
-impl ServiceParts {
-    fn new(parts: TeamParts, audit_ns: i64) -> Result<Self> {
-        let catalog = parts.store.catalog(ProjectNumber::HOME, parts.clock.now())?;
-        let records = Records::new(catalog, &parts, audit_ns);
+impl SharedDeps {
+    fn new(deps: ServicesDeps, audit_retention_ns: i64) -> Result<Self> {
+        let catalog = deps.store.catalog(ProjectNumber::HOME, deps.clock.now())?;
+        let records = Records::new(catalog, &deps, audit_retention_ns);
         format::initialize(&records)?;
-        let seal_key = SealKey::new(&parts, &records);
-        let callers = Callers::new(&parts, &records);
-        let holders = Holders::new(&parts, &records);
-        let drives = Drives::new(&parts, &records, &holders);
+        let secrets_key = SecretsKey::new(&deps, &records);
+        let callers = Callers::new(&deps, &records);
+        let hosts = HostDevices::new(&deps, &records);
+        let drives = Drives::new(&deps, &records, &hosts);
         let access = Access::new(&records, &callers, &drives);
-        let TeamParts { home, clock, random, .. } = parts;
-        Ok(Self { records, home, clock, random, seal_key, callers, holders, drives, access })
+        let ServicesDeps { home, clock, random, .. } = deps;
+        Ok(Self { records, home, clock, random, secrets_key, callers, hosts, drives, access })
     }
 }
 
-/// The people of a server. It hands out the services, and does what concerns all of them: sweeps and the
-/// removal of users.
-pub struct Team {
+/// The container for all services of a server. It also implements the operations that span several services:
+/// sweeps (periodic cleanup) and user removal.
+pub struct Services {
     records: Records,
     store: Arc<dyn ProjectStore>,
     home: Arc<Drive>,
-    /// The public URL, with which links begin.
+    /// The public URL, used as the prefix of links.
     public_url: String,
     /// The display name of the OpenID provider.
-    provider: Option<String>,
-    seal_key: Arc<SealKey>,
+    oidc_provider_name: Option<String>,
+    secrets_key: Arc<SecretsKey>,
     callers: Arc<Callers>,
-    holders: Arc<Holders>,
+    hosts: Arc<HostDevices>,
     drives: Arc<Drives>,
     access: Arc<Access>,
     audit: Arc<AuditLog>,
-    repeats: Arc<Repeats>,
+    idempotency: Arc<IdempotencyStore>,
     tokens: Arc<Tokens>,
     shares: Arc<ShareLinks>,
     uploads: Arc<Uploads>,
@@ -170,45 +198,45 @@ pub struct Team {
     projects: Arc<Projects>,
     accounts: Arc<Accounts>,
     invites: Arc<Invites>,
-    logins: Arc<LogIns>,
+    logins: Arc<Logins>,
 }
 
-impl Team {
-    /// Opens the team of a server, and finishes interrupted removals of users. A server then calls
-    /// [`Team::sweep`] from time to time.
+impl Services {
+    /// Builds the services, and completes any interrupted user removals. The server should then call
+    /// [`Services::sweep`] periodically.
     ///
     /// # Errors
-    /// `Unsupported` for records in an old format; `Corrupt` for damaged data; errors of the store.
-    pub fn open(parts: TeamParts, settings: TeamSettings) -> Result<Arc<Self>> {
-        let store = parts.store.clone();
-        let parts = ServiceParts::new(parts, settings.audit_ns)?;
-        let audit = AuditLog::new(&parts);
-        let repeats = Repeats::new(&parts);
-        let tokens = Tokens::new(&parts);
-        let shares = ShareLinks::new(&parts, &settings.public_url);
-        let uploads = Uploads::new(&parts, settings.uploads);
-        let transfers = Transfers::new(&parts);
-        let schedules = Schedules::new(&parts, &tokens);
-        let members = Members::new(&parts, &tokens, &shares, &uploads);
-        let projects = Projects::new(&parts, &members);
-        let accounts = Accounts::new(&parts, &tokens, &members);
-        let invites = Invites::new(&parts, &members, &accounts);
-        let logins = LogIns::new(&parts, &accounts);
-        let ServiceParts { records, home, seal_key, callers, holders, drives, access, .. } = parts;
-        let TeamSettings { public_url, provider, .. } = settings;
-        let team = Arc::new(Self {
+    /// `Unsupported` for records in an old format; `Corrupt` for damaged data; store errors.
+    pub fn open(deps: ServicesDeps, settings: ServicesSettings) -> Result<Arc<Self>> {
+        let store = deps.store.clone();
+        let deps = SharedDeps::new(deps, settings.audit_retention_ns)?;
+        let audit = AuditLog::new(&deps);
+        let idempotency = IdempotencyStore::new(&deps);
+        let tokens = Tokens::new(&deps);
+        let shares = ShareLinks::new(&deps, &settings.public_url);
+        let uploads = Uploads::new(&deps, settings.uploads);
+        let transfers = Transfers::new(&deps);
+        let schedules = Schedules::new(&deps, &tokens);
+        let members = Members::new(&deps, &tokens, &shares, &uploads);
+        let projects = Projects::new(&deps, &members);
+        let accounts = Accounts::new(&deps, &tokens, &members);
+        let invites = Invites::new(&deps, &members, &accounts);
+        let logins = Logins::new(&deps, &accounts);
+        let SharedDeps { records, home, secrets_key, callers, hosts, drives, access, .. } = deps;
+        let ServicesSettings { public_url, oidc_provider_name, .. } = settings;
+        let services = Arc::new(Self {
             records,
             store,
             home,
             public_url,
-            provider,
-            seal_key,
+            oidc_provider_name,
+            secrets_key,
             callers,
-            holders,
+            hosts,
             drives,
             access,
             audit,
-            repeats,
+            idempotency,
             tokens,
             shares,
             uploads,
@@ -220,41 +248,41 @@ impl Team {
             invites,
             logins,
         });
-        team.drives.renew_settings(ProjectNumber::HOME)?;
-        team.holders.find_held(ProjectNumber::HOME, &team.home)?;
-        if let Err(error) = team.end_leaving_accounts() {
-            // The next sweep goes on. A damaged project must not keep a server from starting.
-            tracing::warn!(%error, "removal of a user not finished");
+        services.drives.reload_settings(ProjectNumber::HOME)?;
+        services.hosts.attach_drive(ProjectNumber::HOME, &services.home)?;
+        if let Err(error) = services.finish_user_removals() {
+            // The next sweep will retry. A damaged project must not prevent the server from starting.
+            tracing::warn!(%error, "cannot finish removing a user");
         }
-        Ok(team)
+        Ok(services)
     }
 
-    /// Returns the drive of the first project.
+    /// Returns the drive of `home`, the first project.
     pub fn home(&self) -> &Arc<Drive> {
         &self.home
     }
 
-    /// Returns the records of the server.
+    /// Returns the server's record store.
     pub fn records(&self) -> &Records {
         &self.records
     }
 
-    /// Returns the credentials of callers.
+    /// Returns the service that authenticates callers.
     pub fn callers(&self) -> &Callers {
         &self.callers
     }
 
-    /// Returns the devices that hold contents.
-    pub fn holders(&self) -> &Arc<Holders> {
-        &self.holders
+    /// Returns the registry of host devices.
+    pub fn hosts(&self) -> &Arc<HostDevices> {
+        &self.hosts
     }
 
-    /// Returns the drives of all projects, to maintain them.
+    /// Returns the drives of all projects, for maintenance.
     pub fn drives(&self) -> &Drives {
         &self.drives
     }
 
-    /// Returns the way into projects.
+    /// Returns the access control service, through which callers open projects.
     pub fn access(&self) -> &Access {
         &self.access
     }
@@ -264,78 +292,77 @@ impl Team {
         &self.audit
     }
 
-    /// Returns the answers to repeated requests.
-    pub fn repeats(&self) -> &Repeats {
-        &self.repeats
+    /// Returns the store of responses to idempotent requests.
+    pub fn idempotency(&self) -> &IdempotencyStore {
+        &self.idempotency
     }
 
-    /// Returns the tokens of devices, and app passwords.
+    /// Returns the service for device tokens and app passwords.
     pub fn tokens(&self) -> &Tokens {
         &self.tokens
     }
 
-    /// Returns the share links.
+    /// Returns the share link service.
     pub fn shares(&self) -> &ShareLinks {
         &self.shares
     }
 
-    /// Returns the uploads that can be resumed.
+    /// Returns the resumable upload service.
     pub fn uploads(&self) -> &Arc<Uploads> {
         &self.uploads
     }
 
-    /// Returns the transfers.
+    /// Returns the transfer service.
     pub fn transfers(&self) -> &Transfers {
         &self.transfers
     }
 
-    /// Returns the schedules.
+    /// Returns the schedule service.
     pub fn schedules(&self) -> &Schedules {
         &self.schedules
     }
 
-    /// Returns the members of projects.
+    /// Returns the project membership service.
     pub fn members(&self) -> &Members {
         &self.members
     }
 
-    /// Returns the projects.
+    /// Returns the project service.
     pub fn projects(&self) -> &Projects {
         &self.projects
     }
 
-    /// Returns the accounts of users.
+    /// Returns the user account service.
     pub fn accounts(&self) -> &Accounts {
         &self.accounts
     }
 
-    /// Returns the invitations.
+    /// Returns the invitation service.
     pub fn invites(&self) -> &Invites {
         &self.invites
     }
 
-    /// Returns the sessions of browsers, and the ways to begin one.
-    pub fn logins(&self) -> &LogIns {
+    /// Returns the service for logins and browser sessions.
+    pub fn logins(&self) -> &Logins {
         &self.logins
     }
 
-    /// Returns the sealer of this server, whose key stays the same after a restart. The first call generates
-    /// the key.
+    /// Returns the server's cipher, whose key persists across restarts. The key is generated on first use.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged key; errors of the catalog, except for a full disk: then the key is new after
-    /// the next start.
-    pub fn sealer(&self) -> Result<&larder_core::Sealer> {
-        self.seal_key.sealer()
+    /// `Corrupt` for a damaged key; catalog errors. A full disk is not an error, but the key is then not
+    /// persisted and changes at the next start.
+    pub fn cipher(&self) -> Result<&larder_core::DeterministicCipher> {
+        self.secrets_key.cipher()
     }
 
-    /// Returns the display name of the OpenID provider with which people can log in, if there is one.
-    pub fn provider(&self) -> Option<&str> {
-        self.provider.as_deref()
+    /// Returns the display name of the OpenID provider, if one is configured.
+    pub fn oidc_provider_name(&self) -> Option<&str> {
+        self.oidc_provider_name.as_deref()
     }
 
     /// Returns the URL of `path` on this server, or the path itself if the public URL is not known.
-    pub fn link(&self, path: &str) -> String {
+    pub fn url_for(&self, path: &str) -> String {
         format!("{}{path}", self.public_url)
     }
 }

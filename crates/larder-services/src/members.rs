@@ -1,39 +1,40 @@
-//! The members of projects: adds and removes them, and changes their roles.
+//! Adds and removes project members, and changes their roles.
 //!
-//! Optimistic locking: each commit about a member also writes the project, whose record counts the owners. A
-//! commit that adds a member also writes the account, which guards the names of the user's projects.
+//! Changes use optimistic locking. Every commit that changes a member also writes the project record, which
+//! counts the owners. A commit that adds a member also writes the user's account, so that concurrent commits
+//! cannot give two of the user's projects the same name.
 
-use crate::access::{Access, ProjectAction, permit};
+use crate::access::{Access, ProjectAction, authorize};
 use crate::callers::Caller;
 use crate::drives::Drives;
 use crate::records::{
-    Account, AuditEvent, Member, Precondition, Prepared, Project, RecordChanges, RecordPage, Records,
-    UnknownFields, Versioned, of_project,
+    Account, AuditEvent, MemberRecord, Precondition, Prepared, ProjectRecord, RecordChanges, RecordPage,
+    Records, UnknownFields, Versioned, project_range,
 };
 use crate::shares::ShareLinks;
 use crate::tokens::Tokens;
 use crate::uploads::Uploads;
-use crate::{ServiceParts, retry};
+use crate::{SharedDeps, retry};
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Role};
 use larder_drive::Clock;
-use larder_messages::NewMember;
+use larder_rest_proto::NewMember;
 use larder_store::CatalogChange;
 use larder_store::catalog::{RecordCursor, RecordTable};
 use std::sync::Arc;
 
-/// The most members of a project.
-const MEMBERS_MAX: u64 = 10_000;
+/// The maximum number of members per project.
+const MAX_MEMBERS: u64 = 10_000;
 
-/// A member who joined, left or got another role.
+/// A member who joined, left or changed role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChangedMember {
     /// The user's name.
     pub user: String,
-    /// The present record; `None` if the user is not a member.
-    pub now: Option<Member>,
+    /// The current record, or `None` if the user is not a member.
+    pub current: Option<MemberRecord>,
 }
 
-/// The members of all projects.
+/// Manages the members of all projects.
 pub struct Members {
     records: Records,
     clock: Clock,
@@ -46,233 +47,254 @@ pub struct Members {
 
 impl Members {
     pub(crate) fn new(
-        parts: &ServiceParts,
+        deps: &SharedDeps,
         tokens: &Arc<Tokens>,
         shares: &Arc<ShareLinks>,
         uploads: &Arc<Uploads>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            records: parts.records.clone(),
-            clock: parts.clock.clone(),
-            drives: parts.drives.clone(),
-            access: parts.access.clone(),
+            records: deps.records.clone(),
+            clock: deps.clock.clone(),
+            drives: deps.drives.clone(),
+            access: deps.access.clone(),
             tokens: tokens.clone(),
             shares: shares.clone(),
             uploads: uploads.clone(),
         })
     }
 
-    /// Returns a page of the members of a project, by name.
+    /// Returns a page of the members of a project, sorted by name.
     ///
     /// # Errors
-    /// `NotFound` for a project that the caller may not see; `Corrupt` for a damaged record; errors of the
-    /// catalog.
+    /// `NotFound` for a project that the caller may not see; `Corrupt` for a damaged record; catalog errors.
     pub fn list(
         &self,
-        by: &Caller,
+        caller: &Caller,
         project: &str,
         after: Option<&RecordCursor>,
         limit: usize,
-    ) -> Result<RecordPage<Member>> {
-        let found = self.access.locate(by, project)?;
-        permit(by, found.number, found.role, ProjectAction::Describe)?;
-        self.records.list(None, of_project(found.number), after, limit)
+    ) -> Result<RecordPage<MemberRecord>> {
+        let found = self.access.resolve(caller, project)?;
+        authorize(caller, found.number, found.role, ProjectAction::Describe)?;
+        self.records.list(None, project_range(found.number), after, limit)
     }
 
-    /// Prepares a new member, or a new role of a member.
+    /// Prepares adding a member, or changing the role of an existing member.
     ///
     /// # Errors
-    /// Errors of [`permit`]; `NotFound` for an unknown project or user; `Denied` for a new member who has to
-    /// agree first, for another role of the last owner, beyond 10,000 members, and beyond 1,000 projects of
-    /// the user; errors of the catalog.
-    pub fn set(&self, by: &Caller, project: &str, new: NewMember) -> Result<Prepared<Member>> {
-        self.prepare_member(by, project, new, Precondition::Any)
+    /// Errors from [`authorize`]; `NotFound` for an unknown project or user; `Denied` if the user has to be
+    /// invited, when demoting the last owner, or if the project has 10,000 members or the user has 1,000
+    /// projects; catalog errors.
+    pub fn set(
+        &self,
+        caller: &Caller,
+        project: &str,
+        new_member: NewMember,
+    ) -> Result<Prepared<MemberRecord>> {
+        self.prepare_member(caller, project, new_member, Precondition::Any)
     }
 
-    /// Gives a member another role. If the member becomes a viewer, removes the member's locks and
-    /// favourites, because a viewer cannot remove them.
+    /// Changes a member's role. A member who becomes a viewer loses their locks and favorites, because
+    /// viewers cannot remove them.
     ///
     /// # Errors
-    /// `NotFound` for a user who is not a member; errors of [`Members::set`], and of the store.
-    pub fn change(&self, by: &Caller, project: &str, new: &NewMember) -> Result<Member> {
+    /// `NotFound` if the user is not a member; errors from [`Members::set`] and the store.
+    pub fn update_role(
+        &self,
+        caller: &Caller,
+        project: &str,
+        new_member: &NewMember,
+    ) -> Result<MemberRecord> {
         let member = retry(|| {
-            let changed = self.set(by, project, new.clone())?;
-            let seen = self.records.member(changed.value.project, &new.user)?;
-            seen.ok_or_else(|| Error::not_found(format!("{} is not a member", new.user)))?;
-            changed.commit()
+            let prepared = self.set(caller, project, new_member.clone())?;
+            let existing = self.records.member(prepared.value.project, &new_member.user)?;
+            existing.ok_or_else(|| Error::not_found(format!("{} is not a member", new_member.user)))?;
+            prepared.commit()
         })?;
         if member.role == Role::Viewer {
-            self.end_writer(member.project, &member.user)?;
+            self.release_locks_and_favorites(member.project, &member.user)?;
         }
         Ok(member)
     }
 
-    /// Prepares a new member.
+    /// Prepares adding a member.
     ///
     /// # Errors
-    /// `Exists` if the user is a member; errors of [`Members::set`].
-    pub fn add(&self, by: &Caller, project: &str, new: NewMember) -> Result<Prepared<Member>> {
-        self.prepare_member(by, project, new, Precondition::Absent)
+    /// `Exists` if the user is already a member; errors from [`Members::set`].
+    pub fn add(
+        &self,
+        caller: &Caller,
+        project: &str,
+        new_member: NewMember,
+    ) -> Result<Prepared<MemberRecord>> {
+        self.prepare_member(caller, project, new_member, Precondition::Absent)
     }
 
     fn prepare_member(
         &self,
-        by: &Caller,
+        caller: &Caller,
         project: &str,
-        new: NewMember,
-        over: Precondition,
-    ) -> Result<Prepared<Member>> {
-        let found = self.access.locate(by, project)?;
-        permit(by, found.number, found.role, ProjectAction::Manage)?;
-        let NewMember { user, role } = new;
-        // Read first: a concurrent membership of the user changes this version, and causes a conflict.
+        new_member: NewMember,
+        precondition: Precondition,
+    ) -> Result<Prepared<MemberRecord>> {
+        let found = self.access.resolve(caller, project)?;
+        authorize(caller, found.number, found.role, ProjectAction::Manage)?;
+        let NewMember { user, role } = new_member;
+        // Read the account first. If the user joins a project concurrently, the account's version changes,
+        // and this commit fails with a conflict.
         let account = self.records.user(&user)?;
         let is_member = self.records.member(found.number, &user)?.is_some();
-        if over == Precondition::Absent && is_member {
-            return Err(Error::exists(format!("{user} is a member already")));
+        if precondition == Precondition::Absent && is_member {
+            return Err(Error::exists(format!("{user} is already a member")));
         }
         if !is_member {
-            self.access.check_unasked(by, &user)?;
+            self.access.check_can_add_without_invite(caller, &user)?;
         }
         let Versioned { version, record: mut project } = self.records.project(found.number)?;
         let mut changes = RecordChanges::default();
-        let value = self.place(&mut changes, &mut project, &account, role)?;
+        let value = self.upsert(&mut changes, &mut project, &account, role)?;
         changes.put(&project, Precondition::Version(version));
-        changes.note(about(&project, by, "member-set", &user));
+        changes.audit(member_event(&project, caller, "member-set", &user));
         Ok(Prepared { value, changes, records: self.records.clone() })
     }
 
-    /// Removes a member, with the member's locks, share links and uploads, and tokens that open only this
-    /// project. Members may remove themselves, but not with a token: they could not come back. The project
-    /// may also be a deleted one. Does nothing for a user who is not a member.
+    /// Removes a member from an active or deleted project, along with their locks, share links, uploads and
+    /// tokens restricted to this project. Does nothing if the user is not a member.
+    ///
+    /// Members may remove themselves, but not with a token, because they cannot rejoin on their own
+    /// afterward.
     ///
     /// # Errors
-    /// Errors of [`permit`]; `NotFound` for an unknown project; `Denied` for a token of the member, and for
-    /// the last owner; errors of the catalog.
-    pub fn remove(&self, by: &Caller, project: &str, user: &str) -> Result<()> {
-        let found = self.access.locate_any(by, project)?;
-        let is_self = user == by.user;
-        permit(
-            by,
+    /// Errors from [`authorize`]; `NotFound` for an unknown project; `Denied` if a member uses a token to
+    /// remove themselves, or if the user is the last owner; catalog errors.
+    pub fn remove(&self, caller: &Caller, project: &str, user: &str) -> Result<()> {
+        let found = self.access.resolve_including_deleted(caller, project)?;
+        let is_self = user == caller.user;
+        authorize(
+            caller,
             found.number,
             found.role,
             if is_self { ProjectAction::Describe } else { ProjectAction::Manage },
         )?;
         if is_self {
-            by.must_have_password()?;
+            caller.require_password_login()?;
         }
         retry(|| {
-            let Some(seen) = self.records.member(found.number, user)? else {
+            let Some(existing) = self.records.member(found.number, user)? else {
                 return self.records.wait_durable();
             };
-            if self.records.leaving(user)?.is_some() {
-                // The removal of the user also ends this membership.
+            if self.records.account_being_removed(user)?.is_some() {
+                // The user is being deleted, which also removes this membership.
                 return Ok(());
             }
             let Versioned { version, record: mut project } = self.records.project(found.number)?;
             let mut changes = RecordChanges::default();
-            change_role(&mut changes, &mut project, &seen, None)?;
-            // Removed before the commit: after a crash in between, a later user with this name would inherit
-            // them.
-            self.shares.end_shares_of(found.number, user)?;
+            change_role(&mut changes, &mut project, &existing, None)?;
+            // Remove the share links before committing the member's removal. In the opposite order, a crash
+            // between the two steps would leave links that a later user with the same name inherits.
+            self.shares.remove_created_by(found.number, user)?;
             changes.put(&project, Precondition::Version(version));
-            changes.note(about(&project, by, "member-removed", user));
+            changes.audit(member_event(&project, caller, "member-removed", user));
             self.records.commit(changes)
         })?;
-        self.end_writer(found.number, user)?;
-        // Again, for links that were made in between.
-        self.shares.end_shares_of(found.number, user)?;
-        self.uploads.end_uploads_of(user, Some(found.number))?;
-        self.tokens.end_tokens_for(found.number, user)
+        self.release_locks_and_favorites(found.number, user)?;
+        // Repeat, to catch links created in the meantime.
+        self.shares.remove_created_by(found.number, user)?;
+        self.uploads.remove_for_user(user, Some(found.number))?;
+        self.tokens.remove_restricted_to(found.number, user)
     }
 
-    /// Makes `to` an owner. If the caller is `to` or an admin, `to` also becomes the payer. An admin who was
-    /// an owner of the project then becomes an editor.
+    /// Makes the user `new_owner` an owner. If the caller is that user or an admin, the user also becomes the
+    /// payer. An admin caller who was an owner of the project then becomes an editor.
     ///
     /// # Errors
-    /// Errors of [`permit`]; `NotFound` for an unknown project or user; `Denied` for a user who has to agree
-    /// to be a member first, and for `home`, which has no payer; `QuotaExceeded` if the project does not fit
-    /// into the quota of `to`; errors of the catalog.
-    pub fn transfer_project(&self, by: &Caller, project: &str, to: &str) -> Result<()> {
-        let found = self.access.locate(by, project)?;
-        permit(by, found.number, found.role, ProjectAction::Manage)?;
+    /// Errors from [`authorize`]; `NotFound` for an unknown project or user; `Denied` if the user has to be
+    /// invited first, or for `home`, which has no payer; `QuotaExceeded` if the project does not fit in the
+    /// user's quota; catalog errors.
+    pub fn transfer_project(&self, caller: &Caller, project: &str, new_owner: &str) -> Result<()> {
+        let found = self.access.resolve(caller, project)?;
+        authorize(caller, found.number, found.role, ProjectAction::Manage)?;
         if found.number == ProjectNumber::HOME {
             return Err(Error::denied("`home` belongs to the server: add an owner instead"));
         }
-        if self.records.member(found.number, to)?.is_none() {
-            self.access.check_unasked(by, to)?;
+        if self.records.member(found.number, new_owner)?.is_none() {
+            self.access.check_can_add_without_invite(caller, new_owner)?;
         }
-        let is_agreed = by.user == to || by.is_admin();
+        let changes_payer = caller.user == new_owner || caller.is_admin();
         retry(|| {
-            let account = self.records.user(to)?;
+            let account = self.records.user(new_owner)?;
             let Versioned { version, record: mut project } = self.records.project(found.number)?;
-            if is_agreed && project.payer.as_deref() != Some(to) {
-                self.check_payer(&account.record, found.number)?;
+            if changes_payer && project.payer.as_deref() != Some(new_owner) {
+                self.check_payer_quota(&account.record, found.number)?;
             }
             let mut changes = RecordChanges::default();
-            self.place(&mut changes, &mut project, &account, Role::Owner)?;
-            if is_agreed {
-                project.payer = Some(to.to_owned());
-                let own = self.records.member(found.number, &by.user)?;
-                let own = own.filter(|own| own.record.role == Role::Owner && own.record.user != to);
-                if let Some(own) = own {
-                    change_role(&mut changes, &mut project, &own, Some(Role::Editor))?;
+            self.upsert(&mut changes, &mut project, &account, Role::Owner)?;
+            if changes_payer {
+                project.payer = Some(new_owner.to_owned());
+                let caller_member = self.records.member(found.number, &caller.user)?;
+                let caller_member = caller_member.filter(|caller_member| {
+                    caller_member.record.role == Role::Owner && caller_member.record.user != new_owner
+                });
+                if let Some(caller_member) = caller_member {
+                    change_role(&mut changes, &mut project, &caller_member, Some(Role::Editor))?;
                 }
             }
             changes.put(&project, Precondition::Version(version));
-            let event = if is_agreed { "project-transferred" } else { "member-set" };
-            changes.note(about(&project, by, event, to));
+            let event = if changes_payer { "project-transferred" } else { "member-set" };
+            changes.audit(member_event(&project, caller, event, new_owner));
             self.records.commit(changes)
         })
     }
 
-    fn check_payer(&self, account: &Account, project: ProjectNumber) -> Result<()> {
+    fn check_payer_quota(&self, account: &Account, project: ProjectNumber) -> Result<()> {
         let Account { name, quota_bytes, .. } = account;
-        if quota_bytes.map_or(Ok(true), |quota_bytes| self.drives.can_pay(name, quota_bytes, project))? {
+        if quota_bytes.map_or(Ok(true), |quota_bytes| self.drives.fits_quota(name, quota_bytes, project))? {
             return Ok(());
         }
-        // Numbers would say how much the user has in other projects.
-        let what = format!("the project does not fit into the quota of {name}");
-        Err(Error::new(ErrorKind::QuotaExceeded, what))
+        // Omit the numbers, which would reveal the user's usage in other projects.
+        let message = format!("the project would exceed the quota of {name}");
+        Err(Error::new(ErrorKind::QuotaExceeded, message))
     }
 
-    /// Gives a user a role in a project, whether or not the user is a member. The caller stores `project`.
+    /// Gives a user a role in a project, adding them as a member if necessary. The caller must store
+    /// `project`.
     ///
     /// # Errors
-    /// `Denied` for another role of the last owner, and beyond the limits; errors of the catalog.
-    pub(crate) fn place(
+    /// `Denied` when demoting the last owner, or if a limit is reached; catalog errors.
+    pub(crate) fn upsert(
         &self,
         changes: &mut RecordChanges,
-        project: &mut Project,
+        project: &mut ProjectRecord,
         account: &Versioned<Account>,
         role: Role,
-    ) -> Result<Member> {
+    ) -> Result<MemberRecord> {
         let user = &account.record.name;
-        // Written again, so that a concurrent membership or removal of this user causes a conflict.
+        // Rewrite the account, so that a concurrent join or removal of this user causes a conflict.
         changes.put(&account.record, Precondition::Version(account.version));
-        if let Some(seen) = self.records.member(project.number, user)? {
-            change_role(changes, project, &seen, Some(role))?;
-            return Ok(Member { role, ..seen.record });
+        if let Some(existing) = self.records.member(project.number, user)? {
+            change_role(changes, project, &existing, Some(role))?;
+            return Ok(MemberRecord { role, ..existing.record });
         }
         self.join(changes, project, user, role)
     }
 
-    /// Adds a user who is not a member yet. The caller stores `project`, and the account.
+    /// Adds a user who is not a member yet. The caller must store `project` and the user's account in the
+    /// same commit.
     ///
     /// # Errors
-    /// `Denied` beyond the limits; errors of the catalog.
+    /// `Denied` if the project has too many members or the user has too many projects; catalog errors.
     pub(crate) fn join(
         &self,
         changes: &mut RecordChanges,
-        project: &mut Project,
+        project: &mut ProjectRecord,
         user: &str,
         role: Role,
-    ) -> Result<Member> {
-        if project.members >= MEMBERS_MAX {
-            let what = format!("{} has {MEMBERS_MAX} members: remove one first", project.name);
-            return Err(Error::denied(what));
+    ) -> Result<MemberRecord> {
+        if project.members >= MAX_MEMBERS {
+            let message = format!("{} has {MAX_MEMBERS} members: remove one first", project.name);
+            return Err(Error::denied(message));
         }
-        let member = self.new_member(project, user, role, self.access.free_label(user, project)?);
+        let member = self.new_member(project, user, role, self.access.available_label(user, project)?);
         add(changes, project, &member);
         Ok(member)
     }
@@ -280,25 +302,32 @@ impl Members {
     /// Adds a new user to `home`.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn join_home(&self, changes: &mut RecordChanges, user: &str, role: Role) -> Result<()> {
         let Versioned { version, record: mut home } = self.records.project(ProjectNumber::HOME)?;
-        let member = self.new_member(&home, user, role, self.access.free_label(user, &home)?);
+        let member = self.new_member(&home, user, role, self.access.available_label(user, &home)?);
         add(changes, &mut home, &member);
         changes.put(&home, Precondition::Version(version));
         Ok(())
     }
 
-    /// Returns the record of a user who joins a project now, and sees it as `label`.
-    pub(crate) fn new_member(&self, project: &Project, user: &str, role: Role, label: String) -> Member {
-        Member {
+    /// Returns the member record for a user who joins a project now. `label` is the name under which the user
+    /// sees the project.
+    pub(crate) fn new_member(
+        &self,
+        project: &ProjectRecord,
+        user: &str,
+        role: Role,
+        label: String,
+    ) -> MemberRecord {
+        MemberRecord {
             project: project.number,
             user: user.to_owned(),
             role,
             label,
-            joined: self.clock.now(),
-            is_changed: false,
-            other: UnknownFields::new(),
+            joined_at: self.clock.now(),
+            has_changed_role: false,
+            unknown_fields: UnknownFields::new(),
         }
     }
 
@@ -306,70 +335,70 @@ impl Members {
     /// something else.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub fn changed(&self, change: &CatalogChange) -> Result<Option<ChangedMember>> {
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub fn changed_member(&self, change: &CatalogChange) -> Result<Option<ChangedMember>> {
         let CatalogChange::Record { table: RecordTable::Members, key } = change else { return Ok(None) };
         let Some((number, user)) = key.split_first_chunk() else { return Ok(None) };
         let number = ProjectNumber(u32::from_be_bytes(*number));
         let user = String::from_utf8_lossy(user).into_owned();
-        let now = self.records.member(number, &user)?.map(|kept| kept.record);
-        Ok(Some(ChangedMember { user, now }))
+        let current = self.records.member(number, &user)?.map(|stored| stored.record);
+        Ok(Some(ChangedMember { user, current }))
     }
 
-    /// Ends the locks and favourites of a user who may not change a project any more.
+    /// Removes the locks and favorites of a user who has lost write access to a project.
     ///
     /// # Errors
-    /// `NotFound` for an unknown project; errors of the store.
-    pub(crate) fn end_writer(&self, project: ProjectNumber, user: &str) -> Result<()> {
+    /// `NotFound` for an unknown project; store errors.
+    pub(crate) fn release_locks_and_favorites(&self, project: ProjectNumber, user: &str) -> Result<()> {
         let drive = self.drives.open(project)?;
-        drive.locks().end_locks_of(user)?;
-        drive.favourites().forget(user)
+        drive.locks().release_all_for_user(user)?;
+        drive.favorites().remove_all(user)
     }
 }
 
-/// Changes the role of a member, or removes the member for `None`. The caller stores `project`.
+/// Changes the role of a member, or removes the member if `role` is `None`. The caller must store `project`.
 ///
 /// # Errors
-/// `Denied` for the last owner, and for the payer.
+/// `Denied` if this would demote or remove the last owner or the payer.
 pub(crate) fn change_role(
     changes: &mut RecordChanges,
-    project: &mut Project,
-    seen: &Versioned<Member>,
+    project: &mut ProjectRecord,
+    existing: &Versioned<MemberRecord>,
     role: Option<Role>,
 ) -> Result<()> {
-    let Member { user, role: before, .. } = &seen.record;
-    project.count(Some(*before), role);
-    if *before == Role::Owner && role != Some(Role::Owner) {
-        // An admin who restores a deleted project can add an owner.
+    let MemberRecord { user, role: old_role, .. } = &existing.record;
+    project.update_counts(Some(*old_role), role);
+    if *old_role == Role::Owner && role != Some(Role::Owner) {
+        // A deleted project may lose its last owner, because an admin who restores it can add a new one.
         if project.owners == 0 && project.purge_at.is_none() {
-            return Err(last_owner(user, &project.name));
+            return Err(last_owner_error(user, &project.name));
         }
         if project.payer.as_ref() == Some(user) {
-            let what = format!("{user} pays for {}: another owner has to take it over first", project.name);
-            return Err(Error::denied(what));
+            let message = format!("{user} pays for {}: transfer it to another owner first", project.name);
+            return Err(Error::denied(message));
         }
     }
     match role {
         Some(role) => {
-            let changed = Member { role, is_changed: true, ..seen.record.clone() };
-            changes.put(&changed, Precondition::Version(seen.version));
+            let changed = MemberRecord { role, has_changed_role: true, ..existing.record.clone() };
+            changes.put(&changed, Precondition::Version(existing.version));
         }
-        None => changes.remove(seen),
+        None => changes.remove(existing),
     }
     Ok(())
 }
 
-/// Returns the error for the last owner of `projects`.
-pub(crate) fn last_owner(user: &str, projects: &str) -> Error {
+/// Returns the error for an attempt to remove or demote `user`, who is the last owner of `projects`.
+pub(crate) fn last_owner_error(user: &str, projects: &str) -> Error {
     Error::denied(format!("{user} is the last owner of {projects}: add another one first"))
 }
 
 /// Returns an audit event about a member.
-fn about(project: &Project, by: &Caller, event: &'static str, user: &str) -> AuditEvent {
-    AuditEvent { project: Some(project.number), ..by.event(event, user) }
+fn member_event(project: &ProjectRecord, caller: &Caller, event: &'static str, user: &str) -> AuditEvent {
+    AuditEvent { project: Some(project.number), ..caller.audit_event(event, user) }
 }
 
-fn add(changes: &mut RecordChanges, project: &mut Project, member: &Member) {
-    project.count(None, Some(member.role));
+fn add(changes: &mut RecordChanges, project: &mut ProjectRecord, member: &MemberRecord) {
+    project.update_counts(None, Some(member.role));
     changes.put(member, Precondition::Absent);
 }

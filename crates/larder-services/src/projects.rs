@@ -1,50 +1,52 @@
-//! Projects: adds, changes, lists, deletes and restores them. `members` changes who is in them, and `access`
+//! Creates, updates, lists, deletes and restores projects. `members` manages their membership, and `access`
 //! decides what members may do.
 
-use crate::access::{Access, ID_LETTERS, ProjectAction, permit};
+use crate::access::{Access, PROJECT_ID_CHARS, ProjectAction, authorize};
 use crate::callers::Caller;
 use crate::drives::Drives;
 use crate::members::Members;
-use crate::passwords::random_letters;
+use crate::passwords::random_chars;
 use crate::records::{
-    AuditEvent, FormerHistory, Member, Precondition, Prepared, Project, RecordChanges, RecordPage, Records,
-    Versioned, names_of_changed, unknown_project,
+    AuditEvent, FormerRetention, MemberRecord, Precondition, Prepared, ProjectRecord, RecordChanges,
+    RecordPage, Records, Versioned, changed_names, unknown_project,
 };
-use crate::{ServiceParts, retry};
+use crate::{SharedDeps, retry};
 use larder_core::{DAY_NS, Error, ErrorKind, Name, ProjectNumber, Result, Role, Timestamp};
+use larder_device_proto::QuotaSpace;
 use larder_drive::Drive;
-use larder_messages::{NewProject, ProjectChange};
-use larder_protocol::QuotaSpace;
+use larder_rest_proto::{NewProject, ProjectChange};
 use larder_store::catalog::{RecordCursor, RecordRange};
 use std::sync::Arc;
 
-/// The longest name of a project, in bytes. A number may follow it where a member sees it.
-const NAME_MAX_BYTES: usize = 100;
-/// The most projects of a server besides `home`, including deleted ones.
-const PROJECTS_MAX: u64 = 10_000;
+/// The maximum length of a project name, in bytes. The name that a member sees may have a numeric suffix on
+/// top of this.
+const MAX_NAME_BYTES: usize = 100;
+/// The maximum number of projects on a server, excluding `home` but including deleted projects.
+const MAX_PROJECTS: u64 = 10_000;
 /// How long a deleted project can be restored: 30 days.
-const RESTORABLE_NS: i64 = 30 * DAY_NS;
-/// The grace period before a shorter retention of the history applies: 7 days.
+const RESTORE_WINDOW_NS: i64 = 30 * DAY_NS;
+/// The grace period before a shorter history retention takes effect: 7 days.
 const HISTORY_GRACE_NS: i64 = 7 * DAY_NS;
-/// The guard that counts the projects besides `home`.
-pub(crate) const PROJECTS: &str = "projects";
-/// The guard whose count is the last number of a project. Numbers are never reused.
-const LAST_NUMBER: &str = "last-project";
+/// The name of the guard record (a shared counter) that counts the projects other than `home`.
+pub(crate) const PROJECTS_GUARD: &str = "projects";
+/// The name of the guard record that stores the last assigned project number. Numbers are never reused.
+const LAST_NUMBER_GUARD: &str = "last-project";
 
-/// A project in a list.
+/// A project, with the details that are shown to a particular caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ListedProject {
+pub struct ProjectInfo {
     /// The project.
-    pub project: Versioned<Project>,
-    /// The name under which the caller sees it; for an admin who is not a member, its own name.
+    pub project: Versioned<ProjectRecord>,
+    /// The name as the caller sees it. An admin who is not a member sees the project's own name.
     pub name: String,
     /// The role of the caller's user; `None` for an admin who is not a member.
     pub role: Option<Role>,
-    /// The bytes of its files. Without a quota, deleted files count until they leave the history.
+    /// The total size of the project's files. Without a quota, deleted files count until they are purged from
+    /// the history.
     pub used_bytes: u64,
 }
 
-/// The projects of a server.
+/// Manages the projects of a server.
 pub struct Projects {
     records: Records,
     home: Arc<Drive>,
@@ -55,125 +57,132 @@ pub struct Projects {
 }
 
 impl Projects {
-    pub(crate) fn new(parts: &ServiceParts, members: &Arc<Members>) -> Arc<Self> {
+    pub(crate) fn new(deps: &SharedDeps, members: &Arc<Members>) -> Arc<Self> {
         Arc::new(Self {
-            records: parts.records.clone(),
-            home: parts.home.clone(),
-            random: parts.random,
-            drives: parts.drives.clone(),
-            access: parts.access.clone(),
+            records: deps.records.clone(),
+            home: deps.home.clone(),
+            random: deps.random,
+            drives: deps.drives.clone(),
+            access: deps.access.clone(),
             members: members.clone(),
         })
     }
 
-    /// Prepares a project with the caller's user as its owner, who also pays for it. Its root folder is
-    /// created when it is first opened.
+    /// Prepares a new project with the caller's user as its owner and payer. The root folder is created when
+    /// the project is first opened.
     ///
     /// # Errors
-    /// `Denied` for a token that is for files or for one project only, for a quota that no admin sets, and
-    /// beyond 10,000 projects or 1,000 of the user; `QuotaExceeded` for a user with the quota 0, unless
-    /// an admin adds the project; `Exists` if the user sees another project under this name; `Invalid` for a
-    /// bad name; `NotFound` if the user does not exist; errors of the catalog.
-    pub fn add(&self, by: &Caller, new: NewProject) -> Result<Prepared<Project>> {
-        let NewProject { name, quota: quota_bytes, history_days } = new;
-        by.must_manage_own()?;
+    /// - `Denied` for a file-only or single-project token, if a non-admin sets a quota, or if the server has
+    ///   10,000 projects or the user has 1,000.
+    /// - `QuotaExceeded` if the user has a quota of 0 and is not an admin.
+    /// - `Exists` if the user already sees another project under this name.
+    /// - `Invalid` for a bad name; `NotFound` if the user does not exist; catalog errors.
+    pub fn add(&self, caller: &Caller, new_project: NewProject) -> Result<Prepared<ProjectRecord>> {
+        let NewProject { name, quota: quota_bytes, history_days } = new_project;
+        caller.require_self_management()?;
         if quota_bytes.is_some() {
-            by.must_be_admin()?;
+            caller.require_admin()?;
         }
-        let name = checked_name(&name)?;
-        // Read first: a concurrent membership of the user changes this version, and causes a conflict.
-        let account = self.records.user(&by.user)?;
-        // Strangers who sign up have no quota. Folders and attributes take space, too, which no quota counts.
-        if account.record.quota_bytes == Some(0) && !by.is_admin() {
-            let error = Error::new(ErrorKind::QuotaExceeded, format!("{} has no room for projects", by.user));
-            return Err(error.advise("ask an admin for a quota"));
+        let name = validate_name(&name)?;
+        // Read the account first. If the user joins a project concurrently, the account's version changes,
+        // and this commit fails with a conflict.
+        let account = self.records.user(&caller.user)?;
+        // Self-registered users have a quota of 0. Do not let them create projects, because folders and
+        // attributes also take space and are not counted by any quota.
+        if account.record.quota_bytes == Some(0) && !caller.is_admin() {
+            let error =
+                Error::new(ErrorKind::QuotaExceeded, format!("{} has no quota for projects", caller.user));
+            return Err(error.with_hint("ask an admin for a quota"));
         }
-        let count = self.records.guard(PROJECTS)?;
-        if count.record.count >= PROJECTS_MAX {
-            return Err(Error::denied(format!("this server has {PROJECTS_MAX} projects: remove one first")));
+        let count = self.records.guard(PROJECTS_GUARD)?;
+        if count.record.count >= MAX_PROJECTS {
+            return Err(Error::denied(format!("this server has {MAX_PROJECTS} projects: remove one first")));
         }
-        let last = self.records.guard(LAST_NUMBER)?;
-        let number = u32::try_from(last.record.count + 1).map(ProjectNumber);
-        let number = number.map_err(|_| Error::denied("this server has used up the numbers of projects"))?;
-        let id = format!("p{}", random_letters(self.random, ID_LETTERS));
-        let payer = Some(by.user.clone());
-        let mut project = Project { payer, quota_bytes, history_days, ..Project::new(number, id, name) };
-        let label = self.access.own_label(&by.user, &project)?;
-        let member = self.members.new_member(&project, &by.user, Role::Owner, label);
-        project.count(None, Some(member.role));
+        let last_number = self.records.guard(LAST_NUMBER_GUARD)?;
+        let number = u32::try_from(last_number.record.count + 1).map(ProjectNumber);
+        let number = number.map_err(|_| Error::denied("this server has run out of project numbers"))?;
+        let id = format!("p{}", random_chars(self.random, PROJECT_ID_CHARS));
+        let payer = Some(caller.user.clone());
+        let mut project =
+            ProjectRecord { payer, quota_bytes, history_days, ..ProjectRecord::new(number, id, name) };
+        let label = self.access.require_exact_label(&caller.user, &project)?;
+        let member = self.members.new_member(&project, &caller.user, Role::Owner, label);
+        project.update_counts(None, Some(member.role));
         let mut changes = RecordChanges::default();
         changes.put(&account.record, Precondition::Version(account.version));
-        changes.count(&count, count.record.count + 1);
-        changes.count(&last, u64::from(number.0));
+        changes.set_count(&count, count.record.count + 1);
+        changes.set_count(&last_number, u64::from(number.0));
         changes.put(&project, Precondition::Absent);
         changes.put(&member, Precondition::Absent);
-        changes.note(AuditEvent { project: Some(number), ..by.event("project-added", &project.id) });
+        changes
+            .audit(AuditEvent { project: Some(number), ..caller.audit_event("project-added", &project.id) });
         Ok(Prepared { value: project, changes, records: self.records.clone() })
     }
 
-    /// Changes a project, with optimistic locking: `seen` is the version that the caller has read. Returns
-    /// the new version.
+    /// Updates a project using optimistic locking, where `current` is the version that the caller has read.
+    /// Returns the new version.
     ///
     /// # Errors
-    /// Errors of [`permit`]; `Denied` for the name and the history of `home`; `Conflict` if the project was
-    /// changed since; `Exists` if the caller sees another project under the new name; `Invalid` for a bad
-    /// name; errors of the catalog.
+    /// Errors from [`authorize`]; `Denied` for changing the name or history retention of `home`; `Conflict`
+    /// if the project has changed since it was read; `Exists` if the caller sees another project under the
+    /// new name; `Invalid` for a bad name; catalog errors.
     pub fn change(
         &self,
-        by: &Caller,
-        seen: &Versioned<Project>,
+        caller: &Caller,
+        current: &Versioned<ProjectRecord>,
         change: ProjectChange,
-    ) -> Result<Versioned<Project>> {
+    ) -> Result<Versioned<ProjectRecord>> {
         let ProjectChange { name, quota: quota_bytes, history_days, .. } = change;
-        let number = seen.record.number;
+        let number = current.record.number;
         let action = if quota_bytes.is_some() { ProjectAction::Administer } else { ProjectAction::Manage };
-        permit(by, number, self.access.role_in(number, &by.user)?, action)?;
-        if seen.record.purge_at.is_some() {
+        authorize(caller, number, self.access.role_in(number, &caller.user)?, action)?;
+        if current.record.purge_at.is_some() {
             return Err(unknown_project());
         }
         if number == ProjectNumber::HOME && (name.is_some() || history_days.is_some()) {
-            let error = Error::denied("`home` has the history of the server, and keeps its name");
-            return Err(error.advise("set `history-days` in the configuration file"));
+            let error = Error::denied("`home` cannot be renamed, and uses the server's history retention");
+            return Err(error.with_hint("set `history-days` in the configuration file"));
         }
-        let settings = names_of_changed(&[
+        let settings = changed_names(&[
             (name.is_some(), "name"),
             (quota_bytes.is_some(), "quota"),
             (history_days.is_some(), "history_days"),
         ]);
-        let mut after = seen.record.clone();
+        let mut after = current.record.clone();
         after.quota_bytes = quota_bytes.unwrap_or(after.quota_bytes);
         let mut purge_at = None;
         if let Some(days) = history_days.filter(|days| *days != after.history_days) {
-            purge_at = self.set_history(&mut after, days);
+            purge_at = self.set_history_retention(&mut after, days);
         }
         let mut changes = RecordChanges::default();
         if let Some(name) = name {
-            after.name = checked_name(&name)?;
-            self.rename_for(&mut changes, &by.user, &after)?;
+            after.name = validate_name(&name)?;
+            self.update_label(&mut changes, &caller.user, &after)?;
         }
-        changes.put(&after, Precondition::Version(seen.version));
-        let event = by.event("project-changed", &after.id);
-        changes.note(AuditEvent { project: Some(number), settings, purge_at, ..event });
+        changes.put(&after, Precondition::Version(current.version));
+        let event = caller.audit_event("project-changed", &after.id);
+        changes.audit(AuditEvent { project: Some(number), settings, purge_at, ..event });
         self.records.commit(changes)?;
-        self.drives.renew_settings(number)?;
+        self.drives.reload_settings(number)?;
         self.records.project(number)
     }
 
     /// Sets the retention of a project's history, in days. A shorter retention applies only after a grace
-    /// period, in which the change can be undone. Returns the end of this period.
-    fn set_history(&self, project: &mut Project, days: Option<u32>) -> Option<Timestamp> {
-        let length_ns = self.drives.history_ns(project);
+    /// period, during which the change can be undone. Returns the end of the grace period, or `None` if the
+    /// retention was not shortened.
+    fn set_history_retention(&self, project: &mut ProjectRecord, days: Option<u32>) -> Option<Timestamp> {
+        let retention_ns = self.drives.effective_history_ns(project);
         project.history_days = days;
         project.former_history = None;
-        if self.drives.history_ns(project) < length_ns {
-            let until = self.records.end_after(HISTORY_GRACE_NS);
-            project.former_history = Some(FormerHistory { length_ns, until });
+        if self.drives.effective_history_ns(project) < retention_ns {
+            let applies_until = self.records.expiry_after(HISTORY_GRACE_NS);
+            project.former_history = Some(FormerRetention { retention_ns, applies_until });
         }
-        project.former_history.map(|former| former.until)
+        project.former_history.map(|former| former.applies_until)
     }
 
     /// Lets `user` see a project under its new name, if the user is a member.
-    fn rename_for(&self, changes: &mut RecordChanges, user: &str, project: &Project) -> Result<()> {
+    fn update_label(&self, changes: &mut RecordChanges, user: &str, project: &ProjectRecord) -> Result<()> {
         let Some(Versioned { version, record: member }) = self.records.member(project.number, user)? else {
             return Ok(());
         };
@@ -181,20 +190,20 @@ impl Projects {
             return Ok(());
         }
         let account = self.records.user(user)?;
-        let label = self.access.own_label(user, project)?;
+        let label = self.access.require_exact_label(user, project)?;
         changes.put(&account.record, Precondition::Version(account.version));
-        changes.put(&Member { label, ..member }, Precondition::Version(version));
+        changes.put(&MemberRecord { label, ..member }, Precondition::Version(version));
         Ok(())
     }
 
-    /// Deletes a project. It can be restored for 30 days. Returns when it will be purged, also if it was
-    /// deleted before.
+    /// Deletes a project, which can then be restored for 30 days. Returns when the project will be purged,
+    /// even if it was already deleted.
     ///
     /// # Errors
-    /// Errors of [`permit`]; `NotFound` for an unknown project; `Denied` for `home`; errors of the catalog.
-    pub fn delete(&self, by: &Caller, project: &str) -> Result<Timestamp> {
+    /// Errors from [`authorize`]; `NotFound` for an unknown project; `Denied` for `home`; catalog errors.
+    pub fn delete(&self, caller: &Caller, project: &str) -> Result<Timestamp> {
         let (number, purge_at) = retry(|| {
-            let Versioned { version, record: before } = self.find_managed(by, project)?;
+            let Versioned { version, record: before } = self.find_managed(caller, project)?;
             let number = before.number;
             if let Some(purge_at) = before.purge_at {
                 return self.records.wait_durable().map(|()| (number, purge_at));
@@ -202,148 +211,155 @@ impl Projects {
             if before.number == ProjectNumber::HOME {
                 return Err(Error::denied("`home` cannot be deleted"));
             }
-            let purge_at = self.records.end_after(RESTORABLE_NS);
+            let purge_at = self.records.expiry_after(RESTORE_WINDOW_NS);
             let mut changes = RecordChanges::default();
-            let event = by.event("project-deleted", &before.id);
-            changes.note(AuditEvent { project: Some(before.number), purge_at: Some(purge_at), ..event });
-            changes.put(&Project { purge_at: Some(purge_at), ..before }, Precondition::Version(version));
+            let event = caller.audit_event("project-deleted", &before.id);
+            changes.audit(AuditEvent { project: Some(before.number), purge_at: Some(purge_at), ..event });
+            changes
+                .put(&ProjectRecord { purge_at: Some(purge_at), ..before }, Precondition::Version(version));
             self.records.commit(changes).map(|()| (number, purge_at))
         })?;
-        self.drives.end_fetching(number);
+        self.drives.release_fetcher(number);
         Ok(purge_at)
     }
 
-    /// Restores a deleted project. Does nothing if it is not deleted.
+    /// Restores a deleted project. Does nothing if the project is not deleted.
     ///
     /// # Errors
-    /// Errors of [`permit`]; `NotFound` for an unknown project, and once its purge has begun; `Denied` if
-    /// devices hold contents of it, and of too many others by now; errors of the catalog.
-    pub fn restore(&self, by: &Caller, project: &str) -> Result<()> {
+    /// Errors from [`authorize`]; `NotFound` for an unknown project, or once its purge has begun; `Denied` if
+    /// the project has device-hosted content and the limit on such projects has been reached in the meantime;
+    /// catalog errors.
+    pub fn restore(&self, caller: &Caller, project: &str) -> Result<()> {
         let number = retry(|| {
-            let Versioned { version, record: before } = self.find_managed(by, project)?;
+            let Versioned { version, record: before } = self.find_managed(caller, project)?;
             let number = before.number;
             if before.purge_at.is_none() {
                 return self.records.wait_durable().map(|()| number);
             }
-            self.drives.check_place_again(number)?;
+            self.drives.check_hosting_limits_on_restore(number)?;
             let mut changes = RecordChanges::default();
-            let event = by.event("project-restored", &before.id);
-            changes.note(AuditEvent { project: Some(before.number), ..event });
-            changes.put(&Project { purge_at: None, ..before }, Precondition::Version(version));
+            let event = caller.audit_event("project-restored", &before.id);
+            changes.audit(AuditEvent { project: Some(before.number), ..event });
+            changes.put(&ProjectRecord { purge_at: None, ..before }, Precondition::Version(version));
             self.records.commit(changes).map(|()| number)
         })?;
         self.drives.resume_fetching(number)
     }
 
-    /// Returns a project in use, or one that can be restored, if the caller may manage it.
-    fn find_managed(&self, by: &Caller, project: &str) -> Result<Versioned<Project>> {
-        let found = self.access.locate_any(by, project)?;
-        permit(by, found.number, found.role, ProjectAction::Manage)?;
+    /// Returns an active or restorable project, if the caller may manage it.
+    fn find_managed(&self, caller: &Caller, project: &str) -> Result<Versioned<ProjectRecord>> {
+        let found = self.access.resolve_including_deleted(caller, project)?;
+        authorize(caller, found.number, found.role, ProjectAction::Manage)?;
         let project = self.records.project(found.number)?;
         if project.record.is_purged { Err(unknown_project()) } else { Ok(project) }
     }
 
-    /// Returns a page of the projects that the caller's user is a member of, or of all projects for an admin:
-    /// either those in use, or those that can be restored.
+    /// Returns a page of the user's projects, or of all projects if the caller is an admin. If `is_deleted`
+    /// is true, lists deleted projects that can still be restored instead of active ones.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub fn list(
         &self,
-        by: &Caller,
+        caller: &Caller,
         is_deleted: bool,
         after: Option<&RecordCursor>,
         limit: usize,
-    ) -> Result<RecordPage<ListedProject>> {
-        let (found, next) = if by.is_admin() {
-            self.records.page::<Project>(None, RecordRange::All, after, limit)?
+    ) -> Result<RecordPage<ProjectInfo>> {
+        let (found, next) = if caller.is_admin() {
+            self.records.page::<ProjectRecord>(None, RecordRange::All, after, limit)?
         } else {
-            let range = RecordRange::Is(by.user.clone().into_bytes());
-            let (own, next) = self.records.page::<Member>(Some(Member::BY_USER), range, after, limit)?;
-            let project = |member: &Versioned<Member>| {
-                self.records.find::<Project>(&Project::key_of(member.record.project)).transpose()
+            let range = RecordRange::Exact(caller.user.clone().into_bytes());
+            let (memberships, next) =
+                self.records.page::<MemberRecord>(Some(MemberRecord::BY_USER), range, after, limit)?;
+            let project = |member: &Versioned<MemberRecord>| {
+                self.records.find::<ProjectRecord>(&ProjectRecord::key_for(member.record.project)).transpose()
             };
-            (own.iter().filter_map(project).collect::<Result<Vec<_>>>()?, next)
+            (memberships.iter().filter_map(project).collect::<Result<Vec<_>>>()?, next)
         };
         let mut items = Vec::new();
         for project in found {
-            let Project { number, purge_at, is_purged, .. } = project.record;
-            let role = self.access.role_in(number, &by.user)?;
-            let is_shown = permit(by, number, role, ProjectAction::Describe).is_ok();
-            if is_shown && !is_purged && purge_at.is_some() == is_deleted {
-                items.push(self.describe(by, project)?);
+            let ProjectRecord { number, purge_at, is_purged, .. } = project.record;
+            let role = self.access.role_in(number, &caller.user)?;
+            let is_visible = authorize(caller, number, role, ProjectAction::Describe).is_ok();
+            if is_visible && !is_purged && purge_at.is_some() == is_deleted {
+                items.push(self.describe(caller, project)?);
             }
         }
         Ok(RecordPage { items, next })
     }
 
-    /// Returns a project in use, or one that can be restored.
+    /// Returns an active or restorable project.
     ///
     /// # Errors
-    /// Errors of [`permit`]; `NotFound` for an unknown project; errors of the catalog.
-    pub fn listed(&self, by: &Caller, project: &str) -> Result<ListedProject> {
-        let found = self.access.locate_any(by, project)?;
-        permit(by, found.number, found.role, ProjectAction::Describe)?;
-        self.describe(by, self.records.project(found.number)?)
+    /// Errors from [`authorize`]; `NotFound` for an unknown project; catalog errors.
+    pub fn info(&self, caller: &Caller, project: &str) -> Result<ProjectInfo> {
+        let found = self.access.resolve_including_deleted(caller, project)?;
+        authorize(caller, found.number, found.role, ProjectAction::Describe)?;
+        self.describe(caller, self.records.project(found.number)?)
     }
 
-    fn describe(&self, by: &Caller, mut project: Versioned<Project>) -> Result<ListedProject> {
+    fn describe(&self, caller: &Caller, mut project: Versioned<ProjectRecord>) -> Result<ProjectInfo> {
         let now = self.home.retention().accepted_now();
         let former = project.record.former_history;
-        project.record.former_history = former.filter(|former| now < former.until);
+        project.record.former_history = former.filter(|former| now < former.applies_until);
         let number = project.record.number;
-        let own = self.access.own_project(number, &by.user)?;
-        let name = own.as_ref().map_or_else(|| project.record.name.clone(), |own| own.name.to_string());
-        Ok(ListedProject {
+        let visible = self.access.own_project(number, &caller.user)?;
+        let name =
+            visible.as_ref().map_or_else(|| project.record.name.clone(), |visible| visible.name.to_string());
+        Ok(ProjectInfo {
             name,
-            role: own.map(|own| own.role),
-            used_bytes: self.drives.shown_size(number),
+            role: visible.map(|visible| visible.role),
+            used_bytes: self.drives.reported_size(number),
             project,
         })
     }
 
-    /// Returns the id of a project, or `None` if it is purged.
+    /// Returns the ID of a project, or `None` if it is purged.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub fn id_of(&self, number: ProjectNumber) -> Result<Option<String>> {
-        let found: Option<Versioned<Project>> = self.records.find(&Project::key_of(number))?;
-        Ok(found.map(|kept| kept.record).filter(|project| !project.is_purged).map(|project| project.id))
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub fn project_id(&self, number: ProjectNumber) -> Result<Option<String>> {
+        let found: Option<Versioned<ProjectRecord>> = self.records.find(&ProjectRecord::key_for(number))?;
+        Ok(found.map(|stored| stored.record).filter(|project| !project.is_purged).map(|project| project.id))
     }
 
-    /// Returns the space that the caller's user can fill. With a quota, that is in the projects that count
-    /// against it. Without one, and for guests, whose quota is 0, it is in all projects of the user.
+    /// Returns the used and available space of the caller's user. For a user with a quota, this covers the
+    /// projects that count against it. For users without a quota, and guests with a quota of 0, it covers all
+    /// of the user's projects.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog and the disk.
-    pub fn space_of(&self, by: &Caller) -> Result<QuotaSpace> {
+    /// `Corrupt` for a damaged record; catalog and disk errors.
+    pub fn user_space(&self, caller: &Caller) -> Result<QuotaSpace> {
         let mut used_bytes: u64 = 0;
-        let mut left_bytes: u64 = 0;
-        if let Some(quota_bytes) = self.records.user(&by.user)?.record.quota_bytes.filter(|bytes| *bytes > 0)
+        let mut remaining_bytes: u64 = 0;
+        if let Some(quota_bytes) =
+            self.records.user(&caller.user)?.record.quota_bytes.filter(|bytes| *bytes > 0)
         {
-            used_bytes = self.drives.used_by(&by.user)?;
-            left_bytes = quota_bytes.saturating_sub(used_bytes);
+            used_bytes = self.drives.used_by(&caller.user)?;
+            remaining_bytes = quota_bytes.saturating_sub(used_bytes);
         } else {
-            let projects = self.access.visible_projects(by)?;
-            // One that cannot be read must not keep the user from the others.
+            let projects = self.access.visible_projects(caller)?;
+            // Skip unreadable projects, so that they do not lock the user out of the others.
             for usage in projects
                 .iter()
                 .filter_map(|project| self.drives.open(project.number).ok()?.quota().usage().ok())
             {
                 used_bytes = used_bytes.saturating_add(usage.used_bytes);
-                left_bytes = left_bytes.saturating_add(usage.available_bytes);
+                remaining_bytes = remaining_bytes.saturating_add(usage.available_bytes);
             }
         }
-        Ok(QuotaSpace { used_bytes, available_bytes: left_bytes.min(self.home.quota().free_bytes()?) })
+        Ok(QuotaSpace { used_bytes, available_bytes: remaining_bytes.min(self.home.quota().free_bytes()?) })
     }
 }
 
-/// Returns the name of a project as text.
-fn checked_name(name: &str) -> Result<String> {
+/// Validates a project name.
+fn validate_name(name: &str) -> Result<String> {
     let name = Name::new(name).map_err(|error| Error::invalid(format!("name: {error}")))?;
     let text = std::str::from_utf8(name.as_bytes()).ok().filter(|text| {
-        text.len() <= NAME_MAX_BYTES && text.trim() == *text && !text.contains(char::is_control)
+        text.len() <= MAX_NAME_BYTES && text.trim() == *text && !text.contains(char::is_control)
     });
-    let rule = "name: expected at most 100 bytes of text, without control characters, or spaces at its ends";
+    let rule =
+        "name: expected at most 100 bytes of text, without control characters or leading or trailing spaces";
     text.map(str::to_owned).ok_or_else(|| Error::invalid(rule))
 }

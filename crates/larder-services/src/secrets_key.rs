@@ -1,8 +1,8 @@
-//! The key with which a server seals cursors, and other values that clients only send back.
+//! The key with which the server encrypts cursors and other values that are opaque to clients.
 
 use crate::records::Records;
-use crate::{TeamParts, retry};
-use larder_core::{Error, Result, Sealer};
+use crate::{ServicesDeps, retry};
+use larder_core::{DeterministicCipher, Error, Result};
 use larder_drive::Clock;
 use larder_store::catalog::RawTable;
 use larder_store::catalog::record_keys::settings;
@@ -11,51 +11,52 @@ use std::sync::{Arc, OnceLock};
 
 const KEY_BYTES: usize = 32;
 
-/// The key with which a server seals values. It is read or generated when it is first needed.
-pub(crate) struct SealKey {
+/// The server's encryption key, which is loaded or generated on first use.
+pub(crate) struct SecretsKey {
     records: Records,
     clock: Clock,
     random: fn(&mut [u8]),
-    sealer: OnceLock<Sealer>,
+    cipher: OnceLock<DeterministicCipher>,
 }
 
-impl SealKey {
-    pub(crate) fn new(parts: &TeamParts, records: &Records) -> Arc<Self> {
+impl SecretsKey {
+    pub(crate) fn new(deps: &ServicesDeps, records: &Records) -> Arc<Self> {
         Arc::new(Self {
             records: records.clone(),
-            clock: parts.clock.clone(),
-            random: parts.random,
-            sealer: OnceLock::default(),
+            clock: deps.clock.clone(),
+            random: deps.random,
+            cipher: OnceLock::default(),
         })
     }
 
-    /// Returns the sealer: see [`crate::Team::sealer`].
-    pub(crate) fn sealer(&self) -> Result<&Sealer> {
-        if let Some(sealer) = self.sealer.get() {
-            return Ok(sealer);
+    /// Returns the cipher; see [`crate::Services::cipher`].
+    pub(crate) fn cipher(&self) -> Result<&DeterministicCipher> {
+        if let Some(cipher) = self.cipher.get() {
+            return Ok(cipher);
         }
-        let key = retry(|| self.seal_key())?;
-        Ok(self.sealer.get_or_init(|| Sealer::new(&key)))
+        let key = retry(|| self.load_or_create())?;
+        Ok(self.cipher.get_or_init(|| DeterministicCipher::new(&key)))
     }
 
-    fn seal_key(&self) -> Result<[u8; KEY_BYTES]> {
+    fn load_or_create(&self) -> Result<[u8; KEY_BYTES]> {
         let catalog = self.records.catalog();
         let table = RawTable::Settings;
-        if let Some(stored) = catalog.record(table, settings::SEAL_KEY)? {
-            return stored.try_into().map_err(|_| Error::corrupt("damaged key for cursors"));
+        if let Some(stored) = catalog.record(table, settings::CURSOR_KEY)? {
+            return stored.try_into().map_err(|_| Error::corrupt("the cursor encryption key is damaged"));
         }
         let mut key = [0; KEY_BYTES];
         (self.random)(&mut key);
-        let name = settings::SEAL_KEY.to_vec();
+        let name = settings::CURSOR_KEY.to_vec();
         let commit = Commit {
             at: self.clock.now(),
             op_id: None,
-            expect: vec![Expect::Record(table, name.clone(), None)],
+            preconditions: vec![Expect::Record(table, name.clone(), None)],
             ops: vec![Op::SetRecord { table, key: name, value: Some(key.to_vec()) }],
             durability: Durability::Power,
         };
         match catalog.commit(commit) {
-            // Lists must work on a full disk, too.
+            // If the disk is full, use the key without storing it, because listings need it for their cursors
+            // and must keep working.
             Err(error) if !error.kind().is_full() => Err(error),
             _ => Ok(key),
         }

@@ -1,7 +1,7 @@
-//! Tokens of devices and app passwords: makes, lists, renames and removes them.
+//! Creates, lists, renames and revokes device tokens and app passwords.
 //!
-//! A secret is 256 random bits and is shown once; only its hash is stored. A token has the present
-//! permissions of its user, within its own scope.
+//! A secret has 256 random bits and is shown only once; only its hash is stored. A token has its user's
+//! current permissions, limited by its own scope.
 
 use crate::access::Access;
 use crate::callers::{Caller, Callers};
@@ -9,58 +9,58 @@ use crate::records::{
     AuditEvent, LastUse, Precondition, Prepared, RecordChanges, RecordPage, Records, Scopes, Stored, Token,
     TokenKind, UnknownFields, Versioned, unknown_project,
 };
-use crate::{ServiceParts, retry};
+use crate::{SharedDeps, retry};
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
 use larder_drive::{Clock, Drive};
 use larder_store::catalog::record_keys::settings;
-use larder_store::catalog::{RECORDS_PAGE_MAX, RawTable, RecordCursor, RecordRange};
+use larder_store::catalog::{MAX_RECORDS_PER_PAGE, RawTable, RecordCursor, RecordRange};
 use std::sync::Arc;
 
-/// The longest name, in bytes. Names of conflict copies include it.
-const NAME_MAX_BYTES: usize = 64;
-/// The most devices and app passwords of one user together.
-const TOKENS_MAX: u64 = 256;
-/// Tokens that one commit removes. Each takes two of the [`larder_store::catalog::RECORD_OPS_MAX`] changes.
-const TOKENS_AT_ONCE: usize = 100;
+/// The maximum length of a token name, in bytes. The name appears in the names of conflict copies.
+const MAX_NAME_BYTES: usize = 64;
+/// The maximum number of devices and app passwords per user, combined.
+const MAX_TOKENS_PER_USER: u64 = 256;
+/// The number of tokens that one commit removes. Each uses two of the
+/// [`larder_store::catalog::MAX_RECORD_OPS`] operations.
+const TOKEN_BATCH_SIZE: usize = 100;
 
-/// The name by which a device calls itself.
+/// The name by which a device refers to itself.
 const CURRENT: &str = "current";
-/// The most names of devices in an error.
-const NAMES_MAX: usize = 20;
+/// The maximum number of device names listed in an error message.
+const MAX_NAMES_IN_ERROR: usize = 20;
 
-/// A token to make.
+/// The parameters of a new token.
 #[derive(Clone, Debug)]
 pub struct NewToken {
     /// The name: 1 to 64 bytes without slashes and control characters.
     pub name: String,
     /// The kind of client that uses it.
     pub kind: TokenKind,
-    /// Its scope.
+    /// The token's scope.
     pub scopes: Scopes,
-    /// The only project that it opens; `None` opens all of its user's.
-    pub only: Option<ProjectNumber>,
-    /// When it ends; `None` if it lasts until it is removed.
+    /// The project to restrict the token to, or `None` for all of the user's projects.
+    pub only_project: Option<ProjectNumber>,
+    /// When the token expires, or `None` if it is valid until revoked.
     pub expires: Option<Timestamp>,
-    /// The secret of an earlier token, which the new one replaces. It is ignored unless it is that of a token
-    /// of the same user and kind.
+    /// The secret of an existing token to replace. Ignored unless that token has the same user and kind.
     pub replaces: Option<String>,
 }
 
 impl NewToken {
-    /// Returns a token for a new device, which reads and writes until it is removed.
+    /// Returns the parameters for a device token with read-write access and no expiry.
     pub fn device(name: impl Into<String>) -> Self {
         Self {
             name: name.into(),
             kind: TokenKind::Device,
             scopes: Scopes::Write,
-            only: None,
+            only_project: None,
             expires: None,
             replaces: None,
         }
     }
 }
 
-/// The tokens of devices, and app passwords.
+/// Manages device tokens and app passwords.
 pub struct Tokens {
     records: Records,
     home: Arc<Drive>,
@@ -71,87 +71,99 @@ pub struct Tokens {
 }
 
 impl Tokens {
-    pub(crate) fn new(parts: &ServiceParts) -> Arc<Self> {
+    pub(crate) fn new(deps: &SharedDeps) -> Arc<Self> {
         Arc::new(Self {
-            records: parts.records.clone(),
-            home: parts.home.clone(),
-            clock: parts.clock.clone(),
-            random: parts.random,
-            callers: parts.callers.clone(),
-            access: parts.access.clone(),
+            records: deps.records.clone(),
+            home: deps.home.clone(),
+            clock: deps.clock.clone(),
+            random: deps.random,
+            callers: deps.callers.clone(),
+            access: deps.access.clone(),
         })
     }
 
-    /// Prepares a token for the user of `by`. Returns it with its secret, which is not stored. A token that
-    /// replaces an earlier one has its id, and so its rules and schedules.
+    /// Prepares a new token for the caller's user. Returns the token and its secret, which is not stored. A
+    /// replacement token keeps the old token's ID, and therefore its rules and schedules.
     ///
     /// # Errors
-    /// `Invalid` for a bad name or end; `NotFound` for a project that the user is not a member of; `Denied`
-    /// for a user who is not there, if the account has changed since `by` was authenticated, and if the user
-    /// has 256 tokens; errors of the catalog.
-    pub fn make(&self, by: &Caller, new: NewToken) -> Result<Prepared<(Token, String)>> {
-        self.callers.check_presence(by)?;
-        let NewToken { name, kind, scopes, only, expires, replaces } = new;
+    /// `Invalid` for a bad name or expiry; `NotFound` for a project that the user is not a member of;
+    /// `Denied` if the user has not authenticated recently, the account has changed since `caller` was
+    /// authenticated, or the user has 256 tokens; catalog errors.
+    pub fn create(&self, caller: &Caller, new_token: NewToken) -> Result<Prepared<(Token, String)>> {
+        self.callers.require_recent_login(caller)?;
+        let NewToken { name, kind, scopes, only_project, expires, replaces } = new_token;
         check_name(&name)?;
-        let made = self.clock.now();
-        if expires.is_some_and(|end| end <= self.home.retention().accepted_now()) {
+        let created_at = self.clock.now();
+        if expires.is_some_and(|expires_at| expires_at <= self.home.retention().accepted_now()) {
             return Err(Error::invalid("expires: expected a time in the future"));
         }
-        let user = &by.user;
+        let user = &caller.user;
         let account = self.records.user(user)?;
-        by.check_account(&account.record)?;
-        if let Some(project) = only
+        caller.check_account(&account.record)?;
+        if let Some(project) = only_project
             && self.access.role_in(project, user)?.is_none()
         {
             return Err(unknown_project());
         }
-        // Expired tokens do not count towards the limit. The sweep reports errors.
-        let _ = self.end_expired_tokens();
-        let earlier = self.token_of(user, kind, replaces.as_deref())?;
-        let guard = self.records.guard(&guard_of(user))?;
-        let count = guard.record.count + u64::from(earlier.is_none());
-        if count > TOKENS_MAX {
-            let what = format!("user {user} has {TOKENS_MAX} devices and app passwords: remove one first");
-            return Err(Error::denied(what));
+        // Remove expired tokens first, so that they do not count toward the limit. Errors can be ignored
+        // here, because the periodic sweep reports them.
+        let _ = self.remove_expired();
+        let replaced = self.find_replaced(user, kind, replaces.as_deref())?;
+        let guard = self.records.guard(&guard_name(user))?;
+        let count = guard.record.count + u64::from(replaced.is_none());
+        if count > MAX_TOKENS_PER_USER {
+            let message =
+                format!("user {user} has {MAX_TOKENS_PER_USER} devices and app passwords: remove one first");
+            return Err(Error::denied(message));
         }
-        let id =
-            earlier.as_ref().map_or_else(|| Token::new_id(self.random), |earlier| earlier.record.id.clone());
-        let (secret, key) = Token::secret(self.random);
+        let id = replaced
+            .as_ref()
+            .map_or_else(|| Token::new_id(self.random), |replaced| replaced.record.id.clone());
+        let (secret, key) = Token::generate_secret(self.random);
         let user = user.clone();
-        let token =
-            Token { key, id, name, user, kind, scopes, only, made, expires, other: UnknownFields::new() };
+        let token = Token {
+            key,
+            id,
+            name,
+            user,
+            kind,
+            scopes,
+            only_project,
+            created_at,
+            expires,
+            unknown_fields: UnknownFields::new(),
+        };
         let mut changes = RecordChanges::default();
-        // Written again, so that a concurrent change of the password, which may end all tokens, causes a
+        // Rewrite the account, so that a concurrent password change, which may revoke all tokens, causes a
         // conflict.
         changes.put(&account.record, Precondition::Version(account.version));
-        changes.count(&guard, count);
-        if let Some(earlier) = &earlier {
-            changes.remove(earlier);
-            changes.forget(LastUse::TABLE, earlier.record.key.clone());
+        changes.set_count(&guard, count);
+        if let Some(replaced) = &replaced {
+            changes.remove(replaced);
+            changes.remove_unchecked(LastUse::TABLE, replaced.record.key.clone());
         }
         changes.put(&token, Precondition::Absent);
-        let event = if earlier.is_some() { "token-renewed" } else { "token-made" };
-        changes.note(AuditEvent { project: only, ..by.event(event, &token.id) });
+        let event = if replaced.is_some() { "token-renewed" } else { "token-made" };
+        changes.audit(AuditEvent { project: only_project, ..caller.audit_event(event, &token.id) });
         Ok(Prepared { value: (token, secret), changes, records: self.records.clone() })
     }
 
     /// Returns the token with this secret if it is of this kind and belongs to `user`.
-    fn token_of(
+    fn find_replaced(
         &self,
         user: &str,
         kind: TokenKind,
         secret: Option<&str>,
     ) -> Result<Option<Versioned<Token>>> {
-        let Some(key) = secret.and_then(Token::key_of) else { return Ok(None) };
+        let Some(key) = secret.and_then(Token::key_for_secret) else { return Ok(None) };
         let found: Option<Versioned<Token>> = self.records.find(&key)?;
-        Ok(found.filter(|kept| kept.record.user == user && kept.record.kind == kind))
+        Ok(found.filter(|stored| stored.record.user == user && stored.record.kind == kind))
     }
 
-    /// Returns a page of the tokens of `user`, or of all, in no useful order, without those that have
-    /// expired.
+    /// Returns a page of the unexpired tokens of `user`, or of all users, in no particular order.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub fn list(
         &self,
         user: Option<&str>,
@@ -159,13 +171,13 @@ impl Tokens {
         limit: usize,
     ) -> Result<RecordPage<Token>> {
         match user {
-            Some(user) => self.records.list(Some(Token::BY_USER), of_user(user), after, limit),
+            Some(user) => self.records.list(Some(Token::BY_USER), user_range(user), after, limit),
             None => self.records.list(None, RecordRange::All, after, limit),
         }
     }
 
-    /// Does the same as [`Tokens::list`] for devices only. `limit` counts app passwords, too, so a page may
-    /// have fewer devices.
+    /// Like [`Tokens::list`], but only returns devices. App passwords still count toward `limit`, so a page
+    /// may be short.
     ///
     /// # Errors
     /// Same as [`Tokens::list`].
@@ -183,10 +195,10 @@ impl Tokens {
     /// Returns the devices of all users that have this name. Reads all tokens, a page at a time.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub fn devices_named(&self, name: &str) -> Result<Vec<Token>> {
-        let tokens = self.records.scan::<Token>(None, RecordRange::All, RECORDS_PAGE_MAX);
-        let tokens = tokens.map(|kept| kept.map(|kept| kept.record));
+        let tokens = self.records.scan::<Token>(None, RecordRange::All, MAX_RECORDS_PER_PAGE);
+        let tokens = tokens.map(|stored| stored.map(|stored| stored.record));
         let is_named = |token: &Token| {
             token.kind == TokenKind::Device && token.name == name && !self.records.has_expired(token.expires)
         };
@@ -196,64 +208,68 @@ impl Tokens {
     /// Returns the number of tokens of `user`.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub fn count(&self, user: &str) -> Result<usize> {
-        Ok(self.records.guard(&guard_of(user))?.record.count as usize)
+        Ok(self.records.guard(&guard_name(user))?.record.count as usize)
     }
 
-    /// Returns a token by its id.
+    /// Returns a token by its ID.
     ///
     /// # Errors
-    /// `NotFound` if there is none, or if it belongs to another user and the caller does not manage those;
-    /// errors of the catalog.
-    pub fn find(&self, by: &Caller, id: &str) -> Result<Versioned<Token>> {
+    /// `NotFound` if there is no such token, or it belongs to another user and the caller may not manage
+    /// other users' tokens; catalog errors.
+    pub fn find(&self, caller: &Caller, id: &str) -> Result<Versioned<Token>> {
         let found: Option<Versioned<Token>> = self.records.find_in(Some(Token::BY_ID), id.as_bytes())?;
-        let seen = found.filter(|kept| kept.record.user == by.user || by.manages_all_tokens());
-        seen.ok_or_else(|| Error::not_found(format!("there is no device or app password {id}")))
+        let visible = found.filter(|stored| stored.record.user == caller.user || caller.manages_all_tokens());
+        visible.ok_or_else(|| Error::not_found(format!("there is no device or app password {id}")))
     }
 
-    /// Returns the token that `name` means: `current` for that of the caller, an id, or the name of a device
-    /// that no other device of the caller's user has.
+    /// Resolves `name` to a token. It can be `current` for the caller's own token, an ID, or a device name
+    /// that is unique among the user's devices.
     ///
     /// # Errors
-    /// `NotFound` for an unknown or ambiguous name, with the names of the devices; errors of
+    /// `NotFound` for an unknown or ambiguous name, with a hint that lists the user's devices; errors from
     /// [`Tokens::find`].
-    pub fn named(&self, by: &Caller, name: &str) -> Result<Token> {
-        match by.token() {
-            Some(own) if name == CURRENT => return Ok(self.find(by, &own.id)?.record),
-            None if name == CURRENT => return Err(Error::not_found("no device has sent this: name one")),
+    pub fn matching(&self, caller: &Caller, name: &str) -> Result<Token> {
+        match caller.token() {
+            Some(own) if name == CURRENT => return Ok(self.find(caller, &own.id)?.record),
+            None if name == CURRENT => {
+                return Err(Error::not_found("this request did not come from a device: specify one by name"));
+            }
             _ => {}
         }
-        match self.find(by, name) {
-            // Credentials for one project learn no names of devices.
-            Err(error) if error.kind() == ErrorKind::NotFound && by.only.is_none() => {}
+        match self.find(caller, name) {
+            // Single-project credentials must not reveal device names.
+            Err(error) if error.kind() == ErrorKind::NotFound && caller.only_project.is_none() => {}
             found => return Ok(found?.record),
         }
-        let tokens: Vec<Versioned<Token>> = self.records.all(Some(Token::BY_USER), &of_user(&by.user))?;
+        let tokens: Vec<Versioned<Token>> =
+            self.records.all(Some(Token::BY_USER), &user_range(&caller.user))?;
         let is_device =
             |token: &Token| token.kind == TokenKind::Device && !self.records.has_expired(token.expires);
-        let devices = tokens.into_iter().map(|kept| kept.record).filter(is_device);
-        let (mut named, others): (Vec<Token>, Vec<Token>) = devices.partition(|token| token.name == name);
-        let own = by.token().and_then(|own| named.iter().position(|token| token.id == own.id));
-        match (named.len(), own) {
-            (1, _) => Ok(named.remove(0)),
-            (_, Some(own)) => Ok(named.remove(own)),
+        let devices = tokens.into_iter().map(|stored| stored.record).filter(is_device);
+        let (mut matching, others): (Vec<Token>, Vec<Token>) = devices.partition(|token| token.name == name);
+        let own = caller.token().and_then(|own| matching.iter().position(|token| token.id == own.id));
+        match (matching.len(), own) {
+            (1, _) => Ok(matching.remove(0)),
+            (_, Some(own)) => Ok(matching.remove(own)),
             (0, None) => Err(unknown_device(name, &others)),
             (count, None) => {
-                let what = format!("{count} devices are called {name}");
-                Err(Error::not_found(what).advise("rename one, or use its id: see `larder access list`"))
+                let message = format!("{count} devices are named {name}");
+                Err(Error::not_found(message)
+                    .with_hint("rename one, or use its ID: see `larder access list`"))
             }
         }
     }
 
-    /// Does the same for a setting of a device. A program may call its device by a name of its own. So a name
-    /// that no device has means the one that sends the request.
+    /// Like [`Tokens::matching`], but for the device named in a device setting. An application may know its
+    /// device under a different name than the server does, so an unknown name refers to the calling device.
     ///
     /// # Errors
-    /// Errors of [`Tokens::named`].
-    pub fn device_named(&self, by: &Caller, name: &str) -> Result<Token> {
-        let own = by.token().filter(|own| own.kind == TokenKind::Device && !Token::is_id(name));
-        match (self.named(by, name), own) {
+    /// Errors from [`Tokens::matching`].
+    pub fn resolve_device(&self, caller: &Caller, name: &str) -> Result<Token> {
+        let own = caller.token().filter(|own| own.kind == TokenKind::Device && !Token::is_id(name));
+        match (self.matching(caller, name), own) {
             (Err(error), Some(own)) if error.kind() == ErrorKind::NotFound => Ok(own.clone()),
             (found, _) => found,
         }
@@ -262,118 +278,122 @@ impl Tokens {
     /// Renames a token.
     ///
     /// # Errors
-    /// Errors of [`Tokens::find`]; `Denied` for another app password whose scope is not `admin`; `Invalid`
-    /// for a bad name.
-    pub fn rename(&self, by: &Caller, id: &str, name: &str) -> Result<()> {
+    /// Errors from [`Tokens::find`]; `Denied` if an app password without the `admin` scope renames another
+    /// token; `Invalid` for a bad name.
+    pub fn rename(&self, caller: &Caller, id: &str, name: &str) -> Result<()> {
         check_name(name)?;
         retry(|| {
-            let Versioned { version, record: token } = self.find(by, id)?;
-            if !by.is_itself(&token) {
-                by.must_manage_own()?;
+            let Versioned { version, record: token } = self.find(caller, id)?;
+            if !caller.uses_token(&token) {
+                caller.require_self_management()?;
             }
             let mut changes = RecordChanges::default();
             changes.put(&Token { name: name.to_owned(), ..token }, Precondition::Version(version));
-            changes.note(by.event("token-renamed", id));
+            changes.audit(caller.audit_event("token-renamed", id));
             self.records.commit(changes)
         })
     }
 
-    /// Removes a token, which can then no longer log in, with its rules and its range of ids. Each token may
-    /// remove itself.
+    /// Revokes a token, and removes its rules and ID range. Any token may revoke itself.
     ///
     /// # Errors
-    /// `NotFound`, as for [`Tokens::find`]; errors of [`crate::Callers::check_presence`], and of the catalog.
-    pub fn remove(&self, by: &Caller, id: &str) -> Result<()> {
+    /// `NotFound`, as for [`Tokens::find`]; errors from [`crate::Callers::require_recent_login`] and the
+    /// catalog.
+    pub fn remove(&self, caller: &Caller, id: &str) -> Result<()> {
         retry(|| {
-            let token = self.find(by, id)?;
-            if !by.is_itself(&token.record) {
-                self.callers.check_presence(by)?;
+            let token = self.find(caller, id)?;
+            if !caller.uses_token(&token.record) {
+                self.callers.require_recent_login(caller)?;
             }
             let mut changes = RecordChanges::default();
-            changes.note(AuditEvent { project: token.record.only, ..by.event("token-removed", id) });
-            self.end_token(changes, &token)
+            changes.audit(AuditEvent {
+                project: token.record.only_project,
+                ..caller.audit_event("token-removed", id)
+            });
+            self.commit_removal(changes, &token)
         })
     }
 
-    /// Removes a token with `changes`, which it commits.
-    fn end_token(&self, mut changes: RecordChanges, token: &Versioned<Token>) -> Result<()> {
-        let guard = self.records.guard(&guard_of(&token.record.user))?;
-        changes.expect(token);
-        forget(&mut changes, &token.record);
-        changes.count(&guard, guard.record.count.saturating_sub(1));
+    /// Adds the removal of a token to `changes`, and commits.
+    fn commit_removal(&self, mut changes: RecordChanges, token: &Versioned<Token>) -> Result<()> {
+        let guard = self.records.guard(&guard_name(&token.record.user))?;
+        changes.require_unchanged(token);
+        remove_token(&mut changes, &token.record);
+        changes.set_count(&guard, guard.record.count.saturating_sub(1));
         self.records.commit(changes)
     }
 
-    /// Removes tokens that have expired, up to [`RECORDS_PAGE_MAX`] of them.
+    /// Removes tokens that have expired, up to [`MAX_RECORDS_PER_PAGE`] of them.
     ///
     /// # Errors
-    /// `Conflict` if one of them, or the number of a user's tokens, changed meanwhile; errors of the catalog.
-    pub(crate) fn end_expired_tokens(&self) -> Result<()> {
-        let expired = self.records.ended(RECORDS_PAGE_MAX)?;
-        expired.iter().try_for_each(|token| self.end_token(RecordChanges::default(), token))
+    /// `Conflict` if one of them, or the number of a user's tokens, changed concurrently; catalog errors.
+    pub(crate) fn remove_expired(&self) -> Result<()> {
+        let expired = self.records.expired(MAX_RECORDS_PER_PAGE)?;
+        expired.iter().try_for_each(|token| self.commit_removal(RecordChanges::default(), token))
     }
 
-    /// Removes the tokens of `user` that open only `project`.
+    /// Removes the tokens of `user` that are restricted to `project`.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub(crate) fn end_tokens_for(&self, project: ProjectNumber, user: &str) -> Result<()> {
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub(crate) fn remove_restricted_to(&self, project: ProjectNumber, user: &str) -> Result<()> {
         retry(|| {
-            let tokens: Vec<Versioned<Token>> = self.records.all(Some(Token::BY_USER), &of_user(user))?;
-            let mut bound = tokens.iter().filter(|token| token.record.only == Some(project));
-            bound.try_for_each(|token| self.end_token(RecordChanges::default(), token))
+            let tokens: Vec<Versioned<Token>> = self.records.all(Some(Token::BY_USER), &user_range(user))?;
+            let mut restricted = tokens.iter().filter(|token| token.record.only_project == Some(project));
+            restricted.try_for_each(|token| self.commit_removal(RecordChanges::default(), token))
         })
     }
 
-    /// Removes all tokens of `user` with `changes`. If there are too many for one commit, some are removed
-    /// before, in commits of their own.
+    /// Adds the removal of all tokens of `user` to `changes`. If there are too many for one commit, the
+    /// excess is removed first in separate commits.
     ///
     /// # Errors
-    /// `Conflict` if the user gets another token meanwhile; errors of the catalog.
-    pub(crate) fn forget_tokens(&self, changes: &mut RecordChanges, user: &str) -> Result<()> {
+    /// `Conflict` if a token is created concurrently; catalog errors.
+    pub(crate) fn remove_all(&self, changes: &mut RecordChanges, user: &str) -> Result<()> {
         loop {
-            // Read before the tokens, so that a concurrent new one causes a conflict. A user without tokens
-            // has no guard: then the commit must also write the account.
-            let guard = self.records.guard(&guard_of(user))?;
-            let tokens: Vec<Versioned<Token>> = self.records.all(Some(Token::BY_USER), &of_user(user))?;
-            if tokens.len() <= TOKENS_AT_ONCE {
-                tokens.iter().for_each(|token| forget(changes, &token.record));
-                changes.count(&guard, 0);
+            // Read the guard record, which counts the user's tokens, before the tokens themselves, so that a
+            // concurrently created token causes a conflict. A user without tokens has no guard record, so the
+            // caller's commit must also write the account to get that conflict.
+            let guard = self.records.guard(&guard_name(user))?;
+            let tokens: Vec<Versioned<Token>> = self.records.all(Some(Token::BY_USER), &user_range(user))?;
+            if tokens.len() <= TOKEN_BATCH_SIZE {
+                tokens.iter().for_each(|token| remove_token(changes, &token.record));
+                changes.set_count(&guard, 0);
                 return Ok(());
             }
-            let mut earlier = RecordChanges::default();
-            tokens[..TOKENS_AT_ONCE].iter().for_each(|token| forget(&mut earlier, &token.record));
-            earlier.count(&guard, (tokens.len() - TOKENS_AT_ONCE) as u64);
-            self.records.commit(earlier)?;
+            let mut batch = RecordChanges::default();
+            tokens[..TOKEN_BATCH_SIZE].iter().for_each(|token| remove_token(&mut batch, &token.record));
+            batch.set_count(&guard, (tokens.len() - TOKEN_BATCH_SIZE) as u64);
+            self.records.commit(batch)?;
         }
     }
 }
 
-/// Returns the name of the guard that counts the tokens of `user`.
-fn guard_of(user: &str) -> String {
+/// Returns the name of the guard record that counts the tokens of `user`.
+fn guard_name(user: &str) -> String {
     format!("tokens/{user}")
 }
 
-fn of_user(user: &str) -> RecordRange {
-    RecordRange::Is(user.as_bytes().to_vec())
+fn user_range(user: &str) -> RecordRange {
+    RecordRange::Exact(user.as_bytes().to_vec())
 }
 
 /// Removes a token, the record of its last use, and its settings.
-fn forget(changes: &mut RecordChanges, token: &Token) {
-    changes.forget(Token::TABLE, token.key.clone());
-    changes.forget(LastUse::TABLE, token.key.clone());
-    forget_settings(changes, &token.id);
+fn remove_token(changes: &mut RecordChanges, token: &Token) {
+    changes.remove_unchecked(Token::TABLE, token.key.clone());
+    changes.remove_unchecked(LastUse::TABLE, token.key.clone());
+    remove_device_settings(changes, &token.id);
 }
 
-/// Removes the rules and the range of ids of a device.
-fn forget_settings(changes: &mut RecordChanges, device: &str) {
-    changes.forget_raw(RawTable::Rules, device.as_bytes().to_vec());
-    changes.forget_raw(RawTable::Settings, settings::range_of(device));
+/// Removes a device's rules and its reserved range of node IDs.
+fn remove_device_settings(changes: &mut RecordChanges, device: &str) {
+    changes.remove_raw(RawTable::Rules, device.as_bytes().to_vec());
+    changes.remove_raw(RawTable::Settings, settings::device_range(device));
 }
 
 pub(crate) fn check_name(name: &str) -> Result<()> {
-    let fine = |letter: char| !letter.is_control() && letter != '/';
-    if name.trim().is_empty() || name.len() > NAME_MAX_BYTES || !name.chars().all(fine) {
+    let is_allowed = |character: char| !character.is_control() && character != '/';
+    if name.trim().is_empty() || name.len() > MAX_NAME_BYTES || !name.chars().all(is_allowed) {
         let rule = "expected 1 to 64 bytes of text without slashes and control characters";
         return Err(Error::invalid(format!("name: {rule}")));
     }
@@ -385,6 +405,6 @@ fn unknown_device(name: &str, devices: &[Token]) -> Error {
     let mut names: Vec<&str> = devices.iter().map(|device| device.name.as_str()).collect();
     names.sort_unstable();
     names.dedup();
-    names.truncate(NAMES_MAX);
-    if names.is_empty() { error } else { error.advise(format!("your devices are {}", names.join(", "))) }
+    names.truncate(MAX_NAMES_IN_ERROR);
+    if names.is_empty() { error } else { error.with_hint(format!("your devices are {}", names.join(", "))) }
 }

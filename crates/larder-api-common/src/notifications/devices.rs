@@ -1,9 +1,11 @@
-//! The devices that are online: those with an open news stream. The server asks them for reports over these
-//! streams, and only while a user looks. Reports and orders are in memory and end with their stream, so the
-//! limit of streams bounds them.
+//! Tracks which devices are online, meaning that they have an open notification stream.
+//!
+//! The server requests status reports over these streams, but only while a user is viewing the device's
+//! status. Reports and pending commands are kept in memory and dropped with their stream, so the limit on the
+//! number of streams also bounds their memory use.
 
 use larder_core::ProjectNumber;
-use larder_messages::{DeviceOrder, DeviceReport};
+use larder_rest_proto::{DeviceOrder, DeviceReport};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,35 +13,35 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// The most orders that wait for the next report of a stream.
-const ORDERS_MAX: usize = 16;
-/// The time after which a device that has not answered is asked again. Those of earlier releases never
-/// answer, and look for changes each time.
-const ASK_AGAIN: Duration = Duration::from_secs(30);
+/// Maximum number of commands queued per stream. They are delivered in the response to the device's next
+/// report.
+const MAX_COMMANDS: usize = 16;
+/// How long to wait for a report before requesting it again.
+const REPORT_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The streams of devices, in all projects. Clones share them.
+/// The open streams of all devices, across all projects. Clones refer to the same state.
 #[derive(Clone, Default)]
 pub struct OnlineDevices(Arc<Mutex<StreamTable>>);
 
 #[derive(Default)]
 struct StreamTable {
     last_number: u64,
-    /// By the id of the device, and the number of the stream.
+    /// Keyed by device ID and stream number.
     streams: BTreeMap<(String, u64), StreamState>,
 }
 
 struct StreamState {
     project: ProjectNumber,
     report: Option<DeviceReport>,
-    orders: Vec<DeviceOrder>,
-    /// When the device was asked; `None` once it has answered.
-    asked_at: Option<Instant>,
-    /// True until the event that asks it is sent.
+    commands: Vec<DeviceOrder>,
+    /// When a report was requested. `None` once the device has responded.
+    requested_at: Option<Instant>,
+    /// True until the event that requests the report has been sent.
     is_event_due: bool,
     wake: Arc<Notify>,
 }
 
-/// The stream of a device, which is online until this is dropped.
+/// A device's stream. The device counts as online until this is dropped.
 pub(super) struct DeviceStream {
     devices: OnlineDevices,
     key: (String, u64),
@@ -47,7 +49,7 @@ pub(super) struct DeviceStream {
 }
 
 impl OnlineDevices {
-    /// Adds a stream of the device with this id.
+    /// Registers a stream for the device with this ID.
     pub(super) fn add(&self, device: &str, project: ProjectNumber) -> DeviceStream {
         let mut table = self.0.lock();
         table.last_number += 1;
@@ -56,8 +58,8 @@ impl OnlineDevices {
         let stream = StreamState {
             project,
             report: None,
-            orders: Vec::new(),
-            asked_at: None,
+            commands: Vec::new(),
+            requested_at: None,
             is_event_due: false,
             wake: wake.clone(),
         };
@@ -65,72 +67,74 @@ impl OnlineDevices {
         DeviceStream { devices: self.clone(), key, wake }
     }
 
-    /// Returns true if the device has a stream.
-    pub fn has(&self, device: &str) -> bool {
-        self.0.lock().streams_of(device).next().is_some()
+    /// Returns true if the device is online.
+    pub fn is_online(&self, device: &str) -> bool {
+        self.0.lock().device_streams(device).next().is_some()
     }
 
-    /// Returns the last reports of a device, and asks it for new ones.
+    /// Returns a device's most recent reports, and requests fresh ones.
     pub fn reports(&self, device: &str) -> Vec<(ProjectNumber, DeviceReport)> {
         let mut reports = Vec::new();
-        for stream in self.0.lock().streams_of(device) {
-            if stream.asked_at.is_none_or(|asked| asked.elapsed() >= ASK_AGAIN) {
-                stream.ask();
+        for stream in self.0.lock().device_streams(device) {
+            if stream.requested_at.is_none_or(|at| at.elapsed() >= REPORT_RETRY_INTERVAL) {
+                stream.request_report();
             }
             reports.extend(stream.report.clone().map(|report| (stream.project, report)));
         }
         reports
     }
 
-    /// Passes an order to a device, for one project or for all. Returns false if no stream takes it.
-    pub fn order(&self, device: &str, project: Option<ProjectNumber>, order: DeviceOrder) -> bool {
-        let mut is_taken = false;
-        for stream in self.0.lock().streams_of(device) {
-            if project.is_none_or(|project| project == stream.project) && stream.orders.len() < ORDERS_MAX {
-                stream.orders.push(order);
-                stream.ask();
-                is_taken = true;
+    /// Queues a command for a device, for one project or for all of them. Returns false if no stream accepted
+    /// the command.
+    pub fn send_command(&self, device: &str, project: Option<ProjectNumber>, order: DeviceOrder) -> bool {
+        let mut is_accepted = false;
+        for stream in self.0.lock().device_streams(device) {
+            if project.is_none_or(|project| project == stream.project) && stream.commands.len() < MAX_COMMANDS
+            {
+                stream.commands.push(order);
+                stream.request_report();
+                is_accepted = true;
             }
         }
-        is_taken
+        is_accepted
     }
 
-    /// Keeps a report, and returns the orders that have waited for it. Returns `None` if the device has no
-    /// stream with the number of the report.
-    pub fn note_report(&self, device: &str, report: DeviceReport) -> Option<Vec<DeviceOrder>> {
+    /// Stores a report, and returns the commands that were queued for its stream. Returns `None` if the
+    /// device has no stream with the stream number that the report quotes.
+    pub fn store_report(&self, device: &str, report: DeviceReport) -> Option<Vec<DeviceOrder>> {
         let mut table = self.0.lock();
         let stream = table.streams.get_mut(&(device.to_owned(), report.number))?;
         stream.report = Some(report);
-        stream.asked_at = None;
-        Some(std::mem::take(&mut stream.orders))
+        stream.requested_at = None;
+        Some(std::mem::take(&mut stream.commands))
     }
 }
 
 impl StreamTable {
-    fn streams_of(&mut self, device: &str) -> impl Iterator<Item = &mut StreamState> {
+    fn device_streams(&mut self, device: &str) -> impl Iterator<Item = &mut StreamState> {
         let keys = (device.to_owned(), 0)..=(device.to_owned(), u64::MAX);
         self.streams.range_mut(keys).map(|(_, stream)| stream)
     }
 }
 
 impl StreamState {
-    fn ask(&mut self) {
-        self.asked_at = Some(Instant::now());
+    fn request_report(&mut self) {
+        self.requested_at = Some(Instant::now());
         self.is_event_due = true;
         self.wake.notify_one();
     }
 }
 
 impl DeviceStream {
-    /// Waits until the device may have been asked for a report.
+    /// Waits until a report may have been requested from the device.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
-    pub(super) async fn asked(&self) {
+    /// This method is cancel safe: no request is lost if the future is dropped.
+    pub(super) async fn report_requested(&self) {
         self.wake.notified().await;
     }
 
-    /// Returns the number for the event that asks for a report, once for each request.
+    /// Takes the pending report request, if any, and returns the stream number to send in the event.
     pub(super) fn take_request(&self) -> Option<u64> {
         let mut table = self.devices.0.lock();
         std::mem::take(&mut table.streams.get_mut(&self.key)?.is_event_due).then_some(self.key.1)

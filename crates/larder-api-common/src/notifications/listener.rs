@@ -1,133 +1,136 @@
-//! Decides which events a device receives, and when. A stream must end when
-//! its caller loses access, which is checked with each heartbeat and after each change of permissions.
+//! Decides which events a device receives, and when.
+//!
+//! A stream must close when its caller loses access, so access is checked on every heartbeat and after every
+//! change of permissions.
 
 use super::StreamSlot;
 use super::devices::DeviceStream;
 use crate::{ProjectAccess, rules};
 use larder_core::{ErrorKind, Result};
+use larder_device_proto::WireNotification;
 use larder_drive::Drive;
-use larder_protocol::WireNews;
+use larder_services::{Caller, ProjectAction, TokenKind};
 use larder_store::catalog::Cursor;
-use larder_team::{Caller, ProjectAction, TokenKind};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-/// The shortest time between two events.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Minimum interval between two events.
+const MIN_EVENT_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The state of a device when it opens a stream.
+/// What a device already knows when it opens a stream.
 #[derive(Default)]
 pub struct ResumePoint {
-    /// Its cursor; `None` if that became invalid.
+    /// The device's cursor, or `None` if it is no longer valid.
     pub cursor: Option<Cursor>,
-    /// The version of its rules; `None` if it does not subscribe to them.
-    pub rules: Option<u64>,
+    /// The version of the device's rules, or `None` if it does not subscribe to rule changes.
+    pub rules_version: Option<u64>,
 }
 
-/// The state of one stream.
+/// The state of one notification stream.
 pub struct Listener {
     project: Arc<ProjectAccess>,
     commits: watch::Receiver<u64>,
-    ended: watch::Receiver<bool>,
+    shutdown: watch::Receiver<bool>,
     /// Notified when callers may have lost access.
     access: watch::Receiver<()>,
-    /// True if it must be checked whether the caller still has access.
-    is_access_due: bool,
+    /// True if the caller's access needs to be checked again.
+    needs_access_check: bool,
     caller: Caller,
-    /// The cursor that was sent last. `None` at first if the device's own cursor became invalid.
-    sent: Option<Cursor>,
-    /// The version of the rules that the device has; `None` if it does not subscribe to them.
+    /// The last cursor sent. Starts as `None` if the device's own cursor is no longer valid.
+    last_sent_cursor: Option<Cursor>,
+    /// The version of the rules that the device has, or `None` if it does not subscribe to rule changes.
     rules: Option<u64>,
     /// True if there may be something to send.
-    due: bool,
+    may_have_events: bool,
     /// The earliest time of the next event.
     next: Instant,
     /// The time of the next heartbeat.
-    beat: Instant,
-    /// Requests for reports; `None` unless the caller is a device.
-    online: Option<DeviceStream>,
-    /// Several listeners share that of their stream.
+    next_heartbeat: Instant,
+    /// The source of report requests. `None` unless the caller is a device.
+    device_stream: Option<DeviceStream>,
+    /// Listeners on the same stream share its slot.
     _slot: Arc<StreamSlot>,
 }
 
-/// Returns the end of the feed, and true if there are changes after `after`. The end alone does not justify
-/// an event: it moves with every uploaded chunk, and devices would request changes again and again without
-/// finding any.
-pub fn ahead(drive: &Drive, after: Option<&Cursor>) -> Result<(Cursor, bool)> {
-    let Some(after) = after else { return Ok((drive.catalog().now()?, true)) };
+/// Returns the end of the feed, and whether there are changes after `after`.
+///
+/// The end of the feed also advances with every uploaded chunk, so that alone does not justify an event.
+/// Devices would keep requesting changes without finding any.
+pub fn check_feed(drive: &Drive, after: Option<&Cursor>) -> Result<(Cursor, bool)> {
+    let Some(after) = after else { return Ok((drive.catalog().latest_cursor()?, true)) };
     match drive.catalog().changes(after, 1) {
         Ok((changes, next)) if changes.is_empty() => Ok((next, false)),
-        Ok(_) => Ok((drive.catalog().now()?, true)),
-        // The device receives the reason when it requests the changes.
+        Ok(_) => Ok((drive.catalog().latest_cursor()?, true)),
+        // Report changes anyway. The device receives the error when it requests them.
         Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt) => {
-            Ok((drive.catalog().now()?, true))
+            Ok((drive.catalog().latest_cursor()?, true))
         }
         Err(error) => Err(error),
     }
 }
 
-/// Waits until a device may have been asked for a report.
-async fn asked(online: Option<&DeviceStream>) {
-    match online {
-        Some(online) => online.asked().await,
+/// Waits until a report may have been requested from the device.
+async fn report_requested(device_stream: Option<&DeviceStream>) {
+    match device_stream {
+        Some(device_stream) => device_stream.report_requested().await,
         None => std::future::pending().await,
     }
 }
 
-/// What a stream has to do.
-pub enum Occasion {
-    /// Look for news, because of a commit or of a request for a report.
+/// The next thing that a stream has to do.
+pub enum StreamAction {
+    /// Check for events, because of a commit or a report request.
     Commit,
     /// Send a heartbeat.
-    Beat,
+    Heartbeat,
 }
 
 enum Wakeup {
-    Ended,
+    Shutdown,
     Access,
     Commit,
-    May,
-    Beat,
+    Due,
+    Heartbeat,
 }
 
 impl Listener {
-    /// Creates the listener of a stream that `slot` counts.
+    /// Creates a listener for the stream that holds `slot`.
     pub fn new(
         project: Arc<ProjectAccess>,
         caller: Caller,
-        known: ResumePoint,
+        resume: ResumePoint,
         slot: Arc<StreamSlot>,
     ) -> Self {
         let now = Instant::now();
         Self {
-            commits: project.news().commits.subscribe(),
-            ended: project.api.streams().ended(),
-            access: project.team().records().access_changes(),
+            commits: project.notifications().commits.subscribe(),
+            shutdown: project.api.streams().shutdown_signal(),
+            access: project.services().records().access_changes(),
             // Something may have changed since the caller was authenticated.
-            is_access_due: true,
+            needs_access_check: true,
             caller,
-            sent: known.cursor,
-            rules: known.rules,
-            due: true,
+            last_sent_cursor: resume.cursor,
+            rules: resume.rules_version,
+            may_have_events: true,
             next: now,
-            beat: now + project.api.settings().heartbeat,
+            next_heartbeat: now + project.api.settings().heartbeat_interval,
             project,
-            online: None,
+            device_stream: None,
             _slot: slot,
         }
     }
 
-    /// Returns a listener that also counts a device as online, and asks it for reports.
-    pub fn asking(self) -> Self {
+    /// Also registers the caller as online if it is a device, and relays report requests to it.
+    pub fn with_report_requests(self) -> Self {
         let device = self.caller.token().filter(|token| token.kind == TokenKind::Device);
-        let online =
+        let device_stream =
             device.map(|device| self.project.api.streams().devices.add(&device.id, self.project.number));
-        Self { online, ..self }
+        Self { device_stream, ..self }
     }
 
-    /// Returns the id of the device, for the log.
+    /// Returns the device's ID, for logging.
     pub fn device_id(&self) -> Option<&str> {
         self.caller.token().map(|device| device.id.as_str())
     }
@@ -136,17 +139,18 @@ impl Listener {
         &self.project
     }
 
-    /// Returns the next event, or `None` at the end of the stream. One without any field is a heartbeat.
+    /// Returns the next event, or `None` at the end of the stream. An event with no fields set is a
+    /// heartbeat.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing: the next call returns the same event.
-    pub async fn next(&mut self) -> Result<Option<WireNews>> {
+    /// This method is cancel safe: if the future is dropped, the next call returns the same event.
+    pub async fn next(&mut self) -> Result<Option<WireNotification>> {
         loop {
             match self.wait().await? {
                 None => return Ok(None),
-                Some(Occasion::Beat) => return Ok(Some(WireNews::default())),
-                Some(Occasion::Commit) => {
-                    if let Some(event) = self.news().await? {
+                Some(StreamAction::Heartbeat) => return Ok(Some(WireNotification::default())),
+                Some(StreamAction::Commit) => {
+                    if let Some(event) = self.notifications().await? {
                         return Ok(Some(event));
                     }
                 }
@@ -154,91 +158,94 @@ impl Listener {
         }
     }
 
-    /// Waits until the stream has to do something, or returns `None` at its end. After a commit, the caller
-    /// looks for news with [`Listener::news`], or reads the feed and calls [`Listener::has_read`].
+    /// Waits until the stream has something to do, or returns `None` when it should close.
+    ///
+    /// After [`StreamAction::Commit`], either call [`Listener::notifications`], or read the feed directly and
+    /// call [`Listener::mark_read`].
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing: the next call returns the same.
-    pub async fn wait(&mut self) -> Result<Option<Occasion>> {
+    /// This method is cancel safe: if the future is dropped, the next call returns the same result.
+    pub async fn wait(&mut self) -> Result<Option<StreamAction>> {
         loop {
-            if self.is_access_due {
+            if self.needs_access_check {
                 if !self.may_listen().await? {
                     return Ok(None);
                 }
-                self.is_access_due = false;
+                self.needs_access_check = false;
             }
-            let woken = tokio::select! {
+            let wakeup = tokio::select! {
                 biased;
-                _ = self.ended.wait_for(|ended| *ended) => Wakeup::Ended,
-                // Cannot fail: the team has the sender.
+                _ = self.shutdown.wait_for(|shutdown| *shutdown) => Wakeup::Shutdown,
+                // Cannot fail, because the `Services` owns the sender.
                 _ = self.access.changed() => Wakeup::Access,
-                () = sleep_until(self.next), if self.due => Wakeup::May,
-                change = self.commits.changed(), if !self.due => match change {
+                () = sleep_until(self.next), if self.may_have_events => Wakeup::Due,
+                change = self.commits.changed(), if !self.may_have_events => match change {
                     Ok(()) => Wakeup::Commit,
-                    Err(_) => Wakeup::Ended,
+                    Err(_) => Wakeup::Shutdown,
                 },
-                () = asked(self.online.as_ref()), if !self.due => Wakeup::Commit,
-                () = sleep_until(self.beat) => Wakeup::Beat,
+                () = report_requested(self.device_stream.as_ref()), if !self.may_have_events => Wakeup::Commit,
+                () = sleep_until(self.next_heartbeat) => Wakeup::Heartbeat,
             };
-            match woken {
-                Wakeup::Ended => return Ok(None),
-                Wakeup::Access => self.is_access_due = true,
-                Wakeup::Commit => self.due = true,
-                Wakeup::May => return Ok(Some(Occasion::Commit)),
-                Wakeup::Beat => {
+            match wakeup {
+                Wakeup::Shutdown => return Ok(None),
+                Wakeup::Access => self.needs_access_check = true,
+                Wakeup::Commit => self.may_have_events = true,
+                Wakeup::Due => return Ok(Some(StreamAction::Commit)),
+                Wakeup::Heartbeat => {
                     let may_listen = self.may_listen().await?;
-                    self.beat = Instant::now() + self.project.api.settings().heartbeat;
-                    return Ok(may_listen.then_some(Occasion::Beat));
+                    self.next_heartbeat = Instant::now() + self.project.api.settings().heartbeat_interval;
+                    return Ok(may_listen.then_some(StreamAction::Heartbeat));
                 }
             }
         }
     }
 
-    /// Notes that the client has the changes of the first `commits` commits. If there are more by now, the
-    /// next look is due.
-    pub fn has_read(&mut self, commits: u64) {
-        self.due = *self.commits.borrow_and_update() != commits;
-        self.next = Instant::now() + PAUSE;
+    /// Records that the client has received the changes from the first `commits` commits. If there have been
+    /// more commits since, another check is scheduled.
+    pub fn mark_read(&mut self, commits: u64) {
+        self.may_have_events = *self.commits.borrow_and_update() != commits;
+        self.next = Instant::now() + MIN_EVENT_INTERVAL;
     }
 
-    /// Returns an event if there are new changes, other rules, or a request for a report.
-    pub async fn news(&mut self) -> Result<Option<WireNews>> {
-        // Reset the flag before reading the feed: a commit in between then causes an extra event, not a
-        // missing one.
+    /// Returns an event if there are new changes, changed rules, or a pending report request.
+    pub async fn notifications(&mut self) -> Result<Option<WireNotification>> {
+        // Mark the current commit count as seen before reading the feed. A commit in between then causes an
+        // extra event rather than a missing one.
         self.commits.borrow_and_update();
         let drive = self.project.drive.clone();
-        let sent = self.sent.clone();
+        let last_sent_cursor = self.last_sent_cursor.clone();
         let device = self.device_id().filter(|_| self.rules.is_some()).map(str::to_owned);
-        let look = move || {
+        let check = move || {
             let version = device.map(|device| rules::read(&drive, &device)).transpose()?;
-            ahead(&drive, sent.as_ref()).map(|ahead| (ahead, version.map(|rules| rules.version)))
+            check_feed(&drive, last_sent_cursor.as_ref())
+                .map(|feed_state| (feed_state, version.map(|rules| rules.version)))
         };
-        let ((now, any), rules) = self.project.lane.call(look).await?;
-        self.due = false;
-        let mut event = WireNews::default();
-        if any {
-            event.news = Some(self.project.cursor_at(&now)?);
+        let ((feed_end, has_changes), rules) = self.project.queue.call(check).await?;
+        self.may_have_events = false;
+        let mut event = WireNotification::default();
+        if has_changes {
+            event.notifications = Some(self.project.encode_cursor(&feed_end)?);
         }
-        self.sent = Some(now);
+        self.last_sent_cursor = Some(feed_end);
         event.rules = rules.filter(|_| rules != self.rules);
-        event.report = self.online.as_ref().and_then(DeviceStream::take_request);
-        if event == WireNews::default() {
+        event.report = self.device_stream.as_ref().and_then(DeviceStream::take_request);
+        if event == WireNotification::default() {
             return Ok(None);
         }
         self.rules = rules;
-        self.next = Instant::now() + PAUSE;
+        self.next = Instant::now() + MIN_EVENT_INTERVAL;
         Ok(Some(event))
     }
 
     /// Returns true if the device and its user still exist, and the user may still read the project.
     async fn may_listen(&self) -> Result<bool> {
-        let team = self.project.team().clone();
+        let services = self.project.services().clone();
         let caller = self.caller.clone();
         let number = self.project.number;
-        let look = move || -> Result<bool> {
-            Ok(team.callers().confirm(&caller)?
-                && team.access().still_permits(&caller, number, ProjectAction::Read))
+        let check = move || -> Result<bool> {
+            Ok(services.callers().revalidate(&caller)?
+                && services.access().still_permits(&caller, number, ProjectAction::Read))
         };
-        self.project.lane.call(look).await
+        self.project.queue.call(check).await
     }
 }

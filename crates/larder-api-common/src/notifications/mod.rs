@@ -1,8 +1,9 @@
-//! Wakes the open streams of a project when it changes, and counts them. Each API decides what they send.
+//! Notification streams. This module wakes a project's open streams when the project changes, and limits
+//! their number. Each API decides what its streams send.
 //!
-//! `listener` decides when a stream has something to do, and `session` runs it over a `socket`. `devices`
-//! knows which devices are online, and asks them for reports. The progress of transfers is in no feed:
-//! `transfers` passes it on.
+//! `listener` decides when a stream has something to do, and `session` runs a listener over a `socket`.
+//! `devices` tracks which devices are online and requests reports from them. `transfers` forwards the
+//! progress of transfers, which is not part of any change feed.
 
 mod devices;
 mod listener;
@@ -11,17 +12,17 @@ mod socket;
 mod transfers;
 
 pub use devices::OnlineDevices;
-pub use listener::{Listener, Occasion, ResumePoint, ahead};
+pub use listener::{Listener, ResumePoint, StreamAction, check_feed};
 pub use session::EventSource;
-pub use socket::{CONTROL_MAX_BYTES, End, Received, Socket, Upgrade};
+pub use socket::{CloseReason, MAX_CONTROL_BYTES, Received, Socket, Upgrade};
 pub use transfers::{TransferFeed, TransferNotice};
 
 use crate::{Api, Failure};
 use http::{HeaderValue, StatusCode, header};
 use larder_core::{ErrorKind, RefCounts, Result};
 use larder_drive::{Drive, Subscription};
+use larder_services::Caller;
 use larder_store::catalog::Cursor;
-use larder_team::Caller;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,20 +32,22 @@ use tokio::time::Instant;
 /// How long a user with too many open streams should wait before a retry, in seconds.
 const RETRY_AFTER_S: u64 = 30;
 
-/// How long the same end of a feed is given out. The log may lose what comes after an old position.
+/// How long a cached end of the feed is reused. It must be refreshed eventually, because the log may discard
+/// the data that follows an old position, which makes that position unusable as a cursor.
 const FEED_END_MAX_AGE: Duration = Duration::from_secs(60);
 
 /// Counts the commits of a project.
-pub struct News {
+pub struct CommitNotifier {
     /// The number of commits so far.
     pub commits: watch::Sender<u64>,
-    /// The end of the feed that was given out last.
+    /// The end of the feed that was last returned.
     feed_end: Mutex<Option<FeedEnd>>,
     _subscriptions: [Subscription; 2],
 }
 
-impl News {
-    /// Counts the commits of `drive`, and changes of the server's records, which `home` reports.
+impl CommitNotifier {
+    /// Starts counting the commits of `drive`, and the changes to the server's records, which are reported
+    /// through `home`.
     pub(crate) fn new(drive: &Drive, home: &Drive) -> Self {
         let commits = watch::Sender::new(0);
         let counter = commits.clone();
@@ -62,10 +65,12 @@ impl News {
         Self { commits, feed_end: Mutex::default(), _subscriptions }
     }
 
-    /// Returns the end of the feed of `drive`, which is the project's. The result stays the same between two
-    /// commits, although the log grows with each log-in. So members who begin there can share pages.
+    /// Returns the end of the change feed of `drive`, which must be this project's drive.
+    ///
+    /// The result is cached between commits, even though the log grows with every login. Members who start
+    /// reading at the end therefore get the same cursor, and can share the same pages of the feed.
     pub fn feed_end(&self, drive: &Drive) -> Result<Cursor> {
-        // Counted first: after a commit in between, the end is read again.
+        // Read the counter first, so that a commit in between causes the end to be read again next time.
         let commits = *self.commits.borrow();
         let mut last = self.feed_end.lock();
         if let Some(end) = &*last
@@ -74,7 +79,7 @@ impl News {
         {
             return Ok(end.position.clone());
         }
-        let position = drive.catalog().now()?;
+        let position = drive.catalog().latest_cursor()?;
         *last = Some(FeedEnd { position: position.clone(), commits, read_at: Instant::now() });
         Ok(position)
     }
@@ -82,7 +87,7 @@ impl News {
 
 struct FeedEnd {
     position: Cursor,
-    /// The number of commits before it was read.
+    /// The commit count at the time that the position was read.
     commits: u64,
     read_at: Instant,
 }
@@ -90,48 +95,48 @@ struct FeedEnd {
 /// The open streams of all projects.
 #[derive(Clone, Default)]
 pub struct Streams {
-    ended: watch::Sender<bool>,
+    shutdown_signal: watch::Sender<bool>,
     slots: StreamSlots,
     /// The devices that are online.
     pub devices: OnlineDevices,
 }
 
 impl Streams {
-    /// Ends all streams, current and future, so that their connections can close.
-    pub fn end(&self) {
-        self.ended.send_replace(true);
+    /// Closes all current and future streams, so that their connections can shut down.
+    pub fn shut_down(&self) {
+        self.shutdown_signal.send_replace(true);
     }
 
-    /// Returns a receiver of true once all streams have to end.
-    pub fn ended(&self) -> watch::Receiver<bool> {
-        self.ended.subscribe()
+    /// Returns a receiver whose value becomes true once all streams must close.
+    pub fn shutdown_signal(&self) -> watch::Receiver<bool> {
+        self.shutdown_signal.subscribe()
     }
 }
 
 impl Api {
-    /// Counts a new stream of the caller.
+    /// Acquires a slot for a new stream of the caller.
     ///
     /// # Errors
-    /// 429 beyond the limit.
-    pub fn take_slot(&self, caller: &Caller) -> Result<StreamSlot, Failure> {
-        self.take_slot_as(&caller.user, caller)
+    /// 429 if the user has reached the stream limit.
+    pub fn acquire_slot(&self, caller: &Caller) -> Result<StreamSlot, Failure> {
+        self.acquire_slot_for_key(&caller.user, caller)
     }
 
-    /// Does the same for a connection to learn of peers. A mount has one beside each stream of news, so they
-    /// are counted apart.
+    /// Like [`Api::acquire_slot`], but for a peer discovery connection. A mount has one of these alongside
+    /// each notification stream, so they are counted separately.
     ///
     /// # Errors
-    /// 429 beyond the limit.
-    pub fn take_peer_slot(&self, caller: &Caller) -> Result<StreamSlot, Failure> {
-        // No name of a user has a line break.
-        self.take_slot_as(&format!("{}\npeers", caller.user), caller)
+    /// 429 if the user has reached the limit.
+    pub fn acquire_peer_slot(&self, caller: &Caller) -> Result<StreamSlot, Failure> {
+        // The key cannot collide, because user names never contain a newline.
+        self.acquire_slot_for_key(&format!("{}\npeers", caller.user), caller)
     }
 
-    fn take_slot_as(&self, key: &str, caller: &Caller) -> Result<StreamSlot, Failure> {
-        let max = self.settings().streams;
-        self.streams().slots.take(key, max).ok_or_else(|| {
-            let what = format!("user {} already has {max} streams open", caller.user);
-            Failure::new(StatusCode::TOO_MANY_REQUESTS, ErrorKind::RateLimited, what)
+    fn acquire_slot_for_key(&self, key: &str, caller: &Caller) -> Result<StreamSlot, Failure> {
+        let max = self.settings().max_streams;
+        self.streams().slots.try_acquire(key, max).ok_or_else(|| {
+            let message = format!("user {} already has {max} streams open", caller.user);
+            Failure::new(StatusCode::TOO_MANY_REQUESTS, ErrorKind::RateLimited, message)
                 .header(header::RETRY_AFTER, RETRY_AFTER_S.into())
         })
     }
@@ -141,14 +146,14 @@ impl Api {
 #[derive(Clone, Default)]
 struct StreamSlots(Arc<Mutex<RefCounts<String>>>);
 
-/// An open stream, counted until it is dropped.
+/// A slot in a user's stream limit, released when dropped.
 pub struct StreamSlot {
     slots: StreamSlots,
     user: String,
 }
 
 impl StreamSlots {
-    fn take(&self, user: &str, max: usize) -> Option<StreamSlot> {
+    fn try_acquire(&self, user: &str, max: usize) -> Option<StreamSlot> {
         let mut streams = self.0.lock();
         if streams.count(user) >= max {
             return None;
@@ -164,9 +169,9 @@ impl Drop for StreamSlot {
     }
 }
 
-/// Returns 426 for a request that should have been the handshake of a WebSocket.
-pub fn needs_socket() -> Failure {
-    let what = "expected the handshake of a WebSocket";
-    Failure::new(StatusCode::UPGRADE_REQUIRED, ErrorKind::Unsupported, what)
+/// Returns a 426 for a request that should have been a WebSocket handshake.
+pub fn upgrade_required() -> Failure {
+    let message = "expected a WebSocket handshake";
+    Failure::new(StatusCode::UPGRADE_REQUIRED, ErrorKind::Unsupported, message)
         .header(header::UPGRADE, HeaderValue::from_static("websocket"))
 }

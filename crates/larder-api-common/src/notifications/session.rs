@@ -1,7 +1,7 @@
-//! Streams news over a WebSocket, or the events of a project.
+//! Streams device notifications or project events over a WebSocket.
 
-use super::listener::{Listener, Occasion};
-use super::socket::{CONTROL_MAX_BYTES, End, Socket, Upgrade};
+use super::listener::{Listener, StreamAction};
+use super::socket::{CloseReason, MAX_CONTROL_BYTES, Socket, Upgrade};
 use super::transfers::{TransferFeed, TransferNotice};
 use crate::Body;
 use http::Response;
@@ -10,20 +10,20 @@ use std::pin::pin;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-/// What a WebSocket sends: news for a device, or the events of a project.
+/// Produces the messages for a WebSocket: notifications for a device, or a project's events.
 pub trait EventSource: Send + 'static {
-    /// Sends what is new, after `listener` has seen a commit.
-    fn send_news(
+    /// Sends any new events, after `listener` has seen a commit.
+    fn send_notifications(
         &mut self,
         listener: &mut Listener,
         socket: &mut Socket,
-    ) -> impl Future<Output = Result<(), End>> + Send;
+    ) -> impl Future<Output = Result<(), CloseReason>> + Send;
 
-    /// Returns the message for an event of a transfer.
-    fn transfer_message(&self, notice: &TransferNotice) -> Result<String, End>;
+    /// Formats a transfer event as a message.
+    fn transfer_message(&self, notice: &TransferNotice) -> Result<String, CloseReason>;
 }
 
-/// The WebSocket of a device, or of a program that follows a project.
+/// The WebSocket session of a device, or of an application that follows a project.
 struct Session<S> {
     socket: Socket,
     listener: Listener,
@@ -32,35 +32,37 @@ struct Session<S> {
 }
 
 impl<S: EventSource> Session<S> {
-    async fn send_events(&mut self) -> Result<Infallible, End> {
+    async fn send_events(&mut self) -> Result<Infallible, CloseReason> {
         loop {
-            let occasion = {
-                // Created outside of the inner loop, so that frequent events of transfers do not restart it.
-                let mut occasion = pin!(self.listener.wait());
+            let action = {
+                // Created outside the inner loop, so that frequent transfer events do not restart it.
+                let mut action = pin!(self.listener.wait());
                 loop {
                     tokio::select! {
-                        occasion = &mut occasion => break occasion,
-                        notice = TransferFeed::next_of(&mut self.transfers) => {
+                        action = &mut action => break action,
+                        notice = TransferFeed::next_or_pending(&mut self.transfers) => {
                             let text = self.source.transfer_message(&notice)?;
                             self.socket.send(Message::text(text)).await?;
                         }
-                        beat = self.socket.beat() => beat?,
+                        heartbeat = self.socket.wait_for_heartbeat() => heartbeat?,
                     }
                 }
             };
-            match occasion.map_err(|error| self.listener.failed(&error))? {
-                // The socket has sent one.
-                Some(Occasion::Beat) => {}
-                Some(Occasion::Commit) => self.source.send_news(&mut self.listener, &mut self.socket).await?,
-                None => return Err(End::Close(CloseCode::Away)),
+            match action.map_err(|error| self.listener.close_on_error(&error))? {
+                // The socket sends its own heartbeats.
+                Some(StreamAction::Heartbeat) => {}
+                Some(StreamAction::Commit) => {
+                    self.source.send_notifications(&mut self.listener, &mut self.socket).await?
+                }
+                None => return Err(CloseReason::Close(CloseCode::Away)),
             }
         }
     }
 }
 
 impl Listener {
-    /// Returns the response that upgrades the connection, and starts a task that sends the news of `source`
-    /// whenever there are some. With `transfers`, it also sends their events.
+    /// Returns the response that upgrades the connection, and spawns a task that sends events from `source`
+    /// as they occur. If `transfers` is given, the task also sends transfer events.
     pub fn serve(
         self,
         upgrade: Upgrade,
@@ -68,16 +70,16 @@ impl Listener {
         transfers: Option<TransferFeed>,
     ) -> Response<Body> {
         let project = self.project().clone();
-        upgrade.open(&project.api, CONTROL_MAX_BYTES, move |socket| async move {
+        upgrade.open(&project.api, MAX_CONTROL_BYTES, move |socket| async move {
             let mut session = Session { socket, listener: self, source, transfers };
-            let Err(end) = session.send_events().await;
-            session.socket.close(end).await;
+            let Err(reason) = session.send_events().await;
+            session.socket.close(reason).await;
         })
     }
 
-    /// Logs the error that ends a WebSocket, and returns that end.
-    pub fn failed(&self, error: &larder_core::Error) -> End {
-        tracing::warn!(device = self.device_id(), %error, "news stream failed");
-        End::Close(CloseCode::Error)
+    /// Logs an error that terminates a WebSocket, and returns the corresponding close reason.
+    pub fn close_on_error(&self, error: &larder_core::Error) -> CloseReason {
+        tracing::warn!(device = self.device_id(), %error, "notification stream failed");
+        CloseReason::Close(CloseCode::Error)
     }
 }

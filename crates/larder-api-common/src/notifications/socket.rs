@@ -1,8 +1,8 @@
-//! The one kind of WebSocket that the server has: its handshake, its heartbeat and its end. What is said over
-//! it is the business of others. Source: RFC 6455.
+//! The WebSocket transport used throughout the server: handshake, heartbeats and closing. Other modules
+//! define the messages. Source: RFC 6455.
 
 use crate::failure::Failure;
-use crate::{Api, Body, answer};
+use crate::{Api, Body, response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -21,39 +21,39 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tracing::Instrument;
 
-/// The longest message from a client that only listens, in bytes. Its control frames have at most 125.
-pub const CONTROL_MAX_BYTES: usize = 1024;
-/// The most bytes that are read from a connection at once.
-const READ_MAX_BYTES: usize = 128 << 10;
-/// The number of heartbeat intervals after which a silent client counts as gone.
-const SILENT_BEATS: u32 = 3;
-/// The only version. Source: RFC 6455 § 4.1.
+/// Maximum message size for a client that only listens, in bytes. Its control frames are at most 125 bytes.
+pub const MAX_CONTROL_BYTES: usize = 1024;
+/// Maximum number of bytes read from a connection at once.
+const MAX_READ_BYTES: usize = 128 << 10;
+/// Number of heartbeat intervals after which a silent client is considered disconnected.
+const MAX_MISSED_HEARTBEATS: u32 = 3;
+/// The only supported protocol version. Source: RFC 6455 § 4.1.
 const VERSION: HeaderValue = HeaderValue::from_static("13");
 
-/// A connection that can become a WebSocket.
+/// A pending upgrade of a connection to a WebSocket.
 pub struct Upgrade {
-    on: OnUpgrade,
+    on_upgrade: OnUpgrade,
     accept: HeaderValue,
 }
 
 impl Upgrade {
-    /// Parses the handshake. Returns `None` if the request is not one, or if the connection does not support
-    /// upgrades.
+    /// Parses a WebSocket handshake. Returns `None` if the request is not a handshake, or if the connection
+    /// does not support upgrades.
     ///
     /// # Errors
-    /// 400 for an invalid handshake, 426 for another version. Source: RFC 6455 § 4.2.1, § 4.2.2.
-    pub fn asked(head: &request::Parts) -> Result<Option<Self>, Failure> {
-        let Some(on) = head.extensions.get::<OnUpgrade>() else { return Ok(None) };
-        let is_asked = holds(&head.headers, header::UPGRADE, "websocket");
-        if !is_asked || head.version != Version::HTTP_11 {
+    /// 400 for an invalid handshake, and 426 for an unsupported version. Source: RFC 6455 § 4.2.1, § 4.2.2.
+    pub fn from_request(head: &request::Parts) -> Result<Option<Self>, Failure> {
+        let Some(on_upgrade) = head.extensions.get::<OnUpgrade>() else { return Ok(None) };
+        let is_requested = header_contains(&head.headers, header::UPGRADE, "websocket");
+        if !is_requested || head.version != Version::HTTP_11 {
             return Ok(None);
         }
-        if !holds(&head.headers, header::CONNECTION, "upgrade") {
+        if !header_contains(&head.headers, header::CONNECTION, "upgrade") {
             return Err(Failure::invalid("Connection", "expected Upgrade"));
         }
         if head.headers.get(header::SEC_WEBSOCKET_VERSION) != Some(&VERSION) {
-            let what = "Sec-WebSocket-Version: expected 13";
-            return Err(Failure::new(StatusCode::UPGRADE_REQUIRED, ErrorKind::Unsupported, what)
+            let message = "Sec-WebSocket-Version: expected 13";
+            return Err(Failure::new(StatusCode::UPGRADE_REQUIRED, ErrorKind::Unsupported, message)
                 .header(header::SEC_WEBSOCKET_VERSION, VERSION));
         }
         let key = head.headers.get(header::SEC_WEBSOCKET_KEY).map_or(&[][..], HeaderValue::as_bytes);
@@ -61,33 +61,33 @@ impl Upgrade {
             return Err(Failure::invalid("Sec-WebSocket-Key", "expected 16 bytes in base64"));
         }
         let accept = HeaderValue::try_from(derive_accept_key(key)).expect("base64 is a valid header value");
-        Ok(Some(Self { on: on.clone(), accept }))
+        Ok(Some(Self { on_upgrade: on_upgrade.clone(), accept }))
     }
 
-    /// Returns the response that upgrades the connection, and starts a task that calls `serve`.
-    /// A longer message from the client than `message_max_bytes` ends it.
+    /// Returns the response that upgrades the connection, and spawns a task that calls `serve`. A client
+    /// message larger than `max_message_bytes` closes the connection.
     pub fn open<F>(
         self,
         api: &Api,
-        message_max_bytes: usize,
+        max_message_bytes: usize,
         serve: impl FnOnce(Socket) -> F + Send + 'static,
     ) -> Response<Body>
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let on = self.on;
-        let heartbeat = api.settings().heartbeat;
-        let ended = api.streams().ended();
+        let on_upgrade = self.on_upgrade;
+        let heartbeat = api.settings().heartbeat_interval;
+        let shutdown = api.streams().shutdown_signal();
         let session = async move {
-            match on.await {
+            match on_upgrade.await {
                 Ok(connection) => {
-                    serve(Socket::new(connection, message_max_bytes, heartbeat, ended).await).await;
+                    serve(Socket::new(connection, max_message_bytes, heartbeat, shutdown).await).await;
                 }
                 Err(error) => tracing::debug!(%error, "websocket upgrade failed"),
             }
         };
         tokio::spawn(session.in_current_span());
-        let mut response = answer::empty(StatusCode::SWITCHING_PROTOCOLS);
+        let mut response = response::empty(StatusCode::SWITCHING_PROTOCOLS);
         let headers = response.headers_mut();
         headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
         headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
@@ -97,112 +97,113 @@ impl Upgrade {
 }
 
 /// Returns true if the header's list of values contains `wanted`. Source: RFC 9110 § 5.6.1.
-fn holds(headers: &HeaderMap, name: header::HeaderName, wanted: &str) -> bool {
+fn header_contains(headers: &HeaderMap, name: header::HeaderName, wanted: &str) -> bool {
     let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).any(|value| value.trim().eq_ignore_ascii_case(wanted))
 }
 
-/// The reason for the end of a session.
-pub enum End {
-    /// The client is gone.
-    Gone,
+/// Why a session ended.
+pub enum CloseReason {
+    /// The client has disconnected.
+    Disconnected,
     /// The server closes the connection with this code.
     Close(CloseCode),
 }
 
-/// What [`Socket::receive`] has waited for.
+/// The result of [`Socket::receive`].
 pub enum Received {
-    /// A heartbeat was sent. It is the time to check whether the client still has access.
-    Beat,
-    /// The client has sent text.
+    /// A heartbeat was sent. The caller should now check whether the client still has access.
+    Heartbeat,
+    /// A text message from the client.
     Text(String),
-    /// The client has sent bytes.
+    /// A binary message from the client.
     Binary(Bytes),
 }
 
-/// An open WebSocket. It sends heartbeats while its owner waits in [`Socket::receive`], so the time in which
-/// the owner is busy does not count as silence of the client.
+/// An open WebSocket. Heartbeats are only sent while the caller is waiting in [`Socket::receive`], so time
+/// that the caller spends on other work does not count as client silence.
 pub struct Socket {
     stream: WebSocketStream<TokioIo<Upgraded>>,
     heartbeat: Duration,
     /// The time of the next heartbeat.
-    beat_at: Instant,
-    /// The number of heartbeats since the last frame of the client.
-    silent_beats: u32,
+    next_heartbeat: Instant,
+    /// Number of heartbeats since the client's last frame.
+    missed_heartbeats: u32,
     /// True once the server stops.
-    ended: watch::Receiver<bool>,
+    shutdown: watch::Receiver<bool>,
 }
 
 impl Socket {
     async fn new(
         connection: Upgraded,
-        message_max_bytes: usize,
+        max_message_bytes: usize,
         heartbeat: Duration,
-        ended: watch::Receiver<bool>,
+        shutdown: watch::Receiver<bool>,
     ) -> Self {
         let config = WebSocketConfig::default()
-            .max_message_size(Some(message_max_bytes))
-            .max_frame_size(Some(message_max_bytes))
-            .read_buffer_size(message_max_bytes.min(READ_MAX_BYTES))
+            .max_message_size(Some(max_message_bytes))
+            .max_frame_size(Some(max_message_bytes))
+            .read_buffer_size(max_message_bytes.min(MAX_READ_BYTES))
             .write_buffer_size(0);
         let connection = TokioIo::new(connection);
         let mut stream = WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;
-        // The client learns at once that frames reach it. If this fails, so does the next call.
+        // Ping immediately, so that the client knows that frames are getting through. If this fails, so will
+        // the next call.
         let _ = stream.send(Message::Ping(Bytes::new())).await;
-        Self { stream, heartbeat, beat_at: Instant::now() + heartbeat, silent_beats: 0, ended }
+        Self { stream, heartbeat, next_heartbeat: Instant::now() + heartbeat, missed_heartbeats: 0, shutdown }
     }
 
-    /// Ends the session after at most `silence_max` of silence. Shortens the heartbeat interval for that.
-    pub fn limit_silence(&mut self, silence_max: Duration) {
-        self.heartbeat = self.heartbeat.min(silence_max / SILENT_BEATS);
-        self.beat_at = Instant::now() + self.heartbeat;
+    /// Shortens the heartbeat interval so that a silent client is disconnected within `max_silence`.
+    pub fn limit_silence(&mut self, max_silence: Duration) {
+        self.heartbeat = self.heartbeat.min(max_silence / MAX_MISSED_HEARTBEATS);
+        self.next_heartbeat = Instant::now() + self.heartbeat;
     }
 
-    /// Sends a message. Returns the end of the session if the connection failed.
-    pub async fn send(&mut self, message: Message) -> Result<(), End> {
-        self.stream.send(message).await.map_err(|_| End::Gone)
+    /// Sends a message. Returns [`CloseReason::Disconnected`] if the connection has failed.
+    pub async fn send(&mut self, message: Message) -> Result<(), CloseReason> {
+        self.stream.send(message).await.map_err(|_| CloseReason::Disconnected)
     }
 
-    /// Waits for a message or a heartbeat. Returns the end of the session if the client has left, if it was
-    /// silent for three heartbeats, or if the server stops.
+    /// Waits for a message or the next heartbeat. Returns a [`CloseReason`] if the client has disconnected or
+    /// been silent for three heartbeats, or if the server is shutting down.
     ///
     /// # Cancel safety
-    /// Dropping the future loses no message.
-    pub async fn receive(&mut self) -> Result<Received, End> {
+    /// This method is cancel safe: no message is lost if the future is dropped.
+    pub async fn receive(&mut self) -> Result<Received, CloseReason> {
         loop {
             let message = tokio::select! {
-                _ = self.ended.wait_for(|ended| *ended) => return Err(End::Close(CloseCode::Away)),
-                () = sleep_until(self.beat_at) => break,
+                _ = self.shutdown.wait_for(|shutdown| *shutdown) => return Err(CloseReason::Close(CloseCode::Away)),
+                () = sleep_until(self.next_heartbeat) => break,
                 message = self.stream.next() => message,
             };
-            self.silent_beats = 0;
+            self.missed_heartbeats = 0;
             match message {
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
                 Some(Ok(Message::Text(text))) => return Ok(Received::Text(text.as_str().to_owned())),
                 Some(Ok(Message::Binary(bytes))) => return Ok(Received::Binary(bytes)),
-                _ => return Err(End::Gone),
+                _ => return Err(CloseReason::Disconnected),
             }
         }
-        self.beat_at = Instant::now() + self.heartbeat;
-        self.silent_beats += 1;
-        if self.silent_beats >= SILENT_BEATS {
-            return Err(End::Gone);
+        self.next_heartbeat = Instant::now() + self.heartbeat;
+        self.missed_heartbeats += 1;
+        if self.missed_heartbeats >= MAX_MISSED_HEARTBEATS {
+            return Err(CloseReason::Disconnected);
         }
-        self.send(Message::Ping(Bytes::new())).await.map(|()| Received::Beat)
+        self.send(Message::Ping(Bytes::new())).await.map(|()| Received::Heartbeat)
     }
 
-    /// Waits for a heartbeat, like [`Socket::receive`], if the client has nothing to say. A message ends the
-    /// session.
-    pub async fn beat(&mut self) -> Result<(), End> {
+    /// Like [`Socket::receive`], for a client that is not expected to send anything. Returns at the next
+    /// heartbeat, and ends the session if a message arrives.
+    pub async fn wait_for_heartbeat(&mut self) -> Result<(), CloseReason> {
         match self.receive().await? {
-            Received::Beat => Ok(()),
-            Received::Text(_) | Received::Binary(_) => Err(End::Close(CloseCode::Unsupported)),
+            Received::Heartbeat => Ok(()),
+            Received::Text(_) | Received::Binary(_) => Err(CloseReason::Close(CloseCode::Unsupported)),
         }
     }
 
-    /// Ends the session.
-    pub async fn close(mut self, end: End) {
-        if let End::Close(code) = end {
+    /// Closes the socket, sending a close frame if `reason` has a code.
+    pub async fn close(mut self, reason: CloseReason) {
+        if let CloseReason::Close(code) = reason {
             let frame = CloseFrame { code, reason: "".into() };
             // If the client does not receive the frame, it still sees the connection close.
             let _ = self.stream.close(Some(frame)).await;

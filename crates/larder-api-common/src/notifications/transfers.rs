@@ -1,18 +1,18 @@
-//! Forwards the events of transfers that one caller may see.
+//! Forwards the transfer events that a caller is allowed to see.
 //!
-//! This is not part of the change feed, because progress is not stored. After a lost connection, a client
-//! reads the state of its transfers.
+//! These events are not part of the change feed, because progress is not stored. After losing its connection,
+//! a client has to read the state of its transfers again.
 
 use crate::ProjectAccess;
 use larder_core::{ProjectNumber, Role};
 use larder_policy::transfer::{TransferEvent, TransferSource, TransferState, percent_of};
-use larder_team::{Caller, Team, TransferNews, TransferStatus};
+use larder_services::{Caller, Services, TransferNotification, TransferStatus};
 use serde::Serialize;
 use std::sync::Arc;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
-/// Something that happened to a transfer.
+/// An event about a transfer.
 #[derive(Clone, Debug, Serialize)]
 pub struct TransferNotice {
     /// The type of the event.
@@ -21,36 +21,36 @@ pub struct TransferNotice {
     transfer_id: String,
     /// The path that the file had in the project.
     path: String,
-    /// The user who requested it.
+    /// The user who requested the transfer.
     user: String,
     status: TransferState,
-    /// From 0 to 100, which means all.
+    /// Progress from 0 to 100. Only a complete transfer has 100.
     percent: u64,
-    /// Bytes a second.
+    /// Speed in bytes per second.
     speed: u64,
-    /// The time left at this speed.
+    /// Estimated time remaining at the current speed.
     eta_seconds: Option<u64>,
     /// The device that receives the file.
     device_id: Option<String>,
-    /// The device that sends it; `None` for the server.
+    /// The device that sends the file, or `None` if the server does.
     source_device_id: Option<String>,
-    /// Why it failed.
+    /// Why the transfer failed.
     error_message: Option<String>,
-    /// The same in the form of earlier interfaces, which the REST API sends beside it.
+    /// The same event in the format of older interfaces, which the REST API sends alongside.
     #[serde(skip)]
     pub data: TransferNoticeData,
 }
 
-/// An event of a transfer with the names and units of earlier interfaces. Other programs read them, so they
-/// must not change.
+/// A transfer event with the field names and units of older interfaces. Other applications depend on them, so
+/// they must not change.
 #[derive(Clone, Debug, Serialize)]
 pub struct TransferNoticeData {
     transfer_id: String,
-    /// The path in the project, with a slash at its start.
+    /// The path in the project, with a leading slash.
     file_path: String,
     status: TransferState,
     percent: u64,
-    /// Megabits a second.
+    /// Speed in megabits per second.
     speed_mbps: f64,
     eta_seconds: Option<u64>,
     /// The BLAKE3 hash, if it is known.
@@ -61,12 +61,12 @@ pub struct TransferNoticeData {
 }
 
 impl TransferNotice {
-    fn from_news(news: &TransferNews) -> Self {
-        let TransferStatus { transfer, speed_bytes_per_s } = &news.status;
+    fn from_notification(notification: &TransferNotification) -> Self {
+        let TransferStatus { transfer, speed_bytes_per_s } = &notification.status;
         let file = &transfer.file;
-        let left_bytes = file.total_bytes() - file.done_bytes();
+        let remaining_bytes = file.total_bytes() - file.done_bytes();
         let percent = percent_of(file.done_bytes(), file.total_bytes());
-        let eta_seconds = left_bytes.checked_div(*speed_bytes_per_s);
+        let eta_seconds = remaining_bytes.checked_div(*speed_bytes_per_s);
         let data = TransferNoticeData {
             transfer_id: transfer.id(),
             file_path: format!("/{}", transfer.path),
@@ -77,12 +77,12 @@ impl TransferNotice {
             hash: transfer.hash.clone(),
             size: file.total_bytes(),
             completed_at: transfer
-                .ended
+                .finished_at
                 .map(|at| jiff::Timestamp::from_nanosecond(at.0.into()).unwrap_or_default().to_string()),
             error_message: file.reason().map(str::to_owned),
         };
         Self {
-            kind: match news.event {
+            kind: match notification.event {
                 None => "download_requested",
                 Some(TransferEvent::Started | TransferEvent::Progress | TransferEvent::Paused) => {
                     "file_transfer_progress"
@@ -105,42 +105,51 @@ impl TransferNotice {
     }
 }
 
-/// The transfers of a project that a caller may see.
+/// A subscription to the transfers in a project that a caller is allowed to see.
 pub struct TransferFeed {
-    news: Receiver<Arc<TransferNews>>,
-    team: Arc<Team>,
+    notifications: Receiver<Arc<TransferNotification>>,
+    services: Arc<Services>,
     project: ProjectNumber,
     caller: Caller,
     role: Role,
-    /// True for a device that follows only what it sends and receives.
-    is_own: bool,
+    /// True for a device that only follows the transfers that it sends or receives.
+    is_device_feed: bool,
 }
 
 impl TransferFeed {
-    /// Follows all transfers that `caller` may see.
-    pub fn of_project(project: &ProjectAccess, caller: &Caller) -> Self {
+    /// Subscribes to all transfers that `caller` is allowed to see.
+    pub fn for_project(project: &ProjectAccess, caller: &Caller) -> Self {
         Self::new(project, caller, false)
     }
 
-    /// Follows the transfers from and to the device that `caller` is.
-    pub fn of_device(project: &ProjectAccess, caller: &Caller) -> Self {
+    /// Subscribes to the transfers to and from the device that `caller` represents.
+    pub fn for_device(project: &ProjectAccess, caller: &Caller) -> Self {
         Self::new(project, caller, true)
     }
 
-    fn new(project: &ProjectAccess, caller: &Caller, is_own: bool) -> Self {
-        let team = project.team();
+    fn new(project: &ProjectAccess, caller: &Caller, is_device_feed: bool) -> Self {
+        let services = project.services();
         let role = project.role;
-        // Only owners, and devices that send files, see transfers of others.
-        let is_for_user = role != Role::Owner && !is_own;
-        let news = team.transfers().follow(project.number, is_for_user.then_some(caller.user.as_str()));
-        Self { news, team: team.clone(), project: project.number, caller: caller.clone(), role, is_own }
+        // Only owners, and devices that send files, can see other users' transfers.
+        let only_own_transfers = role != Role::Owner && !is_device_feed;
+        let notifications = services
+            .transfers()
+            .subscribe(project.number, only_own_transfers.then_some(caller.user.as_str()));
+        Self {
+            notifications,
+            services: services.clone(),
+            project: project.number,
+            caller: caller.clone(),
+            role,
+            is_device_feed,
+        }
     }
 
-    /// Returns the next event of `feed`, or waits forever if there is none.
+    /// Returns the next event from `feed`. Never completes if `feed` is `None`.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
-    pub(super) async fn next_of(feed: &mut Option<Self>) -> TransferNotice {
+    /// This function is cancel safe: no event is lost if the future is dropped.
+    pub(super) async fn next_or_pending(feed: &mut Option<Self>) -> TransferNotice {
         match feed {
             Some(feed) => feed.next().await,
             None => std::future::pending().await,
@@ -149,26 +158,29 @@ impl TransferFeed {
 
     async fn next(&mut self) -> TransferNotice {
         loop {
-            match self.news.recv().await {
-                Ok(news) if self.sees(&news) => return TransferNotice::from_news(&news),
-                // A client that is too slow misses the oldest.
+            match self.notifications.recv().await {
+                Ok(notification) if self.is_visible(&notification) => {
+                    return TransferNotice::from_notification(&notification);
+                }
+                // A client that falls behind misses the oldest events.
                 Ok(_) | Err(RecvError::Lagged(_)) => {}
                 Err(RecvError::Closed) => std::future::pending::<()>().await,
             }
         }
     }
 
-    fn sees(&self, news: &TransferNews) -> bool {
-        let transfer = &news.status.transfer;
-        let parties = transfer.parties(&self.caller, self.role());
-        let own = self.caller.token().map(|device| device.id.as_str());
-        let is_receiver = own.is_some() && transfer.device.as_deref() == own;
-        if self.is_own { is_receiver || parties.is_source } else { parties.may_see() }
+    fn is_visible(&self, notification: &TransferNotification) -> bool {
+        let transfer = &notification.status.transfer;
+        let parties = transfer.roles_of(&self.caller, self.role());
+        let device_id = self.caller.token().map(|device| device.id.as_str());
+        let is_receiver = device_id.is_some() && transfer.device.as_deref() == device_id;
+        if self.is_device_feed { is_receiver || parties.is_source } else { parties.may_see() }
     }
 
-    /// Returns the present role of the caller, who may have lost the ownership since the stream began.
+    /// Returns the role that decides which transfers the caller may see. Anyone who is no longer an owner, or
+    /// was not one when the stream was opened, is not treated as an owner.
     fn role(&self) -> Role {
-        match self.team.access().role_in(self.project, &self.caller.user) {
+        match self.services.access().role_in(self.project, &self.caller.user) {
             Ok(Some(Role::Owner)) => self.role,
             _ => Role::Viewer,
         }

@@ -1,5 +1,5 @@
-//! Registers this machine on a page that the user opens in a browser. So people can log in here as they do
-//! there, also with a provider and without a password. Source: Nextcloud, "Login flow v2".
+//! Registers this machine through a page that the user opens in a browser. This supports every login method
+//! of the web UI, including OpenID providers and passwordless logins. Follows Nextcloud's "Login flow v2".
 
 use crate::ApiClient;
 use crate::transfer::pause;
@@ -9,28 +9,28 @@ use larder_core::{Error, ErrorKind, Result};
 use serde::Deserialize;
 use std::time::{Duration, Instant};
 
-const BEGIN: &str = "/index.php/login/v2";
-const POLL: &str = "/index.php/login/v2/poll";
-/// Time between two questions for the result.
-const PERIOD: Duration = Duration::from_secs(2);
-/// Time limit for the user. The server forgets the log-in after this time.
-const LIMIT: Duration = Duration::from_secs(20 * 60);
+const BEGIN_PATH: &str = "/index.php/login/v2";
+const POLL_PATH: &str = "/index.php/login/v2/poll";
+/// The interval between polls for the result.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the user has to log in. The server discards the login flow after this time.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
-/// A log-in that has begun.
+/// A login flow in progress.
 #[derive(Deserialize)]
-struct LogInFlow {
-    /// The address of the page.
+struct LoginFlow {
+    /// The URL of the login page.
     login: String,
     poll: Poll,
 }
 
 #[derive(Deserialize)]
 struct Poll {
-    /// The secret with which this machine asks for the result.
+    /// The secret with which this machine polls for the result.
     token: String,
 }
 
-/// The credentials that this machine gets once the user has agreed.
+/// The credentials that this machine receives once the user has approved it.
 #[derive(Deserialize)]
 pub struct NewCredentials {
     /// The name of the user.
@@ -41,30 +41,36 @@ pub struct NewCredentials {
     pub token: String,
 }
 
-/// Registers a device with the name `device`, or gives it a new token in place of the `present` one. `show`
-/// gets the address of the page, and then this waits until the user has agreed there.
+/// Registers a device named `device`. If `current_token` is given, that token is replaced with a new one
+/// instead. Calls `show_url` with the URL of the login page, then waits for the user to approve the device
+/// there.
 ///
 /// # Errors
-/// `Unavailable` if the user does not agree in time; errors from reaching the server.
+/// `Unavailable` if the user does not approve in time; connection errors.
 pub fn register_in_browser(
     connection: &ApiClient,
     device: &str,
-    present: Option<&str>,
-    show: impl FnOnce(&str),
+    current_token: Option<&str>,
+    show_url: impl FnOnce(&str),
 ) -> Result<NewCredentials> {
-    let fields = [(header::CONTENT_TYPE, "application/x-www-form-urlencoded")];
-    let asked = format!("device={}&replaces={}", encoded(device), encoded(present.unwrap_or_default()));
-    let begun: LogInFlow = connection.post(BEGIN, &fields, asked.into_bytes())?;
-    show(&begun.login);
-    let deadline = Instant::now() + LIMIT;
+    let headers = [(header::CONTENT_TYPE, "application/x-www-form-urlencoded")];
+    let form = format!("device={}&replaces={}", encoded(device), encoded(current_token.unwrap_or_default()));
+    let flow: LoginFlow = connection.post(BEGIN_PATH, &headers, form.into_bytes())?;
+    show_url(&flow.login);
+    let deadline = Instant::now() + LOGIN_TIMEOUT;
     while Instant::now() < deadline {
-        match connection.post(POLL, &fields, format!("token={}", encoded(&begun.poll.token)).into_bytes()) {
-            // Until the user has agreed, the answer is not one of the API.
+        match connection.post(
+            POLL_PATH,
+            &headers,
+            format!("token={}", encoded(&flow.poll.token)).into_bytes(),
+        ) {
+            // Until the user approves, the response is not a regular API response, which shows up as one of
+            // these errors.
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Invalid) => {
-                pause(PERIOD)
+                pause(POLL_INTERVAL)
             }
             result => return result,
         }
     }
-    Err(Error::unavailable("no one has logged in on the page in time").advise("run the command again"))
+    Err(Error::unavailable("timed out waiting for the browser login").with_hint("run the command again"))
 }

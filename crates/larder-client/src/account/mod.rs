@@ -1,8 +1,8 @@
-//! This machine as a device of a user. `browser_log_in` registers it, and `own_projects` follows the list of
-//! the user's projects.
+//! This machine's link to a user account. `browser_login` registers it as a device, and `own_projects`
+//! tracks the user's projects.
 
-mod browser_log_in;
+mod browser_login;
 mod own_projects;
 
-pub use browser_log_in::{NewCredentials, register_in_browser};
+pub use browser_login::{NewCredentials, register_in_browser};
 pub use own_projects::{KnownProjects, OwnProject, ProjectFollower};

@@ -1,12 +1,12 @@
-//! The projects of a server that this device's user is a member of: asks for them each minute, and keeps the
-//! last answer for times without a connection.
+//! Tracks the projects that this device's user is a member of. Polls the server every minute, and saves the
+//! last list for offline use.
 
 use crate::ApiClient;
-use crate::origin::HOME;
-use crate::saved::save_json;
+use crate::origin::HOME_PROJECT;
+use crate::state_file::save_json;
 use larder_core::{Name, Result, Role};
 use larder_drive::{Stoppable, Worker};
-use larder_messages::Project;
+use larder_rest_proto::Project;
 use larder_store::log::Disk;
 use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
@@ -14,23 +14,24 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time between two questions.
-const PERIOD: Duration = Duration::from_secs(60);
-/// Maximum number of answers that are read for one list. Admins also get the projects of others.
-const PAGES_MAX: usize = 100;
-/// File with the last list, in the folder with the data directories of the projects.
-const KNOWN: &str = "projects.json";
+/// The polling interval.
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// The maximum number of pages read for one list. The list can be long, because admins also receive other
+/// users' projects.
+const MAX_PAGES: usize = 100;
+/// The file that stores the last list, in the folder that contains the projects' data directories.
+const PROJECTS_FILE: &str = "projects.json";
 
 /// A project of which the user is a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnProject {
-    /// The id at the server.
+    /// The project ID on the server.
     pub id: String,
-    /// The name under which the user sees it. No other project has it.
+    /// The name as the user sees it, which is unique among the user's projects.
     pub name: String,
 }
 
-/// The last list of a server.
+/// The most recent project list from a server.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownProjects {
     /// The URL of the server.
@@ -41,54 +42,54 @@ pub struct KnownProjects {
 
 impl KnownProjects {
     /// Returns the list that was saved in `folder`, if there is one.
-    pub fn saved(folder: &Path) -> Option<Self> {
-        serde_json::from_slice(&std::fs::read(folder.join(KNOWN)).ok()?).ok()
+    pub fn load(folder: &Path) -> Option<Self> {
+        serde_json::from_slice(&std::fs::read(folder.join(PROJECTS_FILE)).ok()?).ok()
     }
 
     /// Saves the list in `folder`.
     pub fn save(&self, folder: &Path) -> Result<()> {
-        save_json(&Disk::new(folder.to_owned(), None), KNOWN, self)
+        save_json(&Disk::new(folder.to_owned(), None), PROJECTS_FILE, self)
     }
 }
 
-/// Returns the projects in an answer of which the user is a member, with their places in the list: `home`
-/// first, then those that the user owns. Their ids and their names become names of folders.
-fn own(projects: Vec<Project>) -> impl Iterator<Item = (usize, OwnProject)> {
+/// Keeps the projects that the user is a member of, and ranks them: `home` first, then owned projects, then
+/// the rest. IDs and names must be valid file names, because they are used as folder names.
+fn rank_own_projects(projects: Vec<Project>) -> impl Iterator<Item = (usize, OwnProject)> {
     let is_name = |text: &str| Name::new(text).is_ok();
     projects.into_iter().filter_map(move |Project { id, name, role, .. }| {
-        let place = match role? {
-            _ if id == HOME => 0,
+        let rank = match role? {
+            _ if id == HOME_PROJECT => 0,
             Role::Owner => 1,
             Role::Editor => 2,
             Role::Viewer => 3,
         };
-        (is_name(&id) && is_name(&name)).then_some((place, OwnProject { id, name }))
+        (is_name(&id) && is_name(&name)).then_some((rank, OwnProject { id, name }))
     })
 }
 
-/// Asks a server for the projects, again and again.
+/// Polls a server for the user's projects.
 pub struct ProjectFollower {
     connection: ApiClient,
-    state: Mutex<FollowedProjects>,
+    state: Mutex<FollowerState>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct FollowedProjects {
-    /// The last answer, until it is taken.
-    listed: Option<Vec<OwnProject>>,
-    /// Ask now.
-    hurries: bool,
-    ended: bool,
+struct FollowerState {
+    /// The latest list, or `None` once the caller has taken it.
+    latest: Option<Vec<OwnProject>>,
+    /// True to poll immediately.
+    poll_requested: bool,
+    stopped: bool,
 }
 
 impl ProjectFollower {
-    /// Creates a follower that asks over `connection`.
+    /// Creates a follower that polls over `connection`.
     pub fn new(connection: ApiClient) -> Arc<Self> {
         Arc::new(Self { connection, state: Mutex::default(), changed: Condvar::new() })
     }
 
-    /// Starts to ask each minute, the first time in a minute.
+    /// Starts polling every minute, beginning one minute from now.
     pub fn start(self: &Arc<Self>) -> Result<Worker<Self>> {
         Worker::spawn("larder-projects", self, Self::run)
     }
@@ -96,85 +97,86 @@ impl ProjectFollower {
     fn run(&self) {
         loop {
             let mut state = self.state.lock();
-            let is_idle = |state: &mut FollowedProjects| !state.hurries && !state.ended;
-            self.changed.wait_while_for(&mut state, is_idle, PERIOD);
-            if state.ended {
+            let is_idle = |state: &mut FollowerState| !state.poll_requested && !state.stopped;
+            self.changed.wait_while_for(&mut state, is_idle, POLL_INTERVAL);
+            if state.stopped {
                 return;
             }
-            state.hurries = false;
+            state.poll_requested = false;
             drop(state);
-            match self.ask() {
-                Ok(listed) => self.state.lock().listed = Some(listed),
+            match self.fetch_projects() {
+                Ok(latest) => self.state.lock().latest = Some(latest),
                 // The server may be back in a minute.
-                Err(error) => tracing::debug!(%error, "projects not listed"),
+                Err(error) => tracing::debug!(%error, "failed to list projects"),
             }
         }
     }
 
-    /// Asks for the projects. Those that matter most to the user come first.
+    /// Fetches the project list, with the projects most relevant to the user first.
     ///
     /// # Errors
-    /// `Denied` if this machine is not a device of the server any more; errors from reaching the server.
-    pub fn ask(&self) -> Result<Vec<OwnProject>> {
+    /// `Denied` if this machine is no longer a registered device; connection errors.
+    pub fn fetch_projects(&self) -> Result<Vec<OwnProject>> {
         let mut cursor = None;
         let mut projects = Vec::new();
-        for _ in 0..PAGES_MAX {
+        for _ in 0..MAX_PAGES {
             let page = self.connection.projects(cursor.as_deref())?;
-            projects.extend(own(page.items));
+            projects.extend(rank_own_projects(page.items));
             let Some(next) = page.next_cursor else { break };
             cursor = Some(next);
         }
-        projects.sort_by_key(|(place, _)| *place);
+        projects.sort_by_key(|(rank, _)| *rank);
         Ok(projects.into_iter().map(|(_, project)| project).collect())
     }
 
-    /// Asks soon, without waiting for the end of the minute.
-    pub fn hurry(&self) {
-        self.state.lock().hurries = true;
+    /// Triggers a poll without waiting for the next interval.
+    pub fn poll_now(&self) {
+        self.state.lock().poll_requested = true;
         self.changed.notify_all();
     }
 
-    /// Returns the last answer, unless it was returned before.
-    pub fn take(&self) -> Option<Vec<OwnProject>> {
-        self.state.lock().listed.take()
+    /// Returns the latest list, unless it has already been taken.
+    pub fn take_latest(&self) -> Option<Vec<OwnProject>> {
+        self.state.lock().latest.take()
     }
 }
 
 impl Stoppable for ProjectFollower {
     fn stop(&self) {
-        self.state.lock().ended = true;
+        self.state.lock().stopped = true;
         self.changed.notify_all();
-        self.connection.end();
+        self.connection.shut_down();
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_messages::ListPage;
+    use larder_rest_proto::ListPage;
 
     #[test]
-    fn only_own_projects_with_names_of_folders_are_mounted() {
-        let answer = r#"{"items": [
+    fn keeps_only_own_projects_with_valid_folder_names() {
+        let response = r#"{"items": [
             {"id": "home", "name": "home", "role": "owner", "used": 5, "members": 2},
             {"id": "p1", "name": "Our photos", "role": "viewer", "used": 0, "members": 1},
             {"id": "p2", "name": "of others", "role": null, "used": 0, "members": 1},
             {"id": "p3", "name": "../../etc", "role": "owner", "used": 0, "members": 1},
             {"id": "..", "name": "up", "role": "owner", "used": 0, "members": 1}
         ], "next_cursor": null}"#;
-        let page: ListPage<Project> = serde_json::from_str(answer).expect("the text is valid JSON");
-        let projects: Vec<(usize, OwnProject)> = own(page.items).collect();
-        let names: Vec<(usize, &str)> = projects.iter().map(|(at, it)| (*at, it.name.as_str())).collect();
+        let page: ListPage<Project> = serde_json::from_str(response).expect("the text is valid JSON");
+        let projects: Vec<(usize, OwnProject)> = rank_own_projects(page.items).collect();
+        let names: Vec<(usize, &str)> =
+            projects.iter().map(|(rank, project)| (*rank, project.name.as_str())).collect();
         assert_eq!((names, page.next_cursor), (vec![(0, "home"), (3, "Our photos")], None));
     }
 
     #[test]
-    fn the_last_list_is_kept_for_times_without_a_server() {
+    fn last_list_is_saved_for_offline_use() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
-        assert_eq!(KnownProjects::saved(folder.path()), None);
+        assert_eq!(KnownProjects::load(folder.path()), None);
         let project = OwnProject { id: "p1".into(), name: "photos".into() };
         let known = KnownProjects { server: "https://host".into(), projects: vec![project] };
         known.save(folder.path()).expect("the list is saved");
-        assert_eq!(KnownProjects::saved(folder.path()), Some(known));
+        assert_eq!(KnownProjects::load(folder.path()), Some(known));
     }
 }

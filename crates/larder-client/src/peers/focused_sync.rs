@@ -1,13 +1,13 @@
-//! The requester's end of a focused sync: it sends filters of the slices that it has, in rounds, and peers
-//! answer with the missing ones. It never asks the server. Source: crates/larder-protocol/PROTOCOL.md §
-//! Focused sync.
+//! The requesting side of a focused sync. In each round it sends a Bloom filter of the slices that it has,
+//! and a peer responds with the missing ones. The server is never involved. See
+//! `crates/larder-device-proto/PROTOCOL.md` § Focused sync.
 
 use super::fetch::{FailedPart, PeerFetch};
-use super::neighbour::Neighbour;
+use super::peer::Peer;
 use crate::chunk_connection::ChunkFetch;
 use larder_core::{ChunkId, Result};
-use larder_policy::peers::{FocusRound, PartEnd, SourcePart, WantedChunks};
-use larder_protocol::{ChunkCallback, SealedFile, SliceAnswer, SliceRequest, WantedSlices};
+use larder_device_proto::{ChunkCallback, SliceCipher, SliceRequest, SliceResponse, WantedSlices};
+use larder_policy::peers::{FocusRound, PartOutcome, SourcePart, WantedChunks};
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
@@ -15,76 +15,82 @@ use std::time::Instant;
 pub(crate) struct FocusedSync<'a> {
     call: PeerFetch<'a>,
     wanted: &'a WantedSlices<'a>,
-    file: SealedFile,
+    cipher: SliceCipher,
     chunks: WantedChunks,
 }
 
 impl<'a> FocusedSync<'a> {
-    /// Prepares the sync of `wanted`, whose missing slices are the chunks of `call`.
+    /// Prepares a focused sync of `wanted`. The chunks that `call` asks for must be the missing slices of
+    /// `wanted`.
     pub(crate) fn new(call: PeerFetch<'a>, wanted: &'a WantedSlices<'a>) -> Self {
         let chunks = WantedChunks::focused(wanted.missing.len());
-        Self { call, wanted, file: SealedFile::new(wanted.head), chunks }
+        Self { call, wanted, cipher: SliceCipher::new(wanted.manifest_root), chunks }
     }
 
-    /// Fetches the slices, as [`Origin::slices`](larder_protocol::Origin::slices) does.
+    /// Fetches the slices, as [`Origin::slices`](larder_device_proto::Origin::slices) does.
     ///
     /// # Errors
-    /// Errors from `arrived`; `Unavailable` if the call was cancelled.
-    pub(crate) fn run(mut self, arrived: ChunkCallback<'_>) -> Result<()> {
+    /// Errors from `on_chunk`; `Unavailable` if the call was canceled.
+    pub(crate) fn run(mut self, on_chunk: ChunkCallback<'_>) -> Result<()> {
         let peers = self.call.peers;
         let offers = self.call.offers()?;
-        offers.iter().for_each(|(neighbour, offer)| self.chunks.offer(neighbour.id, &|at| offer[at]));
-        for _ in 0..FocusRound::ROUNDS_MAX {
+        offers.iter().for_each(|(peer, offer)| self.chunks.offer(peer.id, &|at| offer[at]));
+        for _ in 0..FocusRound::MAX_ROUNDS {
             let part = peers.sources.lock().next_part(peers.now(), &mut self.chunks);
             let Some(part) = part else { break };
-            let (neighbour, _) = offers.get(part.offer).expect("only neighbours get parts of a focused sync");
-            let end = self.round(neighbour, &part, arrived);
-            let how = *end.as_ref().unwrap_or(&PartEnd::Abandoned);
-            peers.sources.lock().ended(peers.now(), &mut self.chunks, &part, how);
-            end?;
+            let (peer, _) = offers.get(part.offer_index).expect("only peers get parts of a focused sync");
+            let result = self.focus_round(peer, &part, on_chunk);
+            let outcome = *result.as_ref().unwrap_or(&PartOutcome::Abandoned);
+            peers.sources.lock().record_outcome(peers.now(), &mut self.chunks, &part, outcome);
+            result?;
         }
         Ok(())
     }
 
-    fn round(
+    fn focus_round(
         &mut self,
-        neighbour: &Neighbour,
+        peer: &Peer,
         part: &SourcePart,
-        arrived: ChunkCallback<'_>,
-    ) -> Result<PartEnd> {
-        let began = Instant::now();
-        let Self { call, wanted, file, chunks } = self;
+        on_chunk: ChunkCallback<'_>,
+    ) -> Result<PartOutcome> {
+        let started_at = Instant::now();
+        let Self { call, wanted, cipher, chunks } = self;
         let missing = wanted.missing.iter().copied().zip(0..).filter(|(_, at)| chunks.is_missing(*at));
         let ids: Vec<ChunkId> = missing.clone().map(|(id, _)| id).collect();
-        let mut answer = SliceAnswer::new(file, wanted.all, missing.collect());
-        let round = FocusRound::new(wanted.all, &ids, &mut || {
+        let mut response = SliceResponse::new(cipher, wanted.all_slices, missing.collect());
+        let focus_round = FocusRound::new(wanted.all_slices, &ids, &mut || {
             let mut salt = [0; 16];
             (wanted.random)(&mut salt);
             salt
         });
-        let count = round.count;
-        let summary = &round.summary.to_bytes();
-        let body = SliceRequest { of: wanted.of, file_id: file.id(), count, summary }.encode();
-        neighbour.moved.rounds.fetch_add(1, Ordering::Relaxed);
-        neighbour.note_sent(body.len());
+        let count = focus_round.visible_missing;
+        let filter = &focus_round.filter.to_bytes();
+        let body = SliceRequest { node: wanted.node, file_id: cipher.id(), count, filters: filter }.encode();
+        peer.stats.rounds.fetch_add(1, Ordering::Relaxed);
+        peer.record_sent(body.len());
         let request = ChunkFetch { slices: Some((&body, count + 1)), ..call.wanted };
-        let [mut is_refused, mut has_lied, mut knows_file] = [false; 3];
-        let asked = neighbour.fetch(&request, part.limit.unwrap_or_default(), &mut |frame, sealed| {
-            let Some(sealed) = sealed else { return Ok(()) };
+        let [mut callback_failed, mut is_corrupt, mut knows_file] = [false; 3];
+        let result = peer.fetch(&request, part.timeout.unwrap_or_default(), &mut |frame, encrypted| {
+            let Some(encrypted) = encrypted else { return Ok(()) };
             knows_file = true;
-            let opened = if frame == count { answer.end(&sealed) } else { answer.slice(sealed.into()) };
-            has_lied = opened.is_err();
-            let Some((at, slice)) = opened? else { return Ok(()) };
-            neighbour.moved.received_bytes.fetch_add(slice.len() as u64, Ordering::Relaxed);
-            call.peers.sources.lock().arrived(call.peers.now(), chunks, part, at);
-            arrived(at, Some(slice)).inspect_err(|_| is_refused = true)
+            let decrypted = if frame == count {
+                response.finish(&encrypted)
+            } else {
+                response.accept_slice(encrypted.into())
+            };
+            is_corrupt = decrypted.is_err();
+            let Some((at, slice)) = decrypted? else { return Ok(()) };
+            peer.stats.received_bytes.fetch_add(slice.len() as u64, Ordering::Relaxed);
+            call.peers.sources.lock().record_arrival(call.peers.now(), chunks, part, at);
+            on_chunk(at, Some(slice)).inspect_err(|_| callback_failed = true)
         });
-        match asked {
-            Ok(()) if knows_file => Ok(round.answered(part, wanted.missing)),
-            // It has these chunks from another file, and gives them by id.
-            Ok(()) => Ok(PartEnd::Answered),
-            Err(error) if is_refused => Err(error),
-            Err(error) => call.failure(neighbour, FailedPart { part, began, has_lied, error }),
+        match result {
+            Ok(()) if knows_file => Ok(focus_round.outcome(part, wanted.missing)),
+            // The peer does not know this file. It has these chunks from another file, so they have to be
+            // requested by ID instead.
+            Ok(()) => Ok(PartOutcome::Complete),
+            Err(error) if callback_failed => Err(error),
+            Err(error) => call.classify_failure(peer, FailedPart { part, started_at, is_corrupt, error }),
         }
     }
 }

@@ -1,13 +1,14 @@
-//! The list of peers. The server replaces it, and it is valid for a week after its last message.
+//! The peer list. The server always sends the whole list, which stays valid for a week after the server's
+//! last message.
 
-use super::neighbour::Neighbour;
+use super::peer::Peer;
 use crate::connection::ApiClient;
-use crate::saved::save_json;
+use crate::state_file::save_json;
 use larder_core::Timestamp;
+use larder_device_proto::{MAX_PEERS, WireListener, WirePeer, WirePeerAnnouncement};
 use larder_drive::Clock;
 use larder_policy::Tick;
 use larder_policy::peers::Sources;
-use larder_protocol::{PEERS_MAX, WireListener, WireNeighbourhood, WirePeer};
 use larder_store::log::Disk;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -19,23 +20,24 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 
 /// The file with the list, in the data directory.
-const FILE: &str = "peers.json";
-/// The time for which a list is valid without the server, in seconds. A device that has lost access
-/// meanwhile can fetch for so long.
-const VALID_S: i64 = 7 * 24 * 3600;
-/// The interval at which the time of an unchanged list is stored, in seconds.
-const RENEWAL_S: i64 = 3600;
-/// The longest wait for a list that is on its way: the server notifies two devices at the same time.
+const PEERS_FILE: &str = "peers.json";
+/// How long a list stays valid without the server, in seconds. A device that loses access in the meantime can
+/// keep fetching for this long.
+const LIST_TTL_S: i64 = 7 * 24 * 3600;
+/// How often the timestamp of an unchanged list is saved, in seconds.
+const SAVE_INTERVAL_S: i64 = 3600;
+/// How long to wait for a peer list that may still be on its way. The server notifies two peers at the same
+/// time, so one can contact the other before the other's list has arrived.
 const LIST_WAIT: Duration = Duration::from_secs(1);
 
 /// The peers of this device in one project.
 pub struct Peers {
     list: Mutex<PeerList>,
-    /// The data directory and the time of day, if the list is stored. Locked while that happens.
-    home: OnceLock<(Mutex<Disk>, Clock)>,
-    /// Notified after each list, and each answer to a request for a summary.
-    pub(super) news: watch::Sender<()>,
-    /// Wakes the socket, which has something to send.
+    /// The data directory and the wall clock, if the list is persisted. The lock is held while saving.
+    storage: OnceLock<(Mutex<Disk>, Clock)>,
+    /// Notified after each new list, and each response to a Bloom filter request.
+    pub(super) updates: watch::Sender<()>,
+    /// Wakes the socket task when there is something to send.
     pub(crate) wake: Notify,
     pub(super) sources: Mutex<Sources>,
     pub(super) server_bytes: AtomicU64,
@@ -44,57 +46,57 @@ pub struct Peers {
 
 #[derive(Default)]
 struct PeerList {
-    neighbours: Vec<Arc<Neighbour>>,
-    /// When the server last stood by the list.
-    vouched_at: Timestamp,
+    entries: Vec<Arc<Peer>>,
+    /// When the server last confirmed the list.
+    confirmed_at: Timestamp,
     listener: Option<WireListener>,
-    /// The port at which this device listens or has listened; 0 if it never has.
+    /// The port that this device listens on or last listened on, or 0 if it never has.
     port: u16,
-    /// The server does not have the listener and the list.
+    /// True if the listener and the list still have to be sent to the server.
     is_unreported: bool,
     is_connected: bool,
     /// The time until which calls wait for the first list.
-    awaited_until: Option<Instant>,
+    first_list_deadline: Option<Instant>,
 }
 
-/// The content of [`FILE`].
+/// The content of [`PEERS_FILE`].
 #[derive(Serialize, Deserialize)]
 struct SavedPeers {
-    /// In seconds of Unix time.
+    /// When the server last confirmed the list, in seconds of Unix time.
     vouched_at: i64,
     port: u16,
     peers: Vec<WirePeer>,
 }
 
-/// From where the bytes of files have come since the start, and where they have gone.
+/// Peer traffic statistics since startup.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PeersStatus {
-    /// The addresses at which this device gives chunks.
+    /// The addresses on which this device serves chunks.
     pub listens: Vec<SocketAddr>,
-    /// Bytes from the server.
+    /// The bytes received from the server.
     pub server_bytes: u64,
-    /// The peers, each device once.
+    /// The peers, with one entry per device.
     pub devices: Vec<PeerStatus>,
 }
 
-/// What a peer has sent and got since the start.
+/// The traffic with one peer since startup.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PeerStatus {
     /// The name of the device.
     pub name: String,
-    /// The address at which it is asked; `None` if it only takes chunks.
+    /// The address at which the peer is contacted, or `None` if it does not serve chunks.
     pub address: Option<SocketAddr>,
-    /// Verified bytes from it.
+    /// The verified bytes received from the peer.
     pub received_bytes: u64,
-    /// Bytes to it.
+    /// The bytes sent to the peer.
     pub sent_bytes: u64,
-    /// Requests for chunks or slices that it has got from this device.
+    /// The number of chunk or slice requests sent to the peer.
     pub requests: u64,
-    /// Those of them that were rounds of a focused sync.
+    /// How many of those requests were focused sync rounds.
     pub rounds: u64,
-    /// Why it is not asked now.
+    /// Why the peer is not currently being used.
     pub trouble: Option<String>,
 }
 
@@ -102,8 +104,8 @@ impl Peers {
     pub(crate) fn new() -> Self {
         Self {
             list: Mutex::default(),
-            home: OnceLock::new(),
-            news: watch::Sender::default(),
+            storage: OnceLock::new(),
+            updates: watch::Sender::default(),
             wake: Notify::new(),
             sources: Mutex::default(),
             server_bytes: AtomicU64::new(0),
@@ -111,80 +113,88 @@ impl Peers {
         }
     }
 
-    /// Stores the list in the directory `data` from now on, and uses the one that is there.
-    pub(crate) fn keep_in(&self, server: &ApiClient, data: &Path, clock: Clock) {
-        let saved = std::fs::read(data.join(FILE)).ok();
-        // Without it, the server introduces the devices again.
+    /// Persists the list in the given data directory, and loads any list already stored there.
+    pub(crate) fn persist_in(&self, server: &ApiClient, data_dir: &Path, clock: Clock) {
+        let saved = std::fs::read(data_dir.join(PEERS_FILE)).ok();
+        // A missing or unreadable list is harmless, because the server sends the list again.
         if let Some(saved) = saved.and_then(|bytes| serde_json::from_slice::<SavedPeers>(&bytes).ok()) {
             self.replace(server, saved.peers);
             let mut list = self.list.lock();
-            list.vouched_at = Timestamp::new(saved.vouched_at, 0);
+            list.confirmed_at = Timestamp::new(saved.vouched_at, 0);
             list.port = saved.port;
         }
-        self.home.get_or_init(|| (Mutex::new(Disk::new(data.to_owned(), None)), clock));
+        self.storage.get_or_init(|| (Mutex::new(Disk::new(data_dir.to_owned(), None)), clock));
     }
 
-    /// Returns the port at which peers expect this device, or 0.
+    /// Returns the port on which peers expect this device to listen, or 0 if it has never listened.
     pub fn last_port(&self) -> u16 {
         self.list.lock().port
     }
 
-    /// Sets where this device gives chunks. The server passes that on.
+    /// Sets where this device serves chunks. The server forwards this to peers.
     pub fn announce(&self, listener: WireListener) {
         let mut list = self.list.lock();
         if list.listener.as_ref() == Some(&listener) {
             return;
         }
         let port = listener.addresses.first().map_or(list.port, SocketAddr::port);
-        let has_moved = std::mem::replace(&mut list.port, port) != port;
+        let port_changed = std::mem::replace(&mut list.port, port) != port;
         list.listener = Some(listener);
         list.is_unreported = true;
         drop(list);
         self.wake.notify_one();
-        if has_moved {
+        if port_changed {
             self.save();
         }
     }
 
-    /// Returns the peer that sends this pass, as long as it may read the project.
-    pub fn admitted(&self, pass: &str) -> Option<Arc<Neighbour>> {
-        let pass = blake3::Hash::from_hex(pass).ok()?;
-        self.valid().into_iter().find(|neighbour| neighbour.shows(&pass))
+    /// Authenticates a peer token. Returns the peer if it may still read the project.
+    pub fn authenticate(&self, token: &str) -> Option<Arc<Peer>> {
+        let token = blake3::Hash::from_hex(token).ok()?;
+        self.current().into_iter().find(|entry| entry.has_token(&token))
     }
 
-    /// Does the same, and waits up to a second for a list that has the peer.
-    pub async fn admitted_soon(&self, pass: &str) -> Option<Arc<Neighbour>> {
-        let mut news = self.news.subscribe();
-        drop(tokio::time::timeout(LIST_WAIT, news.wait_for(|()| self.admitted(pass).is_some())).await);
-        self.admitted(pass)
+    /// Like `authenticate`, but waits up to a second for a list that includes the peer.
+    pub async fn authenticate_or_wait(&self, token: &str) -> Option<Arc<Peer>> {
+        let mut updates = self.updates.subscribe();
+        drop(
+            tokio::time::timeout(LIST_WAIT, updates.wait_for(|()| self.authenticate(token).is_some())).await,
+        );
+        self.authenticate(token)
     }
 
-    /// Returns true if a peer listens for this device.
-    pub(crate) fn is_any_giving(&self) -> bool {
-        self.valid().iter().any(|neighbour| neighbour.peer.listener.is_some())
+    /// Returns true if any peer serves chunks.
+    pub(crate) fn any_serves_chunks(&self) -> bool {
+        self.current().iter().any(|entry| entry.info.listener.is_some())
     }
 
-    /// Returns what has moved since the start.
+    /// Returns the traffic statistics since startup.
     pub fn status(&self) -> PeersStatus {
-        let mut neighbours = self.valid();
+        let mut peers = self.current();
         let mut seen = std::collections::HashSet::new();
-        neighbours.retain(|neighbour| seen.insert(neighbour.peer.device.clone()));
+        peers.retain(|entry| seen.insert(entry.info.device.clone()));
         PeersStatus {
-            listens: self.list.lock().listener.iter().flat_map(|own| own.addresses.clone()).collect(),
+            listens: self
+                .list
+                .lock()
+                .listener
+                .iter()
+                .flat_map(|listener| listener.addresses.clone())
+                .collect(),
             server_bytes: self.server_bytes.load(Ordering::Relaxed),
-            devices: neighbours.iter().map(|neighbour| status_of(neighbour)).collect(),
+            devices: peers.iter().map(|entry| peer_status(entry)).collect(),
         }
     }
 
-    /// Returns the peers; none if the list is too old.
-    pub(super) fn valid(&self) -> Vec<Arc<Neighbour>> {
+    /// Returns the peers, or an empty list if the list has expired.
+    pub(super) fn current(&self) -> Vec<Arc<Peer>> {
         let list = self.list.lock();
-        if self.age_s(&list) < VALID_S { list.neighbours.clone() } else { Vec::new() }
+        if self.age_s(&list) < LIST_TTL_S { list.entries.clone() } else { Vec::new() }
     }
 
-    /// Returns the age of the list. After the clock was set back, that is the distance.
+    /// Returns the age of the list. Uses the absolute difference, in case the clock was set back.
     fn age_s(&self, list: &PeerList) -> i64 {
-        self.home.get().map_or(0, |(_, clock)| (clock.now().secs() - list.vouched_at.secs()).abs())
+        self.storage.get().map_or(0, |(_, clock)| (clock.now().secs() - list.confirmed_at.secs()).abs())
     }
 
     pub(super) fn now(&self) -> Tick {
@@ -195,105 +205,110 @@ impl Peers {
         self.list.lock().is_connected
     }
 
-    /// Lets calls wait for the first list, unless one was stored.
+    /// Makes calls wait briefly for the first list from the server, unless a stored list was loaded.
     pub(crate) fn expect_list(&self) {
         let mut list = self.list.lock();
-        list.awaited_until = list.neighbours.is_empty().then(|| Instant::now() + LIST_WAIT);
+        list.first_list_deadline = list.entries.is_empty().then(|| Instant::now() + LIST_WAIT);
         list.is_unreported = true;
     }
 
-    pub(super) fn awaited_until(&self) -> Option<Instant> {
-        self.list.lock().awaited_until
+    pub(super) fn first_list_deadline(&self) -> Option<Instant> {
+        self.list.lock().first_list_deadline
     }
 
-    /// Returns what the server has to know, if it does not have that yet.
-    pub(crate) fn take_unreported(&self) -> Option<WireNeighbourhood> {
+    /// Returns this device's listener and known peers, unless they have already been sent to the server.
+    pub(crate) fn take_unreported(&self) -> Option<WirePeerAnnouncement> {
         let mut list = self.list.lock();
         let is_unreported = std::mem::take(&mut list.is_unreported);
-        is_unreported.then(|| WireNeighbourhood { listener: list.listener.clone(), known: list.peers() })
+        is_unreported.then(|| WirePeerAnnouncement { listener: list.listener.clone(), known: list.to_wire() })
     }
 
-    /// Takes a list of the server.
-    pub(crate) fn adopt(&self, server: &ApiClient, peers: Vec<WirePeer>) {
+    /// Applies a list received from the server.
+    pub(crate) fn update(&self, server: &ApiClient, peers: Vec<WirePeer>) {
         let is_same = self.replace(server, peers);
         let mut list = self.list.lock();
         list.is_connected = true;
-        list.awaited_until = None;
+        list.first_list_deadline = None;
         drop(list);
-        self.renew(!is_same);
+        self.confirm(!is_same);
     }
 
-    /// Records that the server stands by the list. Stores the list if it `is_new`, and now and then.
-    pub(crate) fn renew(&self, is_new: bool) {
+    /// Records that the server has confirmed the list. Saves the list if `has_changed` is set, and
+    /// periodically otherwise.
+    pub(crate) fn confirm(&self, has_changed: bool) {
         let mut list = self.list.lock();
-        let is_old = list.is_connected && self.age_s(&list) >= RENEWAL_S;
-        if let Some((_, clock)) = self.home.get().filter(|_| is_new || is_old) {
-            list.vouched_at = clock.now();
+        let is_save_due = list.is_connected && self.age_s(&list) >= SAVE_INTERVAL_S;
+        if let Some((_, clock)) = self.storage.get().filter(|_| has_changed || is_save_due) {
+            list.confirmed_at = clock.now();
         }
         drop(list);
-        self.news.send_replace(());
-        if is_new || is_old {
+        self.updates.send_replace(());
+        if has_changed || is_save_due {
             self.save();
         }
     }
 
-    /// Records that the connection to the server has ended, or was not made.
+    /// Records that the connection to the server was closed or could not be established.
     pub(crate) fn disconnect(&self) {
         let mut list = self.list.lock();
         list.is_connected = false;
         list.is_unreported = true;
-        list.awaited_until = None;
+        list.first_list_deadline = None;
         drop(list);
-        self.news.send_replace(());
+        self.updates.send_replace(());
     }
 
-    /// Replaces the peers, and ends the requests to those that are gone. Returns true if none has changed.
+    /// Replaces the peers, and aborts requests to those that were removed. Returns true if the list is
+    /// unchanged.
     fn replace(&self, server: &ApiClient, mut peers: Vec<WirePeer>) -> bool {
-        peers.truncate(PEERS_MAX);
+        peers.truncate(MAX_PEERS);
         let mut list = self.list.lock();
-        let is_same = list.peers() == peers;
-        let old = std::mem::take(&mut list.neighbours);
+        let is_same = list.to_wire() == peers;
+        let old = std::mem::take(&mut list.entries);
         for peer in peers {
-            let kept = old.iter().find(|known| known.peer == peer).cloned();
-            let earlier = old.iter().chain(&list.neighbours).find(|known| known.peer.device == peer.device);
-            let neighbour = kept.unwrap_or_else(|| Arc::new(Neighbour::new(server, peer, earlier)));
-            // It may be back.
-            neighbour.ask_again();
-            list.neighbours.push(neighbour);
+            let kept = old.iter().find(|existing| existing.info == peer).cloned();
+            let earlier =
+                old.iter().chain(&list.entries).find(|existing| existing.info.device == peer.device);
+            let entry = kept.unwrap_or_else(|| Arc::new(Peer::new(server, peer, earlier)));
+            // The peer may be reachable again.
+            entry.invalidate_filter();
+            list.entries.push(entry);
         }
-        let gone = old.iter().filter(|old| !list.neighbours.iter().any(|new| Arc::ptr_eq(new, old)));
-        gone.for_each(|gone| gone.end());
+        let removed = old.iter().filter(|old| !list.entries.iter().any(|new| Arc::ptr_eq(new, old)));
+        removed.for_each(|removed| removed.abort_requests());
         is_same
     }
 
     fn save(&self) {
-        let Some((folder, _)) = self.home.get() else { return };
+        let Some((folder, _)) = self.storage.get() else { return };
         let folder = folder.lock();
         let list = self.list.lock();
-        let saved = SavedPeers { vouched_at: list.vouched_at.secs(), port: list.port, peers: list.peers() };
+        let saved =
+            SavedPeers { vouched_at: list.confirmed_at.secs(), port: list.port, peers: list.to_wire() };
         drop(list);
-        if let Err(error) = save_json(&folder, FILE, &saved) {
-            tracing::warn!(%error, "list of peers not saved");
-            // The earlier one may have a device that has lost access. It may also not exist.
-            let _ = std::fs::remove_file(folder.root().join(FILE));
+        if let Err(error) = save_json(&folder, PEERS_FILE, &saved) {
+            tracing::warn!(%error, "failed to save the peer list");
+            // Remove the old file, because it may list a device that has lost access. It is fine if it does
+            // not exist.
+            let _ = std::fs::remove_file(folder.root().join(PEERS_FILE));
         }
     }
 }
 
 impl PeerList {
-    fn peers(&self) -> Vec<WirePeer> {
-        self.neighbours.iter().map(|neighbour| neighbour.peer.clone()).collect()
+    fn to_wire(&self) -> Vec<WirePeer> {
+        self.entries.iter().map(|entry| entry.info.clone()).collect()
     }
 }
 
-fn status_of(neighbour: &Neighbour) -> PeerStatus {
+fn peer_status(entry: &Peer) -> PeerStatus {
     PeerStatus {
-        name: neighbour.peer.name.clone(),
-        address: neighbour.address(),
-        received_bytes: neighbour.moved.received_bytes.load(Ordering::Relaxed),
-        requests: neighbour.moved.requests.load(Ordering::Relaxed),
-        rounds: neighbour.moved.rounds.load(Ordering::Relaxed),
-        sent_bytes: neighbour.moved.sent_bytes.load(Ordering::Relaxed),
-        trouble: neighbour.trouble().map(str::to_owned),
+        name: entry.info.name.clone(),
+        address: entry.address(),
+        received_bytes: entry.stats.received_bytes.load(Ordering::Relaxed),
+        requests: entry.stats.requests.load(Ordering::Relaxed),
+        rounds: entry.stats.rounds.load(Ordering::Relaxed),
+        sent_bytes: entry.stats.sent_bytes.load(Ordering::Relaxed),
+        trouble: entry.unused_reason().map(str::to_owned),
     }
 }

@@ -1,28 +1,29 @@
-//! The code of a room, and the keys and signatures that come from it. Only the proof may reach the server.
-//! Source: `docs/design/room-keys.md`.
+//! Room codes, and the keys and signatures derived from them. One of the derived secrets is the *proof*,
+//! which shows that a participant knows the code. It is the only one that may be sent to the server. See
+//! `docs/design/room-keys.md`.
 
 use argon2::{Algorithm, Argon2, Params, Version};
-use larder_core::{Error, PieceCipher, Result, hex};
-use larder_messages::RoomFile;
+use larder_core::{Error, PartCipher, Result, hex};
+use larder_rest_proto::RoomFile;
 use std::fmt;
 use std::str::FromStr;
 
 /// The English words of BIP 39, one on each line.
 const WORDS: &str = include_str!("words.txt");
 const WORD_COUNT: usize = 2048;
-/// No two words begin with the same letters of this number.
-const DISTINCT_LETTERS: usize = 4;
-/// The longest number of a room, in digits.
-const DIGITS_MAX: usize = 16;
-/// The memory of Argon2id, in KiB, and its passes.
+/// Every word is uniquely identified by this many leading letters.
+const DISTINCT_CHARS: usize = 4;
+/// The maximum number of digits in a room number.
+const MAX_DIGITS: usize = 16;
+/// The Argon2id memory cost in KiB, and the number of passes.
 const MEMORY_KIB: u32 = 19_456;
 const PASSES: u32 = 2;
 
-/// The number of a room and four words, such as `4827-apple-fox-river-stone`.
+/// A room number and four words, such as `4827-apple-fox-river-stone`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RoomCode {
     pub(super) room_id: String,
-    /// Joined by `-`.
+    /// The four words, joined by `-`.
     words: String,
 }
 
@@ -36,7 +37,7 @@ impl RoomCode {
         Self { room_id: (1000 + number(0) % 9000).to_string(), words: words.join("-") }
     }
 
-    /// Returns the link to the room at `server`. `query` is empty, or begins with `?`.
+    /// Returns the link to the room on `server`. `query` must be empty, or begin with `?`.
     pub fn link(&self, server: &str, query: &str) -> String {
         format!("{server}/rooms/{}{query}#{}", self.room_id, self.words)
     }
@@ -45,23 +46,24 @@ impl RoomCode {
 impl FromStr for RoomCode {
     type Err = Error;
 
-    /// Reads a code as people type it.
+    /// Parses a code leniently, as people would type it.
     fn from_str(text: &str) -> Result<Self> {
-        let advice = "a code is a number and four words, such as 4827-apple-fox-river-stone";
+        let hint = "a code is a number and four words, such as 4827-apple-fox-river-stone";
         let text = text.to_ascii_lowercase();
-        let text = text.trim_start_matches(|letter: char| !letter.is_alphanumeric());
+        let text = text.trim_start_matches(|character: char| !character.is_alphanumeric());
         let (room_id, rest) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
-        let typed = rest.split(|letter: char| !letter.is_alphanumeric()).filter(|word| !word.is_empty());
+        let typed =
+            rest.split(|character: char| !character.is_alphanumeric()).filter(|word| !word.is_empty());
         let typed: Vec<&str> = typed.collect();
-        if !(1..=DIGITS_MAX).contains(&room_id.len()) || typed.len() != 4 {
-            return Err(Error::invalid("this is not the code of a room").advise(advice));
+        if !(1..=MAX_DIGITS).contains(&room_id.len()) || typed.len() != 4 {
+            return Err(Error::invalid("this is not a valid room code").with_hint(hint));
         }
         let mut words = Vec::new();
         for typed in typed {
-            let is_long = typed.len() >= DISTINCT_LETTERS;
+            let is_long = typed.len() >= DISTINCT_CHARS;
             let word = WORDS.lines().find(|word| *word == typed || (is_long && word.starts_with(typed)));
             words.push(word.ok_or_else(|| {
-                Error::invalid(format!("codes do not have the word {typed:?}")).advise("check its spelling")
+                Error::invalid(format!("{typed:?} is not a valid code word")).with_hint("check its spelling")
             })?);
         }
         Ok(Self { room_id: room_id.to_owned(), words: words.join("-") })
@@ -74,60 +76,55 @@ impl fmt::Display for RoomCode {
     }
 }
 
-/// What a participant says about an offer, and signs.
+/// A statement about an offer, which a participant signs.
 #[derive(Clone, Copy)]
 pub(super) enum Statement<'a> {
-    /// This is its description.
-    Offer { name: &'a str, size_bytes: u64, chunk_bytes: u32, is_sealed: bool, files: &'a [RoomFile] },
-    /// Its content has this hash.
+    /// The offer has this metadata.
+    Offer { name: &'a str, size_bytes: u64, chunk_bytes: u32, is_encrypted: bool, files: &'a [RoomFile] },
+    /// The content has this hash.
     Hash(&'a str),
-    /// It is accepted, with or without seals.
-    Accept { is_sealed: bool },
-    /// It is verified and stored.
+    /// The offer is accepted, with or without encryption.
+    Accept { is_encrypted: bool },
+    /// The content has been verified and stored.
     Receipt,
 }
 
 /// The keys of a room.
 pub(super) struct RoomKeys {
-    /// What the server gets, in hexadecimal digits.
+    /// The proof that is sent to the server, in hexadecimal.
     pub(super) proof: String,
-    pub(super) cipher: PieceCipher,
-    signatures: [u8; 32],
+    pub(super) cipher: PartCipher,
+    signing_key: [u8; 32],
 }
 
 impl RoomKeys {
-    /// Derives the keys, which takes some 30 ms.
+    /// Derives the keys, which takes about 30 ms.
     ///
     /// # Errors
     /// `Unavailable` if there is too little memory.
     pub(super) fn new(code: &RoomCode) -> Result<Self> {
-        let params = Params::new(MEMORY_KIB, PASSES, 1, None).expect("the parameters are in their bounds");
+        let params = Params::new(MEMORY_KIB, PASSES, 1, None).expect("the parameters are in range");
         let salt = format!("larder room {}", code.room_id);
         let mut key = [0; 32];
         Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
             .hash_password_into(code.words.as_bytes(), salt.as_bytes(), &mut key)
-            .map_err(|e| Error::unavailable("deriving the key of the room").with_source(e.to_string()))?;
+            .map_err(|e| Error::unavailable("deriving the room key").with_source(e.to_string()))?;
         Ok(Self {
-            proof: hex::digits(&blake3::derive_key("larder 2026 join a room", &key)),
-            cipher: PieceCipher(blake3::derive_key("larder 2026 pieces of a room", &key)),
-            signatures: blake3::derive_key("larder 2026 signatures of a room", &key),
+            proof: hex::encode(&blake3::derive_key("larder 2026 join a room", &key)),
+            cipher: PartCipher(blake3::derive_key("larder 2026 pieces of a room", &key)),
+            signing_key: blake3::derive_key("larder 2026 signatures of a room", &key),
         })
     }
 
-    /// Returns the signature of a statement about the offer with this id.
+    /// Returns the signature of a statement about the offer with this ID.
     pub(super) fn sign(&self, offer_id: &str, statement: Statement<'_>) -> String {
-        digest(&self.signatures, offer_id, statement).to_string()
+        digest(&self.signing_key, offer_id, statement).to_string()
     }
 
-    /// Returns true if `signature` is that of the statement. The comparison takes constant time.
-    pub(super) fn is_signed(
-        &self,
-        offer_id: &str,
-        statement: Statement<'_>,
-        signature: Option<&str>,
-    ) -> bool {
+    /// Returns true if `signature` is valid for the statement. The comparison takes constant time.
+    pub(super) fn verify(&self, offer_id: &str, statement: Statement<'_>, signature: Option<&str>) -> bool {
         let signature = signature.and_then(|signature| blake3::Hash::from_hex(signature).ok());
-        signature.is_some_and(|signature| signature == digest(&self.signatures, offer_id, statement))
+        signature.is_some_and(|signature| signature == digest(&self.signing_key, offer_id, statement))
     }
 }
 
@@ -141,23 +138,23 @@ pub(super) fn digest(key: &[u8; 32], offer_id: &str, statement: Statement<'_>) -
     };
     let flag = |is_set| if is_set { "1" } else { "0" };
     match statement {
-        Statement::Offer { name, size_bytes, chunk_bytes, is_sealed, files } => {
+        Statement::Offer { name, size_bytes, chunk_bytes, is_encrypted, files } => {
             add(&["offer", offer_id, name, &size_bytes.to_string(), &chunk_bytes.to_string()]);
-            add(&[flag(is_sealed)]);
+            add(&[flag(is_encrypted)]);
             for RoomFile { path, size, modified_ms, executable } in files {
                 let modified = modified_ms.map(|ms| ms.to_string()).unwrap_or_default();
                 add(&[path, &size.to_string(), &modified, flag(*executable)]);
             }
         }
         Statement::Hash(hash) => add(&["hash", offer_id, hash]),
-        Statement::Accept { is_sealed } => add(&["accept", offer_id, flag(is_sealed)]),
+        Statement::Accept { is_encrypted } => add(&["accept", offer_id, flag(is_encrypted)]),
         Statement::Receipt => add(&["receipt", offer_id]),
     }
     hasher.finalize()
 }
 
-/// Returns the context for which a piece is sealed.
-pub(super) fn piece_context(offer_id: &str, first_chunk: u64) -> String {
+/// Returns the encryption context for a part.
+pub(super) fn part_context(offer_id: &str, first_chunk: u64) -> String {
     format!("{offer_id}/{first_chunk}")
 }
 
@@ -170,7 +167,7 @@ mod tests {
     const CODE: &str = "4827-apple-fox-river-stone";
 
     #[test]
-    fn codes_are_read_as_people_type_them() {
+    fn parses_codes_as_people_type_them() {
         for typed in
             [CODE, " 4827 Apple FOX river  stone\n", "4827appl.fox,rive_ston", "'4827–apple fox river stone'"]
         {
@@ -179,14 +176,14 @@ mod tests {
         for wrong in ["", "apple-fox-river-stone", "4827-apple-fox-river", "4827-apple-fox-riv-stone"] {
             assert!(wrong.parse::<RoomCode>().is_err(), "{wrong}");
         }
-        let starts: HashSet<&str> =
-            WORDS.lines().map(|word| &word[..word.len().min(DISTINCT_LETTERS)]).collect();
-        assert_eq!((starts.len(), WORDS.lines().count()), (WORD_COUNT, WORD_COUNT));
+        let prefixes: HashSet<&str> =
+            WORDS.lines().map(|word| &word[..word.len().min(DISTINCT_CHARS)]).collect();
+        assert_eq!((prefixes.len(), WORDS.lines().count()), (WORD_COUNT, WORD_COUNT));
         assert_eq!(RoomCode::random(|bytes| bytes.fill(255)).to_string(), "3535-zoo-zoo-zoo-zoo");
     }
 
     #[test]
-    fn no_code_panics_and_valid_ones_come_back() {
+    fn codes_never_panic_and_round_trip() {
         fuzz_text(&[CODE], |text| {
             let Ok(code) = text.parse::<RoomCode>() else { return };
             assert!(code.to_string().parse::<RoomCode>().is_ok_and(|again| again == code));
@@ -194,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_signatures_are_those_of_the_design_page() {
+    fn keys_and_signatures_match_the_design_doc() {
         let page = include_str!("../../../../docs/design/room-keys.md");
         let keys = RoomKeys::new(&CODE.parse().expect("the code is valid")).expect("there is memory");
         assert!(page.contains(&format!("proof\n    {}\n", keys.proof)));
@@ -205,19 +202,19 @@ mod tests {
             executable: true,
         };
         let files = &[file, RoomFile { path: "empty/".into(), ..RoomFile::default() }];
-        let offer = |name, is_sealed, files| Statement::Offer {
+        let offer = |name, is_encrypted, files| Statement::Offer {
             name,
             size_bytes: 5,
             chunk_bytes: 65_536,
-            is_sealed,
+            is_encrypted,
             files,
         };
         for (end, statement) in [
             ("5:65536,1:0,", offer("grüße.txt", false, &[])),
             ("1:0,0:,1:0,", offer("trip", true, files)),
             ("HASH,", Statement::Hash(&blake3::hash(b"hello").to_string())),
-            ("accept,32:ID,1:0,", Statement::Accept { is_sealed: false }),
-            ("accept,32:ID,1:1,", Statement::Accept { is_sealed: true }),
+            ("accept,32:ID,1:0,", Statement::Accept { is_encrypted: false }),
+            ("accept,32:ID,1:1,", Statement::Accept { is_encrypted: true }),
             ("receipt,32:ID,", Statement::Receipt),
         ] {
             let signature = keys.sign("0f3c9be1d2a84c57b6e0a1f29d7c8e35", statement);

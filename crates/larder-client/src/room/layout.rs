@@ -1,18 +1,18 @@
-//! Where each file is in the content of a transfer, which is their contents one after the other.
+//! Maps offsets in a transfer's content, which is the concatenation of its files, to the individual files.
 
 use std::ops::Range;
 
-/// The end of each file in the content, in bytes.
+/// The end offset of each file within the content, in bytes.
 pub(super) struct Layout(Vec<u64>);
 
-/// The part of a file that is in a range of the content.
+/// The portion of a file that overlaps a range of the content.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Span {
-    /// The number of the file.
+    /// The index of the file.
     pub(super) file: usize,
-    /// Where the part begins in the file, in bytes.
+    /// The offset of the span within the file, in bytes.
     pub(super) offset: u64,
-    /// Where it is in the range.
+    /// The position of the span within the range.
     pub(super) bytes: Range<usize>,
 }
 
@@ -30,12 +30,12 @@ impl Layout {
         self.start(self.0.len())
     }
 
-    /// Returns where the file with this number begins.
+    /// Returns the start offset of the file with this index.
     pub(super) fn start(&self, file: usize) -> u64 {
         self.0[..file].last().copied().unwrap_or(0)
     }
 
-    /// Returns the parts of which `length` bytes from `start` consist. Empty files have none.
+    /// Returns the spans that make up the `length` bytes at `start`. Empty files have no spans.
     pub(super) fn spans(&self, start: u64, length: usize) -> impl Iterator<Item = Span> {
         let end = start + length as u64;
         let files = self.0.partition_point(|file_end| *file_end <= start)..self.0.len();
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_is_cut_at_the_ends_of_files() {
+    fn ranges_are_split_at_file_boundaries() {
         let layout = Layout::new([0, 5, 0, 2, 9].into_iter()).expect("the sum is small");
         let span = |file, offset, bytes| Span { file, offset, bytes };
         let spans: Vec<Span> = layout.spans(3, 6).collect();

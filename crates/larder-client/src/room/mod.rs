@@ -1,11 +1,12 @@
-//! Hands files from person to person, through a room at a server. Source: `docs/design/rooms.md`.
+//! Sends files from one person to another through a room on a server. See `docs/design/rooms.md`.
 //!
-//! The server relays, and is not trusted: nothing that it says about content counts without a signature.
+//! The server only relays and is not trusted, so any claim about the content must carry a valid signature.
 //!
-//! - `code` has the codes that people pass on, and the keys and signatures that come from them.
-//! - `participant` stays in a room, whatever happens to the connection.
-//! - `sender` offers what `outgoing` reads. `receiver` accepts what `incoming` stores. `layout` says where
-//!   each file is in the content.
+//! - `code` implements room codes, and the keys and signatures derived from them.
+//! - `participant` keeps a client in a room across connection failures.
+//! - `sender` offers files, which `outgoing` reads.
+//! - `receiver` accepts offers, which `incoming` stores.
+//! - `layout` maps content offsets to files.
 
 mod code;
 mod incoming;
@@ -16,7 +17,7 @@ mod receiver;
 mod sender;
 
 pub use code::RoomCode;
-pub use outgoing::SentFiles;
+pub use outgoing::OutgoingFiles;
 pub use participant::{RoomEvent, RoomSettings};
 pub use receiver::receive;
 pub use sender::{SendOptions, send};

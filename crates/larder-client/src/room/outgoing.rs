@@ -1,9 +1,9 @@
-//! The files that a sender offers. They are read when a receiver asks for them, and hashed on the way. A file
-//! that has changed since it was listed is never read as if it had not.
+//! The files that a sender offers. They are read on demand and hashed along the way. Reading a file that has
+//! changed since it was listed always fails.
 
 use super::layout::Layout;
 use larder_core::{Error, ErrorKind, Name, Result};
-use larder_messages::{ROOM_FILES_MAX, RoomFile};
+use larder_rest_proto::{MAX_ROOM_FILES, RoomFile};
 use parking_lot::Mutex;
 use rustix::fs::OFlags;
 use std::ffi::OsStr;
@@ -11,17 +11,18 @@ use std::fs::{File, Metadata};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// The bytes that are hashed in one step, if no receiver asks for them.
+/// The step size for hashing content that no receiver has requested.
 const HASH_STEP_BYTES: u64 = 1 << 20;
 
-/// A file, a folder, or several of them, as they were when they were listed.
-pub struct SentFiles {
-    /// The name of the whole.
+/// The files and folders to send, as they were when listed.
+pub struct OutgoingFiles {
+    /// The name of the offer as a whole.
     pub(super) name: String,
-    /// Empty for a single file.
+    /// The file list of the offer. Empty if the offer is a single file.
     pub(super) files: Vec<RoomFile>,
-    /// What was found in folders, and is neither a file nor a folder, or has a name that is not UTF-8.
-    pub left_out: Vec<PathBuf>,
+    /// Folder entries that were skipped because they are neither files nor folders, or their names are not
+    /// UTF-8.
+    pub skipped: Vec<PathBuf>,
     sources: Vec<Source>,
     layout: Layout,
     /// The hash of the content that was read so far.
@@ -30,13 +31,13 @@ pub struct SentFiles {
 
 struct Source {
     path: PathBuf,
-    stamp: Stamp,
+    change_token: ChangeToken,
 }
 
-/// What each change of a file changes.
-type Stamp = [i64; 6];
+/// A change token: metadata that changes whenever the file does.
+type ChangeToken = [i64; 6];
 
-fn stamp(file: &Metadata) -> Stamp {
+fn change_token(file: &Metadata) -> ChangeToken {
     [file.ino() as i64, file.len() as i64, file.mtime(), file.mtime_nsec(), file.ctime(), file.ctime_nsec()]
 }
 
@@ -44,43 +45,43 @@ fn stamp(file: &Metadata) -> Stamp {
 struct Listing {
     files: Vec<RoomFile>,
     sources: Vec<Source>,
-    left_out: Vec<PathBuf>,
+    skipped: Vec<PathBuf>,
 }
 
-impl SentFiles {
-    /// Lists `paths`. It follows symbolic links among them, but not those in folders.
+impl OutgoingFiles {
+    /// Lists `paths`. Symbolic links are followed if they are given directly, but not inside folders.
     ///
     /// # Errors
-    /// `Invalid` if there is nothing to send, for what is neither a file nor a folder, and for equal names;
-    /// `TooLarge` for more than 100,000 files; errors of the disk.
+    /// `Invalid` if there is nothing to send, a path is neither a file nor a folder, or two paths have the
+    /// same name; `TooLarge` for more than 100,000 files; disk errors.
     pub fn list(paths: &[PathBuf]) -> Result<Self> {
         let mut listing = Listing::default();
         let mut names: Vec<String> = Vec::new();
         for path in paths {
-            let found = path.metadata().map_err(|e| failed(path, e))?;
-            let name = name_of(path)?;
-            if !found.is_file() && !found.is_dir() {
+            let metadata = path.metadata().map_err(|e| path_error(path, e))?;
+            let name = file_name(path)?;
+            if !metadata.is_file() && !metadata.is_dir() {
                 return Err(Error::invalid(format!("{} is neither a file nor a folder", path.display())));
             }
             if names.contains(&name) {
-                let advice = "send the folder that has them, or one after the other";
-                return Err(Error::invalid(format!("two of the paths are named {name}")).advise(advice));
+                let hint = "send the folder that contains them, or send them one at a time";
+                return Err(Error::invalid(format!("two of the paths are named {name}")).with_hint(hint));
             }
-            listing.add(path, if paths.len() == 1 { "" } else { &name }, &found)?;
+            listing.add(path, if paths.len() == 1 { "" } else { &name }, &metadata)?;
             names.push(name);
         }
-        let Listing { mut files, sources, left_out } = listing;
+        let Listing { mut files, sources, skipped } = listing;
         let Some((first, others)) = names.split_first().filter(|_| !files.is_empty()) else {
             return Err(Error::invalid("there is nothing to send: the folder has no files"));
         };
         let name = match others.len() {
             0 => first.clone(),
-            more => Name::shortened(&format!("{first} and {more} more"))?.to_string_lossy().into_owned(),
+            more => Name::truncated(&format!("{first} and {more} more"))?.to_string_lossy().into_owned(),
         };
         let layout = Layout::new(files.iter().map(|file| file.size));
         let layout = layout.ok_or_else(|| Error::new(ErrorKind::TooLarge, "the files are too large"))?;
         files.retain(|file| !file.path.is_empty());
-        Ok(Self { name, files, left_out, sources, layout, hasher: Mutex::default() })
+        Ok(Self { name, files, skipped, sources, layout, hasher: Mutex::default() })
     }
 
     pub(super) fn size_bytes(&self) -> u64 {
@@ -91,33 +92,38 @@ impl SentFiles {
     pub(super) fn identity(&self) -> blake3::Hash {
         let mut hasher = blake3::Hasher::new();
         hasher.update(self.name.as_bytes());
-        for number in self.sources.iter().flat_map(|source| source.stamp) {
+        for number in self.sources.iter().flat_map(|source| source.change_token) {
             hasher.update(&number.to_le_bytes());
         }
         hasher.finalize()
     }
 
-    /// Fills `into` with the content from `start`.
+    /// Fills `buffer` with the content from `start`.
     ///
     /// # Errors
-    /// `Conflict` if a file has changed; errors of the disk.
-    pub(super) fn read(&self, start: u64, into: &mut [u8]) -> Result<()> {
-        for span in self.layout.spans(start, into.len()) {
-            let Source { path, stamp: listed } = &self.sources[span.file];
-            // A pipe in its place must not block.
+    /// `Conflict` if a file has changed; disk errors.
+    pub(super) fn read(&self, start: u64, buffer: &mut [u8]) -> Result<()> {
+        for span in self.layout.spans(start, buffer.len()) {
+            let Source { path, change_token: listed_token } = &self.sources[span.file];
+            // Do not block if the file has been replaced by a pipe.
             let file = File::options().read(true).custom_flags(OFlags::NONBLOCK.bits() as i32).open(path);
-            let file = file.map_err(|e| failed(path, e))?;
-            let read = file.read_exact_at(&mut into[span.bytes], span.offset);
-            // A write changes the times before the bytes, so this comes after the read.
-            if stamp(&file.metadata().map_err(|e| failed(path, e))?) != *listed {
-                let what = format!("{} has changed while it was sent", path.display());
-                return Err(Error::conflict(what).advise("send it again when no program writes to it"));
+            let file = file.map_err(|e| path_error(path, e))?;
+            let read = file.read_exact_at(&mut buffer[span.bytes], span.offset);
+            // Check after the read, because a write updates the timestamps before the data.
+            if change_token(&file.metadata().map_err(|e| path_error(path, e))?) != *listed_token {
+                let message = format!("{} changed while it was being sent", path.display());
+                return Err(
+                    Error::conflict(message).with_hint("send it again when no application is writing to it")
+                );
             }
-            read.map_err(|e| failed(path, e))?;
+            read.map_err(|e| path_error(path, e))?;
         }
         let mut hasher = self.hasher.lock();
-        let known = hasher.count().checked_sub(start).and_then(|known| usize::try_from(known).ok());
-        hasher.update(known.and_then(|known| into.get(known..)).unwrap_or_default());
+        let already_hashed =
+            hasher.count().checked_sub(start).and_then(|already_hashed| usize::try_from(already_hashed).ok());
+        hasher.update(
+            already_hashed.and_then(|already_hashed| buffer.get(already_hashed..)).unwrap_or_default(),
+        );
         Ok(())
     }
 
@@ -126,10 +132,11 @@ impl SentFiles {
         self.hasher.lock().count()
     }
 
-    /// Hashes the next part of the content, which a receiver has from an earlier attempt.
+    /// Hashes the next stretch of content without sending it, because a receiver already has it from an
+    /// earlier attempt.
     ///
     /// # Errors
-    /// Same as [`SentFiles::read`].
+    /// Same as [`OutgoingFiles::read`].
     pub(super) fn hash_more(&self) -> Result<()> {
         let start = self.hashed_bytes();
         self.read(start, &mut vec![0; HASH_STEP_BYTES.min(self.size_bytes() - start) as usize])
@@ -143,45 +150,47 @@ impl SentFiles {
 }
 
 impl Listing {
-    /// Adds a file, or what a folder contains. `inner` is its path in the whole.
-    fn add(&mut self, path: &Path, inner: &str, found: &Metadata) -> Result<()> {
-        if found.is_file() {
-            // Now the user is still there.
-            rustix::fs::access(path, rustix::fs::Access::READ_OK).map_err(|e| failed(path, e.into()))?;
+    /// Adds a file, or the contents of a folder. `relative_path` is its path within the offer.
+    fn add(&mut self, path: &Path, relative_path: &str, metadata: &Metadata) -> Result<()> {
+        if metadata.is_file() {
+            // Check readability now, while the user is still watching.
+            rustix::fs::access(path, rustix::fs::Access::READ_OK).map_err(|e| path_error(path, e.into()))?;
             let modified_ms =
-                found.mtime().saturating_mul(1000).saturating_add(found.mtime_nsec() / 1_000_000);
+                metadata.mtime().saturating_mul(1000).saturating_add(metadata.mtime_nsec() / 1_000_000);
             let file = RoomFile {
-                path: inner.to_owned(),
-                size: found.len(),
+                path: relative_path.to_owned(),
+                size: metadata.len(),
                 modified_ms: Some(modified_ms),
-                executable: found.mode() & 0o100 != 0,
+                executable: metadata.mode() & 0o100 != 0,
             };
-            return self.push(file, Source { path: path.to_owned(), stamp: stamp(found) });
+            return self.push(file, Source { path: path.to_owned(), change_token: change_token(metadata) });
         }
-        let folder = if inner.is_empty() { String::new() } else { format!("{inner}/") };
+        let folder = if relative_path.is_empty() { String::new() } else { format!("{relative_path}/") };
         let entries = std::fs::read_dir(path).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
-        let mut entries = entries.map_err(|e| failed(path, e))?;
+        let mut entries = entries.map_err(|e| path_error(path, e))?;
         entries.sort_by_cached_key(std::fs::DirEntry::file_name);
         let before = self.files.len();
         for entry in entries {
-            let found = entry.metadata().map_err(|e| failed(&entry.path(), e))?;
-            match entry.file_name().to_str().filter(|_| found.is_file() || found.is_dir()) {
-                Some(name) => self.add(&entry.path(), &format!("{folder}{name}"), &found)?,
-                None => self.left_out.push(entry.path()),
+            let metadata = entry.metadata().map_err(|e| path_error(&entry.path(), e))?;
+            match entry.file_name().to_str().filter(|_| metadata.is_file() || metadata.is_dir()) {
+                Some(name) => self.add(&entry.path(), &format!("{folder}{name}"), &metadata)?,
+                None => self.skipped.push(entry.path()),
             }
         }
         if self.files.len() > before || folder.is_empty() {
             return Ok(());
         }
-        let source = Source { path: path.to_owned(), stamp: Stamp::default() };
-        let modified_ms = Some(found.mtime().saturating_mul(1000));
+        let source = Source { path: path.to_owned(), change_token: ChangeToken::default() };
+        let modified_ms = Some(metadata.mtime().saturating_mul(1000));
         self.push(RoomFile { path: folder, modified_ms, ..RoomFile::default() }, source)
     }
 
     fn push(&mut self, file: RoomFile, source: Source) -> Result<()> {
-        if self.files.len() == ROOM_FILES_MAX {
-            let what = format!("there are more than {ROOM_FILES_MAX} files");
-            return Err(Error::new(ErrorKind::TooLarge, what).advise("send them in parts, or as an archive"));
+        if self.files.len() == MAX_ROOM_FILES {
+            let message = format!("there are more than {MAX_ROOM_FILES} files");
+            return Err(
+                Error::new(ErrorKind::TooLarge, message).with_hint("send them in parts, or as an archive")
+            );
         }
         self.files.push(file);
         self.sources.push(source);
@@ -189,13 +198,14 @@ impl Listing {
     }
 }
 
-/// Returns the name of a file or folder. `.` and `..` have none of their own.
-fn name_of(path: &Path) -> Result<String> {
-    let whole = path.canonicalize().map_err(|e| failed(path, e))?;
-    let name = path.file_name().or(whole.file_name()).and_then(OsStr::to_str).map(str::to_owned);
-    name.ok_or_else(|| Error::invalid(format!("{} has no name in UTF-8", path.display())))
+/// Returns the name of a file or folder. For `.` and `..`, which have no name of their own, uses the name in
+/// the canonical path.
+fn file_name(path: &Path) -> Result<String> {
+    let canonical = path.canonicalize().map_err(|e| path_error(path, e))?;
+    let name = path.file_name().or(canonical.file_name()).and_then(OsStr::to_str).map(str::to_owned);
+    name.ok_or_else(|| Error::invalid(format!("the name of {} is not valid UTF-8", path.display())))
 }
 
-pub(super) fn failed(path: &Path, error: std::io::Error) -> Error {
+pub(super) fn path_error(path: &Path, error: std::io::Error) -> Error {
     Error::io(path.display().to_string(), error)
 }

@@ -1,24 +1,24 @@
-//! One participant of a room: its calls, and its view of the room, which the socket keeps current.
+//! A participant in a room: its API calls, and its view of the room, which a WebSocket keeps up to date.
 //!
-//! Whatever goes wrong with the server, the participant joins again, and its work begins again with what the
-//! room is like then. So there is one way to recover, from a lost connection as from a restarted server.
+//! After any transient failure, the participant rejoins and restarts its work from the room's current state.
+//! A lost connection and a restarted server therefore share a single recovery path.
 
 use super::code::{RoomCode, RoomKeys};
-use crate::connection::{ApiClient, ApiRequest, JSON, Purpose, ResponseHead};
+use crate::connection::{ApiClient, ApiRequest, CallOptions, JSON, ResponseHead};
 use crate::response_timeout::RESPONSE_TIMEOUT;
 use crate::socket::{Received, Socket, SocketReader};
-use crate::transfer::TransferParts;
+use crate::transfer::TransferDeps;
 use futures_util::future::LocalBoxFuture;
 use http::{HeaderName, Method, StatusCode, header};
 use larder_core::percent::encoded;
 use larder_core::{Error, ErrorKind, Result, hex};
 use larder_drive::maintenance::TaskProgress;
-use larder_gate::client::DistrustedCertificate;
-use larder_messages::{
+use larder_http::client::UntrustedCertificate;
+use larder_policy::transfer::RetryDeadline;
+use larder_rest_proto::{
     JoinedRoom, NewRoom, ROOM_TOKEN_HEADER, RoomEntry, RoomJoin, RoomMessage, RoomParticipant, RoomReport,
     RoomStatus, RoomTransfer,
 };
-use larder_policy::transfer::Patience;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::cell::{Cell, RefCell};
@@ -28,67 +28,68 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 
-/// The longest message of the server, in bytes.
-const MESSAGE_MAX_BYTES: usize = 4 << 20;
-/// The most transfers in the view. A room has far fewer at a time.
-const TRANSFERS_MAX: usize = 1000;
-/// The most requests for pieces that wait. A server makes four for each transfer.
-const REQUESTS_MAX: usize = 1024;
-/// Time limit for the last calls of a command that ends.
-pub(super) const LEAVE_WAIT: Duration = Duration::from_secs(3);
+/// The maximum size of a server message, in bytes.
+const MAX_MESSAGE_BYTES: usize = 4 << 20;
+/// The maximum number of transfers in the view. A room has far fewer at any one time.
+const MAX_TRANSFERS: usize = 1000;
+/// The maximum number of queued part requests. The server makes four per transfer.
+const MAX_QUEUED_REQUESTS: usize = 1024;
+/// The timeout for the final calls of a command that is exiting.
+pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What a participant gets from the program.
+/// The settings and dependencies that the application provides to a participant.
 #[derive(Clone, Copy)]
 pub struct RoomSettings<'a> {
-    /// The name that the others see. It may be empty.
+    /// The display name shown to other participants. May be empty.
     pub name: &'a str,
-    /// A secret of this user. With the same one, a command that is started again is the same participant.
+    /// A per-user secret. A command that is restarted with the same secret rejoins as the same participant.
     pub secret: [u8; 32],
-    /// Works with programs that sign nothing. A sender does not seal then.
+    /// Interoperate with applications that do not sign their messages. A sender then does not encrypt.
     pub is_plain: bool,
-    /// Waits for the server as long as it takes.
-    pub waits: bool,
-    /// Fills bytes with unpredictable ones.
+    /// Wait indefinitely for the server.
+    pub wait_forever: bool,
+    /// Fills a slice with unpredictable bytes.
     pub random: fn(&mut [u8]),
-    /// Gets what the user should know.
+    /// Receives the events to show to the user.
     pub notify: &'a dyn Fn(RoomEvent<'_>),
-    /// The progress, and the time.
-    pub parts: TransferParts<'a>,
+    /// The progress callback and time sources.
+    pub deps: TransferDeps<'a>,
 }
 
-/// What happens in a room. `other` is the name of the participant at the other end.
+/// An event in a room. `other` is the name of the participant at the other end.
 #[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum RoomEvent<'a> {
-    /// The offer is in the room with this code.
+    /// The offer has been published in the room with this code.
     Offered { code: &'a RoomCode, offer: &'a RoomTransfer },
-    /// A transfer begins, or begins again.
+    /// A transfer has started or restarted.
     Accepted { other: &'a str, transfer: &'a RoomTransfer },
-    /// A receiver has everything. A browser does not verify it.
+    /// A receiver has all of the content. Browsers do not verify it.
     Delivered { other: &'a str, is_verified: bool },
-    /// A transfer to a receiver has ended without success. The offer stays.
-    Failed { other: &'a str, why: &'a str },
-    /// The content is at `path`. This command has received `received_bytes` of it.
+    /// A transfer to a receiver has failed. The offer remains open.
+    Failed { other: &'a str, reason: &'a str },
+    /// The content has been stored at `path`. This command received `received_bytes` of it, not counting data
+    /// kept from an earlier run.
     Stored { path: &'a Path, transfer: &'a RoomTransfer, received_bytes: u64 },
 }
 
-/// A piece that the server asks for.
-pub(super) struct PieceRequest {
+/// A part that the server has requested.
+pub(super) struct PartRequest {
     pub(super) transfer_id: String,
     pub(super) first_chunk: u64,
 }
 
-/// What a participant does while it is connected. It gets the requests for pieces.
-pub(super) type Work<'a> = &'a dyn Fn(mpsc::Receiver<PieceRequest>) -> LocalBoxFuture<'a, Result<()>>;
+/// The work that a participant does while connected. It receives the queue of part requests.
+pub(super) type Work<'a> = &'a dyn Fn(mpsc::Receiver<PartRequest>) -> LocalBoxFuture<'a, Result<()>>;
 
-/// The room as the server has described it.
+/// The state of the room, as reported by the server.
 #[derive(Default)]
-pub(super) struct View {
+pub(super) struct RoomView {
     pub(super) own_id: String,
     pub(super) participants: Vec<RoomParticipant>,
     pub(super) transfers: Vec<RoomTransfer>,
 }
 
-impl View {
+impl RoomView {
     pub(super) fn transfer(&self, id: &str) -> Option<&RoomTransfer> {
         self.transfers.iter().find(|transfer| transfer.transfer_id == id)
     }
@@ -97,43 +98,43 @@ impl View {
         self.participants.iter().any(|other| other.participant_id == id && other.online)
     }
 
-    pub(super) fn name(&self, id: &str) -> String {
+    pub(super) fn participant_name(&self, id: &str) -> String {
         let found = self.participants.iter().find(|other| other.participant_id == id);
         found.map_or("the other side", |other| &other.name).to_owned()
     }
 
     fn update(&mut self, transfer: RoomTransfer) {
-        match self.transfers.iter_mut().find(|known| known.transfer_id == transfer.transfer_id) {
-            Some(known) => *known = transfer,
+        match self.transfers.iter_mut().find(|existing| existing.transfer_id == transfer.transfer_id) {
+            Some(existing) => *existing = transfer,
             None => self.transfers.push(transfer),
         }
-        if self.transfers.len() > TRANSFERS_MAX {
+        if self.transfers.len() > MAX_TRANSFERS {
             let oldest = self.transfers.iter().position(|old| old.verified || has_failed(old));
             self.transfers.remove(oldest.unwrap_or(0));
         }
     }
 }
 
-/// Returns true if a transfer has ended without its content.
+/// Returns true if a transfer failed, or was canceled or rejected.
 pub(super) fn has_failed(transfer: &RoomTransfer) -> bool {
     matches!(transfer.status, RoomStatus::Failed | RoomStatus::Cancelled | RoomStatus::Rejected)
 }
 
-/// A participant of a room.
-pub(super) struct Participant<'a> {
+/// A participant in a room.
+pub(super) struct RoomClient<'a> {
     pub(super) client: &'a ApiClient,
     pub(super) settings: RoomSettings<'a>,
     pub(super) code: RoomCode,
     pub(super) keys: Arc<RoomKeys>,
-    pub(super) view: watch::Sender<View>,
-    /// Opens the room whenever it joins, because the server may have forgotten it.
-    pub(super) opens: bool,
+    pub(super) view: watch::Sender<RoomView>,
+    /// True to create the room on every join, because the server may have forgotten it.
+    pub(super) creates_room: bool,
     token: RefCell<String>,
-    patience: RefCell<Patience>,
+    deadline: RefCell<RetryDeadline>,
     has_joined: Cell<bool>,
 }
 
-impl<'a> Participant<'a> {
+impl<'a> RoomClient<'a> {
     /// Prepares to join. `purpose` distinguishes this command from others of the same user.
     pub(super) fn new(
         client: &'a ApiClient,
@@ -149,98 +150,102 @@ impl<'a> Participant<'a> {
             code,
             keys,
             view: watch::Sender::default(),
-            opens: false,
+            creates_room: false,
             token: RefCell::new(token.to_string()),
-            patience: RefCell::new(Patience::new(settings.waits)),
+            deadline: RefCell::new(RetryDeadline::new(settings.wait_forever)),
             has_joined: Cell::new(false),
         })
     }
 
-    /// Does `work` in the room, and begins it again after each error that another attempt may mend.
+    /// Runs `work` in the room, restarting it after each transient error.
     ///
     /// # Errors
-    /// `Denied` for a wrong code; `Unavailable` if the server cannot be reached at first, or later for ten
-    /// minutes, and once the calls of the client are ended; errors of `work`.
-    pub(super) async fn stay(&self, work: Work<'_>) -> Result<()> {
+    /// `Denied` for a wrong code; `Unavailable` if the server is unreachable at the start, if it later stays
+    /// unreachable for ten minutes, or if the client is shut down; errors from `work`.
+    pub(super) async fn run_with_retries(&self, work: Work<'_>) -> Result<()> {
         self.client
-            .unless_ended(async {
+            .unless_shut_down(async {
                 loop {
-                    let Err(error) = self.visit(work).await else { return Ok(()) };
-                    // An error of the disk may have this kind, too.
-                    if !error.is_passing() || error.errno().is_some() {
+                    let Err(error) = self.run_session(work).await else { return Ok(()) };
+                    // Disk errors can have a transient kind too, but must not be retried.
+                    if !error.is_transient() || error.errno().is_some() {
                         return Err(error);
                     }
-                    let TransferParts { tick, jitter, .. } = self.settings.parts;
-                    let now = tick();
-                    let next = self.patience.borrow_mut().failed(now, error.retry_after(), jitter());
-                    let Some(next) = next else { return Err(error) };
-                    self.show(format!("Waiting: {error}"), 0, 0);
+                    let TransferDeps { tick, jitter, .. } = self.settings.deps;
+                    let transfer = tick();
+                    let retry_at =
+                        self.deadline.borrow_mut().record_failure(transfer, error.retry_after(), jitter());
+                    let Some(retry_at) = retry_at else { return Err(error) };
+                    self.show_progress(format!("Waiting: {error}"), 0, 0);
                     self.client.drop_idle();
-                    tokio::time::sleep(next.since(now)).await;
+                    tokio::time::sleep(retry_at.since(transfer)).await;
                 }
             })
             .await
     }
 
-    /// Records that the work goes on, so that the next failure is the first one.
-    pub(super) fn moved(&self) {
-        self.patience.borrow_mut().moved();
+    /// Records progress, which resets the retry backoff and deadline.
+    pub(super) fn record_progress(&self) {
+        self.deadline.borrow_mut().record_progress();
     }
 
-    async fn visit(&self, work: Work<'_>) -> Result<()> {
+    async fn run_session(&self, work: Work<'_>) -> Result<()> {
         self.join().await?;
-        let mut socket = self.open_socket().await.map_err(|error| self.outdated(error))?;
-        let (requested, requests) = mpsc::channel(REQUESTS_MAX);
-        while !self.follow(&mut socket, &requested).await? {}
+        let mut socket = self.open_socket().await.map_err(|error| self.stale_as_transient(error))?;
+        let (request_sender, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
+        while !self.process_message(&mut socket, &request_sender).await? {}
         if !self.has_joined.replace(true) {
-            self.moved();
+            self.record_progress();
         }
-        let began = Instant::now();
+        let start = Instant::now();
         tokio::select! {
-            // The last message of a room may end the work.
+            // Poll the work first, because the room's last message may complete it.
             biased;
-            done = work(requests) => done,
-            lost = async {
+            result = work(requests) => result,
+            connection_error = async {
                 loop {
-                    self.follow(&mut socket, &requested).await?;
-                    if began.elapsed() > RESPONSE_TIMEOUT {
-                        self.moved();
+                    self.process_message(&mut socket, &request_sender).await?;
+                    if start.elapsed() > RESPONSE_TIMEOUT {
+                        self.record_progress();
                     }
                     tokio::task::yield_now().await;
                 }
-            } => lost,
+            } => connection_error,
         }
     }
 
-    /// Opens the room, unless it is open.
+    /// Creates the room, unless it already exists.
     ///
     /// # Errors
-    /// `Conflict` or `Exists` if another room has its number.
-    pub(super) async fn open(&self) -> Result<()> {
-        let new = NewRoom { room_id: self.code.room_id.clone(), proof: self.keys.proof.clone() };
-        self.send(Method::POST, "/api/rooms", json(&new)).await.map(drop)
+    /// `Conflict` or `Exists` if another room has the same number.
+    pub(super) async fn create_room(&self) -> Result<()> {
+        let request = NewRoom { room_id: self.code.room_id.clone(), proof: self.keys.proof.clone() };
+        self.send(Method::POST, "/api/rooms", json(&request)).await.map(drop)
     }
 
     async fn join(&self) -> Result<()> {
-        if self.opens {
-            // If another user has opened it, the code decides.
-            self.open().await.or_else(|error| if is_taken(&error) { Ok(()) } else { Err(error) })?;
+        if self.creates_room {
+            // If another user has created the room, joining still succeeds as long as the code matches.
+            self.create_room()
+                .await
+                .or_else(|error| if is_room_number_taken(&error) { Ok(()) } else { Err(error) })?;
         }
         let join = RoomJoin { proof: self.keys.proof.clone(), name: self.settings.name.to_owned() };
         let joined = self.call(Method::POST, "/join", json(&join)).await;
         let JoinedRoom { token, .. } = joined.map_err(|error| match error.kind() {
-            _ if let Some(shown) = DistrustedCertificate::from_error(&error) => {
-                let digits = hex::digits(&shown.fingerprint);
-                error.advise(format!(
+            _ if let Some(certificate) = UntrustedCertificate::from_error(&error) => {
+                let digits = hex::encode(&certificate.fingerprint);
+                error.with_hint(format!(
                     "if `larder status` on the server's machine shows this fingerprint, put \
                      `?certificate={digits}` before the # of the link"
                 ))
             }
             ErrorKind::NotFound | ErrorKind::Denied if self.has_joined.get() => {
-                Error::unavailable("the room is not open").advise("ask the sender whether it has ended")
+                Error::unavailable("the room is not open")
+                    .with_hint("ask the sender whether they have closed it")
             }
             ErrorKind::NotFound | ErrorKind::Denied => {
-                error.advise("check the code, and that the sender still waits")
+                error.with_hint("check the code, and that the sender is still waiting")
             }
             _ => error,
         })?;
@@ -250,30 +255,31 @@ impl<'a> Participant<'a> {
 
     async fn open_socket(&self) -> Result<SocketReader> {
         let token = self.token.borrow().clone();
-        let fields = [(HeaderName::from_static(ROOM_TOKEN_HEADER), token.as_str())];
-        let refused = match Socket::open(self.client, &self.path("/ws"), &fields, MESSAGE_MAX_BYTES).await? {
+        let headers = [(HeaderName::from_static(ROOM_TOKEN_HEADER), token.as_str())];
+        let rejected = match Socket::open(self.client, &self.path("/ws"), &headers, MAX_MESSAGE_BYTES).await?
+        {
             Ok(socket) => return Ok(socket.reader),
-            Err(head) => Socket::refusal(self.client, head).await,
+            Err(head) => Socket::rejection(self.client, head).await,
         };
-        Err(refused.advise("rooms need WebSockets, which a proxy before the server has to pass on"))
+        Err(rejected.with_hint("rooms need WebSockets, so a proxy in front of the server must forward them"))
     }
 
-    /// Takes the next message. Returns true if it described the whole room.
-    async fn follow(
+    /// Processes the next message. Returns true if it contained the full room state.
+    async fn process_message(
         &self,
         socket: &mut SocketReader,
-        requested: &mpsc::Sender<PieceRequest>,
+        request_sender: &mpsc::Sender<PartRequest>,
     ) -> Result<bool> {
         let text = match socket.receive(self.client).await? {
             Received::Text(text) => text,
             Received::Closed { .. } => {
-                return Err(self.client.peer.unreachable("it has closed the connection"));
+                return Err(self.client.server.unreachable("it has closed the connection"));
             }
-            Received::Beat | Received::Binary(_) => return Ok(false),
+            Received::Heartbeat | Received::Binary(_) => return Ok(false),
         };
         match serde_json::from_str(&text).unwrap_or(RoomMessage::Unknown) {
             RoomMessage::RoomState(RoomEntry { participant_id, participants, transfers, .. }) => {
-                self.view.send_replace(View { own_id: participant_id, participants, transfers });
+                self.view.send_replace(RoomView { own_id: participant_id, participants, transfers });
                 return Ok(true);
             }
             RoomMessage::FileShareOffer { transfer }
@@ -284,34 +290,35 @@ impl<'a> Participant<'a> {
                 self.view.send_modify(|view| view.update(transfer))
             }
             RoomMessage::FileShareRequest { transfer_id, first_chunk, .. } => {
-                // A receiver sends nothing.
-                let _ = requested.try_send(PieceRequest { transfer_id, first_chunk });
+                // A receiver has no parts to send, so failing to queue the request is fine.
+                let _ = request_sender.try_send(PartRequest { transfer_id, first_chunk });
             }
             RoomMessage::Signal { .. } | RoomMessage::Error { .. } | RoomMessage::Unknown => {}
         }
         Ok(false)
     }
 
-    /// Waits until `find` finds something in the view.
-    pub(super) async fn until<T>(&self, mut find: impl FnMut(&View) -> Option<T>) -> T {
+    /// Waits until `find` returns `Some` for the current view.
+    pub(super) async fn wait_for<T>(&self, mut find: impl FnMut(&RoomView) -> Option<T>) -> T {
         let mut view = self.view.subscribe();
         loop {
             if let Some(found) = find(&view.borrow_and_update()) {
                 return found;
             }
-            view.changed().await.expect("the participant has the other end");
+            view.changed().await.expect("the participant holds the sender");
         }
     }
 
-    /// Returns a transfer once the socket has reported that it is alive. The answer to a call is not put into
-    /// the view: it may be older or newer than the messages.
-    pub(super) async fn announced(&self, id: &str) -> Result<RoomTransfer> {
-        let alive = self.until(|view| view.transfer(id).filter(|now| !has_failed(now)).cloned());
-        timeout(RESPONSE_TIMEOUT, alive).await.map_err(|_| self.client.peer.timed_out())
+    /// Waits until the socket reports the transfer in a state other than failed, and returns it. HTTP
+    /// responses are never merged into the view, because they may be older or newer than the socket's
+    /// messages.
+    pub(super) async fn wait_for_transfer(&self, id: &str) -> Result<RoomTransfer> {
+        let alive = self.wait_for(|view| view.transfer(id).filter(|transfer| !has_failed(transfer)).cloned());
+        timeout(RESPONSE_TIMEOUT, alive).await.map_err(|_| self.client.server.timed_out())
     }
 
-    /// Makes an error passing if it means that the view is out of date.
-    pub(super) fn outdated(&self, error: Error) -> Error {
+    /// Converts an error that indicates a stale view into a transient error.
+    pub(super) fn stale_as_transient(&self, error: Error) -> Error {
         match error.kind() {
             ErrorKind::NotFound | ErrorKind::Denied | ErrorKind::Conflict => {
                 Error::unavailable(error.to_string())
@@ -320,97 +327,100 @@ impl<'a> Participant<'a> {
         }
     }
 
-    /// Returns the whole path of a call about the room.
-    pub(super) fn path(&self, below: &str) -> String {
-        format!("/api/rooms/{}{below}", self.code.room_id)
+    /// Returns the full path of one of the room's endpoints.
+    pub(super) fn path(&self, suffix: &str) -> String {
+        format!("/api/rooms/{}{suffix}", self.code.room_id)
     }
 
-    /// Sends a request as this participant, and returns the response with any status.
-    pub(super) async fn ask(
+    /// Sends a request as this participant, and returns the response regardless of its status.
+    pub(super) async fn send_raw(
         &self,
         method: Method,
         path: &str,
-        fields: &[(HeaderName, &str)],
+        headers: &[(HeaderName, &str)],
         body: Vec<u8>,
     ) -> Result<ResponseHead> {
         let token = self.token.borrow().clone();
-        let fields = [fields, &[(HeaderName::from_static(ROOM_TOKEN_HEADER), &token)]].concat();
-        self.client.ask(ApiRequest { method, path, fields: &fields, body, purpose: Purpose::default() }).await
+        let headers = [headers, &[(HeaderName::from_static(ROOM_TOKEN_HEADER), &token)]].concat();
+        self.client
+            .send_raw(ApiRequest { method, path, headers: &headers, body, options: CallOptions::default() })
+            .await
     }
 
     async fn send(&self, method: Method, path: &str, body: Vec<u8>) -> Result<bytes::Bytes> {
-        self.answer(self.ask(method, path, &[(header::CONTENT_TYPE, JSON)], body).await?).await
+        self.response_body(self.send_raw(method, path, &[(header::CONTENT_TYPE, JSON)], body).await?).await
     }
 
-    /// Returns the JSON of a response that has succeeded.
-    pub(super) async fn answer(&self, head: ResponseHead) -> Result<bytes::Bytes> {
-        if head.answer.status() == StatusCode::NO_CONTENT {
+    /// Returns the JSON body of a successful response.
+    pub(super) async fn response_body(&self, head: ResponseHead) -> Result<bytes::Bytes> {
+        if head.response.status() == StatusCode::NO_CONTENT {
             return Ok("null".into());
         }
-        self.client.collect(self.client.expect_type(head, JSON, Purpose::default()).await?).await
+        self.client.collect(self.client.expect_type(head, JSON, CallOptions::default()).await?).await
     }
 
-    /// Makes a call below the path of the room.
+    /// Calls an endpoint relative to the room's path.
     pub(super) async fn call<T: DeserializeOwned>(
         &self,
         method: Method,
-        below: &str,
+        suffix: &str,
         body: Vec<u8>,
     ) -> Result<T> {
-        let answer = self.send(method, &self.path(below), body).await?;
-        serde_json::from_slice(&answer)
-            .map_err(|e| self.client.peer.invalid_response("invalid JSON").with_source(e))
+        let response_body = self.send(method, &self.path(suffix), body).await?;
+        serde_json::from_slice(&response_body)
+            .map_err(|e| self.client.server.invalid_response("invalid JSON").with_source(e))
     }
 
-    /// Ends what is below the path of the room.
-    pub(super) async fn delete(&self, below: &str) -> Result<()> {
-        self.send(Method::DELETE, &self.path(below), Vec::new()).await.map(drop)
+    /// Deletes a resource relative to the room's path.
+    pub(super) async fn delete(&self, suffix: &str) -> Result<()> {
+        self.send(Method::DELETE, &self.path(suffix), Vec::new()).await.map(drop)
     }
 
-    /// Reports the end of a transfer to the other side.
+    /// Reports the outcome of a transfer to the other side.
     pub(super) async fn report(&self, id: &str, report: RoomReport) -> Result<()> {
         self.send(Method::POST, &self.path(&transfer_path(id, "/progress")), json(&report)).await.map(drop)
     }
 
-    pub(super) fn show(&self, what: String, done: u64, total: u64) {
-        (self.settings.parts.report)(&TaskProgress { what, done, total, bytes: true });
+    pub(super) fn show_progress(&self, what: String, result: u64, total: u64) {
+        (self.settings.deps.report)(&TaskProgress { what, done: result, total, bytes: true });
     }
 
-    /// Shows how far a transfer is, and why it does not move.
-    pub(super) fn show_transfer(&self, view: &View, transfer: &RoomTransfer) {
+    /// Shows a transfer's progress, or why it is stalled.
+    pub(super) fn show_transfer(&self, view: &RoomView, transfer: &RoomTransfer) {
         let what = match (&transfer.waiting_for, transfer.status) {
-            (Some(other), _) => format!("Waiting for {}", view.name(other)),
+            (Some(other), _) => format!("Waiting for {}", view.participant_name(other)),
             (None, RoomStatus::Paused) => "Paused".to_owned(),
             (None, RoomStatus::Completed) => "Verifying".to_owned(),
             (None, _) => transfer.filename.clone(),
         };
-        self.show(what, transfer.bytes_transferred, transfer.file_size);
+        self.show_progress(what, transfer.bytes_transferred, transfer.file_size);
     }
 }
 
-/// Returns true if a room could not be opened because another one has its number.
-pub(super) fn is_taken(error: &Error) -> bool {
+/// Returns true if a room could not be created because its number is taken.
+pub(super) fn is_room_number_taken(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Exists)
 }
 
-/// Returns the path of a call about a transfer, below that of the room.
-pub(super) fn transfer_path(id: &str, below: &str) -> String {
-    format!("/file-transfer/{}{below}", encoded(id))
+/// Returns the path of a transfer's endpoint, relative to the room's path.
+pub(super) fn transfer_path(id: &str, suffix: &str) -> String {
+    format!("/file-transfer/{}{suffix}", encoded(id))
 }
 
 pub(super) fn json(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("plain values become JSON")
+    serde_json::to_vec(value).expect("plain values serialize to JSON")
 }
 
-/// Runs a command. This thread drives its connections: another one would have to wake it for every 32 KiB.
+/// Runs a command on the calling thread, which also drives the command's connections. A separate thread would
+/// have to wake the calling thread for every 32 KiB.
 pub(super) fn run(command: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(|e| Error::io("start a connection", e))?.block_on(command)
 }
 
-/// Uses the disk on another thread, so that the socket is served meanwhile. The work goes on if the result is
-/// no longer awaited.
-pub(super) async fn on_disk<T: Send + 'static>(
+/// Runs disk I/O on a blocking thread, so that the socket is still served. The work continues even if the
+/// future is dropped.
+pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     let work: Box<dyn FnOnce() -> Result<T> + Send> = Box::new(work);

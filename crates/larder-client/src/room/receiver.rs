@@ -1,22 +1,24 @@
-//! Accepts the offers in a room, and stores their content. Nothing gets its name before it has the hash that
-//! its sender has signed, and nothing that was offered with seals is taken without them.
+//! Accepts the offers in a room and stores their content. Content is only moved to its final name once it
+//! matches the hash that the sender signed, and content that was offered encrypted is never accepted
+//! unencrypted.
 
-use super::code::{RoomCode, Statement, digest, piece_context};
+use super::code::{RoomCode, Statement, digest, part_context};
 use super::incoming::{Contents, Incoming};
 use super::participant::{
-    LEAVE_WAIT, Participant, RoomEvent, RoomSettings, View, has_failed, json, on_disk, run, transfer_path,
+    LEAVE_TIMEOUT, RoomClient, RoomEvent, RoomSettings, RoomView, has_failed, json, run, run_blocking,
+    transfer_path,
 };
-use super::sender::MARK_DIGITS;
+use super::sender::ID_PREFIX_DIGITS;
 use crate::ApiClient;
-use crate::connection::{Purpose, ResponseStream};
+use crate::connection::{CallOptions, ResponseStream};
 use crate::response_timeout::RESPONSE_TIMEOUT;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::maybe_done;
 use http::{Method, StatusCode, header};
 use larder_core::{Error, ErrorKind, Result};
-use larder_messages::{
-    ROOM_PIECE_MAX_BYTES, RoomAccept, RoomFile, RoomFiles, RoomReport, RoomStatus, RoomTransfer,
+use larder_rest_proto::{
+    MAX_ROOM_PART_BYTES, RoomAccept, RoomFile, RoomFiles, RoomReport, RoomStatus, RoomTransfer,
 };
 use parking_lot::Mutex;
 use std::cell::{Cell, RefCell};
@@ -28,69 +30,72 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// The most attempts to get a piece, or the whole content, with the right bytes.
-const ATTEMPTS_MAX: u32 = 3;
-/// Time limit for bringing the receipt to a sender, if the connection was lost at the very end.
-const RECEIPT_WAIT: Duration = Duration::from_secs(60);
+/// The maximum number of attempts to receive a part, or the whole content, intact.
+const MAX_ATTEMPTS: u32 = 3;
+/// How long to keep trying to deliver the receipt if the connection is lost at the very end. The receipt is
+/// the signed confirmation that the content has been verified and stored.
+const RECEIPT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Receives what is offered in the room into the folder `dir`. Waits for an offer if there is none.
+/// Receives the room's offers into the folder `dir`. Waits for an offer if there is none yet.
 ///
 /// # Errors
-/// `Denied` for a wrong code, an offer that is not signed, and if the sender ends the transfer; `Corrupt` if
-/// the content arrives wrong again and again; `Invalid` for a hostile list of files; `Unavailable` if the
-/// server cannot be reached at first, or later for ten minutes, and once the calls of `client` are ended;
-/// errors of the disk.
+/// - `Denied` for a wrong code or an unsigned offer, or if the sender cancels the transfer.
+/// - `Corrupt` if the content repeatedly fails verification.
+/// - `Invalid` for a malicious file list.
+/// - `Unavailable` if the server is unreachable at the start, if it later stays unreachable for ten minutes,
+///   or if `client` is shut down.
+/// - Disk errors.
 pub fn receive(client: &ApiClient, settings: RoomSettings<'_>, code: RoomCode, dir: &Path) -> Result<()> {
-    let place = std::path::absolute(dir).map_err(|e| Error::io(dir.display().to_string(), e))?;
+    let absolute_dir = std::path::absolute(dir).map_err(|e| Error::io(dir.display().to_string(), e))?;
     let receiver = Receiver {
-        room: Participant::new(client, settings, code, place.as_os_str().as_bytes())?,
+        room: RoomClient::new(client, settings, code, absolute_dir.as_os_str().as_bytes())?,
         dir,
-        arrival: RefCell::default(),
+        staged: RefCell::default(),
         accepted: RefCell::default(),
-        done: RefCell::default(),
+        stored_offers: RefCell::default(),
         received_bytes: Cell::new(0),
-        wrong_hashes: Cell::new(0),
+        hash_mismatches: Cell::new(0),
     };
     run(Box::pin(async {
         loop {
             if let Err(error) = receiver.receive_next().await {
-                // The user gets the error itself, and not that of the report.
-                let _ = timeout(LEAVE_WAIT, receiver.give_up(&error)).await;
-                return Err(explained(error));
+                // Return the original error, even if reporting it fails.
+                let _ = timeout(LEAVE_TIMEOUT, receiver.report_failure(&error)).await;
+                return Err(with_space_hint(error));
             }
-            if receiver.choose(&receiver.room.view.borrow()).is_none() {
+            if receiver.choose_offer(&receiver.room.view.borrow()).is_none() {
                 return Ok(());
             }
         }
     }))
 }
 
-fn explained(error: Error) -> Error {
+fn with_space_hint(error: Error) -> Error {
     if error.kind().is_full() {
-        return error.advise("free space, and run the command again: it receives only what is missing");
+        return error.with_hint("free up space and run the command again: it resumes where it stopped");
     }
     error
 }
 
 struct Receiver<'a> {
-    room: Participant<'a>,
+    room: RoomClient<'a>,
     dir: &'a Path,
-    /// What is arriving. It outlasts connections, transfers and offers.
-    arrival: RefCell<Option<Arrival>>,
-    /// The transfer that was accepted last.
+    /// The content being received. It persists across connections, transfers and offers.
+    staged: RefCell<Option<StagedContent>>,
+    /// The most recently accepted transfer.
     accepted: RefCell<Option<RoomTransfer>>,
-    /// The marks of the offers that are stored.
-    done: RefCell<HashSet<String>>,
+    /// The ID prefixes of the offers that have been stored.
+    stored_offers: RefCell<HashSet<String>>,
     received_bytes: Cell<u64>,
-    wrong_hashes: Cell<u32>,
+    hash_mismatches: Cell<u32>,
 }
 
 #[derive(Clone)]
-struct Arrival {
-    /// Stands for the description and the content.
-    mark: String,
+struct StagedContent {
+    /// Identifies the metadata and content.
+    content_id: String,
     incoming: Arc<Mutex<Incoming>>,
-    /// The path, once it has its name.
+    /// The final path, once the content has been moved there.
     published: Arc<Mutex<Option<PathBuf>>>,
 }
 
@@ -98,37 +103,43 @@ struct Arrival {
 struct Offer {
     entry: RoomTransfer,
     files: Vec<RoomFile>,
-    /// Its sender signs, so a signed hash will follow. Programs that sign nothing may send no hash.
+    /// True if the sender signs, in which case a signed hash will follow. Applications that do not sign may
+    /// send no hash at all.
     is_signed: bool,
-    /// Stands for the description and the content.
-    mark: String,
+    /// Identifies the metadata and content.
+    content_id: String,
 }
 
-/// Returns the part of an offer's id that is the same when its sender offers it again.
-fn id_mark(offer: &RoomTransfer) -> &str {
-    offer.offer_id.get(..MARK_DIGITS).unwrap_or(&offer.offer_id)
+/// Returns the prefix of an offer's ID that stays the same when the sender repeats the offer.
+fn id_prefix(offer: &RoomTransfer) -> &str {
+    offer.offer_id.get(..ID_PREFIX_DIGITS).unwrap_or(&offer.offer_id)
 }
 
-fn changed_on_the_way(what: String) -> Error {
-    Error::corrupt(what).advise("the server, or something on the way to it, changes what it passes on")
+fn tampering_error(message: String) -> Error {
+    Error::corrupt(message)
+        .with_hint("the server, or something between you and the server, is modifying the data")
 }
 
 impl Receiver<'_> {
     /// Receives one offer, and sends the receipt.
     async fn receive_next(&self) -> Result<()> {
-        self.room.stay(&|_| self.work(false).boxed_local()).await?;
-        let transfer = self.accepted.borrow().clone().expect("what is stored was accepted");
-        let path = self.arrival.borrow().as_ref().and_then(|arrival| arrival.published.lock().clone());
+        self.room.run_with_retries(&|_| self.work(false).boxed_local()).await?;
+        let transfer = self.accepted.borrow().clone().expect("a stored offer was accepted");
+        let path = self.staged.borrow().as_ref().and_then(|staged| staged.published.lock().clone());
         let received_bytes = self.received_bytes.take();
-        let stored =
-            RoomEvent::Stored { path: &path.expect("it has its name"), transfer: &transfer, received_bytes };
+        let stored = RoomEvent::Stored {
+            path: &path.expect("stored content has a final path"),
+            transfer: &transfer,
+            received_bytes,
+        };
         (self.room.settings.notify)(stored);
-        if self.room.client.unless_ended(self.send_receipt(&transfer)).await.is_err() {
-            // The files are safe. Without the receipt, only the sender waits for nothing.
-            let _ = timeout(RECEIPT_WAIT, self.room.stay(&|_| self.work(true).boxed_local())).await;
+        if self.room.client.unless_shut_down(self.send_receipt(&transfer)).await.is_err() {
+            // The files are already safe. A lost receipt only leaves the sender waiting unnecessarily.
+            let _ = timeout(RECEIPT_TIMEOUT, self.room.run_with_retries(&|_| self.work(true).boxed_local()))
+                .await;
         }
-        self.done.borrow_mut().insert(id_mark(&transfer).to_owned());
-        self.arrival.take();
+        self.stored_offers.borrow_mut().insert(id_prefix(&transfer).to_owned());
+        self.staged.take();
         self.accepted.take();
         Ok(())
     }
@@ -136,154 +147,170 @@ impl Receiver<'_> {
     async fn send_receipt(&self, transfer: &RoomTransfer) -> Result<()> {
         let signature = Some(self.room.keys.sign(&transfer.offer_id, Statement::Receipt));
         let receipt = RoomReport { verified: true, signature, ..RoomReport::default() };
-        self.room.report(&transfer.transfer_id, receipt).await.map_err(|error| self.room.outdated(error))
+        self.room
+            .report(&transfer.transfer_id, receipt)
+            .await
+            .map_err(|error| self.room.stale_as_transient(error))
     }
 
-    /// Accepts offers until the content of one is stored. If it `is_stored` already, it sends the receipt.
+    /// Accepts offers until one has been stored. If `is_stored` is set, only sends the receipt.
     async fn work(&self, is_stored: bool) -> Result<()> {
         loop {
-            // The sender may have ended the transfer while this participant was away.
+            // The sender may have canceled the transfer while we were disconnected.
             if let Some(last) = self.accepted.borrow().as_ref() {
-                self.room.view.borrow().transfer(&last.transfer_id).map_or(Ok(()), check_ended)?;
+                self.room.view.borrow().transfer(&last.transfer_id).map_or(Ok(()), check_not_failed)?;
             }
-            self.room.show("Waiting for the sender".to_owned(), 0, 0);
-            let offer = self.check(self.room.until(|view| self.choose(view)).await).await?;
+            self.room.show_progress("Waiting for the sender".to_owned(), 0, 0);
+            let offer = self.verify_offer(self.room.wait_for(|view| self.choose_offer(view)).await).await?;
             if is_stored {
-                let is_same = self.arrival.borrow().as_ref().is_some_and(|stored| stored.mark == offer.mark);
+                let is_same =
+                    self.staged.borrow().as_ref().is_some_and(|stored| stored.content_id == offer.content_id);
                 return if is_same { self.send_receipt(&self.accept(&offer).await?).await } else { Ok(()) };
             }
-            // Checking what is there may take minutes, so it comes first. The sender learns of a full disk.
-            let arrival = match self.prepare(&offer).await {
+            // Checking existing data may take minutes, so do it before accepting. If the disk is full, accept
+            // anyway so that the sender is told.
+            let staged = match self.prepare(&offer).await {
                 Err(error) if !error.kind().is_full() => return Err(error),
                 prepared => prepared,
             };
             let transfer = self.accept(&offer).await?;
-            let arrival = arrival?;
+            let staged = staged?;
             tokio::select! {
                 biased;
-                stored = self.store(&offer, &transfer, &arrival) => return stored,
-                lost = self.room.until(|view| self.watch(view, &transfer)) => lost?,
+                stored = self.store(&offer, &transfer, &staged) => return stored,
+                lost = self.room.wait_for(|view| self.watch(view, &transfer)) => lost?,
             }
         }
     }
 
-    /// Returns the offer to accept: one that was begun, else the oldest. Its sender has to be there.
-    fn choose(&self, view: &View) -> Option<RoomTransfer> {
-        let begun = self.accepted.borrow();
-        let possible = view.transfers.iter().filter(|offer| {
+    /// Returns the offer to accept, preferring one that is already in progress, then the oldest. Its sender
+    /// must be online.
+    fn choose_offer(&self, view: &RoomView) -> Option<RoomTransfer> {
+        let in_progress = self.accepted.borrow();
+        let candidates = view.transfers.iter().filter(|offer| {
             offer.sender_id != view.own_id
                 && offer.receiver_id.as_ref().is_none_or(|receiver| *receiver == view.own_id)
                 && !has_failed(offer)
                 && !offer.verified
                 && view.is_online(&offer.sender_id)
-                && begun.as_ref().is_none_or(|begun| begun.filename == offer.filename)
-                && !self.done.borrow().contains(id_mark(offer))
+                && in_progress.as_ref().is_none_or(|in_progress| in_progress.filename == offer.filename)
+                && !self.stored_offers.borrow().contains(id_prefix(offer))
         });
-        possible.min_by_key(|offer| !offer.accepted).cloned()
+        candidates.min_by_key(|offer| !offer.accepted).cloned()
     }
 
-    /// Shows the progress. Returns something when the transfer is lost: an error if that is for good.
-    fn watch(&self, view: &View, accepted: &RoomTransfer) -> Option<Result<()>> {
+    /// Shows the transfer's progress. Returns `Some` once the transfer can no longer continue. The value is
+    /// an error if it has failed permanently, and `Ok` if the receiver should wait for another offer.
+    fn watch(&self, view: &RoomView, accepted: &RoomTransfer) -> Option<Result<()>> {
         let Some(transfer) = view.transfer(&accepted.transfer_id) else { return Some(Ok(())) };
         self.room.show_transfer(view, transfer);
-        // A sender that is started again with other content is another participant.
-        let is_replaced = self.choose(view).is_some_and(|other| other.sender_id != transfer.sender_id)
+        // A sender that restarts with different content joins as a different participant.
+        let is_replaced = self.choose_offer(view).is_some_and(|other| other.sender_id != transfer.sender_id)
             && !view.is_online(&transfer.sender_id);
-        (has_failed(transfer) || is_replaced).then(|| check_ended(transfer))
+        (has_failed(transfer) || is_replaced).then(|| check_not_failed(transfer))
     }
 
-    /// Gets the list of an offer, and checks its signature.
-    async fn check(&self, entry: RoomTransfer) -> Result<Offer> {
+    /// Fetches an offer's file list and verifies its signature.
+    async fn verify_offer(&self, entry: RoomTransfer) -> Result<Offer> {
         let mut files = Vec::new();
         if entry.file_count > 0 {
             let listed =
                 self.room.call(Method::GET, &transfer_path(&entry.transfer_id, "/files"), Vec::new()).await;
-            RoomFiles { files } = listed.map_err(|error| self.room.outdated(error))?;
+            RoomFiles { files } = listed.map_err(|error| self.room.stale_as_transient(error))?;
         }
         let description = Statement::Offer {
             name: &entry.filename,
             size_bytes: entry.file_size,
             chunk_bytes: entry.chunk_size,
-            is_sealed: entry.offer_sealed,
+            is_encrypted: entry.offer_sealed,
             files: &files,
         };
-        let is_signed = self.room.keys.is_signed(&entry.offer_id, description, entry.signature.as_deref());
+        let is_signed = self.room.keys.verify(&entry.offer_id, description, entry.signature.as_deref());
         if !is_signed && !self.room.settings.is_plain {
-            let what = format!("the offer of {:?} is not signed with the code", entry.filename);
-            let advice = "the server may have changed it; if the sender's program signs nothing, add --plain";
-            return Err(Error::denied(what).advise(advice));
+            let message = format!("the offer of {:?} is not signed with the code", entry.filename);
+            let hint = "the server may have modified it; if the sender's application does not sign offers, add \
+                 --plain";
+            return Err(Error::denied(message).with_hint(hint));
         }
-        if !(1..=ROOM_PIECE_MAX_BYTES).contains(&entry.chunk_size.into()) {
-            return Err(changed_on_the_way("the offer has chunks of an impossible size".to_owned()));
+        if !(1..=MAX_ROOM_PART_BYTES).contains(&entry.chunk_size.into()) {
+            return Err(tampering_error("the offer has an invalid chunk size".to_owned()));
         }
-        // Without a hash, nothing would show that the parts of two offers do not fit.
-        let id = if is_signed { id_mark(&entry) } else { &entry.offer_id };
-        let mark = digest(&[0; 32], id, description).to_hex()[..2 * MARK_DIGITS].to_owned();
-        Ok(Offer { entry, files, is_signed, mark })
+        // Unsigned offers use the full ID, so that data from an earlier offer is never reused. Without a
+        // signed hash, we could not detect that parts from two offers do not match.
+        let id = if is_signed { id_prefix(&entry) } else { &entry.offer_id };
+        let content_id = digest(&[0; 32], id, description).to_hex()[..2 * ID_PREFIX_DIGITS].to_owned();
+        Ok(Offer { entry, files, is_signed, content_id })
     }
 
-    /// Returns the place for an offer, with what has arrived of it before.
-    async fn prepare(&self, offer: &Offer) -> Result<Arrival> {
-        if let Some(arrival) = self.arrival.take().filter(|arrival| arrival.mark == offer.mark) {
-            self.arrival.replace(Some(arrival.clone()));
-            return Ok(arrival);
+    /// Returns the staging area for an offer, including any data received earlier.
+    async fn prepare(&self, offer: &Offer) -> Result<StagedContent> {
+        if let Some(staged) = self.staged.take().filter(|staged| staged.content_id == offer.content_id) {
+            self.staged.replace(Some(staged.clone()));
+            return Ok(staged);
         }
         let RoomTransfer { filename, file_size, .. } = &offer.entry;
         let contents = Contents::new(filename, *file_size, offer.files.clone());
-        let contents = contents.map_err(|error| error.about("the offer is refused"))?;
-        let mut incoming = Incoming::open(self.dir, contents, &offer.mark)?;
+        let contents = contents.map_err(|error| error.context("the offer is rejected"))?;
+        let mut incoming = Incoming::open(self.dir, contents, &offer.content_id)?;
         if !offer.is_signed {
-            // After a power failure, its bytes may be wrong.
+            // Leftover data may be corrupt after a power failure, and there is no signed hash to detect that.
             incoming.clear()?;
         }
-        let pieces = offer.entry.pieces();
-        let kept = incoming.survey(pieces)?;
+        let parts = offer.entry.part_layout();
+        let kept = incoming.reusable_parts(parts)?;
         let incoming = Arc::new(Mutex::new(incoming));
-        for piece in 0..kept {
-            self.room.show("Checking what is here".to_owned(), piece * pieces.plain_bytes(), *file_size);
+        for part in 0..kept {
+            self.room.show_progress(
+                "Checking existing data".to_owned(),
+                part * parts.plaintext_bytes(),
+                *file_size,
+            );
             let incoming = incoming.clone();
-            on_disk(move || incoming.lock().adopt(pieces.plain_bytes() as usize)).await?;
+            run_blocking(move || incoming.lock().hash_existing(parts.plaintext_bytes() as usize)).await?;
         }
-        incoming.lock().check_room()?;
-        let arrival = Arrival { mark: offer.mark.clone(), incoming, published: Arc::default() };
-        self.arrival.replace(Some(arrival.clone()));
-        Ok(arrival)
+        incoming.lock().check_space()?;
+        let staged =
+            StagedContent { content_id: offer.content_id.clone(), incoming, published: Arc::default() };
+        self.staged.replace(Some(staged.clone()));
+        Ok(staged)
     }
 
-    /// Accepts an offer. Returns its transfer, with the description that was checked.
+    /// Accepts an offer. Returns its transfer, with the verified metadata.
     async fn accept(&self, offer: &Offer) -> Result<RoomTransfer> {
         let entry = &offer.entry;
         let mut transfer_id = entry.transfer_id.clone();
         if !entry.accepted {
-            let signature = Some(self.room.keys.sign(&entry.offer_id, Statement::Accept { is_sealed: true }));
+            let signature =
+                Some(self.room.keys.sign(&entry.offer_id, Statement::Accept { is_encrypted: true }));
             let accept = RoomAccept { sealed: true, signature, verifies: true };
             let accepted =
                 self.room.call(Method::POST, &transfer_path(&transfer_id, "/accept"), json(&accept)).await;
-            RoomTransfer { transfer_id, .. } = accepted.map_err(|error| self.room.outdated(error))?;
+            RoomTransfer { transfer_id, .. } =
+                accepted.map_err(|error| self.room.stale_as_transient(error))?;
         }
         let sealed = entry.offer_sealed;
-        let announced = self.room.announced(&transfer_id).await?;
+        let announced = self.room.wait_for_transfer(&transfer_id).await?;
         let transfer = RoomTransfer { transfer_id, sealed, ..entry.clone() };
         let before = self.accepted.replace(Some(transfer.clone()));
         if announced.sealed != sealed {
-            return Err(changed_on_the_way(
-                "the transfer is not encrypted as its sender has offered".to_owned(),
+            return Err(tampering_error(
+                "the transfer's encryption differs from the sender's offer".to_owned(),
             ));
         }
         if before.is_none() {
-            let other = &self.room.view.borrow().name(&entry.sender_id);
+            let other = &self.room.view.borrow().participant_name(&entry.sender_id);
             (self.room.settings.notify)(RoomEvent::Accepted { other, transfer: &transfer });
         }
         Ok(transfer)
     }
 
-    /// Receives the rest of the content, verifies all of it, and gives it its name.
-    async fn store(&self, offer: &Offer, transfer: &RoomTransfer, arrival: &Arrival) -> Result<()> {
+    /// Receives the remaining content, verifies all of it, and moves it to its final name.
+    async fn store(&self, offer: &Offer, transfer: &RoomTransfer, staged: &StagedContent) -> Result<()> {
         loop {
-            self.fetch(transfer, &arrival.incoming).await?;
-            let expected = self.hash(offer, &transfer.transfer_id).await?;
-            let Arrival { incoming, published, .. } = arrival.clone();
-            let is_stored = on_disk(move || {
+            self.fetch(transfer, &staged.incoming).await?;
+            let expected = self.expected_hash(offer, &transfer.transfer_id).await?;
+            let StagedContent { incoming, published, .. } = staged.clone();
+            let is_stored = run_blocking(move || {
                 let mut incoming = incoming.lock();
                 if published.lock().is_none() {
                     if expected.is_some_and(|expected| expected != incoming.hash()) {
@@ -296,55 +323,61 @@ impl Receiver<'_> {
             if is_stored.await? {
                 return Ok(());
             }
-            self.wrong_hashes.set(self.wrong_hashes.get() + 1);
-            if self.wrong_hashes.get() >= ATTEMPTS_MAX {
-                return Err(wrong_content(transfer));
+            self.hash_mismatches.set(self.hash_mismatches.get() + 1);
+            if self.hash_mismatches.get() >= MAX_ATTEMPTS {
+                return Err(corrupt_content_error(transfer));
             }
         }
     }
 
-    /// Returns the hash that the content must have. It may come after the last piece.
-    async fn hash(&self, offer: &Offer, id: &str) -> Result<Option<String>> {
+    /// Returns the expected hash of the content, which may only arrive after the last part.
+    async fn expected_hash(&self, offer: &Offer, id: &str) -> Result<Option<String>> {
         if !offer.is_signed {
             return Ok(self.room.view.borrow().transfer(id).and_then(|transfer| transfer.file_hash.clone()));
         }
-        let hashed = self.room.until(|view| view.transfer(id).filter(|now| now.file_hash.is_some()).cloned());
+        let hashed = self
+            .room
+            .wait_for(|view| view.transfer(id).filter(|current| current.file_hash.is_some()).cloned());
         let RoomTransfer { file_hash, hash_signature, .. } = hashed.await;
         let statement = Statement::Hash(file_hash.as_deref().unwrap_or_default());
-        if !self.room.keys.is_signed(&offer.entry.offer_id, statement, hash_signature.as_deref()) {
-            return Err(changed_on_the_way("the hash is not signed with the code".to_owned()));
+        if !self.room.keys.verify(&offer.entry.offer_id, statement, hash_signature.as_deref()) {
+            return Err(tampering_error("the hash is not signed with the code".to_owned()));
         }
         Ok(file_hash)
     }
 
-    /// Receives the missing pieces. Asks again for one whose seal is broken.
+    /// Receives the missing parts, and requests a part again if it fails to decrypt.
     async fn fetch(&self, transfer: &RoomTransfer, incoming: &Arc<Mutex<Incoming>>) -> Result<()> {
-        let mut broken = Vec::new();
+        let mut failed_attempts = Vec::new();
         loop {
-            let place = incoming.clone();
-            // A write from before the connection was lost may still have the lock.
-            let position = on_disk(move || Ok(place.lock().position())).await?;
+            let shared = incoming.clone();
+            // A write that started before the connection was lost may still hold the lock.
+            let position = run_blocking(move || Ok(shared.lock().position())).await?;
             if position == transfer.file_size {
                 return Ok(());
             }
-            let began = Instant::now();
-            match self.fetch_from(transfer, incoming, position / transfer.pieces().plain_bytes()).await {
+            let started_at = Instant::now();
+            match self
+                .fetch_from(transfer, incoming, position / transfer.part_layout().plaintext_bytes())
+                .await
+            {
                 Ok(None) => {}
-                Ok(Some(piece)) => {
-                    broken.retain(|earlier| *earlier == piece);
-                    broken.push(piece);
-                    if broken.len() == ATTEMPTS_MAX as usize {
-                        return Err(wrong_content(transfer));
+                Ok(Some(part)) => {
+                    failed_attempts.retain(|earlier| *earlier == part);
+                    failed_attempts.push(part);
+                    if failed_attempts.len() == MAX_ATTEMPTS as usize {
+                        return Err(corrupt_content_error(transfer));
                     }
                 }
                 Err(error) => {
                     let view = self.room.view.borrow();
-                    let now = view.transfer(&transfer.transfer_id);
-                    let is_held =
-                        now.is_some_and(|now| now.waiting_for.is_some() || now.status == RoomStatus::Paused);
-                    let is_silence =
-                        error.kind() == ErrorKind::Unavailable && began.elapsed() >= RESPONSE_TIMEOUT;
-                    if !is_held || !is_silence || error.errno().is_some() {
+                    let current = view.transfer(&transfer.transfer_id);
+                    let is_stalled = current.is_some_and(|current| {
+                        current.waiting_for.is_some() || current.status == RoomStatus::Paused
+                    });
+                    let timed_out =
+                        error.kind() == ErrorKind::Unavailable && started_at.elapsed() >= RESPONSE_TIMEOUT;
+                    if !is_stalled || !timed_out || error.errno().is_some() {
                         return Err(error);
                     }
                 }
@@ -352,35 +385,35 @@ impl Receiver<'_> {
         }
     }
 
-    /// Receives the pieces from `first`, each while the one before it is stored. Returns the number of the
-    /// first one whose seal is broken.
+    /// Receives parts starting at `first`, downloading each while the previous one is being stored. Returns
+    /// the number of the first part that fails to decrypt, if any.
     async fn fetch_from(
         &self,
         transfer: &RoomTransfer,
         incoming: &Arc<Mutex<Incoming>>,
         first: u64,
     ) -> Result<Option<u64>> {
-        let pieces = transfer.pieces();
-        let length = |number: u64| match pieces.plain_range(number) {
+        let parts = transfer.part_layout();
+        let length = |number: u64| match parts.plaintext_range(number) {
             range if range.is_empty() => 0,
-            range => (range.end - range.start + pieces.seal_bytes()) as usize,
+            range => (range.end - range.start + parts.overhead_bytes()) as usize,
         };
-        let mut content = self.open_content(&transfer.transfer_id, first * pieces.sent_bytes()).await?;
-        let mut piece = content.next(length(first)).await?;
-        for number in first..pieces.count() {
-            let range = pieces.plain_range(number);
-            let context = piece_context(&transfer.offer_id, number * pieces.chunks());
+        let mut content = self.open_content(&transfer.transfer_id, first * parts.wire_bytes()).await?;
+        let mut part = content.next(length(first)).await?;
+        for number in first..parts.count() {
+            let range = parts.plaintext_range(number);
+            let context = part_context(&transfer.offer_id, number * parts.chunks_per_part());
             let keys = self.room.keys.clone();
             let incoming = incoming.clone();
-            let storing = on_disk(move || {
+            let storing = run_blocking(move || {
                 let plain =
-                    if pieces.sealed { keys.cipher.open(&context, &mut piece) } else { Some(&piece[..]) };
+                    if parts.encrypted { keys.cipher.decrypt(&context, &mut part) } else { Some(&part[..]) };
                 plain.map_or(Ok(false), |plain| incoming.lock().write(range.start, plain).map(|()| true))
             });
             self.received_bytes.set(self.received_bytes.get() + (range.end - range.start));
             let mut next = pin!(maybe_done(content.next(length(number + 1))));
             let mut storing = pin!(storing);
-            // What is wrong with this piece counts before what is wrong with the connection.
+            // An error in this part takes precedence over a connection error.
             let is_stored = tokio::select! {
                 is_stored = &mut storing => is_stored,
                 () = &mut next => storing.await,
@@ -388,37 +421,49 @@ impl Receiver<'_> {
             if !is_stored? {
                 return Ok(Some(number));
             }
-            self.room.moved();
+            self.room.record_progress();
             next.as_mut().await;
-            piece = next.take_output().expect("it was awaited")?;
+            part = next.take_output().expect("it was awaited")?;
         }
         Ok(None)
     }
 
-    async fn open_content(&self, id: &str, start: u64) -> Result<Content<'_>> {
+    async fn open_content(&self, id: &str, start: u64) -> Result<ContentStream<'_>> {
         let client = self.room.client;
         let path = self.room.path(&transfer_path(id, "/content"));
         let head = self
             .room
-            .ask(Method::GET, &path, &[(header::RANGE, &format!("bytes={start}-"))], Vec::new())
+            .send_raw(Method::GET, &path, &[(header::RANGE, &format!("bytes={start}-"))], Vec::new())
             .await?;
-        if head.answer.status() == StatusCode::OK && start > 0 {
-            return Err(changed_on_the_way(
-                "the server sends all of the content in place of the rest".to_owned(),
+        if head.response.status() == StatusCode::OK && start > 0 {
+            return Err(tampering_error(
+                "the server sent the whole content instead of the requested range".to_owned(),
             ));
         }
-        // It has any type.
-        let kind = head.answer.headers().get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
-        let kind = kind.and_then(|kind| kind.split(';').next()).unwrap_or_default().trim().to_owned();
-        let answer = client.expect_type(head, &kind, Purpose { lasts: true, ..Purpose::default() }).await;
-        Ok(Content { client, answer: answer.map_err(|error| self.room.outdated(error))?, rest: Bytes::new() })
+        // The content can have any media type.
+        let media_type =
+            head.response.headers().get(header::CONTENT_TYPE).and_then(|media_type| media_type.to_str().ok());
+        let media_type = media_type
+            .and_then(|media_type| media_type.split(';').next())
+            .unwrap_or_default()
+            .trim()
+            .to_owned();
+        let response = client
+            .expect_type(head, &media_type, CallOptions { is_long_lived: true, ..CallOptions::default() })
+            .await;
+        Ok(ContentStream {
+            client,
+            response: response.map_err(|error| self.room.stale_as_transient(error))?,
+            buffered: Bytes::new(),
+        })
     }
 
-    /// Reports why this receiver ends, unless the same command can go on. It names no path of this machine.
-    async fn give_up(&self, error: &Error) {
+    /// Reports why this receiver is giving up, unless rerunning the command could resume. The message never
+    /// includes local paths.
+    async fn report_failure(&self, error: &Error) {
         let why = match error.kind() {
             ErrorKind::Unavailable => return,
-            ErrorKind::Corrupt => "the content was changed on its way",
+            ErrorKind::Corrupt => "the content was modified in transit",
             kind if kind.is_full() => "the receiver's disk is full",
             _ => "the receiver cannot store it",
         };
@@ -428,43 +473,44 @@ impl Receiver<'_> {
     }
 }
 
-/// Checks that a transfer has not ended for good.
+/// Checks that a transfer has not failed permanently.
 ///
 /// # Errors
-/// `Denied` with the reason.
-fn check_ended(transfer: &RoomTransfer) -> Result<()> {
+/// `Denied`, with the reason.
+fn check_not_failed(transfer: &RoomTransfer) -> Result<()> {
     let why = transfer.error.as_deref();
     if !has_failed(transfer) || transfer.lapsed {
         return Ok(());
     }
-    let what =
-        format!("{} has not arrived: {}", transfer.filename, why.unwrap_or("the sender has cancelled it"));
-    Err(Error::denied(what)
-        .advise("if it is sent again unchanged, this command receives only what is missing"))
+    let message =
+        format!("{} has not arrived: {}", transfer.filename, why.unwrap_or("the sender canceled it"));
+    Err(Error::denied(message)
+        .with_hint("if it is sent again unchanged, this command receives only what is missing"))
 }
 
-fn wrong_content(transfer: &RoomTransfer) -> Error {
-    changed_on_the_way(format!("{} arrived with wrong content {ATTEMPTS_MAX} times", transfer.filename))
+fn corrupt_content_error(transfer: &RoomTransfer) -> Error {
+    tampering_error(format!("{} arrived corrupted {MAX_ATTEMPTS} times", transfer.filename))
 }
 
-/// The response with the content.
-struct Content<'a> {
+/// The response that carries the content.
+struct ContentStream<'a> {
     client: &'a ApiClient,
-    answer: ResponseStream,
-    /// What has arrived of the next piece.
-    rest: Bytes,
+    response: ResponseStream,
+    /// The bytes already received for the next part.
+    buffered: Bytes,
 }
 
-impl Content<'_> {
+impl ContentStream<'_> {
     async fn next(&mut self, length: usize) -> Result<Vec<u8>> {
-        let mut piece = Vec::with_capacity(length);
-        while piece.len() < length {
-            if self.rest.is_empty() {
-                let more = self.client.piece(&mut self.answer).await?;
-                self.rest = more.ok_or_else(|| self.client.peer.unreachable("the content ends early"))?;
+        let mut part = Vec::with_capacity(length);
+        while part.len() < length {
+            if self.buffered.is_empty() {
+                let more = self.client.next_bytes(&mut self.response).await?;
+                self.buffered =
+                    more.ok_or_else(|| self.client.server.unreachable("the content ended early"))?;
             }
-            piece.extend_from_slice(&self.rest.split_to(self.rest.len().min(length - piece.len())));
+            part.extend_from_slice(&self.buffered.split_to(self.buffered.len().min(length - part.len())));
         }
-        Ok(piece)
+        Ok(part)
     }
 }

@@ -1,80 +1,79 @@
-//! Offers content in a room, and sends the pieces that the server asks for. It sends nothing unsealed unless
-//! a holder of the code has accepted that, and believes no success that its receiver has not signed.
+//! Offers content in a room, and uploads the parts that the server requests.
 //!
-//! See `docs/decisions/0540-a-sender-stays-until-one-receiver-has-everything.md`.
+//! Outside plain mode, nothing is sent unencrypted unless a receiver who knows the code has agreed to that,
+//! and an encrypted transfer only counts as delivered once its receiver has signed a receipt.
+//!
+//! See `docs/decisions/0540-sender-waits-for-a-complete-download.md`.
 
-use super::code::{RoomCode, Statement, piece_context};
-use super::outgoing::SentFiles;
+use super::code::{RoomCode, Statement, part_context};
+use super::outgoing::OutgoingFiles;
 use super::participant::{
-    LEAVE_WAIT, Participant, PieceRequest, RoomEvent, RoomSettings, View, has_failed, is_taken, json,
-    on_disk, run, transfer_path,
+    LEAVE_TIMEOUT, PartRequest, RoomClient, RoomEvent, RoomSettings, RoomView, has_failed,
+    is_room_number_taken, json, run, run_blocking, transfer_path,
 };
 use crate::ApiClient;
 use crate::transfer::{CONTENT_DIGEST, content_digest};
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use http::{Method, header};
-use larder_core::{Error, ErrorKind, PieceCipher, Result, hex};
-use larder_messages::{
-    ROOM_CHUNK_BYTES, ROOM_NO_ACTIVITY, ROOM_PIECE_DAMAGED, RoomOffer, RoomPieces, RoomReport, RoomStatus,
-    RoomTransfer,
-};
+use larder_core::{Error, ErrorCode, ErrorKind, PartCipher, Result, hex};
+use larder_rest_proto::{ROOM_CHUNK_BYTES, RoomOffer, RoomPieces, RoomReport, RoomStatus, RoomTransfer};
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// The most pieces on their way. The server asks for as many for each receiver.
-const PIECES_AT_ONCE: usize = 4;
-/// The most numbers that are tried for a new room.
-const NUMBERS_MAX: u32 = 20;
-/// The digits at the start of an offer's id that stand for its content. The others are random.
-pub(super) const MARK_DIGITS: usize = 16;
+/// The maximum number of parts in flight. The server requests this many per receiver.
+const MAX_PARTS_IN_FLIGHT: usize = 4;
+/// The maximum number of retries with a different room number when creating a room.
+const MAX_ROOM_NUMBER_RETRIES: u32 = 20;
+/// The number of leading digits in an offer ID that identify its content. The rest are random.
+pub(super) const ID_PREFIX_DIGITS: usize = 16;
 
-/// Options of a sender.
+/// Options for sending.
 pub struct SendOptions {
-    /// The room to use; `None` for a new one.
+    /// The room to use, or `None` to create a new one.
     pub code: Option<RoomCode>,
-    /// True if the client has an account, with which it can open a room.
-    pub may_open: bool,
-    /// Stays for further receivers, until the calls of the client are ended.
-    pub keeps: bool,
+    /// True if the client has an account, and so can create rooms.
+    pub can_create_room: bool,
+    /// Keep serving further receivers until the client is shut down.
+    pub keep_open: bool,
 }
 
-/// Offers `content`, and returns when a receiver has everything.
+/// Offers `content`, and returns once a receiver has all of it.
 ///
 /// # Errors
-/// `Conflict` if a file changes; `Denied` for a wrong code; `Unavailable` if the server cannot be reached at
-/// first, or later for ten minutes, and once the calls of `client` are ended; errors of the disk, and the
-/// server's reasons to refuse the offer.
+/// `Conflict` if a file changes; `Denied` for a wrong code; `Unavailable` if the server is unreachable at the
+/// start, if it later stays unreachable for ten minutes, or if `client` is shut down; disk errors, and any
+/// error with which the server rejects the offer.
 pub fn send(
     client: &ApiClient,
     settings: RoomSettings<'_>,
-    content: SentFiles,
+    content: OutgoingFiles,
     options: SendOptions,
 ) -> Result<()> {
-    let mark = content.identity().to_hex()[..MARK_DIGITS].to_owned();
-    let purpose = [mark.as_bytes(), &[settings.is_plain.into()]].concat();
+    let id_prefix = content.identity().to_hex()[..ID_PREFIX_DIGITS].to_owned();
+    let purpose = [id_prefix.as_bytes(), &[settings.is_plain.into()]].concat();
     run(Box::pin(async {
         let mut room = match &options.code {
-            Some(code) => Participant::new(client, settings, code.clone(), &purpose)?,
-            None => client.unless_ended(new_room(client, settings, &purpose)).await?,
+            Some(code) => RoomClient::new(client, settings, code.clone(), &purpose)?,
+            None => client.unless_shut_down(new_room(client, settings, &purpose)).await?,
         };
-        room.opens = options.may_open;
+        room.creates_room = options.can_create_room;
         let sender = Sender {
             room,
             content: Arc::new(content),
             options,
-            mark,
+            id_prefix,
             offers: RefCell::default(),
-            begun: RefCell::default(),
-            ended: RefCell::default(),
-            served: RefCell::default(),
+            reported_started: RefCell::default(),
+            reported_finished: RefCell::default(),
+            completed_receivers: RefCell::default(),
             is_announced: Cell::new(false),
             read_bytes: Cell::new(0),
         };
-        let outcome = sender.room.stay(&|requests| sender.work(requests).boxed_local()).await;
-        // The server ends by itself what is left.
-        let _ = tokio::time::timeout(LEAVE_WAIT, sender.leave(outcome.as_ref().err())).await;
+        let outcome = sender.room.run_with_retries(&|requests| sender.work(requests).boxed_local()).await;
+        // The server eventually cleans up anything left behind.
+        let _ = tokio::time::timeout(LEAVE_TIMEOUT, sender.leave(outcome.as_ref().err())).await;
         outcome
     }))
 }
@@ -83,52 +82,55 @@ async fn new_room<'a>(
     client: &'a ApiClient,
     settings: RoomSettings<'a>,
     purpose: &[u8],
-) -> Result<Participant<'a>> {
-    let mut tried = 0;
+) -> Result<RoomClient<'a>> {
+    let mut retries = 0;
     loop {
-        let room = Participant::new(client, settings, RoomCode::random(settings.random), purpose)?;
-        match room.open().await {
-            Err(error) if is_taken(&error) && tried < NUMBERS_MAX => tried += 1,
-            Err(error) if error.kind() != ErrorKind::Unavailable || !settings.waits => return Err(error),
+        let room = RoomClient::new(client, settings, RoomCode::random(settings.random), purpose)?;
+        match room.create_room().await {
+            Err(error) if is_room_number_taken(&error) && retries < MAX_ROOM_NUMBER_RETRIES => retries += 1,
+            Err(error) if error.kind() != ErrorKind::Unavailable || !settings.wait_forever => {
+                return Err(error);
+            }
             _ => return Ok(room),
         }
     }
 }
 
 struct Sender<'a> {
-    room: Participant<'a>,
-    content: Arc<SentFiles>,
+    room: RoomClient<'a>,
+    content: Arc<OutgoingFiles>,
     options: SendOptions,
-    mark: String,
-    /// The ids under which the content was offered, oldest first.
+    id_prefix: String,
+    /// The IDs under which the content was offered, oldest first.
     offers: RefCell<Vec<String>>,
-    /// The transfers of whose start the user knows.
-    begun: RefCell<HashSet<String>>,
-    /// Those of whose end the user knows, and whether they have failed. Such a one may begin again.
-    ended: RefCell<HashMap<String, bool>>,
-    /// The participants who have everything.
-    served: RefCell<HashSet<String>>,
-    /// The user has the code.
+    /// Transfers already reported to the user as started.
+    reported_started: RefCell<HashSet<String>>,
+    /// Transfers already reported as finished, and whether each one failed. A failed transfer may restart.
+    reported_finished: RefCell<HashMap<String, bool>>,
+    /// The participants who have received everything.
+    completed_receivers: RefCell<HashSet<String>>,
+    /// True once the code has been shown to the user.
     is_announced: Cell<bool>,
-    /// The end of the farthest piece that was read.
+    /// The highest content offset read so far.
     read_bytes: Cell<u64>,
 }
 
-/// A piece as it is sent, and the path of its call.
-struct Piece {
+/// A part ready to be sent, and its request path.
+struct OutgoingPart {
     path: String,
     body: Vec<u8>,
-    /// The hash of a body without a seal. A browser cannot check its download, so the server has to.
+    /// The hash of the body, if it is unencrypted. A browser cannot verify its download, so the server
+    /// verifies the part instead.
     digest: Option<String>,
 }
 
 impl Sender<'_> {
-    async fn work(&self, requests: mpsc::Receiver<PieceRequest>) -> Result<()> {
-        self.adopt();
+    async fn work(&self, requests: mpsc::Receiver<PartRequest>) -> Result<()> {
+        self.adopt_earlier_offers();
         tokio::select! {
-            done = self.manage() => done,
-            failed = self.serve(requests) => failed,
-            failed = self.publish_hash() => failed,
+            result = self.manage() => result,
+            result = self.serve(requests) => result,
+            result = self.publish_hash() => result,
         }
     }
 
@@ -138,53 +140,53 @@ impl Sender<'_> {
             name: &content.name,
             size_bytes: content.size_bytes(),
             chunk_bytes: ROOM_CHUNK_BYTES,
-            is_sealed: !self.room.settings.is_plain,
+            is_encrypted: !self.room.settings.is_plain,
             files: &content.files,
         }
     }
 
-    /// Takes over what the same command has offered before it was killed. Its successes are not this one's.
-    fn adopt(&self) {
+    /// Adopts the offers made by an earlier run of the same command that was killed. Deliveries that the
+    /// earlier run completed do not count as deliveries of this run.
+    fn adopt_earlier_offers(&self) {
         let view = self.room.view.borrow();
         let earlier = view.transfers.iter().filter(|transfer| {
             transfer.sender_id == view.own_id
-                && transfer.offer_id.starts_with(&self.mark)
+                && transfer.offer_id.starts_with(&self.id_prefix)
                 && !self.is_announced.get()
-                && self.room.keys.is_signed(
-                    &transfer.offer_id,
-                    self.statement(),
-                    transfer.signature.as_deref(),
-                )
+                && self.room.keys.verify(&transfer.offer_id, self.statement(), transfer.signature.as_deref())
         });
         for transfer in earlier {
             self.offers.borrow_mut().push(transfer.offer_id.clone());
             if has_failed(transfer) || self.is_delivered(transfer) {
-                self.ended.borrow_mut().insert(transfer.transfer_id.clone(), has_failed(transfer));
+                self.reported_finished
+                    .borrow_mut()
+                    .insert(transfer.transfer_id.clone(), has_failed(transfer));
             }
         }
     }
 
     /// Returns the offers of this content, and their transfers.
-    fn own(&self, view: &View) -> Vec<RoomTransfer> {
+    fn own_transfers(&self, view: &RoomView) -> Vec<RoomTransfer> {
         let offers = self.offers.borrow();
         view.transfers.iter().filter(|transfer| offers.contains(&transfer.offer_id)).cloned().collect()
     }
 
-    /// Keeps an offer in the room, and follows its transfers. Returns when the sender may leave.
+    /// Keeps an offer open in the room, and monitors its transfers. Returns when the sender may leave.
     async fn manage(&self) -> Result<()> {
         let mut changes = self.room.view.subscribe();
-        // A repeated offer lets the transfers go on that the server has ended while this sender was away.
+        // Repeating the offer resumes any transfers that timed out while this sender was disconnected.
         self.offer().await?;
         loop {
-            let own = self.own(&changes.borrow_and_update());
-            for transfer in &own {
-                self.follow(transfer).await?;
+            let own_transfers = self.own_transfers(&changes.borrow_and_update());
+            for transfer in &own_transfers {
+                self.handle_update(transfer).await?;
             }
-            let running = own.iter().find(|transfer| self.is_running(transfer));
-            if !self.served.borrow().is_empty() && !self.options.keeps && running.is_none() {
+            let running = own_transfers.iter().find(|transfer| self.is_running(transfer));
+            if !self.completed_receivers.borrow().is_empty() && !self.options.keep_open && running.is_none() {
                 return Ok(());
             }
-            let Some(offer) = own.iter().find(|offer| offer.receiver_id.is_none() && !has_failed(offer))
+            let Some(offer) =
+                own_transfers.iter().find(|offer| offer.receiver_id.is_none() && !has_failed(offer))
             else {
                 self.offer().await?;
                 continue;
@@ -192,15 +194,15 @@ impl Sender<'_> {
             if !self.is_announced.replace(true) {
                 (self.room.settings.notify)(RoomEvent::Offered { code: &self.room.code, offer });
             }
-            match running.or_else(|| own.iter().find(|transfer| self.is_open(transfer))) {
+            match running.or_else(|| own_transfers.iter().find(|transfer| self.is_open(transfer))) {
                 Some(transfer) => self.room.show_transfer(&self.room.view.borrow(), transfer),
-                None => self.room.show("Waiting for a receiver".to_owned(), 0, 0),
+                None => self.room.show_progress("Waiting for a receiver".to_owned(), 0, 0),
             }
-            changes.changed().await.expect("the participant has the other end");
+            changes.changed().await.expect("the participant holds the sender");
         }
     }
 
-    /// Makes the offer, under its last id if it can: then the download of a browser goes on, too.
+    /// Makes the offer, reusing the last ID if possible so that a browser's download can resume too.
     async fn offer(&self) -> Result<()> {
         let last = self.offers.borrow().last().cloned();
         if let Some(id) = last
@@ -208,18 +210,18 @@ impl Sender<'_> {
         {
             return Ok(());
         }
-        let mut random = [0; MARK_DIGITS / 2];
+        let mut random = [0; ID_PREFIX_DIGITS / 2];
         (self.room.settings.random)(&mut random);
-        let id = format!("{}{}", self.mark, hex::digits(&random));
+        let id = format!("{}{}", self.id_prefix, hex::encode(&random));
         self.offers.borrow_mut().push(id.clone());
         if self.offer_as(&id).await? {
             Ok(())
         } else {
-            Err(Error::unavailable("the server has ended the offer"))
+            Err(Error::unavailable("the server has closed the offer"))
         }
     }
 
-    /// Returns false if the offer with this id has ended for good.
+    /// Makes the offer under this ID. Returns false if that ID can no longer be used.
     async fn offer_as(&self, id: &str) -> Result<bool> {
         let offer = RoomOffer {
             transfer_id: Some(id.to_owned()),
@@ -233,58 +235,66 @@ impl Sender<'_> {
         };
         match self.room.call(Method::POST, "/file-transfer/offer", json(&offer)).await {
             Ok(offer) if has_failed(&offer) => Ok(false),
-            Ok(_) => self.room.announced(id).await.map(|_| true),
+            Ok(_) => self.room.wait_for_transfer(id).await.map(|_| true),
             Err(error) if error.kind() == ErrorKind::Exists => Ok(false),
-            Err(error) if self.is_announced.get() => Err(self.room.outdated(error)),
+            Err(error) if self.is_announced.get() => Err(self.room.stale_as_transient(error)),
             Err(error) => Err(error),
         }
     }
 
-    /// Notifies the user when a transfer begins and ends. Ends one whose accept is forged.
-    async fn follow(&self, transfer: &RoomTransfer) -> Result<()> {
+    /// Notifies the user when a transfer starts or finishes. Cancels a transfer whose acceptance is forged.
+    async fn handle_update(&self, transfer: &RoomTransfer) -> Result<()> {
         let id = &transfer.transfer_id;
         let Some(receiver) = &transfer.receiver_id else { return Ok(()) };
-        let had_failed = self.ended.borrow_mut().remove(id);
+        let had_failed = self.reported_finished.borrow_mut().remove(id);
         if had_failed.is_some_and(|had_failed| !had_failed || has_failed(transfer)) {
-            self.ended.borrow_mut().insert(id.clone(), has_failed(transfer));
+            self.reported_finished.borrow_mut().insert(id.clone(), has_failed(transfer));
             return Ok(());
         }
-        let other = &self.room.view.borrow().name(receiver);
+        let other = &self.room.view.borrow().participant_name(receiver);
         let notify = self.room.settings.notify;
-        if transfer.error.as_deref() == Some(ROOM_NO_ACTIVITY) {
+        if transfer.error_code == Some(ErrorCode::NoActivity) {
             self.offer_as(&transfer.offer_id).await?;
         } else if has_failed(transfer) {
-            self.begun.borrow_mut().remove(id);
-            notify(RoomEvent::Failed { other, why: transfer.error.as_deref().unwrap_or("it was declined") });
+            self.reported_started.borrow_mut().remove(id);
+            notify(RoomEvent::Failed {
+                other,
+                reason: transfer.error.as_deref().unwrap_or("it was declined"),
+            });
         } else if !transfer.accepted {
             return Ok(());
         } else if !self.may_send(transfer) {
             notify(RoomEvent::Failed {
                 other,
-                why: "the answer is not signed with the code, so nothing was sent",
+                reason: "the acceptance is not signed with the code, so nothing was sent",
             });
-            self.ended.borrow_mut().insert(id.clone(), false);
-            return self.room.delete(&transfer_path(id, "")).await.map_err(|error| self.room.outdated(error));
+            self.reported_finished.borrow_mut().insert(id.clone(), false);
+            return self
+                .room
+                .delete(&transfer_path(id, ""))
+                .await
+                .map_err(|error| self.room.stale_as_transient(error));
         } else {
-            if self.begun.borrow_mut().insert(id.clone()) {
+            if self.reported_started.borrow_mut().insert(id.clone()) {
                 notify(RoomEvent::Accepted { other, transfer });
             }
             if !self.is_delivered(transfer) {
                 return Ok(());
             }
-            self.served.borrow_mut().insert(receiver.clone());
+            self.completed_receivers.borrow_mut().insert(receiver.clone());
             notify(RoomEvent::Delivered { other, is_verified: transfer.accept_sealed });
         }
-        self.ended.borrow_mut().insert(id.clone(), has_failed(transfer));
+        self.reported_finished.borrow_mut().insert(id.clone(), has_failed(transfer));
         Ok(())
     }
 
     fn is_accept_signed(&self, transfer: &RoomTransfer) -> bool {
-        let accept = Statement::Accept { is_sealed: transfer.accept_sealed };
-        self.room.keys.is_signed(&transfer.offer_id, accept, transfer.accept_signature.as_deref())
+        let accept = Statement::Accept { is_encrypted: transfer.accept_sealed };
+        self.room.keys.verify(&transfer.offer_id, accept, transfer.accept_signature.as_deref())
     }
 
-    /// Returns true if the receiver has the code, and the pieces are sealed if both ends have said so.
+    /// Returns true if the receiver has proven that it knows the code, and the parts are encrypted if both
+    /// sides asked for that. In plain mode, only checks that they are unencrypted.
     fn may_send(&self, transfer: &RoomTransfer) -> bool {
         if self.room.settings.is_plain {
             return !transfer.sealed;
@@ -292,107 +302,115 @@ impl Sender<'_> {
         self.is_accept_signed(transfer) && transfer.sealed == transfer.accept_sealed
     }
 
-    /// Returns true if the receiver has everything. Only browsers accept without seals, and send no receipt.
+    /// Returns true if the receiver has everything. Only browsers accept without encryption, and they send no
+    /// receipt (a signed confirmation that the content was verified and stored).
     fn is_delivered(&self, transfer: &RoomTransfer) -> bool {
         if !transfer.accept_sealed && !transfer.verifies {
             return transfer.status == RoomStatus::Completed;
         }
         let receipt = transfer.verified_signature.as_deref();
-        let is_genuine = self.room.keys.is_signed(&transfer.offer_id, Statement::Receipt, receipt);
+        let is_genuine = self.room.keys.verify(&transfer.offer_id, Statement::Receipt, receipt);
         transfer.verified && (is_genuine || !transfer.accept_sealed || !self.is_accept_signed(transfer))
     }
 
-    /// Returns true for a transfer that has begun, and not ended.
+    /// Returns true for a transfer that has started and not finished.
     fn is_open(&self, transfer: &RoomTransfer) -> bool {
-        transfer.accepted && !self.ended.borrow().contains_key(&transfer.transfer_id)
+        transfer.accepted && !self.reported_finished.borrow().contains_key(&transfer.transfer_id)
     }
 
-    /// Returns true if it is also worth waiting for. A browser downloads without its page.
+    /// Returns true for an open transfer that is worth waiting for. A browser keeps downloading after its
+    /// page is closed.
     fn is_running(&self, transfer: &RoomTransfer) -> bool {
-        let is_there = transfer.receiver_id.as_ref().is_some_and(|id| self.room.view.borrow().is_online(id));
-        self.is_open(transfer) && (is_there || transfer.status == RoomStatus::Active)
+        let is_online = transfer.receiver_id.as_ref().is_some_and(|id| self.room.view.borrow().is_online(id));
+        self.is_open(transfer) && (is_online || transfer.status == RoomStatus::Active)
     }
 
-    /// Reads the requested pieces in their order, and sends several at a time.
-    async fn serve(&self, mut requests: mpsc::Receiver<PieceRequest>) -> Result<()> {
-        let pieces =
-            stream::poll_fn(|context| requests.poll_recv(context)).then(|request| self.read(request));
-        pieces
-            .try_for_each_concurrent(PIECES_AT_ONCE, async |piece| {
-                let Some(Piece { path, body, digest }) = piece else { return Ok(()) };
-                let mut fields = vec![(header::CONTENT_TYPE, "application/octet-stream")];
-                fields.extend(digest.as_deref().map(|digest| (CONTENT_DIGEST, digest)));
-                match self.room.answer(self.room.ask(Method::PUT, &path, &fields, body).await?).await {
-                    Ok(_) => self.room.moved(),
-                    // It has arrived damaged: the server asks for it again, or lets its transfer fail.
-                    Err(error) if error.what().contains(ROOM_PIECE_DAMAGED) => {}
-                    // The piece is not needed any more.
+    /// Reads the requested parts in order, and uploads several concurrently.
+    async fn serve(&self, mut requests: mpsc::Receiver<PartRequest>) -> Result<()> {
+        let parts =
+            stream::poll_fn(|context| requests.poll_recv(context)).then(|request| self.read_part(request));
+        parts
+            .try_for_each_concurrent(MAX_PARTS_IN_FLIGHT, async |part| {
+                let Some(OutgoingPart { path, body, digest }) = part else { return Ok(()) };
+                let mut headers = vec![(header::CONTENT_TYPE, "application/octet-stream")];
+                headers.extend(digest.as_deref().map(|digest| (CONTENT_DIGEST, digest)));
+                match self
+                    .room
+                    .response_body(self.room.send_raw(Method::PUT, &path, &headers, body).await?)
+                    .await
+                {
+                    Ok(_) => self.room.record_progress(),
+                    // The part arrived corrupted. The server requests it again or fails the transfer.
+                    Err(error) if error.code() == ErrorCode::PartDamaged => {}
+                    // The part is no longer needed.
                     Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::NotFound) => {}
-                    Err(error) => return Err(self.room.outdated(error)),
+                    Err(error) => return Err(self.room.stale_as_transient(error)),
                 }
                 Ok(())
             })
             .await
     }
 
-    /// Returns a piece, unless the server has no right to it.
-    async fn read(&self, request: PieceRequest) -> Result<Option<Piece>> {
-        let PieceRequest { transfer_id, first_chunk } = request;
+    /// Reads a part, or returns `None` if the server is not entitled to it.
+    async fn read_part(&self, request: PartRequest) -> Result<Option<OutgoingPart>> {
+        let PartRequest { transfer_id, first_chunk } = request;
         let Some(transfer) = self.room.view.borrow().transfer(&transfer_id).cloned() else { return Ok(None) };
-        let sealed = transfer.sealed;
-        let pieces =
-            RoomPieces { file_size: self.content.size_bytes(), chunk_size: ROOM_CHUNK_BYTES, sealed };
-        let range = pieces.plain_range(first_chunk / pieces.chunks());
-        let is_piece = first_chunk.is_multiple_of(pieces.chunks()) && !range.is_empty();
-        if !is_piece || !self.offers.borrow().contains(&transfer.offer_id) || !self.may_send(&transfer) {
+        let encrypted = transfer.sealed;
+        let parts =
+            RoomPieces { file_size: self.content.size_bytes(), chunk_size: ROOM_CHUNK_BYTES, encrypted };
+        let range = parts.plaintext_range(first_chunk / parts.chunks_per_part());
+        let is_valid_part = first_chunk.is_multiple_of(parts.chunks_per_part()) && !range.is_empty();
+        if !is_valid_part || !self.offers.borrow().contains(&transfer.offer_id) || !self.may_send(&transfer) {
             return Ok(None);
         }
         let content = self.content.clone();
         let keys = self.room.keys.clone();
         let random = self.room.settings.random;
-        let read = on_disk(move || {
+        let read = run_blocking(move || {
             let length = (range.end - range.start) as usize;
-            let mut body = vec![0; length + pieces.seal_bytes() as usize];
-            let (salt, rest) = body.split_at_mut(if sealed { PieceCipher::SALT_BYTES } else { 0 });
+            let mut body = vec![0; length + parts.overhead_bytes() as usize];
+            let (salt, rest) = body.split_at_mut(if encrypted { PartCipher::SALT_BYTES } else { 0 });
             content.read(range.start, &mut rest[..length])?;
-            if sealed {
+            if encrypted {
                 random(salt);
-                keys.cipher.seal(&piece_context(&transfer.offer_id, first_chunk), &mut body);
+                keys.cipher.encrypt(&part_context(&transfer.offer_id, first_chunk), &mut body);
             }
-            Ok(((!sealed).then(|| content_digest(&body)), body))
+            Ok(((!encrypted).then(|| content_digest(&body)), body))
         });
         let (digest, body) = read.await?;
         self.read_bytes.set(self.read_bytes.get().max(range.end));
         // Wakes `publish_hash`.
-        self.room.view.send_if_modified(|_| range.end == pieces.file_size);
+        self.room.view.send_if_modified(|_| range.end == parts.file_size);
         let path = self.room.path(&transfer_path(&transfer_id, &format!("/chunks/{first_chunk}")));
-        Ok(Some(Piece { path, body, digest }))
+        Ok(Some(OutgoingPart { path, body, digest }))
     }
 
-    /// Hashes what receivers have skipped, and gives the hash to each offer once it is known.
+    /// Hashes any content that receivers have skipped, and adds the hash to each offer once it is known.
     async fn publish_hash(&self) -> Result<()> {
         let content = &self.content;
         let mut changes = self.room.view.subscribe();
         let mut published = HashSet::new();
         loop {
-            let own = self.own(&changes.borrow_and_update());
-            let is_awaited =
-                own.iter().any(|transfer| transfer.status == RoomStatus::Completed && self.is_open(transfer));
+            let own_transfers = self.own_transfers(&changes.borrow_and_update());
+            let is_awaited = own_transfers
+                .iter()
+                .any(|transfer| transfer.status == RoomStatus::Completed && self.is_open(transfer));
             while content.hashed_bytes()
                 < if is_awaited { content.size_bytes() } else { self.read_bytes.get() }
             {
                 let content = content.clone();
-                on_disk(move || content.hash_more()).await?;
+                run_blocking(move || content.hash_more()).await?;
             }
             if let Some(hash) = content.hash() {
-                for RoomTransfer { offer_id, .. } in own.into_iter().filter(|transfer| !has_failed(transfer))
+                for RoomTransfer { offer_id, .. } in
+                    own_transfers.into_iter().filter(|transfer| !has_failed(transfer))
                 {
                     if published.insert(offer_id.clone()) {
                         self.send_hash(offer_id, &hash).await?;
                     }
                 }
             }
-            changes.changed().await.expect("the participant has the other end");
+            changes.changed().await.expect("the participant holds the sender");
         }
     }
 
@@ -404,37 +422,45 @@ impl Sender<'_> {
             ..RoomOffer::default()
         };
         let sent = self.room.call::<RoomTransfer>(Method::POST, "/file-transfer/offer", json(&offer)).await;
-        sent.map(drop).map_err(|error| self.room.outdated(error))
+        sent.map(drop).map_err(|error| self.room.stale_as_transient(error))
     }
 
-    /// Ends the transfers and the offer. Also ends a room that it has made, if that has no other use.
+    /// Cancels the remaining transfers and the offer. Also deletes the room if this sender created it and
+    /// nobody else is using it.
     async fn leave(&self, error: Option<&Error>) {
-        let own = self.own(&self.room.view.borrow());
-        let why = match error.map(Error::kind) {
-            Some(ErrorKind::Conflict) => Some("a file has changed while it was sent"),
+        let own_transfers = self.own_transfers(&self.room.view.borrow());
+        let reason = match error.map(Error::kind) {
+            Some(ErrorKind::Conflict) => Some("a file changed while it was being sent"),
             None | Some(ErrorKind::Unavailable) => None,
-            Some(_) => Some("the sender cannot go on"),
+            Some(_) => Some("the sender cannot continue"),
         };
-        for transfer in
-            own.iter().rev().filter(|transfer| !has_failed(transfer) && !self.is_delivered(transfer))
+        for transfer in own_transfers
+            .iter()
+            .rev()
+            .filter(|transfer| !has_failed(transfer) && !self.is_delivered(transfer))
         {
             let id = &transfer.transfer_id;
-            // Cancelling leaves a completed transfer as it is, and its receiver would wait for the hash.
+            // Canceling does not affect a completed transfer, so its receiver would keep waiting for the
+            // hash.
             let lacks_hash = transfer.status == RoomStatus::Completed && transfer.file_hash.is_none();
-            let why = why.or(lacks_hash.then_some("the sender has cancelled it"));
-            let report = RoomReport { error: why.map(str::to_owned), ..RoomReport::default() };
-            let _ = match why {
+            let reason = reason.or(lacks_hash.then_some("the sender canceled it"));
+            let report = RoomReport { error: reason.map(str::to_owned), ..RoomReport::default() };
+            let _ = match reason {
                 Some(_) if transfer.accepted => self.room.report(id, report).await,
                 _ => self.room.delete(&transfer_path(id, "")).await,
             };
         }
-        // A user may have ten rooms, and an empty one lasts for ten minutes. A browser may still download.
+        // Delete the room, because a user may only have ten rooms, and an empty room lingers for ten minutes.
+        // Keep it if another participant has not finished, because a browser may still be downloading.
         let is_used = {
             let view = self.room.view.borrow();
             let mut others = view.participants.iter().map(|other| Some(&other.participant_id));
-            let done: Vec<_> =
-                own.iter().filter(|done| done.verified).map(|done| done.receiver_id.as_ref()).collect();
-            others.any(|id| id != Some(&view.own_id) && !done.contains(&id))
+            let delivered: Vec<_> = own_transfers
+                .iter()
+                .filter(|delivered| delivered.verified)
+                .map(|delivered| delivered.receiver_id.as_ref())
+                .collect();
+            others.any(|id| id != Some(&view.own_id) && !delivered.contains(&id))
         };
         if self.options.code.is_none() && !is_used {
             let _ = self.room.delete("").await;

@@ -1,37 +1,38 @@
-//! The folders that a schedule synchronises, and the schedules that the user has allowed on this device.
+//! The folders that a schedule syncs, and the schedules that the user has allowed on this device.
 //!
-//! The server has all schedules, and others may change them there. So a device runs only schedules that its
-//! own user has allowed on it. Otherwise a thief of a password could read and replace any file.
+//! Schedules are stored on the server, where others may change them. A device therefore only runs schedules
+//! that its own user has allowed locally. Otherwise anyone with a stolen password could read and replace any
+//! file on the device.
 //!
 //! | file | content |
 //! |---|---|
-//! | `~/.config/larder/schedules.json` | what the user has allowed |
+//! | `~/.config/larder/schedules.json` | the allowed schedules |
 //!
-//! See `docs/decisions/0302-devices-run-only-what-was-allowed-on-them.md`.
+//! See `docs/decisions/0302-approve-schedules-on-the-device.md`.
 
-use crate::saved::save_json;
+use crate::state_file::save_json;
 use larder_core::{Error, Result};
-use larder_messages::{Resolution, ScheduleEntry};
+use larder_rest_proto::{Resolution, ScheduleEntry};
 use larder_store::log::Disk;
 use serde::{Deserialize, Serialize};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// The file with the allowed schedules.
-const ALLOWED: &str = "schedules.json";
+const ALLOWED_FILE: &str = "schedules.json";
 
-/// The folders of this device that the schedules of one server may synchronise.
+/// The folders on this device that one server's schedules may sync.
 #[derive(Clone, Debug, Default)]
 pub struct DeviceFolders {
     /// The URL of the server.
     pub server: String,
-    /// The folder with the settings of the user.
-    pub config: PathBuf,
+    /// The user's configuration directory.
+    pub config_dir: PathBuf,
     /// The home directory of the user, if there is one.
     pub home: Option<PathBuf>,
 }
 
-/// Two folders, and how they are synchronised, as in a [`ScheduleEntry`].
+/// A pair of folders and their sync options, as in a [`ScheduleEntry`].
 #[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct ScheduledFolders {
@@ -41,7 +42,7 @@ struct ScheduledFolders {
     resolve_conflicts: Option<Resolution>,
 }
 
-/// Folders that a schedule of a server may synchronise.
+/// Permission for one of a server's schedules to sync these folders.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 struct AllowedFolders {
     server: String,
@@ -50,19 +51,19 @@ struct AllowedFolders {
 }
 
 impl DeviceFolders {
-    /// Returns the folder of a schedule on this device.
+    /// Returns the folder that a schedule syncs on this device.
     ///
     /// # Errors
-    /// `Invalid` for a task of the server, and if this user has no home directory.
+    /// `Invalid` if the schedule is a task that runs on the server, or if this user has no home directory.
     pub fn local_path(&self, schedule: &ScheduleEntry) -> Result<PathBuf> {
         let path = schedule.local_path.as_deref();
-        let path = path.ok_or_else(|| Error::invalid("this schedule is about no folder of a device"))?;
+        let path = path.ok_or_else(|| Error::invalid("this schedule does not sync a folder on a device"))?;
         let home = self.home.as_ref().ok_or_else(|| Error::invalid("this user has no home directory"))?;
-        // An absolute path replaces that of the home directory.
+        // If `path` is absolute, `join` discards the home directory.
         Ok(home.join(path.strip_prefix("~/").unwrap_or(path)))
     }
 
-    /// Returns the last arguments of `larder sync` for a schedule.
+    /// Returns the trailing arguments of `larder sync` for a schedule.
     pub(super) fn arguments(&self, schedule: &ScheduleEntry) -> Result<Vec<OsString>> {
         let mut arguments: Vec<OsString> = Vec::new();
         if !schedule.sync_deletions {
@@ -79,17 +80,18 @@ impl DeviceFolders {
         Ok(arguments)
     }
 
-    /// Allows a schedule on this device, or takes that back.
+    /// Allows a schedule on this device, or revokes that permission.
     pub fn set_allowed(&self, schedule: &ScheduleEntry, is_allowed: bool) -> Result<()> {
-        let new = self.entry(schedule);
-        let mut all = self.all_allowed()?;
-        if all.contains(&new) == is_allowed {
+        let entry = self.entry(schedule);
+        let mut allowed_list = self.all_allowed()?;
+        if allowed_list.contains(&entry) == is_allowed {
             return Ok(());
         }
-        all.retain(|allowed| *allowed != new);
-        all.extend(is_allowed.then_some(new));
-        std::fs::create_dir_all(&self.config).map_err(|e| Error::io(self.config.display().to_string(), e))?;
-        save_json(&Disk::new(self.config.clone(), None), ALLOWED, &all)
+        allowed_list.retain(|allowed| *allowed != entry);
+        allowed_list.extend(is_allowed.then_some(entry));
+        std::fs::create_dir_all(&self.config_dir)
+            .map_err(|e| Error::io(self.config_dir.display().to_string(), e))?;
+        save_json(&Disk::new(self.config_dir.clone(), None), ALLOWED_FILE, &allowed_list)
     }
 
     /// Returns true if a schedule is allowed on this device.
@@ -109,12 +111,12 @@ impl DeviceFolders {
     }
 
     fn all_allowed(&self) -> Result<Vec<AllowedFolders>> {
-        let path = self.config.join(ALLOWED);
-        let failed = |e| Error::io(path.display().to_string(), e);
+        let path = self.config_dir.join(ALLOWED_FILE);
+        let io_error = |e| Error::io(path.display().to_string(), e);
         match std::fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|e| failed(e.into())),
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|e| io_error(e.into())),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-            Err(e) => Err(failed(e)),
+            Err(e) => Err(io_error(e)),
         }
     }
 }
@@ -124,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_schedule_adds_no_option_to_the_command() {
+    fn schedule_paths_cannot_inject_options() {
         let schedule = ScheduleEntry {
             local_path: Some("/tmp/--watch".to_owned()),
             remote_path: Some("--max-delete=100".to_owned()),

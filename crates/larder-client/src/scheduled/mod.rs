@@ -1,8 +1,7 @@
-//! The schedules that this device carries out for a server: asks for runs that are due, synchronises the
-//! folders, and reports how it goes.
+//! Runs a server's schedules on this device: polls for due runs, syncs the folders, and reports progress.
 //!
-//! - `folder` has the folders of a schedule, and the schedules that the user has allowed on this device.
-//! - `process` runs `larder sync`, which does the work.
+//! - `folder` resolves a schedule's folders, and tracks which schedules the user has allowed on this device.
+//! - `process` spawns `larder sync`, which does the actual work.
 
 mod folder;
 mod process;
@@ -12,40 +11,40 @@ pub use folder::DeviceFolders;
 use crate::ApiClient;
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::Clock;
-use larder_messages::{DueRun, NewRunReport, NextRun, RunOutcome, ScheduleEntry, ScheduleType, time};
+use larder_rest_proto::{DueRun, NewRunReport, NextRun, RunOutcome, ScheduleEntry, ScheduleType, time};
 use process::SyncProcess;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// The longest pause between two requests for a run.
-const ASK_PERIOD: Duration = Duration::from_secs(30);
-/// The shortest pause between them.
-const ASK_PAUSE: Duration = Duration::from_secs(1);
-/// Interval at which a run is reported while it goes on. A cancelled run stops at its next report.
-const REPORT_PERIOD: Duration = Duration::from_secs(10);
-/// Interval at which the processes are looked at.
-const LOOK_PERIOD: Duration = Duration::from_millis(500);
-/// The most folders that are synchronised at the same time for one server.
-const RUNS_MAX: usize = 16;
+/// The maximum interval between polls for a run.
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(30);
+/// The minimum interval between polls for a run.
+const MIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a run in progress is reported. A canceled run stops at its next report.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the child processes are checked.
+const CHILD_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The maximum number of folders synced concurrently for one server.
+const MAX_RUNS: usize = 16;
 
 /// Options for running schedules on this device.
 #[derive(Clone, Debug, Default)]
 pub struct RunOptions {
-    /// Data directory to pass on, if the user has named one.
+    /// The data directory to pass to `larder sync`, if the user specified one.
     pub data: Option<PathBuf>,
-    /// Configuration file to pass on, if the user has named one.
+    /// The configuration file to pass to `larder sync`, if the user specified one.
     pub config: Option<PathBuf>,
-    /// Synchronise folders with a schedule for each change once, in place of watching them.
+    /// Sync the folders of on-change schedules once instead of watching them.
     pub once: bool,
 }
 
-/// A run that this device carries out.
+/// A run in progress on this device.
 struct RunningSync {
     run: DueRun,
     process: SyncProcess,
-    /// When the server got the last report.
-    reported: Instant,
+    /// When the last report was sent.
+    reported_at: Instant,
 }
 
 /// The schedules that this device runs for one server.
@@ -55,14 +54,14 @@ pub struct DeviceSchedules {
     connection: ApiClient,
     options: RunOptions,
     running: Vec<RunningSync>,
-    /// When to ask for another run.
-    ask_at: Instant,
-    /// Why the last question failed. It is logged once.
-    trouble: Option<Error>,
+    /// When to poll for the next run.
+    next_poll_at: Instant,
+    /// Why the last poll failed. Repeats of the same kind of error are not logged.
+    last_error: Option<Error>,
 }
 
 impl DeviceSchedules {
-    /// Creates a client of the server at the other end of `connection`.
+    /// Creates a schedule runner for the server behind `connection`.
     pub fn new(connection: ApiClient, folders: DeviceFolders, options: RunOptions, clock: Clock) -> Self {
         Self {
             folders,
@@ -70,67 +69,69 @@ impl DeviceSchedules {
             connection,
             options,
             running: Vec::new(),
-            ask_at: Instant::now(),
-            trouble: None,
+            next_poll_at: Instant::now(),
+            last_error: None,
         }
     }
 
-    /// Returns true if nothing runs, and the server has nothing to run now.
+    /// Returns true if no run is in progress and none is currently due.
     pub fn is_idle(&self) -> bool {
-        self.running.is_empty() && self.ask_at > Instant::now()
+        self.running.is_empty() && self.next_poll_at > Instant::now()
     }
 
-    /// Checks the present runs, and starts the ones that are due. Returns when to call it again.
+    /// Checks the runs in progress, and starts any that are due. Returns how long to wait before calling
+    /// again.
     pub fn poll(&mut self) -> Duration {
         let running = std::mem::take(&mut self.running);
-        self.running = running.into_iter().filter_map(|running| self.attend(running)).collect();
-        for _ in 0..RUNS_MAX {
-            if self.ask_at > Instant::now() || self.running.len() >= RUNS_MAX {
+        self.running = running.into_iter().filter_map(|running| self.poll_run(running)).collect();
+        for _ in 0..MAX_RUNS {
+            if self.next_poll_at > Instant::now() || self.running.len() >= MAX_RUNS {
                 break;
             }
-            match self.ask() {
-                Ok(Some(run)) => self.begin(run),
+            match self.claim_run() {
+                Ok(Some(run)) => self.begin_run(run),
                 Ok(None) => {}
-                Err(error) => self.note_trouble(error),
+                Err(error) => self.record_error(error),
             }
         }
-        let pause = self.ask_at.saturating_duration_since(Instant::now());
-        if self.running.is_empty() { pause } else { LOOK_PERIOD }
+        let until_next_poll = self.next_poll_at.saturating_duration_since(Instant::now());
+        if self.running.is_empty() { until_next_poll } else { CHILD_CHECK_INTERVAL }
     }
 
-    /// Asks for a run. If there is none, sets when to ask again.
-    fn ask(&mut self) -> Result<Option<DueRun>> {
-        self.ask_at = Instant::now() + ASK_PERIOD;
+    /// Polls the server for a run. If there is none, schedules the next poll.
+    fn claim_run(&mut self) -> Result<Option<DueRun>> {
+        self.next_poll_at = Instant::now() + MAX_POLL_INTERVAL;
         let NextRun { run, next_at } = self.connection.claim_run()?;
-        self.trouble = None;
-        let next = next_at.and_then(|next| time::parse("next_at", &next).ok());
+        self.last_error = None;
+        let next_run_at = next_at.and_then(|next_run_at| time::parse("next_at", &next_run_at).ok());
         if run.is_some() {
-            self.ask_at = Instant::now();
-        } else if let Some(next) = next {
-            // The clock of the server may differ, so the pause is limited.
-            let left_s = next.secs().saturating_sub(self.clock.now().secs());
-            let left = Duration::from_secs(u64::try_from(left_s).unwrap_or_default());
-            self.ask_at = Instant::now() + left.clamp(ASK_PAUSE, ASK_PERIOD);
+            self.next_poll_at = Instant::now();
+        } else if let Some(next_run_at) = next_run_at {
+            // Clamp the delay, because the server's clock may differ from ours.
+            let remaining_s = next_run_at.secs().saturating_sub(self.clock.now().secs());
+            let remaining = Duration::from_secs(u64::try_from(remaining_s).unwrap_or_default());
+            self.next_poll_at = Instant::now() + remaining.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
         }
         Ok(run)
     }
 
-    fn note_trouble(&mut self, error: Error) {
-        if self.trouble.as_ref().is_none_or(|last| last.kind() != error.kind()) {
-            tracing::warn!(%error, server = %self.folders.server, "cannot ask for schedules");
+    fn record_error(&mut self, error: Error) {
+        if self.last_error.as_ref().is_none_or(|last| last.kind() != error.kind()) {
+            tracing::warn!(%error, server = %self.folders.server, "failed to poll for schedules");
         }
-        self.trouble = Some(error);
+        self.last_error = Some(error);
     }
 
-    fn begin(&mut self, run: DueRun) {
+    fn begin_run(&mut self, run: DueRun) {
         let id = &run.schedule.schedule_id;
         if let Some(running) = self.running.iter_mut().find(|other| other.run.schedule.schedule_id == *id) {
-            // The server got no report for a while, because this device slept or had no network.
+            // This schedule is already running. Its lease, which entitles this device to the run, expired
+            // because the device was asleep or offline, so continue under the new lease.
             running.run = run;
             return;
         }
-        match self.start(&run.schedule) {
-            Ok(process) => self.running.push(RunningSync { run, process, reported: Instant::now() }),
+        match self.spawn_sync(&run.schedule) {
+            Ok(process) => self.running.push(RunningSync { run, process, reported_at: Instant::now() }),
             Err(error) => {
                 let hint = error.hint().map(|hint| format!(": {hint}")).unwrap_or_default();
                 let error = Some(format!("{error}{hint}"));
@@ -139,16 +140,16 @@ impl DeviceSchedules {
         }
     }
 
-    fn start(&self, schedule: &ScheduleEntry) -> Result<SyncProcess> {
+    fn spawn_sync(&self, schedule: &ScheduleEntry) -> Result<SyncProcess> {
         if !self.folders.is_allowed(schedule)? {
-            let what = format!("this device does not allow schedule {}", schedule.schedule_id);
-            let advice = format!("run `larder admin schedule allow {}` on it", schedule.schedule_id);
-            return Err(Error::denied(what).advise(advice));
+            let message = format!("this device does not allow schedule {}", schedule.schedule_id);
+            let hint = format!("run `larder admin schedule allow {}` on it", schedule.schedule_id);
+            return Err(Error::denied(message).with_hint(hint));
         }
         SyncProcess::start(&self.arguments(schedule)?)
     }
 
-    /// Returns the arguments with which this program synchronises the folder of a schedule.
+    /// Returns the command line arguments for syncing a schedule's folder.
     fn arguments(&self, schedule: &ScheduleEntry) -> Result<Vec<OsString>> {
         let RunOptions { data, config, once } = &self.options;
         let mut arguments =
@@ -165,57 +166,58 @@ impl DeviceSchedules {
         Ok(arguments)
     }
 
-    /// Reports how a run goes. Returns `None` once it is over.
-    fn attend(&self, mut running: RunningSync) -> Option<RunningSync> {
-        if let Some(end) = running.process.ended() {
-            self.report(&running.run, true, end.outcome, end.may_retry);
+    /// Reports a run's progress. Returns `None` once the run has finished.
+    fn poll_run(&self, mut running: RunningSync) -> Option<RunningSync> {
+        if let Some(exit) = running.process.try_wait() {
+            self.report(&running.run, true, exit.outcome, exit.may_retry);
             return None;
         }
-        if running.reported.elapsed() >= REPORT_PERIOD {
-            // Other runs report their results at their end.
+        if running.reported_at.elapsed() >= REPORT_INTERVAL {
+            // Only watched folders report intermediate results. Other runs report when they finish.
             let is_watched = is_watched(&running.run.schedule);
-            let done = if is_watched { running.process.news() } else { RunOutcome::default() };
-            running.reported = Instant::now();
-            if !self.report(&running.run, false, done, false) {
-                running.process.end();
+            let outcome = if is_watched { running.process.take_outcome() } else { RunOutcome::default() };
+            running.reported_at = Instant::now();
+            if !self.report(&running.run, false, outcome, false) {
+                running.process.stop_and_wait();
                 return None;
             }
         }
         Some(running)
     }
 
-    /// Sends a report. Returns false if the server has cancelled the run.
-    fn report(&self, run: &DueRun, is_over: bool, outcome: RunOutcome, may_retry: bool) -> bool {
+    /// Sends a report. Returns false if the server has canceled the run.
+    fn report(&self, run: &DueRun, is_finished: bool, outcome: RunOutcome, may_retry: bool) -> bool {
         let RunOutcome { counts, error } = outcome;
         let DueRun { lease, schedule, .. } = run;
-        let report = NewRunReport { lease: lease.clone(), done: is_over, counts, error, retry: may_retry };
+        let report =
+            NewRunReport { lease: lease.clone(), done: is_finished, counts, error, retry: may_retry };
         match self.connection.report_run(&schedule.schedule_id, &report) {
             Ok(_) => true,
-            // If the server cannot be reached, the run goes on.
+            // If the server is unreachable, the run continues.
             Err(error) => {
-                tracing::debug!(%error, schedule = %schedule.schedule_id, "run not reported");
+                tracing::debug!(%error, schedule = %schedule.schedule_id, "failed to report a run");
                 error.kind() != ErrorKind::NotFound
             }
         }
     }
 
-    /// Stops everything. It begins again when this device runs its schedules the next time.
+    /// Stops all runs. They restart the next time this device runs its schedules.
     ///
     /// # Errors
-    /// The error of the last question to the server, if that failed.
-    pub fn end(mut self) -> Result<()> {
-        self.running.iter().for_each(|running| running.process.stop());
+    /// The error from the last poll, if that poll failed.
+    pub fn stop(mut self) -> Result<()> {
+        self.running.iter().for_each(|running| running.process.request_stop());
         for RunningSync { run, process, .. } in std::mem::take(&mut self.running) {
-            process.end();
-            // One that watches its folder has no end of its own.
-            let error = (!is_watched(&run.schedule)).then(|| "the device has stopped it".to_owned());
+            process.stop_and_wait();
+            // Watching a folder never finishes on its own, so stopping it is not an error.
+            let error = (!is_watched(&run.schedule)).then(|| "the device stopped it".to_owned());
             self.report(&run, true, RunOutcome { error, ..RunOutcome::default() }, true);
         }
-        self.trouble.map_or(Ok(()), Err)
+        self.last_error.map_or(Ok(()), Err)
     }
 }
 
-/// Returns true if the device watches the folder of a schedule, and synchronises each change.
+/// Returns true if the device watches the schedule's folder and syncs on every change.
 fn is_watched(schedule: &ScheduleEntry) -> bool {
     schedule.schedule_type == ScheduleType::OnChange
 }
@@ -233,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_has_the_files_that_the_user_has_named() {
+    fn run_inherits_data_and_config_paths() {
         let [data, config] = ["/my/data", "/my/larder.toml"].map(|path| Some(PathBuf::from(path)));
         let schedules = schedules(RunOptions { data, config, once: true });
         let schedule = ScheduleEntry { local_path: Some("/tmp/a".to_owned()), ..Default::default() };
@@ -242,18 +244,18 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_the_server_had_given_up_goes_on() {
+    fn run_continues_under_a_new_lease() {
         let mut schedules = schedules(RunOptions::default());
         let run = |lease: &str| DueRun {
             lease: lease.to_owned(),
             ends_at: None,
             schedule: ScheduleEntry::default(),
         };
-        let process = SyncProcess::start(&["--list".into()]).expect("this test program runs");
-        schedules.running.push(RunningSync { run: run("old"), process, reported: Instant::now() });
-        schedules.begin(run("new"));
+        let process = SyncProcess::start(&["--list".into()]).expect("the test binary starts");
+        schedules.running.push(RunningSync { run: run("old"), process, reported_at: Instant::now() });
+        schedules.begin_run(run("new"));
         let running = schedules.running.remove(0);
         assert_eq!((running.run.lease.as_str(), schedules.running.len()), ("new", 0));
-        running.process.end();
+        running.process.stop_and_wait();
     }
 }

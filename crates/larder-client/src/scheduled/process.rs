@@ -1,9 +1,9 @@
-//! A process that synchronises a folder: this program, as `larder sync`. So a run has the same effects as the
-//! command, and can be stopped at any time.
+//! Syncs a folder in a child process, by running this binary as `larder sync`. A run therefore behaves
+//! exactly like the command, and can be stopped at any time.
 
 use larder_core::{Error, Result};
 use larder_drive::{Stoppable, Worker};
-use larder_messages::RunOutcome;
+use larder_rest_proto::RunOutcome;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use serde_json::Value;
@@ -15,83 +15,91 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
-/// Exit code of a command that may succeed later. Source: sysexits.h, EX_TEMPFAIL.
+/// The exit code for a transient failure: `EX_TEMPFAIL` from `sysexits.h`.
 const EX_TEMPFAIL: i32 = 75;
-/// The most lines that wait to be read.
-const LINES_MAX: usize = 1000;
-/// Maximum time for a process to end after it was stopped.
-const END_WAIT: Duration = Duration::from_secs(10);
+/// The maximum number of buffered output lines.
+const MAX_BUFFERED_LINES: usize = 1000;
+/// How long a process gets to exit after being asked to stop.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running `larder sync`.
 pub struct SyncProcess {
     process: Arc<SyncChild>,
-    /// The lines that it prints. Dropped before the thread that reads them, which may wait for room here.
+    /// The process's output lines. This field must be dropped before the reader thread, which may be blocked
+    /// sending to this channel.
     lines: Receiver<Vec<u8>>,
-    _reading: Worker<SyncChild>,
-    /// The work that it has done since the last report.
-    done: RunOutcome,
-    /// Why a file waits for a later run.
-    waiting: Option<String>,
+    _reader_thread: Worker<SyncChild>,
+    /// The work done since the last report.
+    outcome: RunOutcome,
+    /// Why a file has been deferred to a later run.
+    waiting_reason: Option<String>,
 }
 
-/// The process, which ends at the latest with the thread that reads its output.
+/// The child process. It is killed, at the latest, when the thread that reads its output is stopped.
 struct SyncChild(Mutex<Child>);
 
 impl Stoppable for SyncChild {
     fn stop(&self) {
         let mut process = self.0.lock();
-        // Both fail only if it has ended.
+        // These only fail if the process has already exited.
         let _ = process.kill();
         let _ = process.wait();
     }
 }
 
-/// The end of a process.
-pub struct SyncEnd {
-    /// The work that it did.
+/// The result of a process that has exited.
+pub struct SyncExit {
+    /// The work that the process did.
     pub outcome: RunOutcome,
-    /// Another attempt may succeed.
+    /// True if a retry might succeed.
     pub may_retry: bool,
 }
 
 impl SyncProcess {
-    /// Starts this program with `arguments`, which contain `--json`. It ends with the thread that calls this.
+    /// Spawns this binary with `arguments`, which must include `--json`. The process is terminated when the
+    /// calling thread exits.
     pub fn start(arguments: &[OsString]) -> Result<Self> {
-        let failed = |e| Error::io("starting `larder sync`", e);
-        let (output, input) = std::io::pipe().map_err(failed)?;
-        let errors = input.try_clone().map_err(failed)?;
-        // This link leads to the running program, even if a new version has replaced its file.
+        let io_error = |e| Error::io("starting `larder sync`", e);
+        let (reader, stdout_writer) = std::io::pipe().map_err(io_error)?;
+        let stderr_writer = stdout_writer.try_clone().map_err(io_error)?;
+        // This link points to the running binary, even if an upgrade has replaced the file.
         let mut command = Command::new("/proc/self/exe");
         command.arg0("larder").args(arguments).env_remove("NOTIFY_SOCKET");
-        command.stdin(Stdio::null()).stdout(input).stderr(errors);
-        // After a kill of this process, nothing else would end one that watches a folder.
-        let end_too = || set_parent_process_death_signal(Some(Signal::TERM)).map_err(Into::into);
-        // SAFETY: the closure only makes a system call, which concerns the new process.
-        unsafe { command.pre_exec(end_too) };
-        let process = command.spawn().map_err(failed)?;
-        // It has copies of the pipe, without which the output does not end.
+        command.stdin(Stdio::null()).stdout(stdout_writer).stderr(stderr_writer);
+        // If this process is killed, nothing else would stop a child that is watching a folder.
+        let exit_with_parent = || set_parent_process_death_signal(Some(Signal::TERM)).map_err(Into::into);
+        // SAFETY: the closure only makes a single system call, which only affects the new process.
+        unsafe { command.pre_exec(exit_with_parent) };
+        let process = command.spawn().map_err(io_error)?;
+        // The command holds copies of the pipe's write end, which would prevent the reader from seeing EOF.
         drop(command);
-        let (sender, lines) = sync_channel(LINES_MAX);
-        let read = move |_: &SyncChild| {
-            let mut lines = BufReader::new(output).split(b'\n').map_while(std::io::Result::ok);
-            // Ends with the process, or with the one that waits for it.
+        let (sender, lines) = sync_channel(MAX_BUFFERED_LINES);
+        let forward_output = move |_: &SyncChild| {
+            let mut lines = BufReader::new(reader).split(b'\n').map_while(std::io::Result::ok);
+            // This stops when the process exits or the receiver is dropped.
             let _ = lines.try_for_each(|line| sender.send(line));
         };
         let process = Arc::new(SyncChild(Mutex::new(process)));
-        let reading = Worker::spawn("larder-output", &process, read)?;
-        Ok(Self { process, lines, _reading: reading, done: RunOutcome::default(), waiting: None })
+        let reader_thread = Worker::spawn("larder-output", &process, forward_output)?;
+        Ok(Self {
+            process,
+            lines,
+            _reader_thread: reader_thread,
+            outcome: RunOutcome::default(),
+            waiting_reason: None,
+        })
     }
 
-    /// Returns the work that it has done since the last call.
-    pub fn news(&mut self) -> RunOutcome {
-        std::mem::take(&mut self.done)
+    /// Returns the work done since the last call.
+    pub fn take_outcome(&mut self) -> RunOutcome {
+        std::mem::take(&mut self.outcome)
     }
 
-    /// Reads its output. Returns its end, or `None` while it runs. Call it often: a process that prints much
-    /// waits for it.
-    pub fn ended(&mut self) -> Option<SyncEnd> {
+    /// Reads pending output. Returns the result if the process has exited, or `None` while it is running.
+    /// Call this often, because a process that prints a lot blocks until its output is read.
+    pub fn try_wait(&mut self) -> Option<SyncExit> {
         while let Ok(line) = self.lines.try_recv() {
-            self.read(&line);
+            self.handle_line(&line);
         }
         let status = self.process.0.lock().try_wait();
         let status = match status {
@@ -99,26 +107,29 @@ impl SyncProcess {
             Ok(Some(status)) => status,
             Err(error) => {
                 let error = Some(error.to_string());
-                return Some(SyncEnd { outcome: RunOutcome { error, ..self.news() }, may_retry: true });
+                return Some(SyncExit {
+                    outcome: RunOutcome { error, ..self.take_outcome() },
+                    may_retry: true,
+                });
             }
         };
-        // Waits for the thread, which reads the rest.
+        // Wait for the reader thread to deliver the remaining output.
         while let Ok(line) = self.lines.recv() {
-            self.read(&line);
+            self.handle_line(&line);
         }
-        let RunOutcome { counts, error } = std::mem::take(&mut self.done);
-        let error = error.or_else(|| self.waiting.take());
-        let error = error.or_else(|| Some(format!("`larder sync` ended with {status}")));
+        let RunOutcome { counts, error } = std::mem::take(&mut self.outcome);
+        let error = error.or_else(|| self.waiting_reason.take());
+        let error = error.or_else(|| Some(format!("`larder sync` exited with {status}")));
         let outcome = RunOutcome { counts, error: error.filter(|_| !status.success()) };
-        // Without a code, a signal has ended it, such as that of a shutdown.
-        Some(SyncEnd { outcome, may_retry: status.code().is_none_or(|code| code == EX_TEMPFAIL) })
+        // No exit code means that a signal killed the process, for example during a shutdown.
+        Some(SyncExit { outcome, may_retry: status.code().is_none_or(|code| code == EX_TEMPFAIL) })
     }
 
-    fn read(&mut self, line: &[u8]) {
+    fn handle_line(&mut self, line: &[u8]) {
         match serde_json::from_slice::<Value>(line) {
-            Ok(answer) => {
-                self.waiting = first_of(&answer["waiting"]);
-                add(&mut self.done, &answer);
+            Ok(response) => {
+                self.waiting_reason = first_failure(&response["waiting"]);
+                merge_output(&mut self.outcome, &response);
             }
             Err(_) => {
                 tracing::debug!(line = %String::from_utf8_lossy(line), "output of a scheduled sync");
@@ -126,47 +137,51 @@ impl SyncProcess {
         }
     }
 
-    /// Asks it to end.
-    pub fn stop(&self) {
-        // Fails only if it has ended.
+    /// Asks the process to exit.
+    pub fn request_stop(&self) {
+        // This only fails if the process has already exited.
         let _ = kill_process(Pid::from_child(&self.process.0.lock()), Signal::TERM);
     }
 
-    /// Ends it, and waits until it has ended. Kills it if that takes long.
-    pub fn end(self) {
-        self.stop();
-        // If it still runs after this, the end of the thread kills it.
-        let until = Instant::now() + END_WAIT;
-        while self.lines.recv_timeout(until.saturating_duration_since(Instant::now())).is_ok() {}
+    /// Stops the process and waits for it to exit. Kills it if that takes too long.
+    pub fn stop_and_wait(self) {
+        self.request_stop();
+        // If the process is still running after this, stopping the reader thread kills it.
+        let deadline = Instant::now() + EXIT_TIMEOUT;
+        while self.lines.recv_timeout(deadline.saturating_duration_since(Instant::now())).is_ok() {}
     }
 }
 
-/// Adds the content of a line of the output: the results of a run, or an error.
-fn add(done: &mut RunOutcome, answer: &Value) {
+/// Merges one line of output, which holds either sync results or an error.
+fn merge_output(outcome: &mut RunOutcome, response: &Value) {
     let text = |field: &Value| field.as_str().unwrap_or_default().to_owned();
-    let mut counts = RunOutcome::from_answer(answer).counts;
-    if answer["failed"].is_object() {
-        // While the process goes on, a file may wait. At its end, that is a failure.
-        done.error =
-            answer["warnings"][0].as_str().map(str::to_owned).or_else(|| first_of(&answer["failed"]));
+    let mut counts = RunOutcome::from_response(response).counts;
+    if response["failed"].is_object() {
+        // A file that is waiting to be synced is not an error while the process is running. It becomes one
+        // only if it is still waiting when the process exits.
+        outcome.error = response["warnings"][0]
+            .as_str()
+            .map(str::to_owned)
+            .or_else(|| first_failure(&response["failed"]));
         for field in ["failed", "waiting"] {
-            counts.insert(field.to_owned(), answer[field].as_object().map_or(0, |paths| paths.len() as u64));
+            counts
+                .insert(field.to_owned(), response[field].as_object().map_or(0, |paths| paths.len() as u64));
         }
     }
-    if answer["what"].is_string() {
-        let parts = [&answer["what"], &answer["hint"]].map(text);
-        done.error = Some(parts.join(": ").trim_end_matches(": ").to_owned());
+    if response["what"].is_string() {
+        let parts = [&response["what"], &response["hint"]].map(text);
+        outcome.error = Some(parts.join(": ").trim_end_matches(": ").to_owned());
     }
     for (name, amount) in counts {
-        let sum = done.counts.entry(name).or_default();
+        let sum = outcome.counts.entry(name).or_default();
         *sum = sum.saturating_add(amount);
     }
 }
 
-/// Returns why the first of some items was not synchronised.
-fn first_of(items: &Value) -> Option<String> {
+/// Returns why the first of `items` was not synced.
+fn first_failure(items: &Value) -> Option<String> {
     let (path, why) = items.as_object()?.iter().next()?;
-    Some(format!("{path} was not synchronised: {}", why.as_str().unwrap_or_default()))
+    Some(format!("{path} was not synced: {}", why.as_str().unwrap_or_default()))
 }
 
 #[cfg(test)]
@@ -175,23 +190,23 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_dropped_process_has_ended() {
-        let running = SyncProcess::start(&["--list".into()]).expect("this test program runs");
+    fn dropping_kills_the_process() {
+        let running = SyncProcess::start(&["--list".into()]).expect("the test binary starts");
         let process = running.process.clone();
         drop(running);
         assert!(process.0.lock().try_wait().is_ok_and(|status| status.is_some()));
-        assert_eq!(Arc::strong_count(&process), 1, "the thread has ended");
+        assert_eq!(Arc::strong_count(&process), 1, "the thread has exited");
     }
 
     #[test]
-    fn runs_add_up_and_the_last_one_decides() {
-        let mut done = RunOutcome::default();
-        let mut after = |answer: Value| {
-            add(&mut done, &answer);
-            (done.counts["sent"], done.counts["failed"], done.error.clone())
+    fn counts_accumulate_and_the_last_error_wins() {
+        let mut outcome = RunOutcome::default();
+        let mut after = |response: Value| {
+            merge_output(&mut outcome, &response);
+            (outcome.counts["sent"], outcome.counts["failed"], outcome.error.clone())
         };
         let failed = json!({ "sent": 3, "conflicts": ["a"], "failed": { "b": "no space", "c": "" } });
-        assert_eq!(after(failed), (3, 2, Some("b was not synchronised: no space".to_owned())));
+        assert_eq!(after(failed), (3, 2, Some("b was not synced: no space".to_owned())));
         assert_eq!(after(json!({ "sent": 1, "conflicts": [], "failed": {} })), (4, 2, None));
         let error = json!({ "kind": "conflict", "what": "9 files would be deleted", "hint": "check them" });
         assert_eq!(after(error).2.as_deref(), Some("9 files would be deleted: check them"));

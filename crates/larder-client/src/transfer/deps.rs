@@ -1,45 +1,49 @@
-//! What a transfer gets from the program, and the pauses between its attempts to reach a server.
+//! The dependencies that the application provides to a transfer, and the backoff between attempts to reach a
+//! server.
 
 use larder_core::{Error, Result};
 use larder_drive::maintenance::TaskProgress;
 use larder_policy::Tick;
-use larder_policy::transfer::Patience;
+use larder_policy::transfer::RetryDeadline;
 use std::time::Duration;
 
-/// What a transfer gets from the program.
+/// The dependencies that the application provides to a transfer.
 #[derive(Clone, Copy)]
-pub struct TransferParts<'a> {
-    /// Gets the progress.
+pub struct TransferDeps<'a> {
+    /// Receives progress updates.
     pub report: &'a (dyn Fn(&TaskProgress) + Sync),
     /// Returns the monotonic time.
     pub tick: fn() -> Tick,
-    /// Returns a random number, which selects the wait before a retry.
+    /// Returns a random number, used as jitter for retry delays.
     pub jitter: fn() -> u32,
 }
 
-/// Blocks the calling thread for this time.
+/// Blocks the calling thread for `wait`.
 #[expect(clippy::disallowed_methods, reason = "a server sends no event when another attempt may succeed")]
 pub(crate) fn pause(wait: Duration) {
     std::thread::sleep(wait);
 }
 
-impl TransferParts<'_> {
-    /// Waits after `error` before the next attempt of a transfer. `show` gets the reason.
+impl TransferDeps<'_> {
+    /// Backs off after `error` before the transfer's next attempt, and passes the reason to `show`.
     ///
     /// # Errors
-    /// `error`, if the transfer waits no longer.
-    pub(super) fn pause_after(
+    /// Returns `error` if the retry deadline has passed.
+    pub(super) fn back_off(
         &self,
         error: Error,
-        patience: &mut Patience,
+        deadline: &mut RetryDeadline,
         show: impl FnOnce(String),
     ) -> Result<()> {
         let now = (self.tick)();
-        // The user of the device with the file may end its pause earlier.
-        let asked = error.retry_after().filter(|_| !error.is_elsewhere());
-        let Some(next) = patience.failed(now, asked, (self.jitter)()) else { return Err(error) };
+        // If the content's host device is paused, ignore the retry delay that it requests, because its user
+        // may resume it sooner.
+        let retry_after = error.retry_after().filter(|_| !error.is_hosted_elsewhere());
+        let Some(retry_at) = deadline.record_failure(now, retry_after, (self.jitter)()) else {
+            return Err(error);
+        };
         show(format!("Waiting: {error}"));
-        pause(next.since(now));
+        pause(retry_at.since(now));
         Ok(())
     }
 }

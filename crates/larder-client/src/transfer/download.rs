@@ -1,19 +1,19 @@
-//! Downloads files of a server into ordinary files, over several connections and without a mount. The
-//! received part is stored beside the target until the file is complete, also after the end of the program.
+//! Downloads a file from a server to the local disk, over several connections and without a mount. Partial
+//! data is stored next to the target until the file is complete, and survives a restart of the application.
 //!
-//! The server has a record of the transfer, so that its user can follow, pause and cancel it from elsewhere.
+//! The server tracks the transfer, so that the user can monitor, pause and cancel it from elsewhere.
 
-use super::parts::{TransferParts, pause};
+use super::deps::{TransferDeps, pause};
 use super::target::Target;
 use crate::peer_socket::PeerSocket;
 use crate::{ApiClient, HttpOrigin};
 use larder_core::{DrivePath, Error, ErrorKind, Node, Result};
+use larder_device_proto::{Cancel, Origin};
 use larder_drive::maintenance::TaskProgress;
-use larder_messages::{NewDownload, RequestMode, TransferAction, TransferChange, TransferEntry};
-use larder_policy::retry::URGENT_CEILING;
-use larder_policy::transfer::Patience;
+use larder_policy::retry::MAX_URGENT_DELAY;
+use larder_policy::transfer::RetryDeadline;
 use larder_policy::{Retry, TransferState};
-use larder_protocol::{Cancel, Origin};
+use larder_rest_proto::{NewDownload, RequestMode, TransferAction, TransferChange, TransferEntry};
 use larder_sync::Download;
 use parking_lot::{Condvar, Mutex};
 use std::fs::File;
@@ -22,106 +22,110 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-/// Maximum number of rounds in which missing chunks are fetched, because some of them arrive with wrong
-/// bytes.
-const ROUNDS_MAX: u32 = 3;
-/// Interval at which the progress is shown.
-const LOOK: Duration = Duration::from_millis(250);
-/// The server gets the progress after this many of these intervals.
-const LOOKS_PER_REPORT: u32 = 4;
-/// The most attempts to report the end of a transfer. They take a few seconds.
-const LAST_REPORTS_MAX: u32 = 5;
-/// The most letters of an error that the server gets.
-const MESSAGE_LETTERS: usize = 250;
-/// The size from which a file is worth the round trips to the server that introduce peers.
-const PEERS_MIN_BYTES: u64 = 4 << 20;
+/// The maximum number of rounds of fetching missing chunks. More than one is needed if chunks arrive
+/// corrupted.
+const MAX_ROUNDS: u32 = 3;
+/// How often the progress display is updated.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+/// Progress is reported to the server once per this many display updates.
+const UPDATES_PER_REPORT: u32 = 4;
+/// The maximum number of attempts to report completion. Together they take a few seconds.
+const MAX_FINAL_REPORT_ATTEMPTS: u32 = 5;
+/// The maximum number of characters of an error message sent to the server.
+const MAX_MESSAGE_CHARS: usize = 250;
+/// The minimum file size for which peer discovery is worth its round trips to the server.
+const MIN_BYTES_FOR_PEERS: u64 = 4 << 20;
 
-/// A file at a server.
+/// A file on a server.
 pub struct RemoteFile<'a> {
-    /// Name or id of the project.
+    /// Name or ID of the project.
     pub project: &'a str,
     /// Path in the project.
     pub path: &'a str,
 }
 
-/// Options for the download of a file.
+/// Options for downloading a file.
 #[derive(Clone, Copy, Debug)]
 pub struct DownloadOptions<'a> {
-    /// Place of the file, or the folder for it.
-    pub to: &'a Path,
-    /// The most connections that receive chunks.
+    /// The destination path, or the folder to download into.
+    pub destination: &'a Path,
+    /// The maximum number of connections for receiving chunks.
     pub connections: usize,
-    /// Waits for the server as long as it takes.
-    pub waits: bool,
-    /// Takes chunks from peers, too.
-    pub has_peers: bool,
+    /// Wait indefinitely for the server.
+    pub wait_forever: bool,
+    /// Also fetch chunks from peers.
+    pub use_peers: bool,
 }
 
-/// A file that has arrived.
+/// A downloaded file.
 #[derive(Debug)]
 pub struct DownloadedFile {
-    /// Its place on this machine.
+    /// The local path.
     pub path: PathBuf,
-    /// Its size.
+    /// The file size.
     pub size_bytes: u64,
-    /// The number of its bytes that have come from the server.
+    /// How many of the file's bytes were actually downloaded.
     pub received_bytes: u64,
 }
 
 /// Downloads a file. `connect` opens a connection.
 ///
 /// # Errors
-/// `NotFound`; `IsADirectory` for a folder; `Invalid` if something other than a file has the place here;
-/// `Conflict` if another command downloads to it; `Corrupt` if the content arrives wrong again and again;
-/// `Denied` once the transfer was cancelled; `Unavailable` if the server cannot be reached at first, or later
-/// for ten minutes; errors of the disk.
+/// - `NotFound` if the file does not exist, or `IsADirectory` if the path is a folder.
+/// - `Invalid` if the destination exists and is not a file.
+/// - `Conflict` if another command is downloading to the same destination.
+/// - `Corrupt` if the content repeatedly fails verification.
+/// - `Denied` if the transfer is canceled.
+/// - `Unavailable` if the server is unreachable at the start, or later stays unreachable for ten minutes.
+/// - Disk errors.
 pub fn download(
     connect: &dyn Fn() -> Result<ApiClient>,
     from: &RemoteFile<'_>,
     options: DownloadOptions<'_>,
-    parts: TransferParts<'_>,
+    deps: TransferDeps<'_>,
 ) -> Result<DownloadedFile> {
     let path = DrivePath::parse(from.path)?;
     let name =
         path.names().last().ok_or_else(|| Error::invalid("expected the path of a file in the project"))?;
     let connection = connect()?;
     let origin = Arc::new(HttpOrigin::new(connect()?, from.project));
-    let mut patience = Patience::new(options.waits);
-    let show = |what: String| (parts.report)(&TaskProgress { what, done: 0, total: 0, bytes: true });
+    let mut deadline = RetryDeadline::new(options.wait_forever);
+    let show = |what: String| (deps.report)(&TaskProgress { what, done: 0, total: 0, bytes: true });
     let begin = || -> Result<(Node, Download<'_>, Target, String)> {
         let node = find(&*origin, &path)?;
-        let head = node.head().ok_or_else(|| not_a_file(&node, &path))?;
-        let download = Download::new(&*origin, node.id, head)?;
-        // Before the request: without a place for the file, the transfer would wait until it expires.
-        let target = Target::open(options.to, name)?;
+        let root = node.manifest_root().ok_or_else(|| not_a_file(&node, &path))?;
+        let download = Download::new(&*origin, node.id, root)?;
+        // Open the target before making the request. If opening failed afterwards, the transfer would linger
+        // until it expires.
+        let target = Target::open(options.destination, name)?;
         let request_mode = Some(RequestMode::Delta);
-        let new = NewDownload { file_path: from.path.to_owned(), request_mode, ..NewDownload::default() };
-        Ok((node, download, target, connection.request_file(from.project, &new)?.download_id))
+        let request = NewDownload { file_path: from.path.to_owned(), request_mode, ..NewDownload::default() };
+        Ok((node, download, target, connection.request_file(from.project, &request)?.download_id))
     };
     let (node, download, target, id) = loop {
         match begin() {
             Ok(begun) => break begun,
-            Err(error) => wait(parts, error, &mut patience, show)?,
+            Err(error) => wait(deps, error, &mut deadline, show)?,
         }
     };
-    patience.moved();
-    let has_peers = options.has_peers && node.size_bytes() >= PEERS_MIN_BYTES;
-    let _peers = has_peers.then(|| PeerSocket::start(&origin, None, parts.jitter)).transpose()?;
+    deadline.record_progress();
+    let use_peers = options.use_peers && node.size_bytes() >= MIN_BYTES_FOR_PEERS;
+    let _peers = use_peers.then(|| PeerSocket::start(&origin, None, deps.jitter)).transpose()?;
     let transfer = Transfer {
         connection: &connection,
         project: from.project,
         id,
         download,
         path: from.path,
-        waiting: Mutex::default(),
-        orders: Mutex::new(Orders { order: Order::GoOn, requests: Cancel::new() }),
+        stall_reason: Mutex::default(),
+        commands: Mutex::new(CommandState { command: Command::Continue, requests: Cancel::new() }),
         changed: Condvar::new(),
-        parts,
+        deps,
     };
-    let outcome = transfer.run(&target, options.connections, &mut patience);
+    let outcome = transfer.run(&target, options.connections, &mut deadline);
     match outcome.and_then(|()| target.publish(node.mtime, node.mode)) {
         Ok(()) => {
-            transfer.report_end();
+            transfer.report_completion();
             Ok(DownloadedFile {
                 path: target.path,
                 size_bytes: transfer.download.size_bytes(),
@@ -129,8 +133,8 @@ pub fn download(
             })
         }
         Err(error) => {
-            if let Some(report) = last_report(&error) {
-                // The user gets the error itself, and not that of the report.
+            if let Some(report) = failure_report(&error) {
+                // Return the original error, even if reporting it fails.
                 let _ = transfer.send(&report);
             }
             Err(error)
@@ -138,15 +142,16 @@ pub fn download(
     }
 }
 
-/// Returns the report that ends the transfer of a download that has failed. `None` after a lost connection:
-/// the same command can still go on.
+/// Returns the report that fails the transfer after a download error. Returns `None` after a lost connection,
+/// because rerunning the command can still resume.
 ///
-/// It blames no source. A chunk that a device sends wrong comes from another one, without an error here.
-fn last_report(error: &Error) -> Option<TransferChange> {
+/// The report does not blame a source. If a device sends a bad chunk, the chunk is fetched from another
+/// source without causing an error here.
+fn failure_report(error: &Error) -> Option<TransferChange> {
     if error.kind() == ErrorKind::Unavailable {
         return None;
     }
-    let why = error.to_string().chars().take(MESSAGE_LETTERS).collect();
+    let why = error.to_string().chars().take(MAX_MESSAGE_CHARS).collect();
     Some(TransferChange { error_message: Some(why), ..TransferChange::new(TransferAction::Fail) })
 }
 
@@ -155,164 +160,168 @@ fn find(origin: &dyn Origin, path: &DrivePath) -> Result<Node> {
     let mut node = origin.project()?.root.node;
     for name in path.names() {
         let missing = || Error::not_found(format!("{path} does not exist"));
-        node = origin.find(node.id, name)?.ok_or_else(missing)?.node;
+        node = origin.lookup(node.id, name)?.ok_or_else(missing)?.node;
     }
     Ok(node)
 }
 
 fn not_a_file(node: &Node, path: &DrivePath) -> Error {
     if node.is_folder() {
-        let advice = "`larder copy` also receives folders";
-        return Error::new(ErrorKind::IsADirectory, format!("{path} is a folder")).advise(advice);
+        let hint = "`larder copy` can also download folders";
+        return Error::new(ErrorKind::IsADirectory, format!("{path} is a folder")).with_hint(hint);
     }
     Error::invalid(format!("{path} is not a regular file"))
 }
 
-/// Waits before the next attempt, if the server could not be reached. `show` gets the reason.
+/// Waits before retrying if the server was unreachable, and passes the reason to `show`.
 ///
 /// # Errors
-/// `error`, if another attempt does not help, or the transfer waits no longer.
+/// Returns `error` if it is not transient, or the retry deadline has passed.
 fn wait(
-    parts: TransferParts<'_>,
+    deps: TransferDeps<'_>,
     error: Error,
-    patience: &mut Patience,
+    deadline: &mut RetryDeadline,
     show: impl FnOnce(String),
 ) -> Result<()> {
-    if error.kind() == ErrorKind::Unavailable { parts.pause_after(error, patience, show) } else { Err(error) }
+    if error.kind() == ErrorKind::Unavailable { deps.back_off(error, deadline, show) } else { Err(error) }
 }
 
-/// The user's order about the transfer, as the server reports it.
+/// The user's command for the transfer, as reported by the server.
 #[derive(Debug, PartialEq, Eq)]
-enum Order {
-    GoOn,
-    Wait,
-    /// For this reason.
-    End(String),
+enum Command {
+    Continue,
+    Pause,
+    /// Stop, for the given reason.
+    Stop(String),
 }
 
-/// The user's last order, and what carries it out.
-struct Orders {
-    order: Order,
-    /// Stops the requests that began since the order before it.
+/// The user's latest command, and the token that aborts requests when that command is to pause or stop.
+struct CommandState {
+    command: Command,
+    /// Cancels the requests started since the last pause or cancellation.
     requests: Cancel,
 }
 
-/// A download that has begun.
+/// A download in progress.
 struct Transfer<'a> {
     connection: &'a ApiClient,
     project: &'a str,
     id: String,
     download: Download<'a>,
     path: &'a str,
-    /// Why nothing moves, if the server is away.
-    waiting: Mutex<Option<String>>,
-    orders: Mutex<Orders>,
+    /// Why the download is stalled, while the server is unreachable.
+    stall_reason: Mutex<Option<String>>,
+    commands: Mutex<CommandState>,
     changed: Condvar,
-    parts: TransferParts<'a>,
+    deps: TransferDeps<'a>,
 }
 
 impl Transfer<'_> {
     /// Receives all of the content, while another thread reports the progress.
-    fn run(&self, target: &Target, connections: usize, patience: &mut Patience) -> Result<()> {
-        let (running, ended) = channel::<()>();
+    fn run(&self, target: &Target, connections: usize, deadline: &mut RetryDeadline) -> Result<()> {
+        let (running, finished) = channel::<()>();
         std::thread::scope(|scope| {
             let thread = std::thread::Builder::new().name("larder-progress".into());
-            // Without it, the progress is not shown.
-            let _ = thread.spawn_scoped(scope, move || self.follow(&ended));
-            let received = self.receive(target, connections, patience);
-            let outcome = received.and_then(|()| self.confirm());
+            // If spawning fails, the download still works but shows no progress.
+            let _ = thread.spawn_scoped(scope, move || self.progress_loop(&finished));
+            let received = self.receive(target, connections, deadline);
+            let outcome = received.and_then(|()| self.confirm_not_canceled());
             drop(running);
             outcome
         })
     }
 
-    fn receive(&self, target: &Target, connections: usize, patience: &mut Patience) -> Result<()> {
-        for round in 0..=ROUNDS_MAX {
-            if self.download.survey(target.part.file())? {
+    fn receive(&self, target: &Target, connections: usize, deadline: &mut RetryDeadline) -> Result<()> {
+        for round in 0..=MAX_ROUNDS {
+            if self.download.find_missing(target.part.file())? {
                 return Ok(());
             }
             if round == 0
                 && let Ok(old) = File::open(&target.path)
             {
-                self.download.take_from(&old, target.part.file())?;
+                self.download.reuse_chunks_from(&old, target.part.file())?;
             }
-            if round < ROUNDS_MAX {
-                self.fetch(target, connections, patience)?;
+            if round < MAX_ROUNDS {
+                self.fetch(target, connections, deadline)?;
             }
         }
-        Err(Error::corrupt(format!("{} arrived with wrong content {ROUNDS_MAX} times", self.path)))
+        Err(Error::corrupt(format!("{} arrived corrupted {MAX_ROUNDS} times", self.path)))
     }
 
     /// Fetches the missing chunks, even if the connection is lost repeatedly.
-    fn fetch(&self, target: &Target, connections: usize, patience: &mut Patience) -> Result<()> {
+    fn fetch(&self, target: &Target, connections: usize, deadline: &mut RetryDeadline) -> Result<()> {
         loop {
             let before = self.download.received_bytes();
-            let outcome = self.download.fetch(target.part.file(), connections, &|| self.admit());
+            let outcome = self.download.fetch(target.part.file(), connections, &|| self.wait_until_allowed());
             if self.download.received_bytes() > before {
-                patience.moved();
+                deadline.record_progress();
             }
             let Err(error) = outcome else { return Ok(()) };
-            wait(self.parts, error, patience, |why| *self.waiting.lock() = Some(why)).map_err(|error| {
-                if error.kind() != ErrorKind::Unavailable {
-                    return error;
-                }
-                error.advise("run the command again later: it receives only what is missing")
-            })?;
-            *self.waiting.lock() = None;
+            wait(self.deps, error, deadline, |why| *self.stall_reason.lock() = Some(why)).map_err(
+                |error| {
+                    if error.kind() != ErrorKind::Unavailable {
+                        return error;
+                    }
+                    error.with_hint("run the command again later: it resumes where it stopped")
+                },
+            )?;
+            *self.stall_reason.lock() = None;
         }
     }
 
-    /// Returns once the user lets the transfer go on, with what stops a request at the next order.
-    fn admit(&self) -> Result<Cancel> {
-        let mut orders = self.orders.lock();
-        while orders.order == Order::Wait {
-            self.changed.wait(&mut orders);
+    /// Blocks while the transfer is paused. Returns a token that cancels a request if the user pauses or
+    /// cancels the transfer.
+    fn wait_until_allowed(&self) -> Result<Cancel> {
+        let mut commands = self.commands.lock();
+        while commands.command == Command::Pause {
+            self.changed.wait(&mut commands);
         }
-        match &orders.order {
-            Order::End(why) => Err(Error::denied(why.clone())),
-            Order::GoOn | Order::Wait => Ok(orders.requests.clone()),
+        match &commands.command {
+            Command::Stop(why) => Err(Error::denied(why.clone())),
+            Command::Continue | Command::Pause => Ok(commands.requests.clone()),
         }
     }
 
-    /// Asks for the last order before the file appears: a cancelled one must not.
-    fn confirm(&self) -> Result<()> {
-        // If the server is away, the file appears nevertheless.
+    /// Fetches the user's latest command before the file is moved to its final name, because a canceled
+    /// download must not leave a file there.
+    fn confirm_not_canceled(&self) -> Result<()> {
+        // If the server is unreachable, publish the file anyway.
         let _ = self.report_progress(self.verified_bytes());
-        self.admit().map(drop)
+        self.wait_until_allowed().map(drop)
     }
 
-    /// Returns how much is reported while the transfer goes on. With all bytes it would be completed, but
-    /// they are verified first.
+    /// Returns the byte count for intermediate reports. It stays below the file size, because reporting all
+    /// bytes would complete the transfer before they are verified.
     fn verified_bytes(&self) -> u64 {
         self.download.done_bytes().min(self.download.size_bytes().saturating_sub(1))
     }
 
-    /// Shows the progress and reports it to the server, until the other end of `ended` is gone.
-    fn follow(&self, ended: &Receiver<()>) {
+    /// Shows the progress and reports it to the server, until the sender of `finished` is dropped.
+    fn progress_loop(&self, finished: &Receiver<()>) {
         let total_bytes = self.download.size_bytes();
-        for look in 0_u32.. {
+        for update in 0_u32.. {
             let done_bytes = self.download.done_bytes();
-            let is_paused = self.orders.lock().order == Order::Wait;
+            let is_paused = self.commands.lock().command == Command::Pause;
             let path = if is_paused { format!("Paused: {}", self.path) } else { self.path.to_owned() };
-            let what = self.waiting.lock().clone().unwrap_or(path);
-            (self.parts.report)(&TaskProgress { what, done: done_bytes, total: total_bytes, bytes: true });
-            if look.is_multiple_of(LOOKS_PER_REPORT) {
-                // If the server is away, the next report follows soon.
+            let what = self.stall_reason.lock().clone().unwrap_or(path);
+            (self.deps.report)(&TaskProgress { what, done: done_bytes, total: total_bytes, bytes: true });
+            if update.is_multiple_of(UPDATES_PER_REPORT) {
+                // If the server is unreachable, another report follows soon.
                 let _ = self.report_progress(self.verified_bytes());
             }
-            if ended.recv_timeout(LOOK) != Err(RecvTimeoutError::Timeout) {
+            if finished.recv_timeout(PROGRESS_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
         }
     }
 
-    /// Reports that all of the file is there. Tries again for some seconds: without this report, the transfer
-    /// would fail when it expires.
-    fn report_end(&self) {
-        let mut retry = Retry::new(URGENT_CEILING);
+    /// Reports that the download is complete. Retries for a few seconds, because without this report the
+    /// transfer would expire and be marked as failed.
+    fn report_completion(&self) {
+        let mut retry = Retry::new(MAX_URGENT_DELAY);
         while let Err(error) = self.report_progress(self.download.size_bytes()) {
-            let wait = retry.next_delay((self.parts.jitter)());
-            if error.kind() != ErrorKind::Unavailable || retry.failures() == LAST_REPORTS_MAX {
+            let wait = retry.next_delay((self.deps.jitter)());
+            if error.kind() != ErrorKind::Unavailable || retry.failures() == MAX_FINAL_REPORT_ATTEMPTS {
                 return;
             }
             pause(wait);
@@ -325,24 +334,26 @@ impl Transfer<'_> {
         self.send(&TransferChange { bytes_transferred: Some(verified_bytes), ..report })
     }
 
-    /// Sends a report to the server, and adopts the user's order from the answer.
+    /// Sends a report to the server, and applies the user's command from the response.
     fn send(&self, report: &TransferChange) -> Result<()> {
         let TransferEntry { status, error_message, .. } =
             self.connection.change_transfer(self.project, &self.id, report)?;
-        let order = match status {
-            TransferState::Paused => Order::Wait,
-            TransferState::Cancelled => Order::End("the download was cancelled".to_owned()),
+        let command = match status {
+            TransferState::Paused => Command::Pause,
+            TransferState::Cancelled => Command::Stop("the download was canceled".to_owned()),
             TransferState::Failed => {
-                Order::End(error_message.unwrap_or_else(|| "the download failed".to_owned()))
+                Command::Stop(error_message.unwrap_or_else(|| "the download failed".to_owned()))
             }
-            TransferState::Pending | TransferState::InProgress | TransferState::Completed => Order::GoOn,
+            TransferState::Pending | TransferState::InProgress | TransferState::Completed => {
+                Command::Continue
+            }
         };
-        let mut orders = self.orders.lock();
-        if order != Order::GoOn {
-            std::mem::take(&mut orders.requests).cancel();
+        let mut commands = self.commands.lock();
+        if command != Command::Continue {
+            std::mem::take(&mut commands.requests).cancel();
         }
-        orders.order = order;
-        drop(orders);
+        commands.command = command;
+        drop(commands);
         self.changed.notify_all();
         Ok(())
     }
@@ -353,12 +364,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_local_error_ends_a_transfer_and_blames_no_source() {
-        let report = last_report(&Error::new(ErrorKind::NoSpace, "film")).expect("the transfer has ended");
+    fn local_error_fails_the_transfer_without_blaming_a_source() {
+        let report = failure_report(&Error::new(ErrorKind::NoSpace, "film")).expect("the transfer fails");
         assert_eq!(
             (report.action, report.error_message.as_deref()),
             (Some(TransferAction::Fail), Some("film"))
         );
-        assert!(last_report(&Error::unavailable("the server")).is_none(), "the same command goes on");
+        assert!(failure_report(&Error::unavailable("the server")).is_none(), "rerunning the command resumes");
     }
 }

@@ -1,13 +1,13 @@
-//! Sends files to a server and receives them, without a mirror. Both go on after a lost connection, and after
-//! the end of the program. `target` is the place of a file that arrives.
+//! Uploads and downloads individual files without a mirror. Both directions resume after a lost connection or
+//! a restart of the application. `target` manages the local destination of a download.
 
+mod deps;
 mod download;
-mod parts;
 mod target;
 mod upload;
 
+pub use deps::TransferDeps;
+pub(crate) use deps::pause;
 pub use download::{DownloadOptions, DownloadedFile, RemoteFile, download};
-pub use parts::TransferParts;
-pub(crate) use parts::pause;
 pub(crate) use upload::{CONTENT_DIGEST, content_digest};
 pub use upload::{RemoteFolder, upload};

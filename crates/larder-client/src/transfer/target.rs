@@ -1,5 +1,5 @@
-//! The place of a downloaded file on this machine. What has arrived is beside it, in a hidden file, until the
-//! file is complete.
+//! The local destination of a download. Partial data is kept in a hidden file next to it until the download
+//! is complete.
 
 use larder_core::{Error, Name, Result, Timestamp};
 use larder_sync::PartFile;
@@ -10,51 +10,51 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-/// The place of a file on this machine, and the file beside it with the received part.
+/// A download's destination path, and the hidden file that holds the partial data.
 pub(super) struct Target {
     pub(super) path: PathBuf,
     pub(super) part: PartFile,
     /// True if the file existed when the download began. A file that appears later is not overwritten.
-    replaces: bool,
+    existed: bool,
 }
 
 impl Target {
-    /// Opens the file for what arrives, or the one of an interrupted download.
+    /// Creates the partial file, or reopens the one left by an interrupted download.
     pub(super) fn open(to: &Path, name: &Name) -> Result<Self> {
         let path = if to.is_dir() { to.join(OsStr::from_bytes(name.as_bytes())) } else { to.to_owned() };
-        // The download would take the place of a device such as /dev/null.
-        if std::fs::metadata(&path).is_ok_and(|found| !found.is_file()) {
+        // Without this check, the download could replace a device file such as `/dev/null`.
+        if std::fs::metadata(&path).is_ok_and(|metadata| !metadata.is_file()) {
             return Err(Error::invalid(format!("{} is not a regular file", path.display())));
         }
         if path.file_name().is_none() {
             return Err(Error::invalid(format!("{} is not the name of a file", path.display())));
         }
         let part = PartFile::open(&path)?;
-        let replaces = path.symlink_metadata().is_ok();
-        Ok(Self { path, part, replaces })
+        let existed = path.symlink_metadata().is_ok();
+        Ok(Self { path, part, existed })
     }
 
-    /// Gives the complete file its name, with the time of the one at the server. A new file also gets the
-    /// permission bits `mode` of that one, but only its owner may write to it.
+    /// Moves the complete file to its final name, and sets its modification time to that of the remote file.
+    /// A new file also gets the remote permission bits `mode`, except that only its owner may write to it.
     pub(super) fn publish(&self, mtime: Timestamp, mode: u16) -> Result<()> {
-        let failed = |e| Error::io(self.path.display().to_string(), e);
+        let io_error = |e| Error::io(self.path.display().to_string(), e);
         let file = self.part.file();
-        if self.replaces
+        if self.existed
             && let Ok(old) = std::fs::metadata(&self.path)
         {
-            file.set_permissions(old.permissions()).map_err(failed)?;
+            file.set_permissions(old.permissions()).map_err(io_error)?;
         } else {
             let mode = (u32::from(mode) & 0o755) | 0o600;
-            // Some disks, such as those with FAT, have no permissions.
+            // Some file systems, such as FAT, do not support permissions.
             let _ = file.set_permissions(Permissions::from_mode(mode));
         }
         if let Ok(ns) = u64::try_from(mtime.0) {
-            file.set_modified(UNIX_EPOCH + Duration::from_nanos(ns)).map_err(failed)?;
+            file.set_modified(UNIX_EPOCH + Duration::from_nanos(ns)).map_err(io_error)?;
         }
         let name = self.path.file_name().unwrap_or_default();
         let published =
-            if self.replaces { self.part.publish_replacing(name) } else { self.part.publish(name) };
-        published.map_err(failed)
+            if self.existed { self.part.publish_replacing(name) } else { self.part.publish(name) };
+        published.map_err(io_error)
     }
 }
 
@@ -69,9 +69,9 @@ mod tests {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let name = Name::new("letter").expect("the name is valid");
         std::fs::create_dir(folder.path().join("letter")).expect("the folder is created");
-        for place in [folder.path(), Path::new("/dev/null")] {
-            let refused = Target::open(place, &name).map(drop).expect_err("it is not a file");
-            assert_eq!(refused.kind(), ErrorKind::Invalid);
+        for path in [folder.path(), Path::new("/dev/null")] {
+            let rejected = Target::open(path, &name).map(drop).expect_err("it is not a file");
+            assert_eq!(rejected.kind(), ErrorKind::Invalid);
         }
     }
 
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_appears_at_once_and_one_command_writes_it() {
+    fn file_appears_atomically_and_has_one_writer() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let name = Name::new("letter").expect("the name is valid");
         let target = Target::open(folder.path(), &name).expect("the folder is writable");

@@ -1,16 +1,16 @@
-//! Uploads files of this machine to a server in pieces, over several connections. The server keeps the pieces
-//! that have arrived. So an upload goes on where a lost connection, or the end of either program, stopped it.
+//! Uploads a local file to a server in parts, over several connections. The server keeps the parts it has
+//! received, so an upload resumes where it stopped after a lost connection or a restart of either side.
 
-use super::parts::TransferParts;
+use super::deps::TransferDeps;
 use crate::ApiClient;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderName, header};
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::maintenance::TaskProgress;
-use larder_messages::{ChunkRange, NewUpload, PublishedFile};
-use larder_policy::transfer::Patience;
-use larder_sync::on_threads;
+use larder_policy::transfer::RetryDeadline;
+use larder_rest_proto::{ChunkRange, NewUpload, PublishedFile};
+use larder_sync::parallel_for_each;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::fs::{File, Metadata};
@@ -18,69 +18,69 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The most connections that send pieces of a file.
-const CONNECTIONS: u64 = 4;
-/// Memory for the pieces that are being sent. Large pieces have fewer connections.
-const MEMORY_BYTES: u64 = 64 << 20;
+/// The maximum number of connections per upload.
+const MAX_CONNECTIONS: u64 = 4;
+/// The memory budget for parts in flight. Large parts use fewer connections.
+const MEMORY_BUDGET_BYTES: u64 = 64 << 20;
 /// The header with the hash of a body.
 pub(crate) const CONTENT_DIGEST: HeaderName = HeaderName::from_static("content-digest");
 
 /// The destination of a file.
 pub struct RemoteFolder<'a> {
-    /// Name or id of the project.
+    /// Name or ID of the project.
     pub project: &'a str,
-    /// Path of the folder in the project; empty for its top.
+    /// The folder's path in the project. Empty for the project root.
     pub folder: &'a str,
 }
 
-/// Uploads the file at `path`, and returns the file at the server.
+/// Uploads the file at `path`, and returns the published file.
 ///
 /// # Errors
-/// `IsADirectory` for a folder; `Conflict` if the file is changed meanwhile; `Unavailable` if the server
-/// cannot be reached at first, or later for ten minutes; errors that the server returns, and from reading the
-/// file.
+/// `IsADirectory` if `path` is a folder; `Conflict` if the file changes during the upload; `Unavailable` if
+/// the server is unreachable at the start, or later stays unreachable for ten minutes; errors returned by the
+/// server, and errors from reading the file.
 pub fn upload(
     connection: &ApiClient,
     path: &Path,
     to: &RemoteFolder<'_>,
-    parts: TransferParts<'_>,
+    deps: TransferDeps<'_>,
 ) -> Result<PublishedFile> {
     let source = Source::open(path)?;
-    let started = connection.start_upload(&source.description(to)?)?;
+    let started = connection.start_upload(&source.start_request(to)?)?;
     let upload = Upload {
         connection,
         source,
         id: started.upload_id,
-        piece_bytes: started.chunk_size.max(1),
+        part_bytes: started.chunk_size.max(1),
         sent_bytes: AtomicU64::new(0),
-        parts,
+        deps,
     };
     upload.run()
 }
 
-/// An upload that has begun.
+/// An upload in progress.
 struct Upload<'a> {
     connection: &'a ApiClient,
     source: Source,
     id: String,
-    /// The length of each piece but the last.
-    piece_bytes: u64,
+    /// The size of every part except the last.
+    part_bytes: u64,
     /// The number of bytes that the server has.
     sent_bytes: AtomicU64,
-    parts: TransferParts<'a>,
+    deps: TransferDeps<'a>,
 }
 
 impl Upload<'_> {
-    /// Sends the missing pieces until the file is published, even if the connection is lost repeatedly.
+    /// Sends the missing parts until the file is published, even if the connection is lost repeatedly.
     fn run(&self) -> Result<PublishedFile> {
-        let mut patience = Patience::new(false);
-        // The server has answered the start.
-        patience.moved();
+        let mut deadline = RetryDeadline::new(false);
+        // The server has already responded to the start request.
+        deadline.record_progress();
         loop {
             let before = self.sent_bytes.load(Ordering::Relaxed);
             let outcome = self.send_missing();
             if self.sent_bytes.load(Ordering::Relaxed) > before {
-                patience.moved();
+                deadline.record_progress();
             }
             let error = match outcome {
                 Ok(Some(file)) => return Ok(file),
@@ -88,22 +88,25 @@ impl Upload<'_> {
                 Err(error) => error,
             };
             if !self.source.is_unchanged() {
-                // Nothing can complete the received part. If this fails, the server removes it later.
+                // The partial upload can never be completed now. If canceling fails, the server removes it
+                // later.
                 let _ = self.connection.cancel_upload(&self.id);
-                return Err(self.source.changed());
+                return Err(self.source.changed_error());
             }
-            // An earlier request for the same piece, which the network has delayed, is a conflict.
+            // A conflict is retried, because it can be caused by an earlier, delayed request for the same
+            // part.
             if !matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Conflict) {
                 return Err(error);
             }
-            let advice = "run the command again later: it sends only what is missing";
-            self.parts
-                .pause_after(error, &mut patience, |why| self.show(&why))
-                .map_err(|error| error.advise(advice))?;
+            let hint = "run the command again later: it resumes where it stopped";
+            self.deps
+                .back_off(error, &mut deadline, |why| self.show(&why))
+                .map_err(|error| error.with_hint(hint))?;
         }
     }
 
-    /// Asks the server for the missing pieces, and sends them. Returns the file if nothing is.
+    /// Queries the server for the missing parts and sends them. Returns the file if it has already been
+    /// published.
     fn send_missing(&self) -> Result<Option<PublishedFile>> {
         let resumed = self.connection.resume_upload(&self.id)?;
         if resumed.progress.file.is_some() {
@@ -111,35 +114,35 @@ impl Upload<'_> {
         }
         let missing = resumed.missing_ranges;
         if missing.is_empty() {
-            return Err(Error::unavailable("the server has all of the file, but has not published it yet"));
+            return Err(Error::unavailable("the server has the whole file, but has not published it yet"));
         }
-        let missing_bytes: u64 = missing.iter().map(|range| self.length_of(range)).sum();
+        let missing_bytes: u64 = missing.iter().map(|range| self.range_bytes(range)).sum();
         let sent_bytes = self.source.size_bytes().saturating_sub(missing_bytes);
         self.sent_bytes.store(sent_bytes, Ordering::Relaxed);
         self.show_progress();
         let numbers = missing.into_iter().flat_map(|range| range.first..=range.last);
-        let connections = (MEMORY_BYTES / self.piece_bytes).min(CONNECTIONS) as usize;
-        on_threads("larder-upload", connections, numbers, |number| self.send(number))?;
+        let connections = (MEMORY_BUDGET_BYTES / self.part_bytes).min(MAX_CONNECTIONS) as usize;
+        parallel_for_each("larder-upload", connections, numbers, |number| self.send_part(number))?;
         Ok(None)
     }
 
-    /// Sends a piece with its hash.
-    fn send(&self, number: u64) -> Result<()> {
-        let length = self.length_of(&ChunkRange { first: number, last: number });
-        let bytes = self.source.read(number.saturating_mul(self.piece_bytes), length)?;
+    /// Sends a part with its hash.
+    fn send_part(&self, number: u64) -> Result<()> {
+        let length = self.range_bytes(&ChunkRange { first: number, last: number });
+        let bytes = self.source.read(number.saturating_mul(self.part_bytes), length)?;
         let digest = content_digest(&bytes);
-        let fields = [(header::CONTENT_TYPE, "application/octet-stream"), (CONTENT_DIGEST, digest.as_str())];
+        let headers = [(header::CONTENT_TYPE, "application/octet-stream"), (CONTENT_DIGEST, digest.as_str())];
         let path = format!("/api/sync/upload/{}/chunk/{number}", self.id);
-        let _: Value = self.connection.post(&path, &fields, bytes)?;
+        let _: Value = self.connection.post(&path, &headers, bytes)?;
         self.sent_bytes.fetch_add(length, Ordering::Relaxed);
         self.show_progress();
         Ok(())
     }
 
-    /// Returns the number of bytes in some pieces.
-    fn length_of(&self, range: &ChunkRange) -> u64 {
-        let start = range.first.saturating_mul(self.piece_bytes);
-        let end = range.last.saturating_add(1).saturating_mul(self.piece_bytes);
+    /// Returns the total size of a range of parts.
+    fn range_bytes(&self, range: &ChunkRange) -> u64 {
+        let start = range.first.saturating_mul(self.part_bytes);
+        let end = range.last.saturating_add(1).saturating_mul(self.part_bytes);
         end.min(self.source.size_bytes()).saturating_sub(start)
     }
 
@@ -148,7 +151,7 @@ impl Upload<'_> {
     }
 
     fn show(&self, what: &str) {
-        (self.parts.report)(&TaskProgress {
+        (self.deps.report)(&TaskProgress {
             what: what.to_owned(),
             done: self.sent_bytes.load(Ordering::Relaxed),
             total: self.source.size_bytes(),
@@ -157,29 +160,29 @@ impl Upload<'_> {
     }
 }
 
-/// A file of this machine.
+/// The local file being uploaded.
 struct Source {
     path: PathBuf,
     file: File,
-    /// As it was when the upload began.
+    /// The file's metadata when the upload started.
     metadata: Metadata,
 }
 
 impl Source {
-    /// Opens a file, but no folder and no device, which could block.
+    /// Opens a regular file. Rejects folders, and device files, which could block.
     fn open(path: &Path) -> Result<Self> {
-        let failed = |e| Error::io(path.display().to_string(), e);
-        let found = std::fs::metadata(path).map_err(failed)?;
-        if found.is_dir() {
+        let io_error = |e| Error::io(path.display().to_string(), e);
+        let path_metadata = std::fs::metadata(path).map_err(io_error)?;
+        if path_metadata.is_dir() {
             let what = format!("{} is a folder", path.display());
-            let advice = "`larder copy` also sends folders";
-            return Err(Error::new(ErrorKind::IsADirectory, what).advise(advice));
+            let hint = "`larder copy` can also upload folders";
+            return Err(Error::new(ErrorKind::IsADirectory, what).with_hint(hint));
         }
-        if !found.is_file() {
+        if !path_metadata.is_file() {
             return Err(Error::invalid(format!("{} is not a regular file", path.display())));
         }
-        let file = File::open(path).map_err(failed)?;
-        let metadata = file.metadata().map_err(failed)?;
+        let file = File::open(path).map_err(io_error)?;
+        let metadata = file.metadata().map_err(io_error)?;
         Ok(Self { path: path.to_owned(), file, metadata })
     }
 
@@ -187,33 +190,34 @@ impl Source {
         self.metadata.len()
     }
 
-    /// Returns true if the file has the content that it had when the upload began.
+    /// Returns true if the file's size and modification time have not changed since the upload started.
     fn is_unchanged(&self) -> bool {
         let before = &self.metadata;
-        self.file
-            .metadata()
-            .is_ok_and(|now| now.len() == before.len() && now.modified().ok() == before.modified().ok())
+        self.file.metadata().is_ok_and(|current| {
+            current.len() == before.len() && current.modified().ok() == before.modified().ok()
+        })
     }
 
-    fn changed(&self) -> Error {
-        let what = format!("{} was changed while it was uploaded", self.path.display());
-        Error::conflict(what).advise("run the command again")
+    fn changed_error(&self) -> Error {
+        let what = format!("{} changed while it was being uploaded", self.path.display());
+        Error::conflict(what).with_hint("run the command again")
     }
 
-    /// Returns the request that starts the upload. The server continues an earlier one if this is the same.
-    /// So it contains the attributes that change with the content of the file.
-    fn description(&self, to: &RemoteFolder<'_>) -> Result<NewUpload> {
+    /// Builds the request that starts the upload. The server resumes an earlier upload if the request is
+    /// identical, so it includes attributes that change with the file's content.
+    fn start_request(&self, to: &RemoteFolder<'_>) -> Result<NewUpload> {
         let Self { path, metadata, .. } = self;
         let name = path.file_name().and_then(|name| name.to_str());
         let name = name.ok_or_else(|| {
-            Error::invalid(format!("{}: its name is not UTF-8", path.display())).advise("rename the file")
+            Error::invalid(format!("{}: its name is not UTF-8", path.display())).with_hint("rename the file")
         })?;
         let modified = metadata.modified().ok().and_then(|at| jiff::Timestamp::try_from(at).ok());
-        let state = format!("{:x}-{:x}-{:x}", metadata.ino(), metadata.ctime(), metadata.ctime_nsec());
+        let change_token = format!("{:x}-{:x}-{:x}", metadata.ino(), metadata.ctime(), metadata.ctime_nsec());
         Ok(NewUpload {
-            device_id: Some(format!("larder-upload-{state}")),
+            device_id: Some(format!("larder-upload-{change_token}")),
             project: Some(to.project.to_owned()),
-            // Without the slash, a folder with the name of the file would be taken for the file.
+            // Without the slash, a folder with the same name as the file would be mistaken for the file's
+            // path.
             file_path: if to.folder.is_empty() { String::new() } else { format!("{}/", to.folder) },
             file_name: name.to_owned(),
             total_size: self.size_bytes(),
@@ -222,18 +226,18 @@ impl Source {
         })
     }
 
-    /// Reads a piece.
+    /// Reads a part.
     ///
     /// # Errors
-    /// `Conflict` if the file has changed since the upload began; `Corrupt` if the disk cannot read it.
+    /// `Conflict` if the file has changed since the upload started; `Corrupt` if it cannot be read.
     fn read(&self, offset: u64, length: u64) -> Result<Vec<u8>> {
         let mut bytes = vec![0; length as usize];
         let read = self.file.read_exact_at(&mut bytes, offset);
         if !self.is_unchanged() {
-            return Err(self.changed());
+            return Err(self.changed_error());
         }
-        let failed = |e| Error::corrupt(format!("{} cannot be read", self.path.display())).with_source(e);
-        read.map(|()| bytes).map_err(failed)
+        let read_error = |e| Error::corrupt(format!("{} cannot be read", self.path.display())).with_source(e);
+        read.map(|()| bytes).map_err(read_error)
     }
 }
 
@@ -247,22 +251,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn content_that_changes_is_never_mixed() {
+    fn detects_a_file_that_changes_during_upload() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let path = folder.path().join("a");
         std::fs::write(&path, "before").expect("the file is written");
         let source = Source::open(&path).expect("the file opens");
         assert_eq!(source.read(2, 3).expect("the file is unchanged"), b"for");
         let to = |folder| RemoteFolder { project: "home", folder };
-        let request = source.description(&to("x/a")).expect("the file is readable");
+        let request = source.start_request(&to("x/a")).expect("the file is readable");
         assert_eq!((request.file_path.as_str(), request.file_name.as_str()), ("x/a/", "a"));
-        let same = Source::open(&path).and_then(|source| source.description(&to("x/a")));
+        let same = Source::open(&path).and_then(|source| source.start_request(&to("x/a")));
         assert_eq!(same.expect("the file is readable"), request);
-        assert_eq!(source.description(&to("")).expect("the file is readable").file_path, "");
+        assert_eq!(source.start_request(&to("")).expect("the file is readable").file_path, "");
 
         std::fs::write(&path, "and after").expect("the file is written");
         assert_eq!(source.read(0, 3).expect_err("it was changed").kind(), ErrorKind::Conflict);
-        let other = Source::open(&path).and_then(|source| source.description(&to("x/a")));
+        let other = Source::open(&path).and_then(|source| source.start_request(&to("x/a")));
         assert_ne!(other.expect("the file is readable"), request);
     }
 

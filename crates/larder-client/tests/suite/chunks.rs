@@ -1,10 +1,10 @@
-//! Responses to requests for chunks, whole and broken ones, over new and kept connections.
+//! Tests valid and malformed responses to chunk requests, over new and reused connections.
 
-use crate::origin::{JSON, look, request};
+use crate::origin::{JSON, lookup, request};
 use bytes::Bytes;
+use larder_client::{ApiClient, Credentials, HttpOrigin};
 use larder_core::{ChunkId, ErrorKind, NodeId, Result};
-use larder_protocol::{CHUNK_ID_BYTES, Cancel, Origin};
-use larder_remote::{ApiClient, Credentials, HttpOrigin};
+use larder_device_proto::{CHUNK_ID_BYTES, Cancel, Origin};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 pub(crate) const IDS: [ChunkId; 2] = [ChunkId([7; 32]), ChunkId([8; 32])];
 
-/// Returns a response with this chunk of five bytes and an unavailable one.
+/// Builds a response with two frames: the five-byte chunk `body`, then an unavailable chunk.
 pub(crate) fn response(body: &[u8; 5], is_chunked: bool) -> Vec<u8> {
     let frames = [&5_u32.to_le_bytes()[..], body, &[0xff; 4]].concat();
     let head = b"HTTP/1.1 200 OK\r\nContent-Type: application/octet-stream\r\n";
@@ -24,32 +24,32 @@ pub(crate) fn response(body: &[u8; 5], is_chunked: bool) -> Vec<u8> {
     [&head[..], chunked, first, b"\r\n6\r\n", rest, b"\r\n0\r\n\r\n"].concat()
 }
 
-/// Reads a request for chunks, and returns its head.
-pub(crate) fn asked(peer: &mut impl Read) -> String {
+/// Reads a chunk request and returns its request line and headers.
+pub(crate) fn read_chunk_request(peer: &mut impl Read) -> String {
     let mut request = Vec::new();
-    let mut more = [0; 4096];
+    let mut buffer = [0; 4096];
     loop {
         let end = request.windows(4).position(|bytes| bytes == b"\r\n\r\n");
         if let Some(end) = end.filter(|end| request.len() == end + 4 + IDS.len() * CHUNK_ID_BYTES) {
             return String::from_utf8_lossy(&request[..end]).into_owned();
         }
-        let read = peer.read(&mut more).expect("the request is read");
+        let read = peer.read(&mut buffer).expect("the request is read");
         assert!(read > 0, "the client has closed the connection");
-        request.extend_from_slice(&more[..read]);
+        request.extend_from_slice(&buffer[..read]);
     }
 }
 
-/// Accepts a connection, answers a request with each of these responses, and closes it.
+/// Accepts a connection, serves one request with each of `responses`, and closes the connection.
 fn serve(listener: &TcpListener, responses: &[Vec<u8>]) {
-    drop(answered(listener, responses));
+    drop(serve_recording_queries(listener, responses));
 }
 
-/// Does the same, and returns the queries of the requests.
-fn answered(listener: &TcpListener, responses: &[Vec<u8>]) -> Vec<String> {
+/// Like `serve`, but returns the query string of each request.
+fn serve_recording_queries(listener: &TcpListener, responses: &[Vec<u8>]) -> Vec<String> {
     let (mut peer, _) = listener.accept().expect("client connects");
     let mut queries = Vec::new();
     for response in responses {
-        let head = asked(&mut peer);
+        let head = read_chunk_request(&mut peer);
         let target = head
             .strip_prefix("POST /api/v1/projects/home/nodes/7/chunks")
             .expect("the request is for chunks");
@@ -59,31 +59,31 @@ fn answered(listener: &TcpListener, responses: &[Vec<u8>]) -> Vec<String> {
     queries
 }
 
-/// Runs `test`, and again if it fails after 1 s or more. For a peer, the client waits little longer than
-/// that, and a busy machine may stop the thread that sends them.
-pub(crate) fn with_attempts(test: impl Fn()) {
+/// Runs `test` up to five times, retrying only if a failed attempt took 1 s or more. The client's timeout for
+/// a peer is not much longer than that, and a busy machine may stall the thread that sends the responses.
+pub(crate) fn with_retries(test: impl Fn()) {
     for _ in 1..5 {
-        let begun = Instant::now();
+        let start = Instant::now();
         match catch_unwind(AssertUnwindSafe(&test)) {
             Ok(()) => return,
-            Err(failure) if begun.elapsed() < Duration::from_secs(1) => resume_unwind(failure),
+            Err(failure) if start.elapsed() < Duration::from_secs(1) => resume_unwind(failure),
             Err(_) => {}
         }
     }
     test();
 }
 
-/// Calls `test` with a client of a server that `serving` represents. If `test` fails, this does not wait for
-/// the server, which may wait for further requests.
+/// Calls `test` with a client for the fake server that `run_server` implements. If `test` fails, the server
+/// thread is not joined, because it may still be waiting for requests.
 pub(crate) fn with_server(
-    serving: impl FnOnce(TcpListener) + Send + 'static,
+    run_server: impl FnOnce(TcpListener) + Send + 'static,
     test: impl FnOnce(&HttpOrigin),
 ) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
     let connection = ApiClient::new(&server, &Credentials::Token("t"), Vec::new());
     let origin = HttpOrigin::new(connection.expect("the client connects"), "home");
-    let server = std::thread::spawn(move || serving(listener));
+    let server = std::thread::spawn(move || run_server(listener));
     test(&origin);
     server.join().expect("the server gets the expected requests");
 }
@@ -100,33 +100,36 @@ pub(crate) fn fetch(origin: &HttpOrigin) -> Result<Vec<Option<Bytes>>> {
 }
 
 #[test]
-fn chunks_come_over_a_prepared_a_kept_or_a_new_connection() {
-    let serving = |listener: TcpListener| {
+fn fetches_over_prepared_reused_and_new_connections() {
+    let run_server = |listener: TcpListener| {
         serve(&listener, &[response(b"hello", true), response(b"hello", false)]);
         serve(&listener, &[response(b"hello", true)]);
     };
     let fetch_thrice = |origin: &HttpOrigin| {
-        origin.prepare();
+        origin.warm_up();
         for _ in 0..3 {
-            assert_eq!(fetch(origin).expect("both are answered"), [Some(Bytes::from("hello")), None]);
+            assert_eq!(
+                fetch(origin).expect("both chunks get a response"),
+                [Some(Bytes::from("hello")), None]
+            );
         }
     };
-    with_attempts(|| with_server(serving, fetch_thrice));
+    with_retries(|| with_server(run_server, fetch_thrice));
 }
 
 #[test]
 fn a_request_is_sent_again_if_its_connection_was_lost() {
-    let serving = |listener: TcpListener| {
+    let run_server = |listener: TcpListener| {
         let _lost = listener.accept().expect("client connects");
         serve(&listener, &[response(b"hello", false)]);
     };
-    with_server(serving, |origin| {
-        origin.prepare();
+    with_server(run_server, |origin| {
+        origin.warm_up();
         assert!(fetch(origin).is_ok());
     });
 }
 
-/// Checks that the client closes a connection without another request.
+/// Asserts that the client closes the connection without sending another request.
 fn assert_dropped(mut peer: TcpStream) {
     let mut requests = Vec::new();
     peer.read_to_end(&mut requests).expect("the client closes the connection");
@@ -134,19 +137,19 @@ fn assert_dropped(mut peer: TcpStream) {
 }
 
 #[test]
-fn one_lost_connection_ends_the_idle_ones() {
-    let serving = |listener: TcpListener| {
+fn lost_connection_closes_the_idle_ones() {
+    let run_server = |listener: TcpListener| {
         let [idle, _lost] = [(); 2].map(|()| listener.accept().expect("client connects").0);
         let mut last = response(b"hello", false);
-        // The client does not keep a connection of HTTP/1.0.
+        // Turn the response into HTTP/1.0, so that the client does not reuse the connection.
         last[7] = b'0';
         serve(&listener, &[last]);
         serve(&listener, &[response(b"hello", false)]);
         assert_dropped(idle);
     };
-    with_server(serving, |origin| {
-        origin.prepare();
-        origin.prepare();
+    with_server(run_server, |origin| {
+        origin.warm_up();
+        origin.warm_up();
         for _ in 0..2 {
             assert!(fetch(origin).is_ok());
         }
@@ -154,41 +157,41 @@ fn one_lost_connection_ends_the_idle_ones() {
 }
 
 #[test]
-fn names_need_no_connection_from_before_a_loss() {
-    let answer = |peer: &mut TcpStream| {
+fn lookups_do_not_reuse_connections_from_before_a_loss() {
+    let respond = |peer: &mut TcpStream| {
         request(peer);
         let body = r#"{"entries":[],"complete":false}"#;
         let length = body.len();
         let head = format!("HTTP/1.1 200 OK\r\nContent-Type: {JSON}\r\nContent-Length: {length}\r\n\r\n");
         peer.write_all((head + body).as_bytes()).expect("response is sent");
     };
-    let serving = move |listener: TcpListener| {
+    let run_server = move |listener: TcpListener| {
         let accept = || listener.accept().expect("client connects").0;
         let mut idle = accept();
-        answer(&mut idle);
+        respond(&mut idle);
         let _lost = accept();
         serve(&listener, &[response(b"hello", false)]);
         assert_dropped(idle);
-        answer(&mut accept());
+        respond(&mut accept());
     };
-    with_server(serving, |origin| {
-        assert!(!look(origin).expect("the server answers"));
-        origin.prepare();
+    with_server(run_server, |origin| {
+        assert!(!lookup(origin).expect("the server responds"));
+        origin.warm_up();
         assert!(fetch(origin).is_ok());
-        assert!(!look(origin).expect("the server answers"));
+        assert!(!lookup(origin).expect("the server responds"));
     });
 }
 
 #[test]
-fn bytes_behind_a_response_are_never_read_as_the_next_one() {
+fn trailing_bytes_are_never_read_as_the_next_response() {
     let surplus = [response(b"first", false), response(b"wrong", false)].concat();
-    let serving = |listener: TcpListener| {
+    let run_server = |listener: TcpListener| {
         serve(&listener, &[surplus]);
         serve(&listener, &[response(b"later", false)]);
     };
-    with_server(serving, |origin| {
+    with_server(run_server, |origin| {
         for body in ["first", "later"] {
-            assert_eq!(fetch(origin).expect("both are answered")[0], Some(Bytes::from(body)));
+            assert_eq!(fetch(origin).expect("both chunks get a response")[0], Some(Bytes::from(body)));
         }
     });
 }
@@ -198,19 +201,19 @@ fn unusable_responses_are_errors() {
     let head = "HTTP/1.1 200 OK\r\nContent-Type: application/octet-stream\r\nContent-Length: 13\r\n\r\n";
     let page = "HTTP/1.1 502 Bad Gateway\r\nContent-Type: text/html\r\n\r\n<h1>Later</h1>";
     let problem = r#"{"kind":"not-found","what":"there is no node 7"}"#;
-    let refusal = "HTTP/1.0 404 Not Found\r\nContent-Type: application/problem+json\r\n\r\n";
+    let rejection = "HTTP/1.0 404 Not Found\r\nContent-Type: application/problem+json\r\n\r\n";
     let cases = [
         (page.into(), ErrorKind::Unavailable, false),
-        ([refusal, problem].concat().into_bytes(), ErrorKind::NotFound, true),
+        ([rejection, problem].concat().into_bytes(), ErrorKind::NotFound, true),
         ([head.as_bytes(), b"\x05\0\0\0hel"].concat(), ErrorKind::Unavailable, true),
         ([head.as_bytes(), b"\0\0\0\x7f"].concat(), ErrorKind::Corrupt, true),
     ];
-    for (response, kind, responds) in cases {
+    for (response, kind, counts_as_received) in cases {
         with_server(
             |listener| serve(&listener, &[response]),
             |origin| {
                 assert_eq!(fetch(origin).expect_err("the response has no chunks").kind(), kind);
-                assert_eq!(origin.received() > 0, responds, "{kind:?}");
+                assert_eq!(origin.received_counter() > 0, counts_as_received, "{kind:?}");
             },
         );
     }

@@ -1,16 +1,16 @@
-//! Compressed responses of a server, and one that would fill the memory of the device.
+//! Tests compressed responses, including a decompression bomb that would exhaust the device's memory.
 
-use crate::origin::{JSON, look, request};
+use crate::origin::{JSON, lookup, request};
+use larder_client::{ApiClient, Credentials, HttpOrigin};
 use larder_core::Result;
-use larder_remote::{ApiClient, Credentials, HttpOrigin};
 use std::io::Write;
 use std::net::TcpListener;
 
-/// The longest response that a device accepts, in bytes.
+/// Maximum response size that a device accepts, in bytes.
 const MAX_BYTES: usize = 64 << 20;
 
-/// Returns the result of a call whose response is `text`, compressed.
-fn answered(text: &[u8]) -> Result<bool> {
+/// Makes a call to a server that responds with zstd-compressed `text`, and returns the result.
+fn lookup_with_compressed(text: &[u8]) -> Result<bool> {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
     let connection = ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
@@ -26,13 +26,14 @@ fn answered(text: &[u8]) -> Result<bool> {
             assert!(request(&mut peer).contains("accept-encoding: zstd"));
             peer.write_all(&[head.as_bytes(), &body].concat()).expect("response is sent");
         });
-        look(&HttpOrigin::new(connection, "home"))
+        lookup(&HttpOrigin::new(connection, "home"))
     })
 }
 
 #[test]
 fn compressed_responses_are_read_up_to_their_limit() {
-    assert!(!answered(br#"{"entries":[],"complete":false}"#).expect("response is valid"));
-    let error = answered(&vec![b' '; MAX_BYTES + 1]).expect_err("a long response in a few bytes");
+    assert!(!lookup_with_compressed(br#"{"entries":[],"complete":false}"#).expect("response is valid"));
+    let error = lookup_with_compressed(&vec![b' '; MAX_BYTES + 1])
+        .expect_err("the decompressed response is too long");
     assert!(error.to_string().contains("too long"), "{error}");
 }

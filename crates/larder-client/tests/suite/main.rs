@@ -1,10 +1,10 @@
-//! Tests the HTTP client with literal responses, one file for each group of calls.
+//! Tests the HTTP client against canned responses, with one module per group of calls.
 
 mod chunks;
 mod compression;
 mod file_chunks;
-mod held;
-mod news;
+mod hosts;
+mod notifications;
 mod origin;
 mod peers;
 mod projects;

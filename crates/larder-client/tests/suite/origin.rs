@@ -1,8 +1,9 @@
-//! Literal responses to the HTTP client: it accepts only what a Larder server would send.
+//! Feeds canned responses to the HTTP client, which must accept only responses that a Larder server would
+//! send.
 
+use larder_client::{ApiClient, Credentials, Flow, HttpOrigin, RateLimiter, StreamLimiter, Unlimited};
 use larder_core::{ChunkId, Cursor, ErrorKind, Name, NodeId, Result};
-use larder_protocol::{Cancel, Origin, WaitOutcome};
-use larder_remote::{ApiClient, Credentials, Flow, HttpOrigin, RateLimiter, StreamLimiter, Unlimited};
+use larder_device_proto::{Cancel, Origin, WaitOutcome};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
@@ -13,28 +14,32 @@ use std::time::Duration;
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const PROBLEM: &str = "application/problem+json";
 
-/// Answers one call with `status`, `media` and `pieces`, each of which arrives on its own.
-pub(crate) fn answered<T>(
+/// Runs `call` against a server that responds once with `status` and the media type `media_type`. Each of
+/// `fragments` is sent as a separate HTTP chunk.
+pub(crate) fn with_response<T>(
     status: &str,
-    media: &str,
-    pieces: &[&str],
+    media_type: &str,
+    fragments: &[&str],
     call: impl FnOnce(&HttpOrigin) -> Result<T>,
 ) -> Result<T> {
-    answered_at((status, media, pieces), Arc::new(Unlimited), call)
+    with_rate_limited_response((status, media_type, fragments), Arc::new(Unlimited), call)
 }
 
-/// Does the same at the rate that `pace` allows.
-fn answered_at<T>(
-    (status, media, pieces): (&str, &str, &[&str]),
-    pace: Arc<dyn RateLimiter>,
+/// Like `with_response`, but the client is rate limited by `limiter`.
+fn with_rate_limited_response<T>(
+    (status, media_type, fragments): (&str, &str, &[&str]),
+    limiter: Arc<dyn RateLimiter>,
     call: impl FnOnce(&HttpOrigin) -> Result<T>,
 ) -> Result<T> {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
-    let head = format!("HTTP/1.1 {status}\r\nContent-Type: {media}\r\nTransfer-Encoding: chunked\r\n\r\n");
-    let chunks: String = pieces.iter().map(|piece| format!("{:x}\r\n{piece}\r\n", piece.len())).collect();
-    let connection =
-        ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts").paced(pace);
+    let head =
+        format!("HTTP/1.1 {status}\r\nContent-Type: {media_type}\r\nTransfer-Encoding: chunked\r\n\r\n");
+    let chunks: String =
+        fragments.iter().map(|fragment| format!("{:x}\r\n{fragment}\r\n", fragment.len())).collect();
+    let connection = ApiClient::new(&server, &Credentials::Token("t"), Vec::new())
+        .expect("a client starts")
+        .with_rate_limiter(limiter);
     std::thread::scope(|scope| {
         scope.spawn(move || {
             let (mut peer, _) = listener.accept().expect("client connects");
@@ -45,8 +50,8 @@ fn answered_at<T>(
     })
 }
 
-/// Returns the error of a call to a server at `scheme` that answers everything with `bytes`.
-fn misunderstood(scheme: &str, bytes: &'static [u8]) -> String {
+/// Connects using `scheme` to a server that always responds with `bytes`, and returns the error message.
+fn protocol_mismatch_error(scheme: &str, bytes: &'static [u8]) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let server = format!("{scheme}://{}", listener.local_addr().expect("the address is bound"));
     let connection = ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
@@ -56,55 +61,66 @@ fn misunderstood(scheme: &str, bytes: &'static [u8]) -> String {
             assert_ne!(peer.read(&mut [0; 4096]).expect("the request is read"), 0);
             peer.write_all(bytes).expect("response is sent");
         });
-        look(&HttpOrigin::new(connection, "home")).expect_err("the protocols differ").to_string()
+        lookup(&HttpOrigin::new(connection, "home")).expect_err("the protocols differ").to_string()
     })
 }
 
 #[test]
-fn a_wrong_scheme_in_the_address_is_named() {
-    let plain = misunderstood("https", b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n");
+fn reports_a_wrong_url_scheme() {
+    let plain = protocol_mismatch_error("https", b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n");
     assert!(plain.ends_with("does not use TLS"), "{plain}");
-    // An alert: unexpected_message. Source: RFC 8446 § 6.
-    let tls = misunderstood("http", b"\x15\x03\x03\x00\x02\x02\x0a");
+    // A TLS `unexpected_message` alert. Source: RFC 8446 § 6.
+    let tls = protocol_mismatch_error("http", b"\x15\x03\x03\x00\x02\x02\x0a");
     assert!(tls.ends_with("does not use plain HTTP"), "{tls}");
 }
 
-/// Returns the header of a request, in lower case.
+/// Reads a request and returns its request line and headers in lowercase.
 pub(crate) fn request(peer: &mut TcpStream) -> String {
-    head(peer).to_lowercase()
+    read_head(peer).to_lowercase()
 }
 
-/// Returns the header of a request.
-pub(crate) fn head(peer: &mut TcpStream) -> String {
+/// Reads a request and returns its request line and headers.
+pub(crate) fn read_head(peer: &mut TcpStream) -> String {
     let mut request = Vec::new();
-    let mut more = [0; 4096];
+    let mut buffer = [0; 4096];
     while !request.windows(4).any(|bytes| bytes == b"\r\n\r\n") {
-        let read = peer.read(&mut more).expect("the request is read");
+        let read = peer.read(&mut buffer).expect("the request is read");
         assert!(read > 0, "the client has closed the connection");
-        request.extend_from_slice(&more[..read]);
+        request.extend_from_slice(&buffer[..read]);
     }
     String::from_utf8_lossy(&request).into_owned()
 }
 
-pub(crate) fn look(origin: &HttpOrigin) -> Result<bool> {
+pub(crate) fn lookup(origin: &HttpOrigin) -> Result<bool> {
     let name = Name::new("a").expect("the name is valid");
-    origin.find(NodeId::ROOT, &name).map(|found| found.is_some())
+    origin.lookup(NodeId::ROOT, &name).map(|found| found.is_some())
 }
 
 #[test]
-fn refusals_count_only_from_a_larder_server() {
-    let said = r#"{"kind":"not-found","what":"there is no node 7"}"#;
-    let kind =
-        |status, media, body: &str| answered(status, media, &[body], look).expect_err("a refusal").kind();
-    assert_eq!(kind("404 Not Found", PROBLEM, said), ErrorKind::NotFound);
-    assert_eq!(kind("401 Unauthorized", PROBLEM, said), ErrorKind::Denied);
+fn an_error_keeps_the_code_that_the_server_sent() {
+    for (sent, expected) in [("part-damaged", "part-damaged"), ("of-a-later-release", "invalid")] {
+        let body = format!(r#"{{"kind":"invalid","code":"{sent}","params":{{"max":3}},"what":"x"}}"#);
+        let error = with_response("400 Bad Request", PROBLEM, &[&body], lookup).expect_err("it is rejected");
+        assert_eq!(error.code().as_str(), expected);
+        assert_eq!(error.params().and_then(|params| params.max), Some(3));
+    }
+}
+
+#[test]
+fn only_larder_problem_responses_count_as_rejections() {
+    let problem = r#"{"kind":"not-found","what":"there is no node 7"}"#;
+    let kind = |status, media_type, body: &str| {
+        with_response(status, media_type, &[body], lookup).expect_err("a refusal").kind()
+    };
+    assert_eq!(kind("404 Not Found", PROBLEM, problem), ErrorKind::NotFound);
+    assert_eq!(kind("401 Unauthorized", PROBLEM, problem), ErrorKind::Denied);
     let bug = r#"{"kind":"internal","what":"x"}"#;
     let later = r#"{"kind":"of-a-later-release","what":"x"}"#;
     assert_eq!(kind("500 Internal Server Error", PROBLEM, bug), ErrorKind::Internal);
     assert_eq!(kind("500 Internal Server Error", PROBLEM, later), ErrorKind::Unavailable);
     for status in ["401 Unauthorized", "403 Forbidden", "404 Not Found", "409 Conflict", "302 Found"] {
         assert_eq!(kind(status, "text/html", "<h1>Log in</h1>"), ErrorKind::Unavailable, "{status}");
-        assert_eq!(kind(status, "text/html", said), ErrorKind::Unavailable, "{status}");
+        assert_eq!(kind(status, "text/html", problem), ErrorKind::Unavailable, "{status}");
         assert_eq!(
             kind(status, PROBLEM, r#"{"title":"another program's"}"#),
             ErrorKind::Unavailable,
@@ -115,23 +131,26 @@ fn refusals_count_only_from_a_larder_server() {
 
 #[test]
 fn responses_of_another_media_type_are_rejected() {
-    let nothing = r#"{"entries":[],"complete":false}"#;
-    assert!(!answered("200 OK", JSON, &[nothing], look).expect("response is valid"));
+    let empty_lookup = r#"{"entries":[],"complete":false}"#;
+    assert!(!with_response("200 OK", JSON, &[empty_lookup], lookup).expect("response is valid"));
     assert!(
-        !answered("200 OK", "Application/JSON; charset=utf-8", &[nothing], look).expect("response is valid")
+        !with_response("200 OK", "Application/JSON; charset=utf-8", &[empty_lookup], lookup)
+            .expect("response is valid")
     );
-    let error = answered("200 OK", "text/html", &[nothing], look).expect_err("a page is not an answer");
+    let error = with_response("200 OK", "text/html", &[empty_lookup], lookup)
+        .expect_err("an HTML page is not a valid response");
     assert!(
         error.kind() == ErrorKind::Unavailable && error.to_string().contains("not from a Larder server"),
         "{error}"
     );
     let wait = |origin: &HttpOrigin| origin.wait(&Cursor(Vec::new()), 0, Duration::from_secs(60));
-    let error = answered("200 OK", "text/html", &["data: x"], wait).expect_err("a page is not an answer");
+    let error = with_response("200 OK", "text/html", &["data: x"], wait)
+        .expect_err("an HTML page is not a valid response");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
 }
 
 #[test]
-fn listings_in_the_wrong_order_are_rejected() {
+fn rejects_unsorted_listings() {
     let node = |id: u32| {
         let times = r#""version":"1","atime":"0","mtime":"0","ctime":"0","btime":"0""#;
         let numbers = r#""kind":"folder","mode":493,"uid":0,"gid":0,"nlink":2"#;
@@ -140,7 +159,7 @@ fn listings_in_the_wrong_order_are_rejected() {
     let page = format!(r#"{{"entries":[{{"name":"b","node":{}}}],"more":true}}"#, node(2));
     let list = |after: &str| {
         let after = Name::new(after).expect("the name is valid");
-        answered("200 OK", JSON, &[&page], |origin| origin.entries(NodeId::ROOT, Some(&after), 9))
+        with_response("200 OK", JSON, &[&page], |origin| origin.entries(NodeId::ROOT, Some(&after), 9))
     };
     assert_eq!(list("a").expect("the names follow").next, Some(Name::new("b").expect("the name is valid")));
     for after in ["b", "c"] {
@@ -149,7 +168,7 @@ fn listings_in_the_wrong_order_are_rejected() {
 }
 
 #[test]
-fn names_that_would_leave_the_folder_are_refused() {
+fn names_that_would_leave_the_folder_are_rejected() {
     let times = r#""version":"1","atime":"0","mtime":"0","ctime":"0","btime":"0""#;
     let numbers = r#""kind":"folder","mode":493,"uid":0,"gid":0,"nlink":2"#;
     let node = format!(r#"{{"id":"7",{numbers},{times},"parent":"1"}}"#);
@@ -158,25 +177,25 @@ fn names_that_would_leave_the_folder_are_refused() {
         ["", ".", "..", "a/b", "/etc/passwd", "../../etc/passwd", "a%00b", "%2E%2E", "a%2Fb", &long]
     {
         let page = format!(r#"{{"entries":[{{"name":"{hostile}","node":{node}}}],"more":false}}"#);
-        let error = answered("200 OK", JSON, &[&page], |origin| origin.entries(NodeId::ROOT, None, 9));
+        let error = with_response("200 OK", JSON, &[&page], |origin| origin.entries(NodeId::ROOT, None, 9));
         assert_eq!(error.expect_err("the name is invalid").kind(), ErrorKind::Corrupt, "{hostile}");
         let name = format!(r#"{{"parent":"1","name":"{hostile}","node":{node}}}"#);
         let feed = format!(r#"{{"changes":[{{"name":{name}}}],"cursor":"AQ","more":false}}"#);
-        let error = answered("200 OK", JSON, &[&feed], |origin| origin.changes(&Cursor(vec![0]), 9));
+        let error = with_response("200 OK", JSON, &[&feed], |origin| origin.changes(&Cursor(vec![0]), 9));
         assert_eq!(error.expect_err("the name is invalid").kind(), ErrorKind::Corrupt, "{hostile}");
     }
     let feed = format!(
         r#"{{"changes":[{{"name":{{"parent":"1","name":"a","node":{node}}}}}],"cursor":"AQ","more":false}}"#
     );
-    let changes = answered("200 OK", JSON, &[&feed], |origin| origin.changes(&Cursor(vec![0]), 9));
-    assert_eq!(changes.expect("the changes are valid").news.len(), 1);
+    let changes = with_response("200 OK", JSON, &[&feed], |origin| origin.changes(&Cursor(vec![0]), 9));
+    assert_eq!(changes.expect("the changes are valid").changes.len(), 1);
 }
 
 #[test]
 fn change_pages_without_progress_are_rejected() {
     let feed = |cursor: &str, more: bool| {
         let body = format!(r#"{{"changes":[],"cursor":"{cursor}","more":{more}}}"#);
-        answered("200 OK", JSON, &[&body], |origin| origin.changes(&Cursor(vec![0]), 9))
+        with_response("200 OK", JSON, &[&body], |origin| origin.changes(&Cursor(vec![0]), 9))
     };
     assert!(!feed("AA", false).expect("the feed ends").more);
     assert!(feed("AQ", true).expect("the cursor advances").more);
@@ -184,28 +203,28 @@ fn change_pages_without_progress_are_rejected() {
 }
 
 #[test]
-fn events_split_across_pieces_are_complete() {
+fn reassembles_events_split_across_reads() {
     let wait = |origin: &HttpOrigin| origin.wait(&Cursor(Vec::new()), 0, Duration::from_secs(60));
-    let changes = WaitOutcome { changes: true, rules: false };
-    let rules = WaitOutcome { changes: false, rules: true };
-    for (pieces, expected) in [
+    let changes = WaitOutcome { has_changes: true, rules_changed: false };
+    let rules = WaitOutcome { has_changes: false, rules_changed: true };
+    for (fragments, expected) in [
         (&["data: x\n\n"][..], changes),
         (&[": beat\n\n", "event: news\nda", "ta: x\n", "\n"], changes),
         (&["d", "a", "t", "a", ":", "\r", "\n", "\r\n"], changes),
         (&["event: rules\ndata: 7\n\n"], rules),
         (&[": beat\n\nevent: rul", "es\nd", "ata: 7\n\n"], rules),
     ] {
-        let outcome = answered("200 OK", "text/event-stream", pieces, wait);
-        assert_eq!(outcome.expect("events arrive"), expected, "{pieces:?}");
+        let outcome = with_response("200 OK", "text/event-stream", fragments, wait);
+        assert_eq!(outcome.expect("events arrive"), expected, "{fragments:?}");
     }
-    for pieces in [&[": da", "t", "a"][..], &["data: x\n"]] {
-        let error =
-            answered("200 OK", "text/event-stream", pieces, wait).expect_err("the event is incomplete");
+    for fragments in [&[": da", "t", "a"][..], &["data: x\n"]] {
+        let error = with_response("200 OK", "text/event-stream", fragments, wait)
+            .expect_err("the event is incomplete");
         assert_eq!(error.kind(), ErrorKind::Unavailable);
     }
     let endless = "data: x".repeat(2000);
     let error =
-        answered("200 OK", "text/event-stream", &[&endless], wait).expect_err("the event is too long");
+        with_response("200 OK", "text/event-stream", &[&endless], wait).expect_err("the event is too long");
     assert_eq!(error.kind(), ErrorKind::Corrupt);
 }
 
@@ -216,13 +235,13 @@ fn one_stream_delivers_all_events() {
         Ok([wait(3)?, wait(3)?, wait(3)?, wait(7)?])
     };
     let events = ["data: a\n\ndata: b\n\nevent: ru", "les\ndata: 7\n\ndata: c\n\n"];
-    let outcomes = answered("200 OK", "text/event-stream", &events, wait)
+    let outcomes = with_response("200 OK", "text/event-stream", &events, wait)
         .expect("all events arrive over one connection");
-    assert_eq!(outcomes.map(|outcome| outcome.rules), [false, false, true, false]);
+    assert_eq!(outcomes.map(|outcome| outcome.rules_changed), [false, false, true, false]);
 }
 
 #[test]
-fn refused_websockets_are_replaced_by_an_event_stream() {
+fn falls_back_to_an_event_stream_without_websockets() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
     let connection = ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
@@ -230,20 +249,20 @@ fn refused_websockets_are_replaced_by_an_event_stream() {
     std::thread::scope(|scope| {
         scope.spawn(move || {
             let accept = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: x\r\n\r\n";
-            for (asks, answer) in [
+            for (wants_upgrade, response) in [
                 (true, "400 Bad Request\r\nConnection: close\r\nContent-Length: 0\r\n\r\n".to_owned()),
                 (false, format!("200 OK\r\nConnection: close\r\n{events}")),
                 (true, format!("101 Switching Protocols\r\n{accept}")),
             ] {
                 let (mut peer, _) = listener.accept().expect("client connects");
-                let asked = request(&mut peer);
-                assert_eq!(asked.contains("upgrade: websocket"), asks, "{asked}");
-                peer.write_all(format!("HTTP/1.1 {answer}").as_bytes()).expect("response is sent");
+                let request_head = request(&mut peer);
+                assert_eq!(request_head.contains("upgrade: websocket"), wants_upgrade, "{request_head}");
+                peer.write_all(format!("HTTP/1.1 {response}").as_bytes()).expect("response is sent");
             }
         });
         let origin = HttpOrigin::new(connection, "home");
         let wait = || origin.wait(&Cursor(Vec::new()), 0, Duration::from_secs(60));
-        assert!(wait().expect("events arrive").changes);
+        assert!(wait().expect("events arrive").has_changes);
         let error = wait().expect_err("the next response has a wrong key");
         assert_eq!(error.kind(), ErrorKind::Corrupt);
     });
@@ -251,45 +270,46 @@ fn refused_websockets_are_replaced_by_an_event_stream() {
 
 #[test]
 fn retry_after_of_a_busy_server_is_returned() {
-    let said = r#"{"kind":"unavailable","what":"not now"}"#;
-    for (head, media, wait_s) in [
+    let problem = r#"{"kind":"unavailable","what":"not now"}"#;
+    for (status, media_type, wait_s) in [
         ("503 Busy\r\nRetry-After: 7", "text/html", Some(7)),
         ("429 Slower\r\nRetry-After: 3", PROBLEM, Some(3)),
         ("503 Busy\r\nRetry-After: Fri, 31 Dec 1999 23:59:59 GMT", PROBLEM, None),
         ("503 Busy", PROBLEM, None),
     ] {
-        let error = answered(head, media, &[said], look).expect_err("the response is refused");
+        let error =
+            with_response(status, media_type, &[problem], lookup).expect_err("the request is rejected");
         assert_eq!(error.kind(), ErrorKind::Unavailable);
-        assert_eq!(error.retry_after(), wait_s.map(Duration::from_secs), "{head}");
+        assert_eq!(error.retry_after(), wait_s.map(Duration::from_secs), "{status}");
     }
 }
 
 #[test]
-fn a_file_that_is_elsewhere_does_not_make_a_server_busy() {
+fn unreachable_host_is_distinguished_from_a_busy_server() {
     for elsewhere in [true, false] {
-        let said = format!(r#"{{"kind":"unavailable","what":"not now","elsewhere":{elsewhere}}}"#);
-        let error = answered("503 Busy", PROBLEM, &[said.as_str()], look).expect_err("a refusal");
-        assert_eq!(error.is_elsewhere(), elsewhere);
+        let problem = format!(r#"{{"kind":"unavailable","what":"not now","elsewhere":{elsewhere}}}"#);
+        let error = with_response("503 Busy", PROBLEM, &[problem.as_str()], lookup).expect_err("a refusal");
+        assert_eq!(error.is_hosted_elsewhere(), elsewhere);
     }
 }
 
 #[test]
-fn cancelled_requests_wait_for_no_response() {
+fn canceled_requests_return_immediately() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
     let connection = ApiClient::new(&server, &Credentials::Token("t"), Vec::new()).expect("a client starts");
     let origin = HttpOrigin::new(connection, "home");
     let cancel = Cancel::new();
-    let ask = || origin.chunks(NodeId(7), &[ChunkId([7; 32])], &cancel, &mut |_, _| Ok(()));
+    let fetch = || origin.chunks(NodeId(7), &[ChunkId([7; 32])], &cancel, &mut |_, _| Ok(()));
     std::thread::scope(|scope| {
-        let call = scope.spawn(ask);
+        let call = scope.spawn(fetch);
         let _silent = listener.accept().expect("client connects");
         cancel.cancel();
-        let error = call.join().expect("no panic").expect_err("no answer came");
+        let error = call.join().expect("no panic").expect_err("there is no response");
         assert_eq!(error.kind(), ErrorKind::Unavailable);
-        assert!(error.what().contains("cancelled"), "it has waited for the server: {error}");
+        assert!(error.message().contains("canceled"), "it has waited for the server: {error}");
     });
-    assert!(ask().is_err(), "later requests fail, too");
+    assert!(fetch().is_err(), "later requests fail, too");
 }
 
 #[test]
@@ -306,7 +326,8 @@ fn slow_responses_are_abandoned() {
             let mut request = [0; 4096];
             while !peer.read(&mut request).is_ok_and(|len| len > 0) {}
             peer.write_all(head.as_bytes()).expect("the head is sent");
-            // Send a byte whenever no request arrives for a tenth of a second.
+            // Trickle the body: send one byte each time the 100 ms read timeout expires, until the client
+            // disconnects.
             loop {
                 match peer.read(&mut request) {
                     Ok(0) => break,
@@ -316,38 +337,39 @@ fn slow_responses_are_abandoned() {
                 }
             }
         });
-        look(&origin).expect_err("the response never ends")
+        lookup(&origin).expect_err("the response never ends")
     });
     assert_eq!(error.kind(), ErrorKind::Unavailable);
-    assert!(error.what().contains("does not respond"), "{error}");
+    assert!(error.message().contains("is not responding"), "{error}");
 }
 
-/// Records the most bytes that moved before the rate limit was asked again.
+/// Records the maximum number of bytes transferred between two checks of the rate limiter.
 #[derive(Clone, Default)]
-struct Longest(Arc<AtomicUsize>);
+struct LargestRead(Arc<AtomicUsize>);
 
-impl RateLimiter for Longest {
+impl RateLimiter for LargestRead {
     fn stream(&self, _: Flow) -> Box<dyn StreamLimiter> {
         Box::new(self.clone())
     }
 }
 
-impl StreamLimiter for Longest {
+impl StreamLimiter for LargestRead {
     fn poll_allowed(&mut self, _: &mut Context<'_>, _: bool, wanted: usize) -> Poll<usize> {
         Poll::Ready(wanted)
     }
 
-    fn moved(&mut self, bytes: usize) {
+    fn record_transferred(&mut self, bytes: usize) {
         self.0.fetch_max(bytes, Ordering::Relaxed);
     }
 }
 
 #[test]
-fn long_responses_are_read_in_pieces_at_the_allowed_rate() {
-    let nothing = format!(r#"{{"entries":[],"complete":false,"padding":"{}"}}"#, "x".repeat(8 << 20));
-    let longest = Longest::default();
-    answered_at(("200 OK", JSON, &[&nothing]), Arc::new(longest.clone()), look).expect("response is valid");
-    let bytes = longest.0.load(Ordering::Relaxed);
+fn long_responses_are_rate_limited_in_small_reads() {
+    let empty_lookup = format!(r#"{{"entries":[],"complete":false,"padding":"{}"}}"#, "x".repeat(8 << 20));
+    let largest_read = LargestRead::default();
+    with_rate_limited_response(("200 OK", JSON, &[&empty_lookup]), Arc::new(largest_read.clone()), lookup)
+        .expect("response is valid");
+    let bytes = largest_read.0.load(Ordering::Relaxed);
     assert!((1..=64 << 10).contains(&bytes), "{bytes} bytes at once");
 }
 
@@ -357,31 +379,33 @@ fn renewed_tokens_are_used_for_later_requests() {
     let server = format!("http://{}", listener.local_addr().expect("the address is bound"));
     let connection =
         ApiClient::new(&server, &Credentials::Token("old"), Vec::new()).expect("a client starts");
-    let tokens = Arc::new(AtomicUsize::new(0));
-    let known = tokens.clone();
-    let again = move || Some(if known.load(Ordering::Relaxed) == 0 { "old" } else { "new" }.to_owned());
-    let origin = HttpOrigin::new(connection.renewed(Box::new(again), Box::new(|| None)), "home");
+    let login_count = Arc::new(AtomicUsize::new(0));
+    let shared_login_count = login_count.clone();
+    let token_source =
+        move || Some(if shared_login_count.load(Ordering::Relaxed) == 0 { "old" } else { "new" }.to_owned());
+    let origin = HttpOrigin::new(connection.with_renewal(Box::new(token_source), Box::new(|| None)), "home");
     std::thread::scope(|scope| {
         scope.spawn(move || {
             for _ in 0..3 {
                 let (mut peer, _) = listener.accept().expect("client connects");
-                let is_known = request(&mut peer).contains("bearer new");
-                let (status, media, body) = if is_known {
+                let has_new_token = request(&mut peer).contains("bearer new");
+                let (status, media_type, body) = if has_new_token {
                     ("200 OK", JSON, r#"{"entries":[],"complete":false}"#)
                 } else {
                     ("401 Unauthorized", PROBLEM, r#"{"kind":"denied","what":"no such device"}"#)
                 };
-                let head = format!("HTTP/1.1 {status}\r\nContent-Type: {media}\r\nConnection: close\r\n");
-                let answer = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
-                peer.write_all(answer.as_bytes()).expect("response is sent");
+                let head =
+                    format!("HTTP/1.1 {status}\r\nContent-Type: {media_type}\r\nConnection: close\r\n");
+                let response = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
+                peer.write_all(response.as_bytes()).expect("response is sent");
             }
         });
-        assert_eq!(look(&origin).expect_err("the token is unknown").kind(), ErrorKind::Denied);
-        tokens.store(1, Ordering::Relaxed);
+        assert_eq!(lookup(&origin).expect_err("the token is unknown").kind(), ErrorKind::Denied);
+        login_count.store(1, Ordering::Relaxed);
         assert_eq!(
-            look(&origin).expect_err("the renewed token counts for the next request").kind(),
+            lookup(&origin).expect_err("the renewed token applies to the next request").kind(),
             ErrorKind::Unavailable
         );
-        assert!(!look(&origin).expect("response is valid"));
+        assert!(!lookup(&origin).expect("response is valid"));
     });
 }

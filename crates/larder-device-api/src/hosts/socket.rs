@@ -1,18 +1,20 @@
-//! The WebSocket over which a device sends chunks: of contents that it holds, or of its cache. Over the
-//! latter, it also learns who its peers are. Source: RFC 6455.
+//! The WebSocket over which a device serves chunks, either of content that it hosts or from its cache. A
+//! cache connection also tells the device who its peers are. Source: RFC 6455.
 //!
-//! The server sends requests for chunks, and the device answers them in order. Nothing that a device sends is
-//! trusted: the drive verifies each chunk against the hash that names it.
+//! The server sends chunk requests, and the device responds to them in order. Nothing that a device sends is
+//! trusted: the drive verifies each chunk against its hash.
 
 use crate::Service;
 use http::{Response, request};
-use larder_api::news::{End, Received, Socket, StreamSlot, Upgrade, needs_socket};
-use larder_api::{Body, Failure};
-use larder_core::{Error, ErrorKind};
-use larder_protocol::{
-    ChunkCall, ChunkReply, HOLDER_MESSAGE_MAX_BYTES, WireHolderState, WirePeer, WirePeers,
+use larder_api_common::notifications::{
+    CloseReason, Received, Socket, StreamSlot, Upgrade, upgrade_required,
 };
-use larder_team::{CacheLink, Caller, HolderConnection};
+use larder_api_common::{Body, Failure};
+use larder_core::{Error, ErrorKind};
+use larder_device_proto::{
+    ChunkCall, ChunkReply, MAX_HOST_MESSAGE_BYTES, WireHostState, WirePeer, WirePeers,
+};
+use larder_services::{CacheLink, Caller, HostConnection};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,112 +23,128 @@ use tokio::time::{Instant, sleep_until};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-/// The shortest time between two listeners of a device. Each makes all of its peers store a new list.
-const DESCRIPTION_PAUSE: Duration = Duration::from_millis(200);
+/// Minimum interval between updates of a device's listening address. Each update makes all its peers store a
+/// new list.
+const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The connection of a device.
 struct Session {
     service: Arc<Service>,
-    holder: HolderConnection,
+    connection: HostConnection,
     calls: UnboundedReceiver<ChunkCall>,
-    /// The list of peers that the device has; `None` if it waits for one.
+    /// The peer list last sent to the device. `None` if it is still waiting for one.
     peers: Option<Vec<WirePeer>>,
-    /// When the device last said where it listens.
-    described_at: Instant,
+    /// When the device last announced its listening address.
+    announced_at: Instant,
     _slot: StreamSlot,
 }
 
-/// Opens a connection over which the caller's device sends chunks: those of its cache if `is_cache`.
+/// Opens a connection over which the calling device serves chunks. The chunks come from its cache if
+/// `is_cache` is true, and otherwise from the content that it hosts.
 ///
 /// # Errors
-/// 426 for a request that is not the handshake of a WebSocket; 403 for another caller than a device; 429
-/// beyond the limit of streams.
+/// 426 if the request is not a WebSocket handshake, 403 if the caller is not a device, and 429 if the stream
+/// limit is reached.
 pub(crate) async fn open(
     service: Arc<Service>,
     caller: Caller,
     head: &request::Parts,
     is_cache: bool,
 ) -> Result<Response<Body>, Failure> {
-    let upgrade = Upgrade::asked(head)?.ok_or_else(needs_socket)?;
-    let holders = service.team().holders();
-    let (slot, (holder, calls)) = if is_cache {
-        (service.api.take_peer_slot(&caller)?, holders.connect_cache(&caller, service.number)?)
+    let upgrade = Upgrade::from_request(head)?.ok_or_else(upgrade_required)?;
+    let hosts = service.services().hosts();
+    let (slot, (connection, calls)) = if is_cache {
+        (service.api.acquire_peer_slot(&caller)?, hosts.connect_cache(&caller, service.number)?)
     } else {
-        (service.api.take_slot(&caller)?, holders.connect(&caller, service.number)?)
+        (service.api.acquire_slot(&caller)?, hosts.connect(&caller, service.number)?)
     };
-    let described_at = Instant::now() - DESCRIPTION_PAUSE;
-    let session = Session { service: service.clone(), holder, calls, peers: None, described_at, _slot: slot };
-    Ok(upgrade.open(&service.api, HOLDER_MESSAGE_MAX_BYTES, |socket| session.run(socket)))
+    let announced_at = Instant::now() - MIN_ANNOUNCE_INTERVAL;
+    let session =
+        Session { service: service.clone(), connection, calls, peers: None, announced_at, _slot: slot };
+    Ok(upgrade.open(&service.api, MAX_HOST_MESSAGE_BYTES, |socket| session.run(socket)))
 }
 
 impl Session {
     async fn run(mut self, mut socket: Socket) {
-        update_transfers(&self.service, self.holder.device(), self.holder.cache().is_none());
-        let Err(end) = self.serve(&mut socket).await;
-        let Self { service, holder, .. } = self;
-        let device = holder.device().to_owned();
-        let holds = holder.cache().is_none();
-        // From now on, the device counts as gone.
-        drop(holder);
-        update_transfers(&service, &device, holds);
-        socket.close(end).await;
+        update_transfers(&self.service, self.connection.device(), self.connection.cache().is_none());
+        let Err(close_reason) = self.serve(&mut socket).await;
+        let Self { service, connection, .. } = self;
+        let device = connection.device().to_owned();
+        let is_host = connection.cache().is_none();
+        // From here on, the device counts as offline.
+        drop(connection);
+        update_transfers(&service, &device, is_host);
+        socket.close(close_reason).await;
     }
 
-    /// Passes messages on in both directions.
-    async fn serve(&mut self, socket: &mut Socket) -> Result<Infallible, End> {
-        let mut access = self.service.team().records().access_changes();
+    /// Relays messages in both directions.
+    async fn serve(&mut self, socket: &mut Socket) -> Result<Infallible, CloseReason> {
+        let mut access = self.service.services().records().access_changes();
         loop {
             tokio::select! {
-                // Cannot fail: the team has the sender.
-                _ = access.changed() => self.introduce(socket).await?,
-                () = changed(self.holder.cache()) => self.introduce(socket).await?,
+                // Cannot fail, because the `Services` owns the sender.
+                _ = access.changed() => self.send_peers(socket).await?,
+                () = peers_changed(self.connection.cache()) => self.send_peers(socket).await?,
                 call = self.calls.recv() => {
-                    let call = call.ok_or(End::Close(CloseCode::Away))?;
+                    let call = call.ok_or(CloseReason::Close(CloseCode::Away))?;
                     socket.send(Message::binary(call.encode())).await?;
                 }
-                received = socket.receive() => self.take(received?).await?,
+                received = socket.receive() => self.handle_message(received?).await?,
             }
         }
     }
 
     /// Sends the list of peers if it has changed. Ends the session if the device has lost access.
-    async fn introduce(&mut self, socket: &mut Socket) -> Result<(), End> {
-        self.service.lane.check_account().map_err(|_| End::Close(CloseCode::Policy))?;
-        let Some(cache) = self.holder.cache().cloned() else { return Ok(()) };
-        let team = self.service.team().clone();
+    async fn send_peers(&mut self, socket: &mut Socket) -> Result<(), CloseReason> {
+        self.service.queue.check_account().map_err(|_| CloseReason::Close(CloseCode::Policy))?;
+        let Some(cache) = self.connection.cache().cloned() else { return Ok(()) };
+        let services = self.service.services().clone();
         let project = self.service.number;
         let list = move || {
-            team.holders().caches().introduce(&cache, &|id| team.access().reading_device(id, project))
+            services
+                .hosts()
+                .caches()
+                .introduce(&cache, &|id| services.access().device_with_read_access(id, project))
         };
-        let peers = self.service.lane.call(list).await.map_err(|error: Error| {
-            End::Close(if error.kind() == ErrorKind::Denied { CloseCode::Policy } else { CloseCode::Error })
+        let peers = self.service.queue.call(list).await.map_err(|error: Error| {
+            CloseReason::Close(if error.kind() == ErrorKind::Denied {
+                CloseCode::Policy
+            } else {
+                CloseCode::Error
+            })
         })?;
         let Some(peers) = peers.filter(|peers| self.peers.as_ref() != Some(peers)) else { return Ok(()) };
         let list = WirePeers { peers };
-        let text = serde_json::to_string(&list).expect("plain values become JSON");
+        let text = serde_json::to_string(&list).expect("plain values serialize to JSON");
         self.peers = Some(list.peers);
         socket.send(Message::text(text)).await
     }
 
-    /// Takes a message of the device. Ends the session if it violates the protocol.
-    async fn take(&mut self, received: Received) -> Result<(), End> {
+    /// Handles a message from the device. Ends the session if the message violates the protocol.
+    async fn handle_message(&mut self, received: Received) -> Result<(), CloseReason> {
         match received {
-            Received::Beat => self.service.lane.check_account().map_err(|_| End::Close(CloseCode::Policy)),
+            Received::Heartbeat => {
+                self.service.queue.check_account().map_err(|_| CloseReason::Close(CloseCode::Policy))
+            }
             Received::Binary(bytes) => {
                 let reply = ChunkReply::decode(bytes).map_err(invalid_message)?;
-                // Until there is memory for it, nothing more is read.
-                let slot = self.holder.slot().await;
-                self.holder.receive(reply, slot).map_err(invalid_message)
+                // Backpressure: stop reading until there is memory for this reply.
+                let slot = self.connection.acquire_slot().await;
+                self.connection.receive(reply, slot).map_err(invalid_message)
             }
             Received::Text(text) => {
-                // An unknown state is from a later version.
-                let state: WireHolderState = serde_json::from_str(&text).unwrap_or_default();
-                if state.neighbourhood.is_some() {
-                    sleep_until(self.described_at + DESCRIPTION_PAUSE).await;
-                    self.described_at = Instant::now();
+                // An unrecognized state comes from a newer version, and is treated as the default.
+                let state: WireHostState = serde_json::from_str(&text).unwrap_or_default();
+                if state.neighborhood.is_some() {
+                    sleep_until(self.announced_at + MIN_ANNOUNCE_INTERVAL).await;
+                    self.announced_at = Instant::now();
                 }
-                if self.holder.set_state(state) {
-                    update_transfers(&self.service, self.holder.device(), self.holder.cache().is_none());
+                if self.connection.set_state(state) {
+                    update_transfers(
+                        &self.service,
+                        self.connection.device(),
+                        self.connection.cache().is_none(),
+                    );
                 }
                 Ok(())
             }
@@ -134,31 +152,32 @@ impl Session {
     }
 }
 
-/// Returns once the peers of a device may have changed.
-async fn changed(cache: Option<&Arc<CacheLink>>) {
+/// Waits until the device's peers may have changed.
+async fn peers_changed(cache: Option<&Arc<CacheLink>>) {
     match cache {
         Some(cache) => cache.changed().await,
         None => std::future::pending().await,
     }
 }
 
-fn invalid_message(error: Error) -> End {
+fn invalid_message(error: Error) -> CloseReason {
     tracing::warn!(%error, "connection closed: invalid message");
-    End::Close(CloseCode::Invalid)
+    CloseReason::Close(CloseCode::Invalid)
 }
 
-/// Updates the transfers that wait for a device, which `holds` contents or shares its cache: it has come or
-/// left, or was paused or resumed.
-fn update_transfers(service: &Service, device: &str, holds: bool) {
-    let team = service.team().clone();
+/// Updates the transfers that are waiting for a device, after the device has connected, disconnected, paused
+/// or resumed. `is_host` is true if the connection serves hosted content rather than the cache.
+fn update_transfers(service: &Service, device: &str, is_host: bool) {
+    let services = service.services().clone();
     let drive = service.drive.clone();
     let project = service.number;
     let device = device.to_owned();
-    // After an error, they are updated when they are next read, or get a report.
-    service.lane.spawn_detached(move || {
-        if holds {
-            drop(team.transfers().note_holder(project, &device));
+    // If this fails, the transfers are updated the next time that someone reads them or reports their
+    // progress.
+    service.queue.spawn_detached(move || {
+        if is_host {
+            drop(services.transfers().on_host_changed(project, &device));
         }
-        drop(team.transfers().note_caches(project, &drive));
+        drop(services.transfers().on_caches_changed(project, &drive));
     });
 }

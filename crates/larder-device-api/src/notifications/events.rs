@@ -1,22 +1,22 @@
-//! Streams news as server-sent events. Source: WHATWG HTML, § 9.2 Server-sent events.
+//! Streams notifications as server-sent events. Source: WHATWG HTML, § 9.2 Server-sent events.
 
 use bytes::Bytes;
 use futures_util::stream;
 use http::{HeaderValue, Response, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use larder_api::Body;
-use larder_api::news::Listener;
-use larder_protocol::WireNews;
+use larder_api_common::Body;
+use larder_api_common::notifications::Listener;
+use larder_device_proto::WireNotification;
 
-/// A comment, which shows both ends that the connection is alive.
+/// An SSE comment line, which lets both ends see that the connection is alive.
 const HEARTBEAT: &str = ":\n\n";
 
 /// Returns a response that streams the events of `listener`.
-pub(super) fn answer(listener: Listener) -> Response<Body> {
+pub(super) fn response(listener: Listener) -> Response<Body> {
     let events = stream::unfold(listener, |mut listener| async {
         let event = listener.next().await.transpose()?;
-        Some((event.map(|event| Frame::data(Bytes::from(text(&event)))), listener))
+        Some((event.map(|event| Frame::data(Bytes::from(format_event(&event)))), listener))
     });
     let mut response = Response::new(StreamBody::new(events).boxed_unsync());
     let headers = response.headers_mut();
@@ -25,10 +25,10 @@ pub(super) fn answer(listener: Listener) -> Response<Body> {
     response
 }
 
-fn text(event: &WireNews) -> String {
-    let news = event.news.iter().map(|cursor| format!("event: news\ndata: {cursor}\n\n"));
+fn format_event(event: &WireNotification) -> String {
+    let notifications = event.notifications.iter().map(|cursor| format!("event: news\ndata: {cursor}\n\n"));
     let rules = event.rules.iter().map(|version| format!("event: rules\ndata: {version}\n\n"));
     let report = event.report.iter().map(|number| format!("event: report\ndata: {number}\n\n"));
-    let events: String = news.chain(rules).chain(report).collect();
+    let events: String = notifications.chain(rules).chain(report).collect();
     if events.is_empty() { HEARTBEAT.to_owned() } else { events }
 }

@@ -1,17 +1,20 @@
-//! Notifies devices that the change feed has new changes, or that their rules changed. An event contains only
-//! the feed's new cursor or the rules' version. It is sent over a WebSocket, or as one of `events`.
+//! Notifies devices when the change feed has new entries or their rules have changed.
+//!
+//! An event only contains the feed's new cursor or the new rules version. It is sent over a WebSocket, or as
+//! a server-sent event by the `events` module.
 
 mod events;
 
 use crate::Service;
 use http::{Response, request};
-use larder_api::news::{
-    End, EventSource, Listener, ResumePoint, Socket, TransferFeed, TransferNotice, Upgrade, ahead,
+use larder_api_common::notifications::{
+    CloseReason, EventSource, Listener, ResumePoint, Socket, TransferFeed, TransferNotice, Upgrade,
+    check_feed,
 };
-use larder_api::{Body, Failure, Query};
+use larder_api_common::{Body, Failure, Query};
 use larder_core::{ErrorKind, Result};
+use larder_services::Caller;
 use larder_store::catalog::Cursor;
-use larder_team::Caller;
 use serde_json::json;
 use std::sync::Arc;
 use tokio_tungstenite::tungstenite::Message;
@@ -24,48 +27,55 @@ pub(crate) async fn open(
     query: &Query<'_>,
     head: &request::Parts,
 ) -> Result<Response<Body>, Failure> {
-    let upgrade = Upgrade::asked(head)?;
-    let given = query.after_cursor()?;
-    let rules = query.rules()?;
+    let upgrade = Upgrade::from_request(head)?;
+    let after = query.after_cursor()?;
+    let rules_version = query.rules()?;
     let wants_transfers = query.flag("transfers")?;
-    let slot = service.api.take_slot(&caller)?;
-    let asked = service.clone();
-    let look = move || -> Result<Option<Cursor>> {
-        let sent = match asked.position_of(&given) {
-            Ok(sent) => Some(sent),
-            // The device receives the reason when it requests the changes.
+    let slot = service.api.acquire_slot(&caller)?;
+    let shared = service.clone();
+    let resolve_cursor = move || -> Result<Option<Cursor>> {
+        let cursor = match shared.decode_cursor(&after) {
+            Ok(cursor) => Some(cursor),
+            // Open the stream anyway. The device receives the error when it requests the changes.
             Err(error) if error.kind() == ErrorKind::Conflict => None,
             Err(error) => return Err(error),
         };
-        ahead(&asked.drive, sent.as_ref())?;
-        Ok(sent)
+        check_feed(&shared.drive, cursor.as_ref())?;
+        Ok(cursor)
     };
-    let sent = service.lane.call(look).await.map_err(|error| match error.kind() {
+    let cursor = service.queue.call(resolve_cursor).await.map_err(|error| match error.kind() {
         ErrorKind::Invalid => Failure::invalid_cursor("after"),
         _ => error.into(),
     })?;
-    let transfers = wants_transfers.then(|| TransferFeed::of_device(&service, &caller));
+    let transfers = wants_transfers.then(|| TransferFeed::for_device(&service, &caller));
     let listener =
-        Listener::new(service.project.clone(), caller, ResumePoint { cursor: sent, rules }, slot.into());
-    let listener = listener.asking();
+        Listener::new(service.project.clone(), caller, ResumePoint { cursor, rules_version }, slot.into());
+    let listener = listener.with_report_requests();
     Ok(match upgrade {
-        Some(upgrade) => listener.serve(upgrade, DeviceNews, transfers),
-        None => events::answer(listener),
+        Some(upgrade) => listener.serve(upgrade, DeviceNotifications, transfers),
+        None => events::response(listener),
     })
 }
 
-/// What the WebSocket of a device sends.
-struct DeviceNews;
+/// Produces the messages for a device's WebSocket.
+struct DeviceNotifications;
 
-impl EventSource for DeviceNews {
-    async fn send_news(&mut self, listener: &mut Listener, socket: &mut Socket) -> Result<(), End> {
-        let Some(event) = listener.news().await.map_err(|error| listener.failed(&error))? else {
+impl EventSource for DeviceNotifications {
+    async fn send_notifications(
+        &mut self,
+        listener: &mut Listener,
+        socket: &mut Socket,
+    ) -> Result<(), CloseReason> {
+        let Some(event) = listener.notifications().await.map_err(|error| listener.close_on_error(&error))?
+        else {
             return Ok(());
         };
-        socket.send(Message::text(serde_json::to_string(&event).expect("plain values become JSON"))).await
+        socket
+            .send(Message::text(serde_json::to_string(&event).expect("plain values serialize to JSON")))
+            .await
     }
 
-    fn transfer_message(&self, notice: &TransferNotice) -> Result<String, End> {
+    fn transfer_message(&self, notice: &TransferNotice) -> Result<String, CloseReason> {
         Ok(json!({ "transfer": notice }).to_string())
     }
 }

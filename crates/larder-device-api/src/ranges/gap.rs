@@ -1,11 +1,12 @@
-//! Grants ranges of ids that a wrong clock skipped.
+//! Reclaims ID ranges that were skipped because of a wrong clock.
 //!
-//! Ranges are granted by time and in sequence. A clock that was once years ahead left few ranges after the
-//! last one and millions of unused ones before it. These are granted by time too, in a sequence of their own.
+//! Ranges are granted in sequence, and the sequence advances with time. If the clock was once years ahead,
+//! few ranges remain after the last granted one, and millions are unused before it. Those unused ranges are
+//! granted in a separate sequence, which also advances with time.
 //!
-//! See `docs/decisions/0376-id-ranges-follow-a-clock-that-is-ahead.md`.
+//! See `docs/decisions/0376-id-ranges-follow-the-clock.md`.
 
-use super::range_in;
+use super::parse_range;
 use larder_core::{Error, NodeId, RANGE_BITS, Result};
 use larder_drive::Drive;
 use larder_store::catalog::record_keys::settings;
@@ -13,52 +14,53 @@ use larder_store::catalog::{RawTable, records};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// The least number of consecutive unused ranges that counts as skipped: two years' worth. Devices of one
-/// user receive at most 64 an hour.
-const SKIPPED_MIN: u32 = 1 << 20;
-/// Unused ranges next to a used one that are never granted: 48 days' worth. A device may have been granted
-/// one of them without having sent anything yet.
-const MARGIN: u32 = 1 << 16;
-/// The most used ranges to examine.
-const LOOKED_AT_MAX: usize = 1 << 16;
+/// Minimum number of consecutive unused ranges that counts as a gap, which is two years' worth. One user's
+/// devices receive at most 64 ranges per hour.
+const MIN_GAP_RANGES: u32 = 1 << 20;
+/// Number of unused ranges next to a used one that are never granted, which is 48 days' worth. A device may
+/// have been granted one of them without having sent anything yet.
+const MARGIN_RANGES: u32 = 1 << 16;
+/// Maximum number of used ranges to examine.
+const MAX_EXAMINED_RANGES: usize = 1 << 16;
 
-/// A stretch of ranges that were never granted.
+/// A run of consecutive ranges that were never granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Gap {
     /// The next range to grant.
     pub(crate) next: u32,
-    /// The first range after the stretch.
+    /// The first range after the gap.
     end: u32,
 }
 
 impl Gap {
-    /// Returns the stretch that contains the next range to grant. `unused` begins at the first range that may
-    /// be granted, and ends at the last one of the regular sequence. Returns `None` if nothing was skipped in
-    /// it. `record` is the stored stretch.
+    /// Returns the gap from which the next range should be granted, or `None` if no ranges were skipped.
+    ///
+    /// `unused` runs from the lowest range that may be granted now to the last range granted by the regular
+    /// sequence. `record` is the stored gap.
     ///
     /// # Errors
-    /// `Corrupt` if the record is damaged; errors from the catalog.
+    /// `Corrupt` if the record is damaged, and catalog errors.
     pub(crate) fn find(drive: &Drive, record: Option<&[u8]>, unused: Range<u32>) -> Result<Option<Self>> {
-        let Range { start: due, end: last } = unused;
-        if last.saturating_sub(due) < SKIPPED_MIN {
+        let Range { start: lowest, end: last } = unused;
+        if last.saturating_sub(lowest) < MIN_GAP_RANGES {
             return Ok(None);
         }
-        let mut from = due;
-        if let Some(kept) = record.map(Self::decode).transpose()? {
-            let mut next = kept.next.max(due);
-            while next < kept.end && range_with_nodes(drive, next)? == Some(next) {
+        let mut from = lowest;
+        if let Some(stored) = record.map(Self::decode).transpose()? {
+            let mut next = stored.next.max(lowest);
+            while next < stored.end && next_used_range(drive, next)? == Some(next) {
                 next += 1;
             }
-            if next < kept.end {
-                return Ok(Some(Self { next, ..kept }));
+            if next < stored.end {
+                return Ok(Some(Self { next, ..stored }));
             }
-            // Nothing else records which ranges of the old stretch were granted.
-            from = from.max(kept.end);
+            // Never search the old gap again, because nothing else records which of its ranges were granted.
+            from = from.max(stored.end);
         }
         Ok(in_use(drive, from..last)?.and_then(|in_use| first_gap(from, in_use)))
     }
 
-    /// Encodes the stretch that remains after the next range was granted.
+    /// Encodes the part of the gap that remains once its next range has been granted.
     pub(crate) fn encode_rest(self) -> Vec<u8> {
         format!("{} {}", self.next + 1, self.end).into_bytes()
     }
@@ -71,46 +73,46 @@ impl Gap {
     }
 }
 
-/// Returns the first stretch of skipped ranges between `from` and the ranges in use.
+/// Returns the first gap between `from` and the ranges in use.
 fn first_gap(from: u32, in_use: BTreeSet<u32>) -> Option<Gap> {
-    let mut before = from;
+    let mut previous = from;
     for range in in_use {
-        if range.saturating_sub(before) >= SKIPPED_MIN {
-            return Some(Gap { next: before + MARGIN, end: range - MARGIN });
+        if range.saturating_sub(previous) >= MIN_GAP_RANGES {
+            return Some(Gap { next: previous + MARGIN_RANGES, end: range - MARGIN_RANGES });
         }
-        before = before.max(range);
+        previous = previous.max(range);
     }
     None
 }
 
-/// Returns the ranges in `span`, its end included, that a node or a device uses, or `None` if there are too
-/// many to examine.
+/// Returns the ranges in `span`, including its end, that are used by a node or a device. Returns `None` if
+/// there are too many to examine.
 fn in_use(drive: &Drive, span: Range<u32>) -> Result<Option<BTreeSet<u32>>> {
     let Range { start: from, end: last } = span;
     let mut in_use = BTreeSet::from([last]);
-    let of_devices = settings::range_of("");
+    let device_prefix = settings::device_range("");
     for record in records(drive.catalog(), RawTable::Settings) {
         let (key, value) = record?;
-        if key.starts_with(&of_devices) {
-            in_use.insert(range_in(Some(&value))?);
+        if key.starts_with(&device_prefix) {
+            in_use.insert(parse_range(Some(&value))?);
         }
     }
-    let mut at = from;
-    while let Some(range) = range_with_nodes(drive, at)?.filter(|range| *range < last) {
-        if in_use.len() >= LOOKED_AT_MAX {
+    let mut search_from = from;
+    while let Some(range) = next_used_range(drive, search_from)?.filter(|range| *range < last) {
+        if in_use.len() >= MAX_EXAMINED_RANGES {
             return Ok(None);
         }
         in_use.insert(range);
-        at = range + 1;
+        search_from = range + 1;
     }
     Ok(Some(in_use))
 }
 
-/// Returns the first range, starting at `from`, that contains a node's id.
+/// Returns the first range at or after `from` that contains a node.
 ///
 /// # Errors
-/// `Corrupt` for damaged data; errors from the catalog.
-pub(crate) fn range_with_nodes(drive: &Drive, from: u32) -> Result<Option<u32>> {
+/// `Corrupt` for damaged data, and catalog errors.
+pub(crate) fn next_used_range(drive: &Drive, from: u32) -> Result<Option<u32>> {
     let found = drive.catalog().first_node_from(NodeId(u64::from(from) << RANGE_BITS))?;
     // The range is the upper 24 bits of an id.
     Ok(found.map(|id| (id.0 >> RANGE_BITS) as u32))

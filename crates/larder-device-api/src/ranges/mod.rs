@@ -1,21 +1,21 @@
-//! Grants ranges of node ids to devices, which create nodes while they are offline.
+//! Grants ranges of node IDs to devices, so that they can create nodes while offline.
 //!
-//! Each range is granted to one device only. The number of ranges is finite, so each user receives a limited
+//! Each range is granted to only one device. The number of ranges is finite, so each user receives a limited
 //! number per hour.
 
 mod gap;
 
 use crate::Service;
-use gap::{Gap, range_with_nodes};
+use gap::{Gap, next_used_range};
 use http::{Response, StatusCode, request};
-use larder_api::{BODY_BYTES, Body, Failure, Incoming, answer};
+use larder_api_common::{Body, Failure, Incoming, MAX_BODY_BYTES, response};
 use larder_core::{DAY_NS, Error, ErrorKind, NodeId, ProjectNumber, RANGE_BITS, Result, Timestamp};
-use larder_drive::{Actor, Door, Drive};
-use larder_protocol::WireRange;
+use larder_device_proto::WireIdRange;
+use larder_drive::{Actor, Drive, Frontend};
+use larder_services::Caller;
 use larder_store::catalog::RawTable;
 use larder_store::catalog::record_keys::settings;
 use larder_store::{Durability, Expect, Op};
-use larder_team::Caller;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use std::collections::HashMap;
@@ -23,38 +23,41 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The number of ranges. Range 0 belongs to the server.
-const RANGES: u32 = 1 << (u64::BITS - RANGE_BITS);
-/// Seconds per range. The next range is never lower than the number of such periods since [`SINCE_S`]. A
-/// server restored from a backup has forgotten the ranges it granted since, and this rule keeps it from
-/// granting them again. The exception is a range that was granted ahead of time, because several were
-/// requested within a minute. All ranges last for 34 years.
-const RANGE_S: i64 = 64;
-/// The number of ranges after the last known one whose ids are accepted, too: 36 hours' worth. They may have
-/// been granted ahead of time, and a server restored from a backup has forgotten that.
-const FORGOTTEN_MAX: u32 = 2048;
-/// The most by which the clock may be ahead of known time and still decide which ranges are granted.
-/// Known time stays behind after the restore of an old backup. A clock that is wrong by this much skips fewer
-/// ranges than a stretch of skipped ones has, so they are granted in sequence: none is lost.
-const AHEAD_MAX_NS: i64 = 2 * 365 * DAY_NS;
+const RANGE_COUNT: u32 = 1 << (u64::BITS - RANGE_BITS);
+/// Seconds per range. The next range granted is never lower than the number of these periods since
+/// [`EPOCH_SECS`].
+///
+/// A server restored from a backup has forgotten the ranges that it granted after the backup, and this rule
+/// stops it from granting them again. The exception is a range that was granted ahead of time because several
+/// were requested within a minute. At this rate, the ranges last for 34 years.
+const SECS_PER_RANGE: i64 = 64;
+/// IDs are also accepted from this many ranges after the last known one, which is 36 hours' worth. Those
+/// ranges may have been granted ahead of time by a server that was then restored from a backup.
+const MAX_FORGOTTEN_RANGES: u32 = 2048;
+/// How far the clock may be ahead of known time and still determine which ranges are granted.
+///
+/// Known time lags behind after an old backup is restored. A clock that is wrong by this much skips fewer
+/// ranges than the minimum size of a gap, so those ranges are granted in sequence and none is lost.
+const MAX_CLOCK_LEAD_NS: i64 = 2 * 365 * DAY_NS;
 /// 2026-01-01T00:00:00Z, in seconds of Unix time.
-const SINCE_S: i64 = 1_767_225_600;
-/// Ranges that one user's devices can receive in an hour of uptime. Using up all ranges takes at least 30
-/// years. A device requests one each time it starts.
-const RANGES_AN_HOUR: u32 = 64;
+const EPOCH_SECS: i64 = 1_767_225_600;
+/// Number of ranges that one user's devices can receive per hour of uptime. At that rate, exhausting all
+/// ranges takes at least 30 years. A device requests a range each time it starts.
+const RANGES_PER_HOUR: u32 = 64;
 const HOUR: Duration = Duration::from_secs(3600);
-/// The number of remembered users at which expired hours are dropped.
-const USERS_MAX: usize = 1024;
-/// The most attempts against concurrent grants.
-const TRIES: usize = 256;
+/// Expired quota windows are pruned once this many users are being tracked.
+const PRUNE_THRESHOLD: usize = 1024;
+/// Maximum number of attempts when racing with concurrent grants.
+const MAX_ATTEMPTS: usize = 256;
 
 /// The request body, which has no fields yet.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RangeRequest {}
 
-/// Checks the body of a request for a range.
+/// Validates the body of a range request.
 pub(crate) async fn read_request(head: &request::Parts, body: Incoming) -> Result<(), Failure> {
-    answer::value(&head.headers, body, BODY_BYTES).await.map(|RangeRequest {}| ())
+    response::read_json(&head.headers, body, MAX_BODY_BYTES).await.map(|RangeRequest {}| ())
 }
 
 /// Grants a range to the calling device.
@@ -63,163 +66,175 @@ pub(crate) async fn grant(
     quotas: Arc<RangeQuotas>,
     caller: Caller,
 ) -> Result<Response<Body>, Failure> {
-    let asked = service.clone();
-    let range = service.lane.change::<_, Error>(move || last_or_next(&asked, &quotas, &caller)).await?;
-    Ok(answer::json(StatusCode::OK, &WireRange { range }))
+    let shared = service.clone();
+    let range =
+        service.queue.call_checked::<_, Error>(move || reuse_or_grant(&shared, &quotas, &caller)).await?;
+    Ok(response::json(StatusCode::OK, &WireIdRange { range }))
 }
 
 /// The number of ranges that each user received recently in each project.
 #[derive(Default)]
 pub(crate) struct RangeQuotas(Mutex<HashMap<(ProjectNumber, String), QuotaWindow>>);
 
-/// The current hour of a user.
+/// A user's current one-hour quota window.
 struct QuotaWindow {
-    since: Duration,
-    given: u32,
+    started_at: Duration,
+    granted: u32,
 }
 
 impl RangeQuotas {
-    /// Counts a range for `user`. `now` is the time since the machine started.
+    /// Counts a range against the quota of `user`. `now` is the machine's uptime.
     ///
     /// # Errors
-    /// `Unavailable` if the user's ranges for this hour are used up.
-    fn take(&self, project: ProjectNumber, user: &str, now: Duration) -> Result<()> {
-        let mut hours = self.0.lock();
-        if hours.len() >= USERS_MAX {
-            hours.retain(|_, hour| now.saturating_sub(hour.since) < HOUR);
+    /// `Unavailable` if the user's quota for this hour is exhausted.
+    fn charge(&self, project: ProjectNumber, user: &str, now: Duration) -> Result<()> {
+        let mut windows = self.0.lock();
+        if windows.len() >= PRUNE_THRESHOLD {
+            windows.retain(|_, window| now.saturating_sub(window.started_at) < HOUR);
         }
-        let hour = hours.entry((project, user.to_owned())).or_insert(QuotaWindow { since: now, given: 0 });
-        let passed = now.saturating_sub(hour.since);
-        if passed >= HOUR {
-            *hour = QuotaWindow { since: now, given: 0 };
-        } else if hour.given >= RANGES_AN_HOUR {
-            let what = format!("the devices of {user} used all {RANGES_AN_HOUR} id ranges of this hour");
-            return Err(Error::unavailable(what).with_retry_after(Some(HOUR - passed)));
+        let window =
+            windows.entry((project, user.to_owned())).or_insert(QuotaWindow { started_at: now, granted: 0 });
+        let elapsed = now.saturating_sub(window.started_at);
+        if elapsed >= HOUR {
+            *window = QuotaWindow { started_at: now, granted: 0 };
+        } else if window.granted >= RANGES_PER_HOUR {
+            let message =
+                format!("{user}'s devices have used all {RANGES_PER_HOUR} id ranges allowed per hour");
+            return Err(Error::unavailable(message).with_retry_after(Some(HOUR - elapsed)));
         }
-        hour.given += 1;
+        window.granted += 1;
         Ok(())
     }
 
-    /// Takes a range back from the count of `user`, who did not get it.
-    fn give_back(&self, project: ProjectNumber, user: &str) {
-        if let Some(hour) = self.0.lock().get_mut(&(project, user.to_owned())) {
-            hour.given = hour.given.saturating_sub(1);
+    /// Refunds a range to the quota of `user`, after the grant has failed.
+    fn refund(&self, project: ProjectNumber, user: &str) {
+        if let Some(window) = self.0.lock().get_mut(&(project, user.to_owned())) {
+            window.granted = window.granted.saturating_sub(1);
         }
     }
 }
 
-/// Returns the device's last range again if it contains no node and is still recent enough; otherwise grants
-/// a new one.
-fn last_or_next(service: &Service, quotas: &RangeQuotas, caller: &Caller) -> Result<u32> {
+/// Returns the device's previous range if it is still unused and recent enough, and otherwise grants a new
+/// one.
+fn reuse_or_grant(service: &Service, quotas: &RangeQuotas, caller: &Caller) -> Result<u32> {
     let drive = &service.drive;
     if let Some(device) = caller.token() {
-        let own = drive.catalog().record(RawTable::Settings, &settings::range_of(&device.id))?;
-        let range = range_in(own.as_deref())?;
-        if range > 0 && range >= due_now(drive) && range_with_nodes(drive, range)? != Some(range) {
+        let record = drive.catalog().record(RawTable::Settings, &settings::device_range(&device.id))?;
+        let range = parse_range(record.as_deref())?;
+        if range > 0 && range >= min_range_now(drive) && next_used_range(drive, range)? != Some(range) {
             return Ok(range);
         }
     }
-    quotas.take(service.number, &caller.user, drive.clock().monotonic())?;
-    // A device asks again and again while the disk is full. It must get a range as soon as there is space.
-    next(drive, caller).inspect_err(|_| quotas.give_back(service.number, &caller.user))
+    quotas.charge(service.number, &caller.user, drive.clock().monotonic())?;
+    // Refund failed grants. A device keeps retrying while the disk is full, and must get a range as soon as
+    // there is space.
+    next(drive, caller).inspect_err(|_| quotas.refund(service.number, &caller.user))
 }
 
 fn next(drive: &Drive, caller: &Caller) -> Result<u32> {
-    let actor = Actor::new(Door::Api, 0, 0, caller.user.as_str());
-    let own = caller.token().map(|device| settings::range_of(&device.id));
-    for _ in 0..TRIES {
+    let actor = Actor::new(Frontend::Api, 0, 0, caller.user.as_str());
+    let device_key = caller.token().map(|device| settings::device_range(&device.id));
+    for _ in 0..MAX_ATTEMPTS {
         let grant = Grant::next(drive)?;
         let record = |key, value| Op::SetRecord { table: RawTable::Settings, key, value: Some(value) };
-        let given = own.clone().map(|own| record(own, grant.range.to_string().into_bytes()));
-        let ops = [record(grant.key.to_vec(), grant.after)].into_iter().chain(given).collect();
-        let expect = vec![Expect::Record(RawTable::Settings, grant.key.to_vec(), grant.before)];
+        let device_record =
+            device_key.clone().map(|device_key| record(device_key, grant.range.to_string().into_bytes()));
+        let ops = [record(grant.key.to_vec(), grant.new_value)].into_iter().chain(device_record).collect();
+        let expect = vec![Expect::Record(RawTable::Settings, grant.key.to_vec(), grant.old_value)];
         match drive.commit(&actor, expect, ops, Durability::Power) {
             Ok(_) => return Ok(grant.range),
             Err(error) if error.kind() == ErrorKind::Conflict => {}
             Err(error) => return Err(error),
         }
     }
-    Err(Error::unavailable("too many devices request id ranges at the same time"))
+    Err(Error::unavailable("too many devices are requesting id ranges at the same time"))
 }
 
 /// Parses a record that contains a range of ids. Returns 0 if the record is missing.
 ///
 /// # Errors
 /// `Corrupt` if it is not a number.
-fn range_in(record: Option<&[u8]>) -> Result<u32> {
+fn parse_range(record: Option<&[u8]>) -> Result<u32> {
     let Some(record) = record else { return Ok(0) };
     let number = std::str::from_utf8(record).ok().and_then(|text| text.parse().ok());
     number.ok_or_else(|| Error::corrupt("damaged record of granted id ranges"))
 }
 
-/// A free range, and the record that must be unchanged when it is granted.
+/// A free range, and the update to the record that grants it. The record must still have its old value when
+/// the update is committed.
 struct Grant {
     range: u32,
     key: &'static [u8],
-    before: Option<Vec<u8>>,
-    after: Vec<u8>,
+    old_value: Option<Vec<u8>>,
+    new_value: Vec<u8>,
 }
 
 impl Grant {
     fn next(drive: &Drive) -> Result<Self> {
         let record = |key| drive.catalog().record(RawTable::Settings, key);
-        let before = record(settings::LAST_RANGE)?;
-        let due = due_now(drive);
-        let last = range_in(before.as_deref())?;
+        let old_value = record(settings::LAST_RANGE)?;
+        let lowest = min_range_now(drive);
+        let last = parse_range(old_value.as_deref())?;
         let skipped = record(settings::SKIPPED_RANGES)?;
-        if let Some(stretch) = Gap::find(drive, skipped.as_deref(), due..last)? {
-            let after = stretch.encode_rest();
-            return Ok(Self { range: stretch.next, key: settings::SKIPPED_RANGES, before: skipped, after });
+        if let Some(gap) = Gap::find(drive, skipped.as_deref(), lowest..last)? {
+            let new_value = gap.encode_rest();
+            return Ok(Self {
+                range: gap.next,
+                key: settings::SKIPPED_RANGES,
+                old_value: skipped,
+                new_value,
+            });
         }
-        let mut range = (last + 1).max(due);
-        // A device has used it, which the server had forgotten.
-        while range < RANGES && range_with_nodes(drive, range)? == Some(range) {
+        let mut range = (last + 1).max(lowest);
+        // Skip ranges that a device has used but the server has forgotten granting.
+        while range < RANGE_COUNT && next_used_range(drive, range)? == Some(range) {
             range += 1;
         }
-        if range >= RANGES {
-            return Err(Error::new(ErrorKind::NoSpace, "no id ranges are left: all are given away"));
+        if range >= RANGE_COUNT {
+            return Err(Error::new(ErrorKind::NoSpace, "no id ranges are left: all have been granted"));
         }
-        Ok(Self { range, key: settings::LAST_RANGE, before, after: range.to_string().into_bytes() })
+        Ok(Self { range, key: settings::LAST_RANGE, old_value, new_value: range.to_string().into_bytes() })
     }
 }
 
 /// Returns the lowest range that may be granted now.
-fn due_now(drive: &Drive) -> u32 {
-    let known = drive.retention().known_now();
+fn min_range_now(drive: &Drive) -> u32 {
+    let known_time = drive.retention().known_now();
     let clock = drive.now();
-    let is_plausible = (0..=AHEAD_MAX_NS).contains(&clock.0.saturating_sub(known.0));
-    due(if is_plausible { clock } else { known })
+    let is_plausible = (0..=MAX_CLOCK_LEAD_NS).contains(&clock.0.saturating_sub(known_time.0));
+    min_range_at(if is_plausible { clock } else { known_time })
 }
 
 /// Returns the lowest range that may be granted at `now`, or 0 if the clock is out of bounds.
-fn due(now: Timestamp) -> u32 {
-    let range = (now.0 / 1_000_000_000 - SINCE_S) / RANGE_S;
-    u32::try_from(range).ok().filter(|range| *range < RANGES).unwrap_or(0)
+fn min_range_at(now: Timestamp) -> u32 {
+    let range = (now.0 / 1_000_000_000 - EPOCH_SECS) / SECS_PER_RANGE;
+    u32::try_from(range).ok().filter(|range| *range < RANGE_COUNT).unwrap_or(0)
 }
 
-/// The ids that were granted, as far as the server knows.
-pub(crate) struct Ranges(u32);
+/// The ID ranges that have been granted, as far as the server can tell.
+pub(crate) struct GrantedRanges(u32);
 
-impl Ranges {
+impl GrantedRanges {
     /// Returns all ranges up to the current time.
     ///
     /// # Errors
     /// `Corrupt` if the record is damaged; errors from the catalog.
-    pub(crate) fn given(drive: &Drive) -> Result<Self> {
-        // A server restored from a backup does not remember the ranges it granted since.
-        let last = range_in(drive.catalog().record(RawTable::Settings, settings::LAST_RANGE)?.as_deref())?;
-        Ok(Ranges(last.max(due_now(drive))))
+    pub(crate) fn load(drive: &Drive) -> Result<Self> {
+        // A server restored from a backup does not remember the ranges that it granted after the backup.
+        let last = parse_range(drive.catalog().record(RawTable::Settings, settings::LAST_RANGE)?.as_deref())?;
+        Ok(GrantedRanges(last.max(min_range_now(drive))))
     }
 
-    /// Returns true if a node may have been created with this id. For the server's own range, these are all
-    /// ids it has assigned: a device may still have a node that the server no longer remembers.
+    /// Returns true if a node could have been created with this ID. In the server's own range, that is true
+    /// of every ID that it has ever assigned, because a device may still have a node that the server no
+    /// longer remembers.
     ///
     /// # Errors
-    /// `Corrupt` for damaged data; errors from the catalog.
-    pub(crate) fn contain(&self, drive: &Drive, id: NodeId) -> Result<bool> {
+    /// `Corrupt` for damaged data, and catalog errors.
+    pub(crate) fn contains(&self, drive: &Drive, id: NodeId) -> Result<bool> {
         match id.0 >> RANGE_BITS {
-            0 => drive.catalog().was_given(id),
-            range => Ok(range <= u64::from(self.0) + u64::from(FORGOTTEN_MAX)),
+            0 => drive.catalog().was_id_assigned(id),
+            range => Ok(range <= u64::from(self.0) + u64::from(MAX_FORGOTTEN_RANGES)),
         }
     }
 }

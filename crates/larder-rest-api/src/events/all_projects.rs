@@ -1,16 +1,19 @@
-//! Sends the events of all projects that a user can read over one WebSocket. A task for each project reads
-//! its feed, as for a WebSocket of its own. While the client is slow, the tasks wait.
+//! Sends the events of all projects that a user can read over a single WebSocket.
+//!
+//! One task per project reads that project's feed, just as it would for a dedicated WebSocket. A slow client
+//! applies backpressure to these tasks.
 
 use super::feed::{EventFeed, EventReader};
 use crate::Rest;
 use http::{Response, request};
-use larder_api::news::{
-    CONTROL_MAX_BYTES, End, Listener, Occasion, ResumePoint, Socket, StreamSlot, Upgrade, needs_socket,
+use larder_api_common::notifications::{
+    CloseReason, Listener, MAX_CONTROL_BYTES, ResumePoint, Socket, StreamAction, StreamSlot, Upgrade,
+    upgrade_required,
 };
-use larder_api::{Body, Failure};
+use larder_api_common::{Body, Failure};
 use larder_core::{Error, ProjectNumber, Role};
-use larder_gate::Lane;
-use larder_team::{Caller, ProjectHandle};
+use larder_http::UserQueue;
+use larder_services::{Caller, ProjectHandle};
 use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
@@ -19,48 +22,47 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tracing::Instrument;
 
-/// The most messages that wait for the client.
-const WAITING_MAX: usize = 4;
-/// The message after a change of the projects that the user can read.
+/// Maximum number of messages queued for the client.
+const MAX_QUEUED_MESSAGES: usize = 4;
+/// The message sent when the set of projects that the user can read has changed.
 const RESYNC: &str = r#"{"events":[],"resync":true}"#;
 
-/// Opens a WebSocket that sends all events from now on to `caller`.
+/// Opens a WebSocket that sends all future events to `caller`.
 ///
 /// # Errors
-/// 426 for a request that is not the handshake of a WebSocket; 429 beyond the limit of streams; errors of the
-/// store.
+/// 426 if the request is not a WebSocket handshake, 429 if the stream limit is reached, and store errors.
 pub(crate) async fn follow_all(
     rest: &Rest,
     caller: Caller,
-    lane: &Lane,
+    queue: &UserQueue,
     head: &request::Parts,
 ) -> Result<Response<Body>, Failure> {
-    let upgrade = Upgrade::asked(head)?.ok_or_else(needs_socket)?;
+    let upgrade = Upgrade::from_request(head)?.ok_or_else(upgrade_required)?;
     let api = &rest.0.api;
-    let slot = Arc::new(api.take_slot(&caller)?);
-    let (sender, messages) = mpsc::channel(WAITING_MAX);
-    let mut all = AllProjects {
-        access: api.team().records().access_changes(),
+    let slot = Arc::new(api.acquire_slot(&caller)?);
+    let (sender, messages) = mpsc::channel(MAX_QUEUED_MESSAGES);
+    let mut stream = AllProjectsStream {
+        access_changes: api.services().records().access_changes(),
         rest: rest.clone(),
         caller,
-        lane: lane.clone(),
+        queue: queue.clone(),
         slot,
         sender,
         tasks: JoinSet::new(),
         followed: Vec::new(),
     };
-    // Before the answer: what happens after it must not be missed.
-    all.update().await?;
-    Ok(upgrade.open(api, CONTROL_MAX_BYTES, move |socket| all.run(socket, messages)))
+    // Subscribe before responding, so that the client misses nothing that happens after the response.
+    stream.update().await?;
+    Ok(upgrade.open(api, MAX_CONTROL_BYTES, move |socket| stream.run(socket, messages)))
 }
 
 /// A WebSocket, and the projects whose events it sends.
-struct AllProjects {
+struct AllProjectsStream {
     rest: Rest,
     caller: Caller,
-    lane: Lane,
-    /// Notified when callers may have lost or got access.
-    access: watch::Receiver<()>,
+    queue: UserQueue,
+    /// Notified when callers may have gained or lost access.
+    access_changes: watch::Receiver<()>,
     slot: Arc<StreamSlot>,
     sender: mpsc::Sender<String>,
     tasks: JoinSet<()>,
@@ -69,30 +71,30 @@ struct AllProjects {
 
 struct FollowedProject {
     number: ProjectNumber,
-    /// The role of the caller, which events show.
+    /// The caller's role, which appears in events.
     role: Role,
     task: AbortHandle,
 }
 
-impl AllProjects {
-    /// Follows the projects that the caller can read now, and no others. Returns true if there were others
-    /// before.
+impl AllProjectsStream {
+    /// Updates the followed projects to exactly those that the caller can now read. Returns true if the set
+    /// changed.
     async fn update(&mut self) -> larder_core::Result<bool> {
         while self.tasks.try_join_next().is_some() {}
-        let entered = self.rest.0.api.enter_all(&self.caller).await?;
+        let projects = self.rest.0.api.enter_all(&self.caller).await?;
         let is_same = |project: &ProjectHandle, followed: &FollowedProject| {
             (project.number, project.role) == (followed.number, followed.role) && !followed.task.is_finished()
         };
         let before = self.followed.len();
         self.followed.retain(|followed| {
-            let is_kept = entered.iter().any(|project| is_same(project, followed));
+            let is_kept = projects.iter().any(|project| is_same(project, followed));
             if !is_kept {
                 followed.task.abort();
             }
             is_kept
         });
         let mut has_changed = self.followed.len() < before;
-        for project in entered {
+        for project in projects {
             if self.followed.iter().any(|followed| is_same(&project, followed)) {
                 continue;
             }
@@ -100,8 +102,8 @@ impl AllProjects {
             let ProjectHandle { number, role, .. } = project;
             let rest = self.rest.clone();
             let caller = self.caller.clone();
-            let begin = move || EventFeed::new(EventReader::new(&rest, &caller, &project)?, None);
-            let feed = self.lane.call(begin).await.map_err(Error::from)?;
+            let open_feed = move || EventFeed::new(EventReader::new(&rest, &caller, &project)?, None);
+            let feed = self.queue.call(open_feed).await.map_err(Error::from)?;
             let listener = Listener::new(
                 feed.project().clone(),
                 self.caller.clone(),
@@ -116,46 +118,46 @@ impl AllProjects {
     }
 
     async fn run(mut self, mut socket: Socket, messages: mpsc::Receiver<String>) {
-        let Err(end) = self.send_events(&mut socket, messages).await;
-        socket.close(end).await;
+        let Err(reason) = self.send_events(&mut socket, messages).await;
+        socket.close(reason).await;
     }
 
     async fn send_events(
         &mut self,
         socket: &mut Socket,
         mut messages: mpsc::Receiver<String>,
-    ) -> Result<Infallible, End> {
+    ) -> Result<Infallible, CloseReason> {
         loop {
             tokio::select! {
                 biased;
-                // Cannot fail: the team has the sender.
-                _ = self.access.changed() => self.renew(socket).await?,
-                // Credentials can also expire.
-                beat = socket.beat() => {
+                // Cannot fail, because `Services` owns the sender.
+                _ = self.access_changes.changed() => self.refresh_access(socket).await?,
+                // Also check on each heartbeat, because credentials can expire.
+                beat = socket.wait_for_heartbeat() => {
                     beat?;
-                    self.renew(socket).await?;
+                    self.refresh_access(socket).await?;
                 }
-                // Cannot end: `self` has a sender.
+                // The channel cannot close, because `self` holds a sender.
                 Some(text) = messages.recv() => socket.send(Message::text(text)).await?,
             }
         }
     }
 
-    /// Follows other projects if the caller's access has changed, and notifies the client.
-    async fn renew(&mut self, socket: &mut Socket) -> Result<(), End> {
-        let team = self.rest.0.api.team().clone();
+    /// Updates the followed projects if the caller's access has changed, and tells the client to resync.
+    async fn refresh_access(&mut self, socket: &mut Socket) -> Result<(), CloseReason> {
+        let services = self.rest.0.api.services().clone();
         let caller = self.caller.clone();
-        let updated = match self.lane.call(move || team.callers().confirm(&caller)).await {
+        let updated = match self.queue.call(move || services.callers().revalidate(&caller)).await {
             Ok(true) => self.update().await,
-            Ok(false) => return Err(End::Close(CloseCode::Away)),
+            Ok(false) => return Err(CloseReason::Close(CloseCode::Away)),
             Err(error) => Err(error),
         };
         match updated {
             Ok(true) => socket.send(Message::text(RESYNC)).await,
             Ok(false) => Ok(()),
             Err(error) => {
-                tracing::warn!(user = self.caller.user, %error, "news stream failed");
-                Err(End::Close(CloseCode::Error))
+                tracing::warn!(user = self.caller.user, %error, "event stream failed");
+                Err(CloseReason::Close(CloseCode::Error))
             }
         }
     }
@@ -163,8 +165,8 @@ impl AllProjects {
 
 /// Sends the events of a project, until the caller loses access.
 async fn follow(mut listener: Listener, mut feed: EventFeed, sender: mpsc::Sender<String>) {
-    while let Ok(Some(occasion)) = listener.wait().await {
-        let mut is_behind = matches!(occasion, Occasion::Commit);
+    while let Ok(Some(action)) = listener.wait().await {
+        let mut is_behind = matches!(action, StreamAction::Commit);
         while is_behind {
             let Ok(page) = feed.next().await else { return };
             if !page.is_empty() {
@@ -175,7 +177,7 @@ async fn follow(mut listener: Listener, mut feed: EventFeed, sender: mpsc::Sende
             }
             is_behind = page.more;
             if !is_behind {
-                listener.has_read(page.commits);
+                listener.mark_read(page.commit_count);
             }
         }
     }

@@ -1,19 +1,19 @@
-//! Reads the events of a project in pages, from a cursor. So a slow client takes no memory. A client with an
-//! expired cursor must list the project again.
+//! Reads a project's events page by page from a cursor, so that nothing has to be buffered for a slow client.
+//! A client whose cursor has expired must list the project again.
 
-use super::event_pages::{EventPage, SharedPages};
-use super::project_events::{ChangeDescriber, ProjectEvent, RENAME_MAX, page_end};
+use super::page_cache::{EventPage, PageCache};
+use super::project_events::{ChangeDescriber, MAX_RENAME_SPAN, ProjectEvent, page_end};
 use crate::Rest;
 use crate::values::entry::FileDescriber;
 use http::StatusCode;
-use larder_api::Failure;
-use larder_api::news::{End, EventSource, Listener, Socket, TransferNotice};
-use larder_api::{ProjectAccess, rules};
+use larder_api_common::Failure;
+use larder_api_common::notifications::{CloseReason, EventSource, Listener, Socket, TransferNotice};
+use larder_api_common::{ProjectAccess, rules};
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::Drive;
-use larder_gate::Lane;
+use larder_http::UserQueue;
+use larder_services::{Caller, ProjectHandle};
 use larder_store::catalog::Cursor;
-use larder_team::{Caller, ProjectHandle};
 use serde::Serialize;
 use serde_json::json;
 use std::sync::Arc;
@@ -22,159 +22,165 @@ use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 use utoipa::ToSchema;
 
-/// Entries of the feed in one message of a WebSocket.
-const MESSAGE_ENTRIES: usize = 100;
-/// The length of all paths in a page, in bytes, after which it ends early.
-const PATHS_BYTES: usize = 512 << 10;
-/// The longest wait for a page that another member reads. The threads for requests may be busy.
-const SHARED_WAIT: Duration = Duration::from_secs(5);
+/// Number of feed entries per WebSocket message.
+const ENTRIES_PER_MESSAGE: usize = 100;
+/// A page is cut short if its paths total more than this many bytes.
+const MAX_PATH_BYTES_PER_PAGE: usize = 512 << 10;
+/// How long to wait for a shared page that is being read for another member. After that, the member reads the
+/// page on their own queue, because the request threads may be busy.
+const SHARED_PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Events of a project.
+/// A page of a project's events.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct ProjectEvents {
-    /// In the order in which they happened.
+    /// The events, in the order in which they happened.
     events: Vec<ProjectEvent>,
-    /// The cursor for the `since` of the next request.
+    /// The cursor to pass as `since` in the next request.
     cursor: String,
-    /// True if there are more events now.
+    /// True if more events are available now.
     more: bool,
-    /// True if events are missing, so that the project has to be listed again. Only in a WebSocket: a request
-    /// gets the status 409.
+    /// True if events were lost, so that the client has to list the project again. Only used on a WebSocket:
+    /// a plain request gets status 409 instead.
     resync: bool,
 }
 
-/// A part of a feed.
+/// One page of a feed.
 struct FeedPage {
     events: Vec<ProjectEvent>,
-    /// The position after it.
+    /// The position after the page.
     next: Cursor,
-    /// True if there may be more events now.
+    /// True if more events may be available.
     more: bool,
 }
 
 /// The events of a project, as one user sees them.
 pub(crate) struct EventReader {
     access: Arc<ProjectAccess>,
-    pages: SharedPages,
+    pages: PageCache,
     /// The files that the user sees.
     drive: Arc<Drive>,
     /// The id of the project.
     project: String,
-    /// The user and the project for which the cursors are valid.
+    /// The encryption context, which binds cursors to this user and project.
     context: String,
-    /// The queue for new events, which members share. A user whose threads are busy would delay the others.
-    shared_lane: Lane,
+    /// The thread pool queue that all members share for reading new events. If a shared page were read on one
+    /// user's queue, a busy user would delay the others.
+    shared_queue: UserQueue,
 }
 
 impl EventReader {
-    /// Creates a reader for `caller`, who has entered the project. The rules of the caller's device apply.
-    pub(crate) fn new(rest: &Rest, caller: &Caller, entered: &ProjectHandle) -> Result<Self> {
+    /// Creates a reader for `caller`, who has opened the project. The rules of the caller's device apply.
+    pub(crate) fn new(rest: &Rest, caller: &Caller, handle: &ProjectHandle) -> Result<Self> {
         Ok(Self {
-            access: Arc::new(rest.0.api.read_access(caller, entered)?),
+            access: Arc::new(rest.0.api.read_access(caller, handle)?),
             pages: rest.0.pages.clone(),
-            drive: rules::filtered(&entered.drive, caller)?,
-            project: entered.id.clone(),
-            context: format!("{}\n{}\nevents", caller.user, entered.number),
-            // No user can have this name.
-            shared_lane: rest.0.api.gate().lane(&format!("events of {}", entered.number)),
+            drive: rules::filtered_drive(&handle.drive, caller)?,
+            project: handle.id.clone(),
+            context: format!("{}\n{}\nevents", caller.user, handle.number),
+            // This queue name cannot collide with a user's queue, because user names contain no spaces.
+            shared_queue: rest.0.api.pool().queue(&format!("events of {}", handle.number)),
         })
     }
 
-    /// Returns the position of a cursor, or the end of the feed for `None`.
+    /// Decodes a cursor to a feed position. `None` means the end of the feed.
     ///
     /// # Errors
-    /// 400 for a cursor of another user or project; 409 if its events are no longer known.
+    /// 400 if the cursor belongs to another user or project, and 409 if it has expired.
     pub(crate) fn position(&self, since: Option<&str>) -> Result<Cursor, Failure> {
-        let Some(since) = since else { return Ok(self.access.drive.catalog().now()?) };
-        let given = self.access.team().sealer()?.open(&self.context, since);
-        let given = given.ok_or_else(|| Failure::invalid_cursor("since"))?;
-        self.access.epochs().read(&Cursor(given)).map_err(outdated)
+        let Some(since) = since else { return Ok(self.access.drive.catalog().latest_cursor()?) };
+        let decrypted = self.access.services().cipher()?.decrypt(&self.context, since);
+        let decrypted = decrypted.ok_or_else(|| Failure::invalid_cursor("since"))?;
+        self.access.epochs().validate(&Cursor(decrypted)).map_err(feed_failure)
     }
 
-    /// Returns the events of about `limit` entries of the feed after a position.
+    /// Returns the events for about `limit` feed entries after a position.
     ///
     /// # Errors
-    /// `Conflict` if the feed no longer reaches back that far; errors of the store.
+    /// `Conflict` if the feed no longer reaches back that far, and store errors.
     fn page(&self, after: &Cursor, mut limit: usize) -> Result<FeedPage> {
         let catalog = self.access.drive.catalog();
         loop {
-            let asked = limit + RENAME_MAX;
-            let (changes, mut next) = catalog.changes(after, asked)?;
+            let requested = limit + MAX_RENAME_SPAN;
+            let (changes, mut next) = catalog.changes(after, requested)?;
             let end = page_end(&changes, limit);
-            let team = self.access.team();
-            let files = FileDescriber::for_all(team, &self.drive, self.access.number, self.access.role);
-            let describer = ChangeDescriber { drive: &self.drive, team, files, project: &self.project };
-            let paths_max_bytes = if limit > 1 { PATHS_BYTES } else { usize::MAX };
-            let events = describer.events(&changes[..end], paths_max_bytes)?;
+            let services = self.access.services();
+            let files = FileDescriber::for_all(services, &self.drive, self.access.number, self.access.role);
+            let describer = ChangeDescriber { drive: &self.drive, services, files, project: &self.project };
+            let max_path_bytes = if limit > 1 { MAX_PATH_BYTES_PER_PAGE } else { usize::MAX };
+            let events = describer.events(&changes[..end], max_path_bytes)?;
             let paths = events.iter().flat_map(|event| [&event.path, &event.old_path]).flatten();
             let paths_bytes: usize = paths.map(String::len).sum();
-            // A single entry is returned whatever its length, so that the reader makes progress.
-            if limit > 1 && paths_bytes > PATHS_BYTES {
+            // A single entry is returned regardless of its size, so that the reader makes progress.
+            if limit > 1 && paths_bytes > MAX_PATH_BYTES_PER_PAGE {
                 limit /= 2;
                 continue;
             }
             if !changes.is_empty() {
-                // Right after the last change, and so the same for all readers.
+                // Use the position right after the last change, which is the same for all readers.
                 next = catalog.changes(after, end)?.1;
             }
-            // A rename can end with the last entry that was read.
-            let more = end < changes.len() || changes.len() == asked;
+            // A rename may extend the page up to the last entry that was read.
+            let more = end < changes.len() || changes.len() == requested;
             return Ok(FeedPage { events, next, more });
         }
     }
 
-    /// Returns the events of about `limit` entries of the feed after a position.
+    /// Returns the events for about `limit` feed entries after a position.
     ///
     /// # Errors
-    /// 409 if the feed no longer reaches back that far; errors of the store.
+    /// 409 if the feed no longer reaches back that far, and store errors.
     pub(crate) fn events(&self, after: &Cursor, limit: usize) -> Result<ProjectEvents, Failure> {
-        let FeedPage { events, next, more } = self.page(after, limit).map_err(outdated)?;
-        Ok(ProjectEvents { events, cursor: self.text(&next)?, more, resync: false })
+        let FeedPage { events, next, more } = self.page(after, limit).map_err(feed_failure)?;
+        Ok(ProjectEvents { events, cursor: self.encode_cursor(&next)?, more, resync: false })
     }
 
-    fn text(&self, position: &Cursor) -> Result<String> {
+    fn encode_cursor(&self, position: &Cursor) -> Result<String> {
         let position = self.access.epochs().with_epoch(position);
-        Ok(self.access.team().sealer()?.seal(&self.context, &position.0))
+        Ok(self.access.services().cipher()?.encrypt(&self.context, &position.0))
     }
 
-    /// Returns the page after a position for a WebSocket. If events are missing, it continues at the end of
-    /// the feed.
+    /// Returns the page after a position, for a WebSocket. If events were lost, returns a resync page that
+    /// skips to the end of the feed.
     fn event_page(&self, after: &Cursor) -> Result<EventPage> {
-        // Counted first: a commit in between then causes an extra look, not a missing event.
-        let commits = *self.access.news().commits.borrow();
-        let page = self.page(after, MESSAGE_ENTRIES);
+        // Read the counter first, so that a commit in between causes an extra check rather than a missed
+        // event.
+        let commit_count = *self.access.notifications().commits.borrow();
+        let page = self.page(after, ENTRIES_PER_MESSAGE);
         let resync = page
             .as_ref()
             .is_err_and(|error| matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt));
         let FeedPage { events, next, more } = if resync {
-            let next = self.access.drive.catalog().now()?;
+            let next = self.access.drive.catalog().latest_cursor()?;
             FeedPage { events: Vec::new(), next, more: false }
         } else {
             page?
         };
-        let events = serde_json::to_string(&events).expect("plain values become JSON");
-        Ok(EventPage { events, more, resync, next, commits })
+        let events = serde_json::to_string(&events).expect("plain values serialize to JSON");
+        Ok(EventPage { events, more, resync, next, commit_count })
     }
 }
 
-/// Maps an error of the feed. Damage counts as a gap: the reader lists the project again in either case.
-fn outdated(error: Error) -> Failure {
+/// Converts a feed error to a response. Corruption is reported as a gap, because the client has to list the
+/// project again in either case.
+fn feed_failure(error: Error) -> Failure {
     match error.kind() {
         ErrorKind::Conflict | ErrorKind::Corrupt => {
-            let what = "the events after this cursor are no longer known";
-            Failure::new(StatusCode::CONFLICT, ErrorKind::Conflict, what)
-                .hint("send a request without `since`, list the project again, and go on from the new cursor")
+            let message = "the events after this cursor are no longer available";
+            Failure::new(StatusCode::CONFLICT, ErrorKind::Conflict, message).hint(
+                "send a request without `since`, list the project again, and continue from the new \
+                     cursor",
+            )
         }
         ErrorKind::Invalid => Failure::invalid_cursor("since"),
         _ => error.into(),
     }
 }
 
-/// The position of one WebSocket in the events of a project.
+/// One WebSocket's position in a project's events.
 pub(crate) struct EventFeed {
     reader: Arc<EventReader>,
-    at: Cursor,
-    /// True once it has reached the end of the feed. Until then, a page can require reading the whole log.
+    position: Cursor,
+    /// True once the end of the feed has been reached. Until then, reading a page may scan the whole log.
     has_caught_up: bool,
 }
 
@@ -184,88 +190,96 @@ impl EventFeed {
     /// # Errors
     /// Errors of [`EventReader::position`].
     pub(crate) fn new(reader: EventReader, since: Option<&str>) -> Result<Self, Failure> {
-        // The first call generates a key, which takes too long for the threads of sockets.
-        reader.access.team().sealer()?;
-        let at = match since {
+        // Load the cipher now. The first call may generate a key, which is too slow for the async threads
+        // that serve sockets.
+        reader.access.services().cipher()?;
+        let position = match since {
             Some(_) => reader.position(since)?,
-            None => reader.access.news().feed_end(&reader.access.drive)?,
+            None => reader.access.notifications().feed_end(&reader.access.drive)?,
         };
-        Ok(Self { reader: Arc::new(reader), at, has_caught_up: since.is_none() })
+        Ok(Self { reader: Arc::new(reader), position, has_caught_up: since.is_none() })
     }
 
-    /// Returns the project, with the queue of the user.
+    /// Returns the user's access to the project, including their thread pool queue.
     pub(super) fn project(&self) -> &Arc<ProjectAccess> {
         &self.reader.access
     }
 
-    /// Returns the next events, and moves the position after them.
+    /// Returns the next page of events, and advances the position.
     pub(super) async fn next(&mut self) -> Result<Arc<EventPage>> {
         let page = self.page().await?;
-        self.at = page.next.clone();
+        self.position = page.next.clone();
         self.has_caught_up |= !page.more;
         Ok(page)
     }
 
-    /// Returns the page that was read last as a message about one of several projects.
+    /// Formats the page that was just read as a message for a client that follows several projects.
     ///
     /// # Errors
-    /// `Denied` for a user who may no longer read the project.
+    /// `Denied` if the user can no longer read the project.
     pub(super) fn message_without_cursor(&self, page: &EventPage) -> Result<String> {
-        self.reader.access.lane.check_account()?;
+        self.reader.access.queue.check_account()?;
         Ok(page.message_without_cursor())
     }
 
-    /// Returns the position as a cursor for the user. A member who was removed gets none, and so no message.
+    /// Encodes the position as a cursor for the user. This fails for a removed member, who therefore receives
+    /// no message.
     fn cursor(&self) -> Result<String> {
-        self.reader.access.lane.check_account()?;
-        self.reader.text(&self.at)
+        self.reader.access.queue.check_account()?;
+        self.reader.encode_cursor(&self.position)
     }
 
-    /// Returns the page after the position. A device with rules reads its own, others with one role share it.
+    /// Returns the page after the current position. A device with selective sync rules reads its own page.
+    /// All other readers share one page per role.
     async fn page(&self) -> Result<Arc<EventPage>> {
-        let EventReader { access, pages, drive, shared_lane, .. } = &*self.reader;
+        let EventReader { access, pages, drive, shared_queue, .. } = &*self.reader;
         if !Arc::ptr_eq(drive, &access.drive) {
-            return self.read(&access.lane).await;
+            return self.read(&access.queue).await;
         }
-        // Old events must not delay new ones.
-        let lane = if self.has_caught_up { shared_lane } else { &access.lane };
-        let shared = pages.find(&access.news().commits, &self.at, access.role);
-        let page = match timeout(SHARED_WAIT, shared.get_or_try_init(|| self.read(lane))).await {
+        // A reader that is catching up on old events uses its own queue, so that it does not delay new events
+        // for other members.
+        let queue = if self.has_caught_up { shared_queue } else { &access.queue };
+        let shared = pages.get_or_insert(&access.notifications().commits, &self.position, access.role);
+        let page = match timeout(SHARED_PAGE_TIMEOUT, shared.get_or_try_init(|| self.read(queue))).await {
             Ok(page) => page.cloned(),
-            Err(_) => return self.read(&access.lane).await,
+            Err(_) => return self.read(&access.queue).await,
         };
-        pages.forget_long(&shared);
+        pages.evict_if_large(&shared);
         page
     }
 
-    /// Reads the page after the position, on a thread of `lane`.
-    async fn read(&self, lane: &Lane) -> Result<Arc<EventPage>> {
+    /// Reads the page after the current position, on the given thread pool queue.
+    async fn read(&self, queue: &UserQueue) -> Result<Arc<EventPage>> {
         let reader = self.reader.clone();
-        let after = self.at.clone();
-        lane.call(move || reader.event_page(&after).map(Arc::new)).await
+        let after = self.position.clone();
+        queue.call(move || reader.event_page(&after).map(Arc::new)).await
     }
 }
 
 impl EventSource for EventFeed {
     /// Sends all new events of the project. The session ends if the user has lost access.
-    async fn send_news(&mut self, listener: &mut Listener, socket: &mut Socket) -> Result<(), End> {
+    async fn send_notifications(
+        &mut self,
+        listener: &mut Listener,
+        socket: &mut Socket,
+    ) -> Result<(), CloseReason> {
         loop {
-            let page = self.next().await.map_err(ended)?;
+            let page = self.next().await.map_err(stream_ended)?;
             if !page.is_empty() {
-                socket.send(Message::text(page.message(&self.cursor().map_err(ended)?))).await?;
+                socket.send(Message::text(page.message(&self.cursor().map_err(stream_ended)?))).await?;
             }
             if !page.more {
-                listener.has_read(page.commits);
+                listener.mark_read(page.commit_count);
                 return Ok(());
             }
         }
     }
 
-    /// Returns a separate message, which does not move the position.
-    fn transfer_message(&self, notice: &TransferNotice) -> Result<String, End> {
-        let cursor = self.cursor().map_err(ended)?;
+    /// Formats a transfer event as its own message, which does not advance the position.
+    fn transfer_message(&self, notice: &TransferNotice) -> Result<String, CloseReason> {
+        let cursor = self.cursor().map_err(stream_ended)?;
         let TransferNotice { kind, data, .. } = notice;
-        // Programs for earlier interfaces read `type` and `data`, and ignore the rest.
+        // Applications written for older interfaces read `type` and `data`, and ignore the rest.
         let message = json!({
             "type": kind,
             "data": data,
@@ -278,7 +292,7 @@ impl EventSource for EventFeed {
     }
 }
 
-fn ended(error: Error) -> End {
-    tracing::debug!(%error, "events ended");
-    End::Gone
+fn stream_ended(error: Error) -> CloseReason {
+    tracing::debug!(%error, "event stream ended");
+    CloseReason::Disconnected
 }

@@ -1,34 +1,35 @@
-//! The events of projects, for programs that follow them. `feed` reads them, `project_events` describes them,
-//! `event_pages` has what members share, and `all_projects` follows several projects.
+//! Project events, for applications that follow changes.
+//! `feed` reads the events, `project_events` builds them from catalog changes, `page_cache` caches pages that
+//! members share, and `all_projects` follows several projects at once.
 
 mod all_projects;
-mod event_pages;
 mod feed;
+mod page_cache;
 mod project_events;
 
 pub(crate) use all_projects::follow_all;
-pub(crate) use event_pages::SharedPages;
 pub(crate) use feed::{EventFeed, EventReader, ProjectEvents};
+pub(crate) use page_cache::PageCache;
 
 use http::{Response, request};
-use larder_api::news::{Listener, ResumePoint, TransferFeed, Upgrade, needs_socket};
-use larder_api::{Body, Failure};
-use larder_team::Caller;
+use larder_api_common::notifications::{Listener, ResumePoint, TransferFeed, Upgrade, upgrade_required};
+use larder_api_common::{Body, Failure};
+use larder_services::Caller;
 
-/// Opens a WebSocket that sends the events of a project to `caller`.
+/// Opens a WebSocket that sends a project's events to `caller`.
 ///
 /// # Errors
-/// 426 for a request that is not the handshake of a WebSocket; 429 beyond the limit of streams.
+/// 426 if the request is not a WebSocket handshake, and 429 if the stream limit is reached.
 pub(crate) fn follow(
     feed: EventFeed,
     caller: Caller,
     head: &request::Parts,
 ) -> Result<Response<Body>, Failure> {
-    let upgrade = Upgrade::asked(head)?.ok_or_else(needs_socket)?;
+    let upgrade = Upgrade::from_request(head)?.ok_or_else(upgrade_required)?;
     let project = feed.project().clone();
-    let slot = project.api.take_slot(&caller)?;
-    let transfers = TransferFeed::of_project(&project, &caller);
-    // The feed has a position of its own.
+    let slot = project.api.acquire_slot(&caller)?;
+    let transfers = TransferFeed::for_project(&project, &caller);
+    // The feed tracks its own position, so the listener needs no resume point.
     let listener = Listener::new(project, caller, ResumePoint::default(), slot.into());
     Ok(listener.serve(upgrade, feed, Some(transfers)))
 }

@@ -1,6 +1,7 @@
-//! Pages of events for WebSockets. All members with one role who see every file of a project get the same
-//! text, except for the cursor, so a page is read once for all of them. This module decides nothing about
-//! access.
+//! A cache of event pages for WebSockets.
+//!
+//! Members who have the same role and see all of a project's files receive identical text, apart from the
+//! cursor, so each page is read once and shared between them. This module does no access control.
 
 use larder_core::Role;
 use larder_store::catalog::Cursor;
@@ -9,24 +10,24 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::{OnceCell, watch};
 
-/// The most pages that are kept, of all projects together. Their texts take at most 32 MiB.
-const PAGES_MAX: usize = 32;
-/// The most memory for the text of a kept page. `feed` ends pages after 512 KiB of paths, so nearly all are
-/// shorter. But the paths of a single change can be longer, and so can their text in JSON.
-const PAGE_MAX_BYTES: usize = 1 << 20;
+/// Maximum number of cached pages across all projects. Their text takes at most 32 MiB.
+const MAX_PAGES: usize = 32;
+/// Maximum size of a cached page's text. `feed` ends a page after 512 KiB of paths, so nearly all pages are
+/// smaller. However, the paths of a single change can exceed that, and so can their JSON encoding.
+const MAX_PAGE_BYTES: usize = 1 << 20;
 
-/// Events of a project.
+/// One page of a project's events.
 pub(super) struct EventPage {
     /// The list of events, as JSON.
     pub(super) events: String,
-    /// True if there may be more events now.
+    /// True if more events may be available.
     pub(super) more: bool,
-    /// True if events are missing, so that the project has to be listed again.
+    /// True if events were lost, so that the client has to list the project again.
     pub(super) resync: bool,
     /// The position after the page.
     pub(super) next: Cursor,
-    /// The number of commits that the project had before the page was read.
-    pub(super) commits: u64,
+    /// The project's commit count just before the page was read.
+    pub(super) commit_count: u64,
 }
 
 impl EventPage {
@@ -35,7 +36,7 @@ impl EventPage {
         self.events == "[]" && !self.more && !self.resync
     }
 
-    /// Returns the message with the `cursor` of one user, which is in base64url. It has the fields of
+    /// Builds the message for one user, with that user's base64url `cursor`. It has the same fields as
     /// `ProjectEvents`.
     pub(super) fn message(&self, cursor: &str) -> String {
         let Self { events, more, resync, .. } = self;
@@ -49,43 +50,48 @@ impl EventPage {
     }
 }
 
-/// A page that has a value once a member has read it.
+/// A page that is filled in by the first member who reads it.
 pub(super) type SharedPage = Arc<OnceCell<Arc<EventPage>>>;
 
-/// The pages that were requested last. Clones share them.
+/// The most recently requested pages. Clones refer to the same cache.
 #[derive(Clone, Default)]
-pub(crate) struct SharedPages(Arc<Mutex<VecDeque<KeptPage>>>);
+pub(crate) struct PageCache(Arc<Mutex<VecDeque<CachedPage>>>);
 
-struct KeptPage {
-    /// Counts the commits of the project, which it identifies.
+struct CachedPage {
+    /// The project's commit counter, which also serves to identify the project.
     commits: watch::Sender<u64>,
     /// The position before the page.
     after: Cursor,
-    /// The role of its readers.
+    /// The role of the page's readers.
     role: Role,
     page: SharedPage,
 }
 
-impl SharedPages {
-    /// Returns the page for readers with a role, after a position in the feed of the project whose commits
-    /// `commits` counts.
-    pub(super) fn find(&self, commits: &watch::Sender<u64>, after: &Cursor, role: Role) -> SharedPage {
-        // If a page has events, later ones are in the next page.
-        let is_outdated = |page: &Arc<EventPage>| page.is_empty() && page.commits != *commits.borrow();
+impl PageCache {
+    /// Returns the shared page that follows `after` for readers with `role`. `commits` is the project's
+    /// commit counter.
+    pub(super) fn get_or_insert(
+        &self,
+        commits: &watch::Sender<u64>,
+        after: &Cursor,
+        role: Role,
+    ) -> SharedPage {
+        // Only an empty page can become stale. If a page has events, later ones belong to the next page.
+        let is_outdated = |page: &Arc<EventPage>| page.is_empty() && page.commit_count != *commits.borrow();
         let mut pages = self.0.lock();
-        let known = pages.iter().find(|kept| {
-            (&kept.after, kept.role) == (after, role)
-                && kept.commits.same_channel(commits)
-                && !kept.page.get().is_some_and(is_outdated)
+        let existing = pages.iter().find(|cached| {
+            (&cached.after, cached.role) == (after, role)
+                && cached.commits.same_channel(commits)
+                && !cached.page.get().is_some_and(is_outdated)
         });
-        if let Some(known) = known {
-            return known.page.clone();
+        if let Some(existing) = existing {
+            return existing.page.clone();
         }
-        if pages.len() == PAGES_MAX {
+        if pages.len() == MAX_PAGES {
             pages.pop_front();
         }
         let page = SharedPage::default();
-        pages.push_back(KeptPage {
+        pages.push_back(CachedPage {
             commits: commits.clone(),
             after: after.clone(),
             role,
@@ -94,11 +100,11 @@ impl SharedPages {
         page
     }
 
-    /// Forgets a page that was read, if it is too long to be kept. Members who wait for it already still
+    /// Evicts a page that turned out to be too large to cache. Members who are already waiting for it still
     /// share it.
-    pub(super) fn forget_long(&self, page: &SharedPage) {
-        if page.get().is_some_and(|read| read.events.capacity() > PAGE_MAX_BYTES) {
-            self.0.lock().retain(|kept| !Arc::ptr_eq(&kept.page, page));
+    pub(super) fn evict_if_large(&self, page: &SharedPage) {
+        if page.get().is_some_and(|loaded| loaded.events.capacity() > MAX_PAGE_BYTES) {
+            self.0.lock().retain(|cached| !Arc::ptr_eq(&cached.page, page));
         }
     }
 }
@@ -107,26 +113,26 @@ impl SharedPages {
 mod tests {
     use super::*;
 
-    fn set(page: &SharedPage, events: &str, commits: u64) {
+    fn set(page: &SharedPage, events: &str, commit_count: u64) {
         let next = Cursor::default();
-        let read = EventPage { events: events.to_owned(), more: false, resync: false, next, commits };
+        let read = EventPage { events: events.to_owned(), more: false, resync: false, next, commit_count };
         assert!(page.set(Arc::new(read)).is_ok(), "it is read once");
     }
 
     #[test]
     fn a_page_is_shared_until_a_commit_outdates_it() {
-        let pages = SharedPages::default();
+        let pages = PageCache::default();
         let commits = watch::Sender::new(1);
         let at = |position| Cursor(vec![position]);
-        let find = || pages.find(&commits, &at(1), Role::Editor);
+        let find = || pages.get_or_insert(&commits, &at(1), Role::Editor);
         let first = find();
         assert!(Arc::ptr_eq(&first, &find()), "before it is read");
-        for (about, other) in [
-            ("position", pages.find(&commits, &at(2), Role::Editor)),
-            ("role", pages.find(&commits, &at(1), Role::Viewer)),
-            ("project", pages.find(&watch::Sender::new(1), &at(1), Role::Editor)),
+        for (difference, other) in [
+            ("position", pages.get_or_insert(&commits, &at(2), Role::Editor)),
+            ("role", pages.get_or_insert(&commits, &at(1), Role::Viewer)),
+            ("project", pages.get_or_insert(&watch::Sender::new(1), &at(1), Role::Editor)),
         ] {
-            assert!(!Arc::ptr_eq(&first, &other), "another {about}");
+            assert!(!Arc::ptr_eq(&first, &other), "another {difference}");
         }
         set(&first, "[]", 1);
         assert!(Arc::ptr_eq(&first, &find()), "nothing has happened");
@@ -140,25 +146,25 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_kept_pages_is_limited() {
-        let pages = SharedPages::default();
+    fn cache_size_is_limited() {
+        let pages = PageCache::default();
         let commits = watch::Sender::new(0);
-        for position in 0..2 * PAGES_MAX {
-            pages.find(&commits, &Cursor(position.to_be_bytes().to_vec()), Role::Editor);
+        for position in 0..2 * MAX_PAGES {
+            pages.get_or_insert(&commits, &Cursor(position.to_be_bytes().to_vec()), Role::Editor);
         }
-        assert_eq!(pages.0.lock().len(), PAGES_MAX);
+        assert_eq!(pages.0.lock().len(), MAX_PAGES);
     }
 
     #[test]
-    fn long_pages_are_not_kept() {
-        let pages = SharedPages::default();
+    fn large_pages_are_not_cached() {
+        let pages = PageCache::default();
         let commits = watch::Sender::new(0);
-        for (position, length, is_kept) in [(0, PAGE_MAX_BYTES, true), (1, PAGE_MAX_BYTES + 1, false)] {
+        for (position, length, is_kept) in [(0, MAX_PAGE_BYTES, true), (1, MAX_PAGE_BYTES + 1, false)] {
             let after = Cursor(vec![position]);
-            let page = pages.find(&commits, &after, Role::Editor);
+            let page = pages.get_or_insert(&commits, &after, Role::Editor);
             set(&page, &"1".repeat(length), 0);
-            pages.forget_long(&page);
-            let again = pages.find(&commits, &after, Role::Editor);
+            pages.evict_if_large(&page);
+            let again = pages.get_or_insert(&commits, &after, Role::Editor);
             assert_eq!(Arc::ptr_eq(&page, &again), is_kept, "{length} bytes");
         }
     }

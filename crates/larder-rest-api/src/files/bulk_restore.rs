@@ -1,144 +1,149 @@
-//! Deleted files of a whole project, by place, time and author: lists them, and restores many at once.
+//! Lists and bulk-restores the deleted files of a whole project, filtered by path, time and author.
 
 use super::drive_call::DriveCall;
 use super::folder::ENTRY_BYTES;
 use super::trash::{self, DeletionDescriber};
-use super::{actor, enter, past, path_in_text};
+use super::{actor, open_project, parse_path, past};
 use crate::call::ApiCall;
-use crate::page::{PAGE_TEXT_BYTES, Section, wrong_cursor};
+use crate::page::{MAX_PAGE_TEXT_BYTES, PageRequest, invalid_cursor};
 use crate::parameters::Parameter;
-use crate::parameters::ParameterFormat::{Flag, Text, Time, Word};
-use crate::reply::{Outcome, Reply};
-use larder_api::{Failure, Query};
+use crate::parameters::ParameterFormat::{Flag, OneOf, Text, Time};
+use crate::reply::{HandlerResult, Reply};
+use larder_api_common::{Failure, Query};
 use larder_core::{DrivePath, NodeId, Result, Timestamp};
-use larder_drive::{DeletionFilter, FoundDeletion};
-use larder_messages::{DeletedAgain, RestoreProblem, RestoredFiles, time};
+use larder_drive::{DeletionFilter, DeletionMatch};
+use larder_rest_proto::{DeletedAgain, RestoreProblem, RestoredFiles, time};
+use larder_services::{ProjectAction, RecordPage};
 use larder_store::catalog::RecordCursor;
-use larder_team::{ProjectAction, RecordPage};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-/// The most paths in the answer to a restore.
-const PATHS_MAX: usize = 1000;
+/// Maximum number of paths listed in the response to a restore.
+const MAX_LISTED_PATHS: usize = 1000;
 /// The parameters of a list of deleted files.
 pub(crate) const PARAMETERS: [Parameter; 7] = [
-    ("path", Text, "The folder; without it, that of the whole project."),
-    ("recursive", Flag, "Also what was deleted from the folders in it, newest first."),
-    ("sort", Word(&["deleted_at"]), "The order of a recursive list."),
-    ("by", Text, "Only what this user deleted. This and the next three need `recursive`."),
-    ("device", Text, "Only what was deleted on the device with this name."),
-    ("since", Time, "Only what was deleted since this time."),
-    ("until", Time, "Only what was deleted until this time."),
+    ("path", Text, "The folder. Defaults to the project root."),
+    ("recursive", Flag, "Include files deleted from subfolders, newest first."),
+    ("sort", OneOf(&["deleted_at"]), "The sort key of a recursive list."),
+    ("by", Text, "Only files deleted by this user. This and the next three parameters require `recursive`."),
+    ("device", Text, "Only files deleted on the device with this name."),
+    ("since", Time, "Only files deleted since this time."),
+    ("until", Time, "Only files deleted until this time."),
 ];
-/// The parameters that select deletions in a whole project.
-const SELECTING: [&str; 5] = ["sort", "by", "device", "since", "until"];
+/// The parameters that only apply to a recursive list.
+const RECURSIVE_ONLY: [&str; 5] = ["sort", "by", "device", "since", "until"];
 
-/// The deleted files to restore: those with `ids`, or all that the other fields select.
+/// The deleted files to restore: either those in `ids`, or all that match the other fields.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct DeletionsToRestore {
-    /// The ids that the list of deleted files has.
+    /// IDs from the list of deleted files.
     ids: Option<Vec<String>>,
-    /// The folder below which they were deleted.
+    /// Only files deleted under this folder.
     path: Option<String>,
-    /// The name of the user who deleted them.
+    /// Only files deleted by the user with this name.
     by: Option<String>,
-    /// The name of the device on which they were deleted.
+    /// Only files deleted on the device with this name.
     device: Option<String>,
-    /// The time of the first deletion.
+    /// Only files deleted since this time.
     #[schema(format = DateTime)]
     since: Option<String>,
-    /// The time of the last deletion.
+    /// Only files deleted until this time.
     #[schema(format = DateTime)]
     until: Option<String>,
 }
 
-/// Lists what was deleted from the folder in the query or, with `recursive`, at or below its path.
-pub(crate) fn list(call: &ApiCall) -> Outcome {
+/// Lists what was deleted from the folder in the query or, with `recursive`, anywhere at or under it.
+pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let query = call.query()?;
     if query.flag("recursive")? {
-        return list_all(call, &query);
+        return list_recursive(call, &query);
     }
-    match query.names().find(|name| SELECTING.contains(name)) {
-        Some(name) => Err(Failure::invalid(name, "expected `recursive` besides it")),
-        None => trash::list(&DriveCall::in_project(call, &enter(call, ProjectAction::Read)?)?),
+    match query.names().find(|name| RECURSIVE_ONLY.contains(name)) {
+        Some(name) => Err(Failure::invalid(name, "requires `recursive`")),
+        None => trash::list(&DriveCall::in_project(call, &open_project(call, ProjectAction::Read)?)?),
     }
 }
 
-/// Lists what was deleted at or below the path in the query, newest first.
-fn list_all(call: &ApiCall, query: &Query<'_>) -> Outcome {
-    let text = query.text("path")?.unwrap_or_default();
+/// Lists what was deleted at or under the path in the query, newest first.
+fn list_recursive(call: &ApiCall, query: &Query<'_>) -> HandlerResult {
+    let folder_text = query.text("path")?.unwrap_or_default();
     if query.text("sort")?.is_some_and(|sort| sort != "deleted_at") {
         return Err(Failure::invalid("sort", "expected deleted_at"));
     }
     let filter = DeletionFilter {
-        path: path_in_text("path", &text)?,
-        by: query.filled("by")?,
-        device: query.filled("device")?,
-        since: past::moment(query, "since")?,
-        until: past::moment(query, "until")?,
+        path: parse_path("path", &folder_text)?,
+        user: query.non_empty("by")?,
+        device: query.non_empty("device")?,
+        since: past::parse_time(query, "since")?,
+        until: past::parse_time(query, "until")?,
     };
-    let entered = enter(call, ProjectAction::Read)?;
-    let read = |after: Option<&RecordCursor>, limit| -> Result<RecordPage<FoundDeletion>> {
-        let before = after.map(|cursor| place(&cursor.0)).transpose()?;
-        let items = entered.drive.history().newest_deleted(&filter, before, limit)?;
-        let last = items.last().filter(|_| items.len() == limit).map(|last| &last.entry.gone);
-        let next = last
-            .map(|gone| RecordCursor([(gone.at.0 as u64).to_be_bytes(), gone.node.0.to_be_bytes()].concat()));
+    let handle = open_project(call, ProjectAction::Read)?;
+    let read = |after: Option<&RecordCursor>, limit| -> Result<RecordPage<DeletionMatch>> {
+        let before = after.map(|cursor| decode_cursor(&cursor.0)).transpose()?;
+        let items = handle.drive.history().newest_deleted(&filter, before, limit)?;
+        let last = items.last().filter(|_| items.len() == limit).map(|last| &last.entry.deletion);
+        let next = last.map(|deletion| {
+            RecordCursor([(deletion.at.0 as u64).to_be_bytes(), deletion.node.0.to_be_bytes()].concat())
+        });
         Ok(RecordPage { items, next })
     };
-    let describer = DeletionDescriber::new(&call.team, &entered)?;
-    let shown = |found: FoundDeletion| describer.file(&found.path, &found.entry, found.by);
-    // Paths below the folder may be longer than its own.
-    let most = PAGE_TEXT_BYTES / (text.len() + 2 * ENTRY_BYTES);
-    Section::from_call(call, &format!("{filter:?}"))?.at_most(most).in_one_read().fill(read, shown)
+    let describer = DeletionDescriber::new(&call.services, &handle)?;
+    let to_entry = |found: DeletionMatch| describer.file(&found.path, &found.entry, found.author);
+    // Allow extra bytes per entry, because the listed paths are longer than the folder's own path.
+    let max_entries = MAX_PAGE_TEXT_BYTES / (folder_text.len() + 2 * ENTRY_BYTES);
+    PageRequest::from_call(call, &format!("{filter:?}"))?
+        .at_most(max_entries)
+        .single_read()
+        .fill(read, to_entry)
 }
 
 /// Restores many deleted files at once.
-pub(crate) fn restore(call: &ApiCall) -> Outcome {
-    let DeletionsToRestore { ids, path, by, device, since, until } = call.json()?;
-    let is_selected = [&path, &by, &device, &since, &until].into_iter().any(Option::is_some);
-    if is_selected == ids.is_some() {
-        return Err(Failure::invalid("ids", "expected either these, or what selects deleted files"));
+pub(crate) fn restore(call: &ApiCall) -> HandlerResult {
+    let DeletionsToRestore { ids, path, by: user, device, since, until } = call.json()?;
+    let has_filter = [&path, &user, &device, &since, &until].into_iter().any(Option::is_some);
+    if has_filter == ids.is_some() {
+        return Err(Failure::invalid("ids", "expected either IDs or a filter"));
     }
-    let moment = |name: &str, text: Option<String>| text.map(|text| time::parse(name, &text)).transpose();
+    let parse_time = |name: &str, text: Option<String>| text.map(|text| time::parse(name, &text)).transpose();
     let filter = DeletionFilter {
-        path: path_in_text("path", &path.unwrap_or_default())?,
-        by,
+        path: parse_path("path", &path.unwrap_or_default())?,
+        user,
         device,
-        since: moment("since", since)?,
-        until: moment("until", until)?,
+        since: parse_time("since", since)?,
+        until: parse_time("until", until)?,
     };
-    let entered = enter(call, ProjectAction::Write)?;
-    let actor = actor(&entered, call.by()?);
+    let handle = open_project(call, ProjectAction::Write)?;
+    let actor = actor(&handle, call.require_caller()?);
     let restored = match ids {
-        None => entered.drive.history().undelete_selected(&actor, &filter)?,
+        None => handle.drive.history().undelete_selected(&actor, &filter)?,
         Some(ids) => {
-            let deletions = ids.iter().map(|id| trash::find_deleted(call, &entered, id));
-            entered.drive.history().undelete_many(&actor, deletions.collect::<Result<_, _>>()?)?
+            let deletions = ids.iter().map(|id| trash::find_deleted(call, &handle, id));
+            handle.drive.history().undelete_many(&actor, deletions.collect::<Result<_, _>>()?)?
         }
     };
     let problem = |(path, error): &(DrivePath, larder_core::Error)| RestoreProblem {
         path: path.to_text(),
-        what: error.what().to_owned(),
+        code: error.code().as_str().to_owned(),
+        what: error.message().to_owned(),
     };
     Ok(Reply::ok(&RestoredFiles {
         restored: restored.paths.len() as u64,
-        members: restored.members,
-        paths: restored.paths.iter().take(PATHS_MAX).map(larder_core::DrivePath::to_text).collect(),
+        members: restored.descendants,
+        paths: restored.paths.iter().take(MAX_LISTED_PATHS).map(larder_core::DrivePath::to_text).collect(),
         problems: restored.problems.iter().map(problem).collect(),
     }))
 }
 
-/// Deletes again what the last restore of many files brought back.
-pub(crate) fn take_back(call: &ApiCall) -> Outcome {
-    let entered = enter(call, ProjectAction::Write)?;
-    let deleted = entered.drive.history().delete_restored(&actor(&entered, call.by()?))?;
+/// Undoes the last bulk restore, by deleting the files that it restored.
+pub(crate) fn undo_restore(call: &ApiCall) -> HandlerResult {
+    let handle = open_project(call, ProjectAction::Write)?;
+    let deleted = handle.drive.history().undo_bulk_restore(&actor(&handle, call.require_caller()?))?;
     Ok(Reply::ok(&DeletedAgain { deleted }))
 }
 
-/// Returns the place of the last entry of a page, which its cursor has.
-fn place(cursor: &[u8]) -> Result<(Timestamp, NodeId)> {
-    let ([at, node], []) = cursor.as_chunks::<8>() else { return Err(wrong_cursor()) };
+/// Decodes a cursor to the position of the previous page's last entry.
+fn decode_cursor(cursor: &[u8]) -> Result<(Timestamp, NodeId)> {
+    let ([at, node], []) = cursor.as_chunks::<8>() else { return Err(invalid_cursor()) };
     Ok((Timestamp(i64::from_be_bytes(*at)), NodeId(u64::from_be_bytes(*node))))
 }

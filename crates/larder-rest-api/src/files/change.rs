@@ -1,48 +1,49 @@
-//! Makes one change of a batch: finds the nodes that it is about, and commits it.
+//! Applies a single change from a batch: resolves the nodes involved, and commits the change.
 
 use super::delta::{FileChange, OnConflict, Operation};
 use super::planned_change::PlannedChange;
 use super::{actor, trash};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use larder_api::rules;
+use larder_api_common::rules;
 use larder_core::{DrivePath, Error, ErrorKind, Location, Name, Node, NodeId, Result, Timestamp, existing};
 use larder_drive::{
-    Actor, CopyDepth, Destination, Drive, SeenNode, WriteTarget, is_within, retry_on_conflict,
+    Actor, CopyDepth, Destination, Drive, NodeSnapshot, WriteTarget, is_within, retry_on_conflict,
 };
-use larder_messages::time;
+use larder_rest_proto::time;
+use larder_services::{Caller, ProjectAction, ProjectHandle, Services, UploadDestination};
 use larder_store::catalog::{Replace, Unlink};
 use larder_store::{Durability, Expect, Op};
-use larder_team::{Caller, ProjectAction, ProjectHandle, Team, UploadDestination};
 use std::sync::Arc;
 
 /// Permissions of new files and folders.
 const FILE_MODE: u16 = 0o644;
 const FOLDER_MODE: u16 = 0o755;
-/// The highest number in the name of a new file whose own name is taken.
-const NUMBER_MAX: usize = 1000;
+/// The highest number to append to a new file's name when that name is taken.
+const MAX_NAME_SUFFIX: usize = 1000;
 
-/// The project in which a batch makes changes, and its user.
+/// The project that a batch modifies, and the user making the changes.
 #[derive(Clone, Copy)]
 pub(super) struct Writer<'a> {
-    pub(super) team: &'a Team,
-    pub(super) entered: &'a ProjectHandle,
-    pub(super) by: &'a Caller,
+    pub(super) services: &'a Services,
+    pub(super) handle: &'a ProjectHandle,
+    pub(super) caller: &'a Caller,
 }
 
 impl Writer<'_> {
-    /// Checks that the user may still change files in a project.
+    /// Checks that the user still has write access to a project.
     ///
     /// # Errors
-    /// `Denied`.
-    pub(super) fn check_access(&self, there: &ProjectHandle) -> Result<()> {
-        let is_permitted = self.team.access().still_permits(self.by, there.number, ProjectAction::Write);
+    /// `Denied` if the user has lost that access.
+    pub(super) fn check_access(&self, dest_project: &ProjectHandle) -> Result<()> {
+        let is_permitted =
+            self.services.access().still_permits(self.caller, dest_project.number, ProjectAction::Write);
         if is_permitted { Ok(()) } else { Err(Error::denied("this user may no longer change files")) }
     }
 }
 
-/// What a change has done.
-pub(super) struct MadeChange {
+/// The result of a change.
+pub(super) struct AppliedChange {
     pub(super) status: u16,
     pub(super) version: Option<u64>,
     pub(super) path: Option<String>,
@@ -50,14 +51,15 @@ pub(super) struct MadeChange {
     pub(super) deleted_id: Option<String>,
 }
 
-impl MadeChange {
+impl AppliedChange {
     fn new(status: u16, path: &DrivePath, id: NodeId) -> Self {
         Self { status, version: None, path: Some(path.to_text()), id: Some(id), deleted_id: None }
     }
 
-    /// Describes a change that an earlier request has made, as far as that is known.
-    pub(super) fn earlier(delta: &FileChange) -> Self {
-        let status = match delta.op {
+    /// Returns the result for a change that an earlier attempt of the request already made. Only the status
+    /// is known.
+    pub(super) fn already_applied(request: &FileChange) -> Self {
+        let status = match request.op {
             Operation::Add | Operation::Mkdir | Operation::Copy => 201,
             Operation::Update | Operation::Rename => 200,
             Operation::Delete => 204,
@@ -65,11 +67,11 @@ impl MadeChange {
         Self { status, version: None, path: None, id: None, deleted_id: None }
     }
 
-    /// Adds the version of a node that was just changed, if `is_own` returns true for it. Errors are ignored,
-    /// because the change is already made.
-    fn with_version(self, drive: &Drive, is_own: impl Fn(&Node) -> bool) -> Self {
-        let now = self.id.and_then(|id| drive.node(id).ok()).filter(is_own);
-        Self { version: now.map(|now| now.version), ..self }
+    /// Adds the version of the node that was just changed, if `is_unchanged` confirms that the node still
+    /// reflects this change. Errors are ignored, because the change has already been made.
+    fn with_version(self, drive: &Drive, is_unchanged: impl Fn(&Node) -> bool) -> Self {
+        let current = self.id.and_then(|id| drive.node(id).ok()).filter(is_unchanged);
+        Self { version: current.map(|current| current.version), ..self }
     }
 }
 
@@ -78,47 +80,47 @@ pub(super) struct Change<'a> {
     writer: Writer<'a>,
     drive: &'a Arc<Drive>,
     actor: &'a Actor,
-    delta: &'a FileChange,
+    request: &'a FileChange,
     content: Vec<u8>,
     mtime: Option<Timestamp>,
 }
 
-/// The place of a new file or folder.
-struct NewPlace {
+/// The location for a new file or folder.
+struct NewLocation {
     path: DrivePath,
-    at: Location,
-    /// The node that is there and may be replaced.
-    old: Option<Node>,
+    location: Location,
+    /// The existing node at this location, which may be replaced.
+    existing_node: Option<Node>,
 }
 
-impl NewPlace {
-    /// Returns the precondition that nothing has changed there.
-    fn expectation(&self) -> Expect {
-        let (parent, name) = self.at.clone();
-        Expect::Name(parent, name, self.old.as_ref().map(|old| old.id))
+impl NewLocation {
+    /// Returns the precondition that the location is unchanged.
+    fn precondition(&self) -> Expect {
+        let (parent, name) = self.location.clone();
+        Expect::Name(parent, name, self.existing_node.as_ref().map(|existing_node| existing_node.id))
     }
 
     /// Returns the status of a change that creates something here.
     fn status(&self) -> u16 {
-        if self.old.is_some() { 200 } else { 201 }
+        if self.existing_node.is_some() { 200 } else { 201 }
     }
 }
 
 impl<'a> Change<'a> {
-    /// Checks a change, and decodes its content.
+    /// Validates a change and decodes its content.
     ///
     /// # Errors
-    /// `Invalid`.
-    pub(super) fn new(writer: Writer<'a>, actor: &'a Actor, delta: &'a FileChange) -> Result<Self> {
-        if matches!(delta.op, Operation::Add | Operation::Mkdir) && delta.if_version.is_some() {
-            return Err(Error::invalid("if_version: what is new has none"));
+    /// `Invalid` if the change is malformed.
+    pub(super) fn new(writer: Writer<'a>, actor: &'a Actor, request: &'a FileChange) -> Result<Self> {
+        if matches!(request.op, Operation::Add | Operation::Mkdir) && request.if_version.is_some() {
+            return Err(Error::invalid("if_version: not allowed for a new file or folder"));
         }
-        if !matches!(delta.op, Operation::Rename | Operation::Copy) && delta.to_project.is_some() {
+        if !matches!(request.op, Operation::Rename | Operation::Copy) && request.to_project.is_some() {
             return Err(Error::invalid("to_project: only for rename and copy"));
         }
-        let needs_content = matches!(delta.op, Operation::Add | Operation::Update);
-        let content = match (&delta.content, &delta.upload_id) {
-            (Some(_), Some(_)) => return Err(Error::invalid("upload_id: there is content, too")),
+        let needs_content = matches!(request.op, Operation::Add | Operation::Update);
+        let content = match (&request.content, &request.upload_id) {
+            (Some(_), Some(_)) => return Err(Error::invalid("upload_id: cannot be combined with content")),
             (None, None) if needs_content => return Err(Error::invalid("content: missing")),
             (None, _) => Vec::new(),
             (Some(text), None) => {
@@ -126,68 +128,68 @@ impl<'a> Change<'a> {
                 content.map_err(|_| Error::invalid("content: expected base64"))?
             }
         };
-        let mtime = match &delta.modified_at {
+        let mtime = match &request.modified_at {
             None => None,
             Some(_) if !needs_content => return Err(Error::invalid("modified_at: only for add and update")),
             Some(text) => Some(time::parse("modified_at", text)?),
         };
-        Ok(Self { writer, drive: &writer.entered.drive, actor, delta, content, mtime })
+        Ok(Self { writer, drive: &writer.handle.drive, actor, request, content, mtime })
     }
 
-    /// Makes the change.
+    /// Applies the change.
     ///
     /// # Errors
-    /// `Exists`, `NotFound` and other reasons to refuse it; `Conflict` for another version than the client
-    /// has read.
-    pub(super) fn make(&self) -> Result<MadeChange> {
-        // Without a version, the change is unconditional: it is tried again after a conflict. So is the
-        // choice of another name.
-        let is_disturbed = |error: &Error| match error.kind() {
-            ErrorKind::Conflict => self.delta.if_version.is_none(),
-            ErrorKind::Exists => self.delta.on_conflict == Some(OnConflict::KeepBoth),
+    /// `Exists`, `NotFound` and other reasons for rejecting the change. `Conflict` if the version differs
+    /// from the one that the client read.
+    pub(super) fn apply(&self) -> Result<AppliedChange> {
+        // Without a version the change is unconditional, so retry it after a conflict. Also retry if another
+        // writer takes the alternative name that was chosen.
+        let should_retry = |error: &Error| match error.kind() {
+            ErrorKind::Conflict => self.request.if_version.is_none(),
+            ErrorKind::Exists => self.request.on_conflict == Some(OnConflict::KeepBoth),
             _ => false,
         };
-        retry_on_conflict(is_disturbed, || self.attempt())
+        retry_on_conflict(should_retry, || self.attempt())
     }
 
-    /// Tries to make the change once. A concurrent change causes a `Conflict`.
-    fn attempt(&self) -> Result<MadeChange> {
-        let path = DrivePath::from_text(&self.delta.path)?;
-        match self.delta.op {
+    /// Makes one attempt at the change. A concurrent change causes a `Conflict`.
+    fn attempt(&self) -> Result<AppliedChange> {
+        let path = DrivePath::from_text(&self.request.path)?;
+        match self.request.op {
             Operation::Add => {
-                let new = self.new_place(self.writer.entered, &path)?;
-                self.write(new.status(), &new.path, new.at.clone(), vec![new.expectation()])
+                let dest = self.new_location(self.writer.handle, &path)?;
+                self.write(dest.status(), &dest.path, dest.location.clone(), vec![dest.precondition()])
             }
             Operation::Update => {
-                let (at, node) = self.taken(&path)?;
-                let expect = self.expectations(&at, &node);
-                self.write(200, &path, at, expect)
+                let (location, node) = self.resolve_existing(&path)?;
+                let expect = self.preconditions(&location, &node);
+                self.write(200, &path, location, expect)
             }
             Operation::Delete => self.commit(self.plan_deletion(path)?),
             Operation::Mkdir => self.make_folder(&path),
             Operation::Rename | Operation::Copy => {
                 let to = self.new_path()?;
-                let entered = self.writer.entered;
-                let there = match &self.delta.to_project {
+                let handle = self.writer.handle;
+                let dest_project = match &self.request.to_project {
                     None => None,
-                    Some(project) => Some(self.other_project(project)?),
+                    Some(project) => Some(self.open_destination_project(project)?),
                 };
-                match there.filter(|there| there.number != entered.number) {
-                    None if self.delta.op == Operation::Rename => self.commit(self.plan_rename(path, &to)?),
-                    there => self.copy(&path, there.as_ref().unwrap_or(entered), &to),
+                match dest_project.filter(|dest_project| dest_project.number != handle.number) {
+                    None if self.request.op == Operation::Rename => self.commit(self.plan_rename(path, &to)?),
+                    dest_project => self.copy(&path, dest_project.as_ref().unwrap_or(handle), &to),
                 }
             }
         }
     }
 
-    /// Prepares the change for a commit that it shares with others.
+    /// Prepares the change to be committed together with others.
     ///
     /// # Errors
-    /// `Invalid` for a change that needs commits of its own; those of [`Change::make`].
+    /// `Invalid` if the change needs its own commits, and the errors of [`Change::apply`].
     pub(super) fn plan(&self) -> Result<PlannedChange> {
-        let path = DrivePath::from_text(&self.delta.path)?;
-        let is_plain = self.delta.to_project.is_none() && self.delta.parents != Some(true);
-        match self.delta.op {
+        let path = DrivePath::from_text(&self.request.path)?;
+        let is_plain = self.request.to_project.is_none() && self.request.parents != Some(true);
+        match self.request.op {
             Operation::Delete => self.plan_deletion(path),
             Operation::Rename if is_plain => self.plan_rename(path, &self.new_path()?),
             _ => {
@@ -196,24 +198,24 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Describes a planned change after its commit.
-    pub(super) fn outcome(&self, planned: &PlannedChange) -> Result<MadeChange> {
+    /// Returns the result of a planned change once it has been committed.
+    pub(super) fn outcome(&self, planned: &PlannedChange) -> Result<AppliedChange> {
         let PlannedChange { ops, path, to, from, node, .. } = planned;
         if let Some(to) = to {
             let version = node.version + u64::from(!ops.is_empty());
-            return Ok(
-                MadeChange::new(200, to, node.id).with_version(self.drive, |now| now.version == version)
-            );
+            return Ok(AppliedChange::new(200, to, node.id)
+                .with_version(self.drive, |current| current.version == version));
         }
-        let Writer { team, entered, .. } = self.writer;
-        // A project without a history has none.
-        let gone = self.drive.catalog().deleted(from.0, Some(&from.1))?;
-        let gone = gone.into_iter().rev().find(|gone| gone.node == node.id);
-        let deleted_id = gone.map(|gone| trash::sealed_id(team, entered, &gone)).transpose()?;
-        Ok(MadeChange { deleted_id, ..MadeChange::new(204, path, node.id) })
+        let Writer { services, handle, .. } = self.writer;
+        // There is no deletion record in a project that keeps no history.
+        let deletion = self.drive.catalog().deleted(from.0, Some(&from.1))?;
+        let deletion = deletion.into_iter().rev().find(|deletion| deletion.node == node.id);
+        let deleted_id =
+            deletion.map(|deletion| trash::encrypted_id(services, handle, &deletion)).transpose()?;
+        Ok(AppliedChange { deleted_id, ..AppliedChange::new(204, path, node.id) })
     }
 
-    fn commit(&self, planned: PlannedChange) -> Result<MadeChange> {
+    fn commit(&self, planned: PlannedChange) -> Result<AppliedChange> {
         if !planned.ops.is_empty() {
             self.drive.commit(
                 self.actor,
@@ -226,44 +228,52 @@ impl<'a> Change<'a> {
     }
 
     fn new_path(&self) -> Result<DrivePath> {
-        DrivePath::from_text(self.delta.to.as_ref().ok_or_else(|| Error::invalid("to: missing"))?)
+        DrivePath::from_text(self.request.to.as_ref().ok_or_else(|| Error::invalid("to: missing"))?)
     }
 
     fn plan_deletion(&self, path: DrivePath) -> Result<PlannedChange> {
-        let (from, node) = self.taken(&path)?;
-        let expect = self.expectations(&from, &node);
-        let op = Op::Unlink { parent: from.0, name: from.1.clone(), what: Unlink::Tree };
+        let (from, node) = self.resolve_existing(&path)?;
+        let expect = self.preconditions(&from, &node);
+        let op = Op::Unlink { parent: from.0, name: from.1.clone(), mode: Unlink::Tree };
         Ok(PlannedChange { expect, ops: vec![op], path, to: None, from, node })
     }
 
-    fn make_folder(&self, path: &DrivePath) -> Result<MadeChange> {
-        let new = self.new_place(self.writer.entered, path)?;
-        if let Some(old) = &new.old {
+    fn make_folder(&self, path: &DrivePath) -> Result<AppliedChange> {
+        let dest = self.new_location(self.writer.handle, path)?;
+        if let Some(old) = &dest.existing_node {
             if !old.is_folder() {
-                return Err(taken(&new.path));
+                return Err(already_exists(&dest.path));
             }
-            return Ok(MadeChange { version: Some(old.version), ..MadeChange::new(200, &new.path, old.id) });
+            return Ok(AppliedChange {
+                version: Some(old.version),
+                ..AppliedChange::new(200, &dest.path, old.id)
+            });
         }
-        let (parent, name) = new.at;
+        let (parent, name) = dest.location;
         let target = WriteTarget { parent, name, expect: Vec::new(), mtime: None, mode: FOLDER_MODE };
-        let id = self.drive.make_folder_at(&owner(self.drive, self.actor)?, target)?;
-        Ok(MadeChange::new(201, &new.path, id).with_version(self.drive, |_| true))
+        let id = self.drive.make_folder_at(&with_root_owner(self.drive, self.actor)?, target)?;
+        Ok(AppliedChange::new(201, &dest.path, id).with_version(self.drive, |_| true))
     }
 
     fn plan_rename(&self, path: DrivePath, to: &DrivePath) -> Result<PlannedChange> {
-        let (from, node) = self.taken(&path)?;
-        let mut expect = self.expectations(&from, &node);
+        let (from, node) = self.resolve_existing(&path)?;
+        let mut expect = self.preconditions(&from, &node);
         if path == *to {
             return Ok(PlannedChange { expect, ops: Vec::new(), path, to: Some(to.clone()), from, node });
         }
-        let new = self.new_place(self.writer.entered, to)?;
-        expect.push(new.expectation());
+        let dest = self.new_location(self.writer.handle, to)?;
+        expect.push(dest.precondition());
         let mut ops = Vec::new();
-        let replace = match new.old.map(|old| old.id) {
+        let replace = match dest.existing_node.map(|old| old.id) {
             None => Replace::Nothing,
-            // A rename onto another name of the same file would keep both.
+            // Renaming onto another hard link to the same file would keep both names, so unlink the target
+            // first.
             Some(old) if old == node.id => {
-                ops.push(Op::Unlink { parent: new.at.0, name: new.at.1.clone(), what: Unlink::File });
+                ops.push(Op::Unlink {
+                    parent: dest.location.0,
+                    name: dest.location.1.clone(),
+                    mode: Unlink::File,
+                });
                 Replace::Nothing
             }
             Some(old) if is_within(self.drive.catalog(), from.0, old)? => {
@@ -271,133 +281,156 @@ impl<'a> Change<'a> {
             }
             Some(_) => Replace::Tree,
         };
-        ops.push(Op::Rename { from: from.clone(), to: new.at, replace });
-        Ok(PlannedChange { expect, ops, path, to: Some(new.path), from, node })
+        ops.push(Op::Rename { from: from.clone(), to: dest.location, replace });
+        Ok(PlannedChange { expect, ops, path, to: Some(dest.path), from, node })
     }
 
-    /// Copies to a path in the project `there`. For a `rename`, the source is deleted afterwards.
-    fn copy(&self, path: &DrivePath, there: &ProjectHandle, to: &DrivePath) -> Result<MadeChange> {
-        let (from, node) = self.taken(path)?;
-        let moves = self.delta.op == Operation::Rename;
-        if moves {
-            // Otherwise, a lock on the source would be noticed only after the copy.
+    /// Copies to a path in the project `dest_project`. For a `rename`, the source is then deleted.
+    fn copy(&self, path: &DrivePath, dest_project: &ProjectHandle, to: &DrivePath) -> Result<AppliedChange> {
+        let (from, node) = self.resolve_existing(path)?;
+        let is_move = self.request.op == Operation::Rename;
+        if is_move {
+            // Check the locks up front. Otherwise, a lock on the source would only be noticed after copying.
             self.drive.locks().check(self.actor, from.0, false)?;
             self.drive.locks().check(self.actor, node.id, true)?;
         }
-        let source = SeenNode::new(self.drive, node.clone(), from)?;
-        let new = self.new_place(there, to)?;
-        let replace = if new.old.is_some() { Replace::Tree } else { Replace::Nothing };
-        let destination = Destination { to: new.at.clone(), replace, expect: vec![new.expectation()] };
-        // The id of a move is that of its last commit, in this project.
-        let op_id = self.actor.op_id.filter(|_| !moves);
-        let own = Actor { op_id, ..actor(there, self.writer.by) };
-        let own = owner(&there.drive, &own)?;
-        let permission = || self.writer.check_access(there);
-        let mut copier = there.drive.copier_from(self.drive, &own).permitted_by(&permission);
+        let source = NodeSnapshot::new(self.drive, node.clone(), from)?;
+        let dest = self.new_location(dest_project, to)?;
+        let replace = if dest.existing_node.is_some() { Replace::Tree } else { Replace::Nothing };
+        let destination =
+            Destination { to: dest.location.clone(), replace, expect: vec![dest.precondition()] };
+        // The operation ID (the idempotency key) goes on a change's last commit. For a move, that is the
+        // commit that deletes the source, not the copy.
+        let op_id = self.actor.op_id.filter(|_| !is_move);
+        let dest_actor = Actor { op_id, ..actor(dest_project, self.writer.caller) };
+        let dest_actor = with_root_owner(&dest_project.drive, &dest_actor)?;
+        let permission = || self.writer.check_access(dest_project);
+        let mut copier =
+            dest_project.drive.copier_from(self.drive, &dest_actor).with_permission_check(&permission);
         let copy = copier.copy(node.id, CopyDepth::Infinity, destination)?;
-        let made = MadeChange::new(if moves { 200 } else { 201 }, &new.path, copy.id);
-        if moves {
-            let copied = SeenNode::new(&there.drive, copy, new.at)?;
+        let applied = AppliedChange::new(if is_move { 200 } else { 201 }, &dest.path, copy.id);
+        if is_move {
+            let copied = NodeSnapshot::new(&dest_project.drive, copy, dest.location)?;
             if let Err(error) = source.remove(self.actor) {
-                // After some errors, the source may be gone. If another user has changed the copy, it stays.
-                if new.old.is_none() && source.is_there() {
-                    let _ = copied.remove(&own);
+                // Roll back the copy only if the source still exists, because some errors occur after the
+                // source was already deleted. The copy is also kept if another user has changed it.
+                if dest.existing_node.is_none() && source.still_exists() {
+                    let _ = copied.remove(&dest_actor);
                 }
                 return Err(error);
             }
         }
-        Ok(made.with_version(&there.drive, |_| true))
+        Ok(applied.with_version(&dest_project.drive, |_| true))
     }
 
-    /// Enters the project in which a new path is.
-    fn other_project(&self, project: &str) -> Result<ProjectHandle> {
-        let Writer { team, by, .. } = self.writer;
-        let there = team.access().enter(by, project, ProjectAction::Write)?;
-        Ok(ProjectHandle { drive: rules::filtered(&there.drive, by)?, ..there })
+    /// Opens the destination project.
+    fn open_destination_project(&self, project: &str) -> Result<ProjectHandle> {
+        let Writer { services, caller, .. } = self.writer;
+        let dest_project = services.access().open_project(caller, project, ProjectAction::Write)?;
+        Ok(ProjectHandle { drive: rules::filtered_drive(&dest_project.drive, caller)?, ..dest_project })
     }
 
-    /// Finds the place for a new path in a project. Creates the folders above it if the client wants that.
+    /// Resolves the location for a new path in a project, creating parent folders if the client requested
+    /// that.
     ///
     /// # Errors
-    /// `Exists`; `NotFound` or `NotADirectory` for the folder; `Invalid` for the root.
-    fn new_place(&self, there: &ProjectHandle, path: &DrivePath) -> Result<NewPlace> {
+    /// `Exists` if the path is taken, `NotFound` or `NotADirectory` for its parent, and `Invalid` for the
+    /// root.
+    fn new_location(&self, dest_project: &ProjectHandle, path: &DrivePath) -> Result<NewLocation> {
         let (folder, wanted) = split(path)?;
-        if self.delta.parents == Some(true) {
-            // The id is that of the last commit.
-            let actor = Actor { op_id: None, ..actor(there, self.writer.by) };
-            there.drive.make_folders(&owner(&there.drive, &actor)?, &folder, FOLDER_MODE)?;
+        if self.request.parents == Some(true) {
+            // Create the folders without the operation ID (the idempotency key), which is reserved for the
+            // change's last commit.
+            let actor = Actor { op_id: None, ..actor(dest_project, self.writer.caller) };
+            dest_project.drive.make_folders(
+                &with_root_owner(&dest_project.drive, &actor)?,
+                &folder,
+                FOLDER_MODE,
+            )?;
         }
-        let parent = there.drive.resolve(&folder)?.id;
+        let parent = dest_project.drive.resolve(&folder)?.id;
         let mut name = wanted.clone();
-        for number in 2..=NUMBER_MAX {
-            let old = existing(there.drive.lookup(parent, &name))?;
-            if old.is_none() || self.delta.on_conflict == Some(OnConflict::Replace) {
-                return Ok(NewPlace { path: folder.join(name.clone()), at: (parent, name), old });
+        for number in 2..=MAX_NAME_SUFFIX {
+            let existing_node = existing(dest_project.drive.lookup(parent, &name))?;
+            if existing_node.is_none() || self.request.on_conflict == Some(OnConflict::Replace) {
+                return Ok(NewLocation {
+                    path: folder.join(name.clone()),
+                    location: (parent, name),
+                    existing_node,
+                });
             }
-            if self.delta.on_conflict != Some(OnConflict::KeepBoth) {
+            if self.request.on_conflict != Some(OnConflict::KeepBoth) {
                 break;
             }
-            name = wanted.labelled(&number.to_string())?;
+            name = wanted.with_label(&number.to_string())?;
         }
-        Err(taken(path))
+        Err(already_exists(path))
     }
 
-    /// Returns the node at a path, with its folder and name.
+    /// Returns the node at a path, with its parent folder and name.
     ///
     /// # Errors
-    /// `NotFound`; `Conflict` for another version than the client has read; `Invalid` for the root.
-    fn taken(&self, path: &DrivePath) -> Result<(Location, Node)> {
+    /// `NotFound` if there is none, `Conflict` if its version differs from the one that the client read, and
+    /// `Invalid` for the root.
+    fn resolve_existing(&self, path: &DrivePath) -> Result<(Location, Node)> {
         let (folder, name) = split(path)?;
-        let at = (self.drive.resolve(&folder)?.id, name.clone());
+        let location = (self.drive.resolve(&folder)?.id, name.clone());
         let node = self.drive.resolve(path)?;
-        match self.delta.if_version {
+        match self.request.if_version {
             Some(version) if version != node.version => {
-                let what = format!("{path} has version {}, not {version}", node.version);
-                Err(Error::conflict(what).advise("read it again"))
+                let message = format!("{path} has version {}, not {version}", node.version);
+                Err(Error::conflict(message).with_hint("read it again"))
             }
-            _ => Ok((at, node)),
+            _ => Ok((location, node)),
         }
     }
 
-    /// Returns the preconditions of a commit for the node that it changes.
-    fn expectations(&self, at: &Location, node: &Node) -> Vec<Expect> {
-        let version = self.delta.if_version.map(|version| Expect::Version(node.id, version));
-        let name = Expect::Name(at.0, at.1.clone(), Some(node.id));
+    /// Returns the preconditions for a commit that changes `node`.
+    fn preconditions(&self, location: &Location, node: &Node) -> Vec<Expect> {
+        let version = self.request.if_version.map(|version| Expect::Version(node.id, version));
+        let name = Expect::Name(location.0, location.1.clone(), Some(node.id));
         [name].into_iter().chain(version).collect()
     }
 
-    /// Stores the content. The version is that of the file unless others have replaced it since.
-    fn write(&self, status: u16, path: &DrivePath, at: Location, expect: Vec<Expect>) -> Result<MadeChange> {
-        let (parent, name) = at.clone();
+    /// Stores the content. The result includes the file's version, unless someone else has replaced the file
+    /// since.
+    fn write(
+        &self,
+        status: u16,
+        path: &DrivePath,
+        location: Location,
+        expect: Vec<Expect>,
+    ) -> Result<AppliedChange> {
+        let (parent, name) = location.clone();
         let target = WriteTarget { parent, name, expect, mtime: self.mtime, mode: FILE_MODE };
-        let actor = owner(self.drive, self.actor)?;
-        if let Some(id) = &self.delta.upload_id {
-            let Writer { team, entered, by, .. } = self.writer;
-            let to = UploadDestination { project: entered.number, drive: self.drive.clone(), actor, target };
-            let version = Some(team.uploads().publish_part(by, id, &to)?.version);
-            let id = self.drive.lookup(at.0, &at.1).ok().map(|now| now.id);
-            return Ok(MadeChange { status, version, path: Some(path.to_text()), id, deleted_id: None });
+        let actor = with_root_owner(self.drive, self.actor)?;
+        if let Some(id) = &self.request.upload_id {
+            let Writer { services, handle, caller, .. } = self.writer;
+            let to = UploadDestination { project: handle.number, drive: self.drive.clone(), actor, target };
+            let version = Some(services.uploads().publish_partial(caller, id, &to)?.version);
+            let id = self.drive.lookup(location.0, &location.1).ok().map(|current| current.id);
+            return Ok(AppliedChange { status, version, path: Some(path.to_text()), id, deleted_id: None });
         }
         let mut upload = self.drive.upload();
         upload.write(&self.content)?;
         let published = upload.finish(&actor, target)?;
-        let made = MadeChange::new(status, path, published.id);
-        Ok(made.with_version(self.drive, |now| now.head() == Some(&published.head)))
+        let applied = AppliedChange::new(status, path, published.id);
+        Ok(applied.with_version(self.drive, |current| current.manifest_root() == Some(&published.root)))
     }
 }
 
-/// Returns the folder and the last name of a path.
+/// Splits a path into its parent folder and final name.
 fn split(path: &DrivePath) -> Result<(DrivePath, &Name)> {
     path.split().ok_or_else(|| Error::invalid("the root of a project cannot be changed"))
 }
 
-fn taken(path: &DrivePath) -> Error {
+fn already_exists(path: &DrivePath) -> Error {
     Error::exists(format!("{path} already exists"))
 }
 
-/// Returns the actor for a new node. The node belongs to the owner of the drive's root, because the user has
-/// no account on this machine.
-fn owner(drive: &Drive, actor: &Actor) -> Result<Actor> {
+/// Returns the actor for creating a node. The node gets the uid and gid of the drive's root, because the user
+/// has no account on this machine.
+fn with_root_owner(drive: &Drive, actor: &Actor) -> Result<Actor> {
     let Node { uid, gid, .. } = drive.node(NodeId::ROOT)?;
     Ok(Actor { uid, gid, ..actor.clone() })
 }

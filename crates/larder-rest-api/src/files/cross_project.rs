@@ -1,63 +1,66 @@
-//! Finds files and folders in all projects of a caller: by a part of their name, and those that the caller
-//! has marked with a star.
+//! Finds files and folders across all of a caller's projects: by a substring of their name, by recency, or
+//! because the caller has starred them.
 
-use super::{actor, enter, enter_project};
+use super::{actor, open_named_project, open_project};
 use crate::call::ApiCall;
-use crate::page::Section;
+use crate::page::PageRequest;
 use crate::parameters::Parameter;
-use crate::parameters::ParameterFormat::{Count, Needed, Text, Time, Word};
-use crate::reply::{Outcome, Reply};
+use crate::parameters::ParameterFormat::{Count, OneOf, RequiredText, Text, Time};
+use crate::reply::{HandlerResult, Reply};
 use crate::values::entry::{FileDescriber, media_type};
-use larder_api::Failure;
+use larder_api_common::Failure;
 use larder_core::{Error, Name, Node, NodeId, Result, Timestamp, existing};
-use larder_drive::FoundEntry;
-use larder_messages::{FileEntry, time};
+use larder_drive::SearchHit;
+use larder_rest_proto::{FileEntry, time};
+use larder_services::{ProjectAction, ProjectHandle, RecordPage};
 use larder_store::Durability;
 use larder_store::catalog::RecordCursor;
-use larder_team::{ProjectAction, ProjectHandle, RecordPage};
 use serde::Serialize;
 use std::cmp::Reverse;
 use utoipa::ToSchema;
 
-/// Matches that are compared to show the best ones first. They take some MiB.
-const MATCHES_MAX: usize = 2000;
-/// Matches that are read at once.
-const MATCHES_AT_ONCE: usize = 500;
-/// Entries in an answer if the request has no limit.
-const LIMIT_DEFAULT: usize = 50;
-/// The most entries in an answer.
-const LIMIT_MAX: usize = 1000;
-/// The words for kinds of files. A document is a text, a table, a presentation or a PDF.
+/// Maximum number of matches that a search collects and ranks. This many matches take a few MiB.
+const MAX_MATCHES: usize = 2000;
+/// Number of matches read per batch.
+const MATCH_BATCH_SIZE: usize = 500;
+/// Default number of entries per response.
+const DEFAULT_LIMIT: usize = 50;
+/// Maximum number of entries per response.
+const MAX_LIMIT: usize = 1000;
+/// The kinds of files that a search can filter by. A document is a text file, spreadsheet, presentation or
+/// PDF.
 const KINDS: [&str; 5] = ["folder", "image", "video", "audio", "document"];
 
 /// The parameters of a search.
 pub(crate) const PARAMETERS: [Parameter; 5] = [
-    ("q", Needed, "The part of the name."),
-    ("project", Text, "Only those of this project."),
-    ("kind", Word(&KINDS), "Only those of this kind."),
-    ("changed_since", Time, "Only those that changed since this time."),
-    ("limit", Count(LIMIT_MAX), "The most entries, up to 1,000; 50 without it."),
+    ("q", RequiredText, "The text to search for in names."),
+    ("project", Text, "Only search this project."),
+    ("kind", OneOf(&KINDS), "Only return entries of this kind."),
+    ("changed_since", Time, "Only return entries that changed since this time."),
+    ("limit", Count(MAX_LIMIT), "The maximum number of entries, up to 1,000. Defaults to 50."),
 ];
 
 /// A file or folder, with its project.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct PlacedEntry {
-    /// The id of the project.
+    /// The ID of the project.
     project: String,
     #[serde(flatten)]
     entry: FileEntry,
 }
 
-/// What a search has found.
+/// The results of a search.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct FoundFiles {
-    /// First those whose names begin with the text, and within these the ones that changed last.
+    /// The matches. Names that start with the search text come first, and within each group the most recently
+    /// changed come first.
     items: Vec<PlacedEntry>,
-    /// How many there are; null for more than 2,000, of which the first 2,000 were compared.
+    /// The total number of matches. Null if there are more than 2,000, in which case only the first 2,000
+    /// were ranked.
     total: Option<usize>,
 }
 
-/// What a file has to be, besides its name.
+/// Search criteria other than the name.
 struct Filter {
     kind: Option<String>,
     since: Option<Timestamp>,
@@ -74,22 +77,22 @@ impl Filter {
         Ok(Self { kind, since: since.transpose()? })
     }
 
-    fn accepts(&self, found: &FoundEntry) -> bool {
-        let is_kind = |kind: &String| kind_of(&found.node, found.path.names().last()) == Some(kind.as_str());
-        self.since.is_none_or(|since| found.node.mtime >= since) && self.kind.as_ref().is_none_or(is_kind)
+    fn accepts(&self, hit: &SearchHit) -> bool {
+        let is_kind = |kind: &String| file_kind(&hit.node, hit.path.names().last()) == Some(kind.as_str());
+        self.since.is_none_or(|since| hit.node.mtime >= since) && self.kind.as_ref().is_none_or(is_kind)
     }
 }
 
-/// Returns the word in [`KINDS`] for a node with this name, if there is one.
-fn kind_of(node: &Node, name: Option<&Name>) -> Option<&'static str> {
+/// Returns which of the [`KINDS`] a node with this name belongs to, if any.
+fn file_kind(node: &Node, name: Option<&Name>) -> Option<&'static str> {
     if node.is_folder() {
         return Some("folder");
     }
     let name = name?.to_string_lossy();
     let media = media_type(&name);
     let group = media.split('/').next()?;
-    if let Some(word) = KINDS.iter().find(|word| **word == group) {
-        return Some(*word);
+    if let Some(kind) = KINDS.iter().find(|kind| **kind == group) {
+        return Some(*kind);
     }
     let is_document = group == "text"
         || ["pdf", "document", "msword", "excel", "sheet", "powerpoint", "presentation", "rtf", "epub"]
@@ -98,48 +101,60 @@ fn kind_of(node: &Node, name: Option<&Name>) -> Option<&'static str> {
     is_document.then_some("document")
 }
 
-/// Returns the files and folders of all projects whose names contain the text in the query.
-pub(crate) fn search(call: &ApiCall) -> Outcome {
-    let by = call.by()?;
-    let text = call.named("q")?;
+/// Searches all projects for files and folders whose names contain the query's text.
+pub(crate) fn search(call: &ApiCall) -> HandlerResult {
+    let caller = call.require_caller()?;
+    let text = call.param_or_query("q")?;
     let filter = Filter::from_call(call)?;
-    let limit = call.query()?.limit(LIMIT_DEFAULT, LIMIT_MAX)?;
-    let projects: Vec<String> = match call.query()?.filled("project")? {
+    let limit = call.query()?.limit(DEFAULT_LIMIT, MAX_LIMIT)?;
+    let projects: Vec<String> = match call.query()?.non_empty("project")? {
         Some(project) => vec![project],
-        None => call.team.access().visible_projects(by)?.iter().map(|project| project.id.clone()).collect(),
+        None => call
+            .services
+            .access()
+            .visible_projects(caller)?
+            .iter()
+            .map(|project| project.id.clone())
+            .collect(),
     };
-    let mut entered = Vec::with_capacity(projects.len());
+    let mut handles = Vec::with_capacity(projects.len());
     let mut found = Vec::new();
     for project in &projects {
-        let project = enter_project(&call.team, by, project, ProjectAction::Read)?;
-        add_matches(&project, &text, &filter, entered.len(), &mut found)?;
-        entered.push(project);
-        if found.len() > MATCHES_MAX {
+        let project = open_named_project(&call.services, caller, project, ProjectAction::Read)?;
+        add_matches(&project, &text, &filter, handles.len(), &mut found)?;
+        handles.push(project);
+        if found.len() > MAX_MATCHES {
             break;
         }
     }
-    let total = (found.len() <= MATCHES_MAX).then_some(found.len());
-    let lower = text.to_lowercase();
+    let total = (found.len() <= MAX_MATCHES).then_some(found.len());
+    let lowercase_text = text.to_lowercase();
     found.sort_by_cached_key(|(_, found)| {
         let name = found.path.names().last().map(|name| name.to_string_lossy().to_lowercase());
-        (!name.is_some_and(|name| name.starts_with(&lower)), Reverse(found.node.mtime))
+        (!name.is_some_and(|name| name.starts_with(&lowercase_text)), Reverse(found.node.mtime))
     });
     found.truncate(limit);
-    Ok(Reply::ok(&FoundFiles { items: describe(call, &entered, &found)?, total }))
+    Ok(Reply::ok(&FoundFiles { items: describe(call, &handles, &found)?, total }))
 }
 
-/// Adds the matches of the project with the index `at`, until there are more than [`MATCHES_MAX`].
+/// Appends the matches in the project with index `project_index`, stopping once there are more than
+/// [`MAX_MATCHES`].
 fn add_matches(
     project: &ProjectHandle,
     text: &str,
     filter: &Filter,
-    at: usize,
-    found: &mut Vec<(usize, FoundEntry)>,
+    project_index: usize,
+    found: &mut Vec<(usize, SearchHit)>,
 ) -> Result<()> {
     let mut after = None;
-    while found.len() <= MATCHES_MAX {
-        let page = project.drive.search().by_name(text, after.as_ref(), MATCHES_AT_ONCE)?;
-        found.extend(page.entries.into_iter().filter(|found| filter.accepts(found)).map(|found| (at, found)));
+    while found.len() <= MAX_MATCHES {
+        let page = project.drive.search().by_name(text, after.as_ref(), MATCH_BATCH_SIZE)?;
+        found.extend(
+            page.entries
+                .into_iter()
+                .filter(|found| filter.accepts(found))
+                .map(|found| (project_index, found)),
+        );
         after = page.next;
         if after.is_none() {
             break;
@@ -148,59 +163,61 @@ fn add_matches(
     Ok(())
 }
 
-/// Returns the files of all projects that changed last.
-pub(crate) fn recent(call: &ApiCall) -> Outcome {
-    let by = call.by()?;
-    let limit = call.query()?.limit(LIMIT_DEFAULT, LIMIT_MAX)?;
-    let mut entered = Vec::new();
+/// Returns the most recently changed files across all projects.
+pub(crate) fn recent(call: &ApiCall) -> HandlerResult {
+    let caller = call.require_caller()?;
+    let limit = call.query()?.limit(DEFAULT_LIMIT, MAX_LIMIT)?;
+    let mut handles = Vec::new();
     let mut found = Vec::new();
-    for project in call.team.access().visible_projects(by)?.iter() {
-        let project = enter_project(&call.team, by, &project.id, ProjectAction::Read)?;
-        found.extend(project.drive.search().recent(limit)?.into_iter().map(|found| (entered.len(), found)));
-        entered.push(project);
-        // Those of many projects would take too much memory.
+    for project in call.services.access().visible_projects(caller)?.iter() {
+        let project = open_named_project(&call.services, caller, &project.id, ProjectAction::Read)?;
+        found.extend(project.drive.search().recent(limit)?.into_iter().map(|found| (handles.len(), found)));
+        handles.push(project);
+        // Truncate after each project, because keeping all results for many projects would take too much
+        // memory.
         found.sort_by_key(|(_, found)| Reverse(found.node.mtime));
         found.truncate(limit);
     }
-    let items = describe(call, &entered, &found)?;
+    let items = describe(call, &handles, &found)?;
     Ok(Reply::ok(&FoundFiles { total: Some(items.len()), items }))
 }
 
-/// Describes matches, each with the index of its project.
+/// Builds the response entries for `found`, where each match is paired with the index of its project in
+/// `handles`.
 fn describe(
     call: &ApiCall,
-    entered: &[ProjectHandle],
-    found: &[(usize, FoundEntry)],
+    handles: &[ProjectHandle],
+    found: &[(usize, SearchHit)],
 ) -> Result<Vec<PlacedEntry>, Failure> {
-    let by = call.by()?;
+    let caller = call.require_caller()?;
     let describers: Vec<FileDescriber<'_>> =
-        entered.iter().map(|project| FileDescriber::new(&call.team, project, by)).collect();
-    let shown = |(at, found): &(usize, FoundEntry)| -> Result<PlacedEntry> {
-        let entry = describers[*at].entry(&found.path, &found.node)?;
-        Ok(PlacedEntry { project: entered[*at].id.clone(), entry })
+        handles.iter().map(|project| FileDescriber::new(&call.services, project, caller)).collect();
+    let to_entry = |(project_index, found): &(usize, SearchHit)| -> Result<PlacedEntry> {
+        let entry = describers[*project_index].entry(&found.path, &found.node)?;
+        Ok(PlacedEntry { project: handles[*project_index].id.clone(), entry })
     };
-    Ok(found.iter().map(shown).collect::<Result<_>>()?)
+    Ok(found.iter().map(to_entry).collect::<Result<_>>()?)
 }
 
-/// Lists what the caller has marked with a star, in all projects.
-pub(crate) fn starred(call: &ApiCall) -> Outcome {
-    let by = call.by()?;
+/// Lists the caller's starred files and folders across all projects.
+pub(crate) fn starred(call: &ApiCall) -> HandlerResult {
+    let caller = call.require_caller()?;
     let read = |after: Option<&RecordCursor>, limit| {
-        call.team.access().in_projects(by, after, limit, |project, after, limit| {
-            let entered = enter_project(&call.team, by, &project.id, ProjectAction::Read)?;
+        call.services.access().list_across_projects(caller, after, limit, |project, after, limit| {
+            let handle = open_named_project(&call.services, caller, &project.id, ProjectAction::Read)?;
             let after = after.and_then(|cursor| cursor.0.first_chunk());
             let after = after.map(|id| NodeId(u64::from_be_bytes(*id)));
-            let marked = entered.drive.favourites().list(&by.user)?;
-            let mut rest = marked.into_iter().filter(|id| after.is_none_or(|after| *id > after));
+            let starred_ids = handle.drive.favorites().list(&caller.user)?;
+            let mut rest = starred_ids.into_iter().filter(|id| after.is_none_or(|after| *id > after));
             let ids: Vec<NodeId> = rest.by_ref().take(limit).collect();
             let next = ids.last().filter(|_| rest.next().is_some());
             let next = next.map(|last| RecordCursor(last.0.to_be_bytes().to_vec()));
-            let describer = FileDescriber::new(&call.team, &entered, by);
+            let describer = FileDescriber::new(&call.services, &handle, caller);
             let mut items = Vec::with_capacity(ids.len());
             for id in ids {
-                // Without a path, it is deleted, or the rules of the device hide it.
-                if let Some(node) = existing(entered.drive.node(id))?
-                    && let Some(path) = existing(entered.drive.path_of(id))?
+                // A node without a path has been deleted, or is hidden by the device's rules.
+                if let Some(node) = existing(handle.drive.node(id))?
+                    && let Some(path) = existing(handle.drive.path_of(id))?
                 {
                     items.push(describer.entry(&path, &node)?);
                 }
@@ -208,30 +225,30 @@ pub(crate) fn starred(call: &ApiCall) -> Outcome {
             Ok(RecordPage { items, next })
         })
     };
-    Section::from_call(call, "")?
+    PageRequest::from_call(call, "")?
         .fill(read, |(project, entry)| Ok(PlacedEntry { project: project.id, entry }))
 }
 
-/// Marks a file or folder with a star, or removes the mark.
-fn mark(call: &ApiCall, is_starred: bool) -> Outcome {
-    let by = call.by()?;
-    let entered = enter(call, ProjectAction::Write)?;
+/// Stars or unstars a file or folder.
+fn set_starred(call: &ApiCall, is_starred: bool) -> HandlerResult {
+    let caller = call.require_caller()?;
+    let handle = open_project(call, ProjectAction::Write)?;
     let id = call.param("id");
-    let node = id.parse().map_err(|_| Error::not_found(format!("there is no file with the id {id}")))?;
-    let node = entered.drive.node(NodeId(node))?.id;
-    let ops = entered.drive.favourites().ops(&by.user, node, is_starred)?;
+    let node = id.parse().map_err(|_| Error::not_found(format!("there is no file with the ID {id}")))?;
+    let node = handle.drive.node(NodeId(node))?.id;
+    let ops = handle.drive.favorites().set_ops(&caller.user, node, is_starred)?;
     if !ops.is_empty() {
-        entered.drive.commit(&actor(&entered, by), Vec::new(), ops, Durability::Power)?;
+        handle.drive.commit(&actor(&handle, caller), Vec::new(), ops, Durability::Power)?;
     }
     Ok(Reply::empty())
 }
 
-/// Marks a file or folder with a star.
-pub(crate) fn star(call: &ApiCall) -> Outcome {
-    mark(call, true)
+/// Stars a file or folder.
+pub(crate) fn star(call: &ApiCall) -> HandlerResult {
+    set_starred(call, true)
 }
 
-/// Removes the star of a file or folder.
-pub(crate) fn unstar(call: &ApiCall) -> Outcome {
-    mark(call, false)
+/// Unstars a file or folder.
+pub(crate) fn unstar(call: &ApiCall) -> HandlerResult {
+    set_starred(call, false)
 }

@@ -1,11 +1,11 @@
-//! A change of a file or folder, as clients send it.
+//! A change to a file or folder, in the form that clients send.
 
-use larder_messages::words;
+use larder_rest_proto::words;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa::openapi::schema::ObjectBuilder;
 
-/// The operation of a change.
+/// The kind of change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Operation {
@@ -15,7 +15,7 @@ pub(super) enum Operation {
     Update,
     /// Deletes a file, or a folder with its contents.
     Delete,
-    /// Gives a file or folder another path.
+    /// Renames or moves a file or folder.
     Rename,
     /// Creates a folder.
     Mkdir,
@@ -23,26 +23,26 @@ pub(super) enum Operation {
     Copy,
 }
 
-/// The words for [`Operation`].
+/// The wire names of the [`Operation`] variants.
 const OPERATIONS: [&str; 6] = ["add", "update", "delete", "rename", "mkdir", "copy"];
 
-/// What happens to a file or folder that already has the path of a new one.
+/// What to do if a file or folder already exists at the new path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum OnConflict {
-    /// The change is refused.
+    /// The change is rejected.
     #[default]
     Fail,
-    /// It becomes an earlier version, or goes to the deleted files.
+    /// The existing one becomes an earlier version, or moves to the deleted files.
     Replace,
-    /// The new one gets another name.
+    /// The new one gets a different name.
     KeepBoth,
 }
 
-/// The words for [`OnConflict`].
+/// The wire names of the [`OnConflict`] variants.
 const ON_CONFLICT: [&str; 3] = ["fail", "replace", "keep_both"];
 
-/// A change of a file or folder.
+/// A change to a file or folder.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct FileChange {
@@ -52,23 +52,23 @@ pub(crate) struct FileChange {
     pub(super) path: String,
     /// The new path, for `rename` and `copy`.
     pub(super) to: Option<String>,
-    /// The id or the name of another project, in which the new path is.
+    /// The ID or name of the destination project, if the new path is in another project.
     pub(super) to_project: Option<String>,
-    /// What happens if the new path is taken: the change is refused (`fail`, also without this field), the
-    /// new file replaces the other one (`replace`), or it gets a name such as `plan (2).txt` (`keep_both`). A
-    /// new folder of `mkdir` replaces none: `replace` keeps the one that is there.
+    /// What to do if the new path is taken: reject the change (`fail`, the default), replace the existing
+    /// file (`replace`), or give the new file a name such as `plan (2).txt` (`keep_both`). `mkdir` never
+    /// replaces a folder: with `replace`, it keeps the existing one.
     #[schema(schema_with = on_conflict)]
     pub(super) on_conflict: Option<OnConflict>,
-    /// True to create the folders above the new path that do not exist.
+    /// Whether to create any missing parent folders of the new path.
     pub(super) parents: Option<bool>,
-    /// Refuse the change if the file or folder has another version. Not for `add` and `mkdir`.
+    /// Reject the change unless the file or folder has this version. Not allowed for `add` and `mkdir`.
     pub(super) if_version: Option<u64>,
-    /// The whole content in base64, for `add` and `update`.
+    /// The entire content in base64, for `add` and `update`.
     pub(super) content: Option<String>,
-    /// In place of `content`, an upload whose bytes have all arrived. It was started with `publish` set to
-    /// false, and ends with this change.
+    /// A fully received upload to use instead of `content`. It must have been started with `publish` set to
+    /// false, and this change completes it.
     pub(super) upload_id: Option<String>,
-    /// The time of modification, for `add` and `update`. Without it, the time of the change.
+    /// The modification time, for `add` and `update`. Defaults to the time of the change.
     pub(super) modified_at: Option<String>,
 }
 
@@ -86,7 +86,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn words_are_those_that_values_become() {
+    fn wire_names_match_the_serialized_values() {
         use Operation::{Add, Copy, Delete, Mkdir, Rename, Update};
         assert_eq!(json!([Add, Update, Delete, Rename, Mkdir, Copy]), json!(OPERATIONS));
         assert_eq!(json!([OnConflict::Fail, OnConflict::Replace, OnConflict::KeepBoth]), json!(ON_CONFLICT));

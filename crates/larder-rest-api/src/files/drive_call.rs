@@ -1,133 +1,138 @@
-//! A call whose handler needs nothing but a drive. So commands can also make it where there are no accounts:
-//! at the mirror of a device, which may be offline, and through a mount.
+//! API requests that need only a drive, not user accounts. The CLI can therefore run them against a device's
+//! mirror, even offline, or through a mount.
 //!
-//! Users of a mount are bound by owners and modes. They may undo changes where they may write, and must learn
-//! nothing that they may not read.
+//! Users of a mount are subject to POSIX ownership and permissions. They may undo changes wherever they can
+//! write, but must not learn anything about files that they cannot read.
 //!
 //! See `docs/decisions/0180-commands-call-the-rest-api.md`.
 
 use crate::call::ApiCall;
-use crate::page::{PAGE_TEXT_BYTES, Section};
+use crate::page::{MAX_PAGE_TEXT_BYTES, PageRequest};
 use crate::values::entry::FileDescriber;
 use http::Uri;
-use larder_api::Failure;
+use larder_api_common::Failure;
 use larder_core::{DrivePath, Error, Node, NodeId, Result};
 use larder_drive::{Actor, Drive, RestorePoint};
-use larder_team::{Caller, ProjectHandle, Team};
+use larder_services::{Caller, ProjectHandle, Services};
 
-/// The most bytes of text in a page that goes through a mount. An answer has room for 64 KiB there, and names
-/// may be longer than usual.
+/// Maximum total length of the strings in one page of results that is sent through a mount. A response
+/// through a mount is limited to 64 KiB, and the margin allows for unusually long names.
 const MOUNT_PAGE_BYTES: usize = 16 << 10;
 
-/// A call about one drive.
+/// A call on a single drive.
 pub(crate) struct DriveCall<'a> {
     pub(crate) uri: &'a Uri,
     pub(crate) body: &'a [u8],
     pub(crate) drive: &'a Drive,
     pub(crate) actor: Actor,
-    /// The server, the project and its member; `None` for a command about a drive on its own machine.
-    pub(crate) member: Option<(&'a Team, &'a ProjectHandle, &'a Caller)>,
-    /// Who has sent it through a mount. Handlers that such a user can reach must make its checks.
+    /// The server's services, the project, and the calling member. `None` for a command on a local drive.
+    pub(crate) member: Option<(&'a Services, &'a ProjectHandle, &'a Caller)>,
+    /// The local user, if the call came through a mount. Any handler that such a user can reach must call the
+    /// permission checks that `MountUser` provides.
     pub(crate) mount_user: Option<MountUser<'a>>,
 }
 
 impl<'a> DriveCall<'a> {
-    /// Returns a call as one about the drive of the project that its caller has entered.
-    pub(super) fn in_project(call: &'a ApiCall, entered: &'a ProjectHandle) -> Result<Self, Failure> {
-        let by = call.by()?;
+    /// Converts an API call to a call on the drive of the project `handle`.
+    pub(super) fn in_project(call: &'a ApiCall, handle: &'a ProjectHandle) -> Result<Self, Failure> {
+        let caller = call.require_caller()?;
         Ok(Self {
             uri: &call.uri,
             body: &call.body,
-            drive: &entered.drive,
-            actor: super::actor(entered, by),
-            member: Some((&call.team, entered, by)),
+            drive: &handle.drive,
+            actor: super::actor(handle, caller),
+            member: Some((&call.services, handle, caller)),
             mount_user: None,
         })
     }
 
-    /// Returns the requested page of a list, as [`Section::from_call`] does.
-    pub(super) fn section(&self, filter: &str) -> Result<Section<'a>, Failure> {
-        Section::new(self.member.map(|(team, ..)| team), &self.actor.user, self.uri, filter)
+    /// Returns the requested page of a list, like [`PageRequest::from_call`].
+    pub(super) fn page_request(&self, filter: &str) -> Result<PageRequest<'a>, Failure> {
+        PageRequest::new(self.member.map(|(services, ..)| services), &self.actor.user, self.uri, filter)
     }
 
-    /// Returns the most bytes of text in a page.
+    /// Returns the maximum total length of the strings in one page of results, in bytes.
     pub(super) fn page_bytes(&self) -> usize {
-        if self.mount_user.is_some() { MOUNT_PAGE_BYTES } else { PAGE_TEXT_BYTES }
+        if self.mount_user.is_some() { MOUNT_PAGE_BYTES } else { MAX_PAGE_TEXT_BYTES }
     }
 
     pub(super) fn describer(&self) -> FileDescriber<'a> {
         match self.member {
-            Some((team, entered, by)) => FileDescriber::new(team, entered, by),
-            None => FileDescriber::without_team(self.drive),
+            Some((services, handle, caller)) => FileDescriber::new(services, handle, caller),
+            None => FileDescriber::without_services(self.drive),
         }
     }
 }
 
-/// A user of this machine who makes a call through a mount.
+/// A local user who makes a call through a mount.
 #[derive(Clone, Copy)]
 pub struct MountUser<'a> {
-    /// The file or folder that the user may write to, as the kernel has checked.
+    /// The file or folder that the kernel has confirmed the user can write to.
     pub node: NodeId,
-    /// Returns true for nodes that the user may read. The history of a path has all nodes that ever had it,
-    /// and who may write in a folder can move the private files of others away from there.
+    /// Returns true for nodes that the user may read. This is needed because a path's history includes every
+    /// node that was ever at that path, and anyone who can write to a folder can move other users' private
+    /// files out of it.
     pub may_read: &'a dyn Fn(&Node) -> bool,
 }
 
 impl MountUser<'_> {
-    /// Checks that the node of the user has `path`, and returns it. If nothing has the path, the node must be
-    /// the nearest folder above, and this returns `None`.
-    pub(super) fn check_place(&self, drive: &Drive, path: &DrivePath) -> Result<Option<Node>> {
-        let mut at = path.clone();
+    /// Checks that `path` resolves to `self.node`, and returns that node. If `path` does not exist, that node
+    /// must be the nearest existing ancestor of `path`, and this returns `None`.
+    pub(super) fn check_location(&self, drive: &Drive, path: &DrivePath) -> Result<Option<Node>> {
+        let mut current = path.clone();
         let found = loop {
-            match (drive.resolve(&at), at.split().map(|(above, _)| above)) {
+            match (drive.resolve(&current), current.split().map(|(parent, _)| parent)) {
                 (Ok(found), _) => break found,
-                (Err(_), Some(above)) => at = above,
+                (Err(_), Some(parent)) => current = parent,
                 (Err(error), None) => return Err(error),
             }
         };
         if found.id != self.node {
-            return Err(refusal("this is not the place of the command"));
+            return Err(requires_root_error("the command was run on a different file or folder"));
         }
-        Ok((at == *path).then_some(found))
+        Ok((current == *path).then_some(found))
     }
 
-    /// Checks that the user may list what was deleted from the folder that has or had `path`.
+    /// Checks that the user may list what was deleted from the folder that is, or was, at `path`.
     pub(super) fn check_deleted(&self, drive: &Drive, path: &DrivePath) -> Result<()> {
-        let is_allowed = self.check_place(drive, path)?.is_some()
+        let is_allowed = self.check_location(drive, path)?.is_some()
             || drive.history().versions(path)?.iter().all(|state| (self.may_read)(&state.node));
-        if is_allowed { Ok(()) } else { Err(private()) }
+        if is_allowed { Ok(()) } else { Err(private_content_error()) }
     }
 
-    /// Checks that the user may bring a state of `path` back to that path. Returns the state by its number:
-    /// otherwise, the user could give the path another history in the meantime.
-    pub(super) fn checked_state(
+    /// Checks that the user may restore an earlier state of `path` in place.
+    ///
+    /// Returns a restore point that identifies the state by its version number, because the user could
+    /// otherwise swap in a different history for the path between the check and the restore.
+    pub(super) fn check_restore(
         &self,
         drive: &Drive,
         path: &DrivePath,
-        which: RestorePoint,
+        point: RestorePoint,
     ) -> Result<RestorePoint> {
-        if self.check_place(drive, path)?.is_some_and(|node| node.is_folder()) {
-            // It may contain files that only others may change.
-            return Err(refusal(
+        if self.check_location(drive, path)?.is_some_and(|node| node.is_folder()) {
+            // The folder may contain files that only other users may change.
+            return Err(requires_root_error(
                 "only root may restore in a folder that still exists, except for single files",
             ));
         }
-        let state = drive.history().state_to_restore(path, which)?;
+        let state = drive.history().state_to_restore(path, point)?;
         let is_allowed = if state.node.is_folder() {
-            // A deleted one comes back with its owners and modes. A copy would have new ones.
-            state.node.nlink == 0 && !matches!(which, RestorePoint::At(_))
+            // Only allow undeleting the folder, which keeps its original owners and modes. Any other restore
+            // would make a copy, which gets new owners and modes.
+            state.node.nlink == 0 && !matches!(point, RestorePoint::At(_))
         } else {
             (self.may_read)(&state.node)
         };
-        if is_allowed { Ok(RestorePoint::Version(state.number)) } else { Err(private()) }
+        if is_allowed { Ok(RestorePoint::Version(state.number)) } else { Err(private_content_error()) }
     }
 }
 
-/// Returns the error for what the user of a mount may not do.
-pub(crate) fn refusal(what: &str) -> Error {
-    Error::denied(what).advise("run this with `sudo`")
+/// Returns the error for an operation that a mount's user may not perform.
+pub(crate) fn requires_root_error(message: &str) -> Error {
+    Error::denied(message).with_hint("run this with `sudo`")
 }
 
-fn private() -> Error {
-    refusal("this may contain what only others may read")
+fn private_content_error() -> Error {
+    requires_root_error("this may contain files that only other users may read")
 }

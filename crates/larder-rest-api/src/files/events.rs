@@ -1,62 +1,62 @@
-//! Returns the events of a project, or sends them over a WebSocket as they happen. `events` reads and
-//! describes them. This file enters the project.
+//! The endpoints that return a project's events, or stream them over a WebSocket. They only open the project.
+//! The crate's top-level `events` module reads and builds the events.
 
 use crate::Rest;
 use crate::call::ApiCall;
 use crate::events::{self, EventFeed, EventReader};
-use crate::reply::{Outcome, Reply};
+use crate::reply::{HandlerResult, Reply};
 use http::{Response, request};
-use larder_api::news;
-use larder_api::{Body, Failure};
+use larder_api_common::notifications;
+use larder_api_common::{Body, Failure};
 use larder_core::Error;
-use larder_gate::Lane;
-use larder_team::ProjectAction;
+use larder_http::UserQueue;
+use larder_services::ProjectAction;
 
-/// Entries of the feed in a page if the request has no limit.
-const LIMIT_DEFAULT: usize = 100;
-/// The most entries of the feed in a page.
-pub(crate) const LIMIT_MAX: usize = 1000;
+/// Default number of feed entries per page.
+const DEFAULT_LIMIT: usize = 100;
+/// Maximum number of feed entries per page.
+pub(crate) const MAX_LIMIT: usize = 1000;
 
 /// Returns the events after a cursor.
-pub(crate) fn list(call: &ApiCall) -> Outcome {
+pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let query = call.query()?;
-    let limit = query.limit(LIMIT_DEFAULT, LIMIT_MAX)?;
+    let limit = query.limit(DEFAULT_LIMIT, MAX_LIMIT)?;
     let reader = reader(call)?;
-    let after = reader.position(query.filled("since")?.as_deref())?;
+    let after = reader.position(query.non_empty("since")?.as_deref())?;
     Ok(Reply::ok(&reader.events(&after, limit)?))
 }
 
-/// Answers a request that should have been the handshake of a WebSocket.
-pub(crate) fn needs_socket(_: &ApiCall) -> Outcome {
-    Err(news::needs_socket())
+/// Rejects a request that should have been a WebSocket handshake.
+pub(crate) fn needs_socket(_: &ApiCall) -> HandlerResult {
+    Err(notifications::upgrade_required())
 }
 
-/// Opens a WebSocket that sends the events of a project after a cursor. If the path names none, it sends
-/// those of all projects from now on.
+/// Opens a WebSocket that sends a project's events after a cursor. If the path names no project, the
+/// WebSocket sends future events from all projects.
 pub(crate) async fn follow(
     call: ApiCall,
-    lane: &Lane,
+    queue: &UserQueue,
     head: &request::Parts,
 ) -> Result<Response<Body>, Failure> {
-    let caller = call.by()?.clone();
+    let caller = call.require_caller()?.clone();
     if call.param("project").is_empty() {
-        return events::follow_all(api(&call)?, caller, lane, head).await;
+        return events::follow_all(api(&call)?, caller, queue, head).await;
     }
     let open = move || -> Result<EventFeed, Failure> {
-        EventFeed::new(reader(&call)?, call.query()?.filled("since")?.as_deref())
+        EventFeed::new(reader(&call)?, call.query()?.non_empty("since")?.as_deref())
     };
-    let feed = lane.call(open).await?;
+    let feed = queue.call(open).await?;
     events::follow(feed, caller, head)
 }
 
-/// Returns a reader of the events of the project that the path names.
+/// Returns an event reader for the project named in the path.
 fn reader(call: &ApiCall) -> Result<EventReader, Failure> {
-    let by = call.by()?;
-    let entered = call.team.access().enter(by, call.param("project"), ProjectAction::Read)?;
-    Ok(EventReader::new(api(call)?, by, &entered)?)
+    let caller = call.require_caller()?;
+    let handle = call.services.access().open_project(caller, call.param("project"), ProjectAction::Read)?;
+    Ok(EventReader::new(api(call)?, caller, &handle)?)
 }
 
 fn api(call: &ApiCall) -> Result<&Rest, Failure> {
     let api = call.api.as_ref();
-    Ok(api.ok_or_else(|| Error::unsupported("events are available over HTTP only"))?)
+    Ok(api.ok_or_else(|| Error::unsupported("events are only available over HTTP"))?)
 }

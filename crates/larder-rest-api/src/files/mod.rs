@@ -1,29 +1,28 @@
-//! The files of a project over REST: metadata, changes in batches, folders in pages, deleted files, earlier
-//! versions, and events. The content of files is served by WebDAV, to which the server passes the requests.
-//!
-//! - `archives` remembers which files belong to an archive.
-//! - `update` carries out batches of changes: `delta` is one as clients send it, and `change` makes it.
-//!   `together` makes several in one commit, each from a `planned_change`.
+//! A project's files over REST: metadata, batched changes, paginated folder listings, deleted files, earlier
+//! versions, and events. Requests for file content are routed to WebDAV by the server.
+//! - `archives` keeps track of the files selected for a zip archive.
+//! - `update` applies batches of changes. `delta` is one change as clients send it, and `change` applies it.
+//!   `atomic` applies several in one commit, each as a `planned_change`.
 //! - `folder` lists a folder in any order.
-//! - `trash`, `selected`, `versions` and `past` are about the history.
-//! - `locks` takes those of editors in a page, and ends those of all programs.
-//! - `drive_call` is what handlers get that also work without a server.
-//! - `events` returns what happened, and follows it.
-//! - `search` finds files of a project by a part of their name, and `found` those of all projects.
+//! - `trash`, `bulk_restore`, `versions` and `past` expose the history.
+//! - `locks` takes locks for in-browser editors, and breaks those of any application.
+//! - `drive_call` is the argument of handlers that also work without a server.
+//! - `events` lists and streams a project's events.
+//! - `search` finds files by name in one project, and `cross_project` does so across all projects.
 
 pub(crate) mod archives;
+mod atomic;
+pub(super) mod bulk_restore;
 mod change;
+pub(super) mod cross_project;
 mod delta;
 pub(crate) mod drive_call;
 pub(super) mod events;
 pub(super) mod folder;
-pub(super) mod found;
 pub(super) mod locks;
 pub(crate) mod past;
 mod planned_change;
 pub(super) mod search;
-pub(super) mod selected;
-mod together;
 pub(super) mod trash;
 pub(super) mod update;
 pub(super) mod versions;
@@ -32,80 +31,84 @@ pub(super) use events::follow;
 
 use crate::call::ApiCall;
 use crate::parameters::Parameter;
-use crate::parameters::ParameterFormat::{Count, Flag, Text, Time, Word};
-use crate::reply::{Outcome, Reply};
+use crate::parameters::ParameterFormat::{Count, Flag, OneOf, Text, Time};
+use crate::reply::{HandlerResult, Reply};
 use crate::values::entry::FileDescriber;
-use larder_api::{Failure, rules};
-use larder_core::name::DEPTH_MAX;
+use larder_api_common::{Failure, rules};
+use larder_core::name::MAX_PATH_DEPTH;
 use larder_core::{DrivePath, Name, Role};
-use larder_drive::{Actor, Door};
-use larder_protocol::bytes_of;
-use larder_team::{Caller, ProjectAction, ProjectHandle, Team};
+use larder_device_proto::unescape_bytes;
+use larder_drive::{Actor, Frontend};
+use larder_services::{Caller, ProjectAction, ProjectHandle, Services};
 
 /// The parameters of a request for a file.
 pub(super) const PARAMETERS: [Parameter; 6] = [
-    ("meta", Flag, "Describe the file in place of returning its content."),
+    ("meta", Flag, "Return the file's metadata instead of its content."),
     ("zip", Flag, "Return a folder as a zip archive."),
-    ("at", Time, "As it was at this time."),
-    ("version", Count(u32::MAX as usize), "The version with this number, as the list of versions says."),
-    ("thumb", Word(&["64", "256", "1024"]), "A small picture, with sides of up to this many pixels."),
-    ("v", Text, "Names the content, so that a browser keeps its thumbnail."),
+    ("at", Time, "Return the file as it was at this time."),
+    ("version", Count(u32::MAX as usize), "Return the version with this number from the version list."),
+    ("thumb", OneOf(&["64", "256", "1024"]), "Return a thumbnail whose sides are at most this many pixels."),
+    ("v", Text, "Identifies the content, so that browsers can cache its thumbnail."),
 ];
 
-/// Returns a file or folder.
-pub(crate) fn one(call: &ApiCall) -> Outcome {
-    // Requests without it are for the content, unless they accept JSON. Only a wrong value is refused here.
+/// Returns the metadata of a file or folder.
+pub(crate) fn metadata(call: &ApiCall) -> HandlerResult {
+    // The server sends requests for content to WebDAV, so a request only gets here if it has `meta` or
+    // accepts JSON. The flags therefore do not affect the response, and are only parsed to reject invalid
+    // values.
     let query = call.query()?;
     query.flag("meta")?;
     query.flag("zip")?;
-    let state = past::chosen(&query)?;
-    let entered = enter(call, ProjectAction::Read)?;
-    let path = path_in_url(call.param("path"))?;
-    let describer = FileDescriber::new(&call.team, &entered, call.by()?);
+    let state = past::parse_restore_point(&query)?;
+    let handle = open_project(call, ProjectAction::Read)?;
+    let path = parse_url_path(call.param("path"))?;
+    let describer = FileDescriber::new(&call.services, &handle, call.require_caller()?);
     Ok(Reply::ok(&match state {
-        None => describer.with_total_size(&path, &entered.drive.resolve(&path)?)?,
+        None => describer.with_total_size(&path, &handle.drive.resolve(&path)?)?,
         Some(state) => {
-            describer.entry(&path, &entered.drive.history().state_to_restore(&path, state)?.node)?
+            describer.entry(&path, &handle.drive.history().state_to_restore(&path, state)?.node)?
         }
     }))
 }
 
-/// Enters the project that the path names. For a device with selective sync, its rules filter the drive, as
-/// over WebDAV.
-pub(super) fn enter(call: &ApiCall, action: ProjectAction) -> Result<ProjectHandle, Failure> {
-    Ok(enter_project(&call.team, call.by()?, call.param("project"), action)?)
+/// Opens the project named in the path. For a device with selective sync, the drive is filtered by the
+/// device's rules, as it is over WebDAV.
+pub(super) fn open_project(call: &ApiCall, action: ProjectAction) -> Result<ProjectHandle, Failure> {
+    Ok(open_named_project(&call.services, call.require_caller()?, call.param("project"), action)?)
 }
 
-/// Does the same for the project with this name or id.
-pub(super) fn enter_project(
-    team: &Team,
-    by: &Caller,
+/// Like `open_project`, but for the project with this name or ID.
+pub(super) fn open_named_project(
+    services: &Services,
+    caller: &Caller,
     project: &str,
     action: ProjectAction,
 ) -> larder_core::Result<ProjectHandle> {
-    let entered = team.access().enter(by, project, action)?;
-    let drive = rules::filtered(&entered.drive, by)?;
-    Ok(ProjectHandle { drive, ..entered })
+    let handle = services.access().open_project(caller, project, action)?;
+    let drive = rules::filtered_drive(&handle.drive, caller)?;
+    Ok(ProjectHandle { drive, ..handle })
 }
 
-/// Returns the caller as an actor of the drive. It has no lock tokens, so locks of other programs bind it.
-pub(crate) fn actor(entered: &ProjectHandle, caller: &Caller) -> Actor {
-    let is_owner = entered.role == Role::Owner;
+/// Returns the caller as a drive actor. The actor has no lock tokens, so other applications' locks block its
+/// changes.
+pub(crate) fn actor(handle: &ProjectHandle, caller: &Caller) -> Actor {
+    let is_owner = handle.role == Role::Owner;
     let device = caller.device();
-    Actor { is_owner, device, ..Actor::new(Door::Api, 0, 0, caller.user.as_str()) }
+    Actor { is_owner, device, ..Actor::new(Frontend::Api, 0, 0, caller.user.as_str()) }
 }
 
-/// Parses the path of a file at the end of a URL. Some clients encode its slashes. That is unambiguous,
-/// because no name has one.
+/// Parses the file path at the end of a URL. Some clients percent-encode the slashes, which is unambiguous
+/// because a name cannot contain one.
 ///
 /// # Errors
-/// 400 for an invalid name, and for more names than a path may have.
-fn path_in_url(text: &str) -> Result<DrivePath, Failure> {
-    let bytes = bytes_of(text).map_err(|_| invalid_path("expected two hexadecimal digits after `%`"))?;
+/// 400 if a name is invalid or the path is too deep.
+fn parse_url_path(text: &str) -> Result<DrivePath, Failure> {
+    let bytes =
+        unescape_bytes(text).map_err(|_| invalid_path("expected two hexadecimal digits after `%`"))?;
     let parts = bytes.split(|byte| *byte == b'/').filter(|part| !part.is_empty());
     let names = parts.map(|part| Name::new(part).map_err(invalid_path)).collect::<Result<Vec<_>, _>>()?;
-    if names.len() > DEPTH_MAX {
-        return Err(invalid_path(format_args!("expected at most {DEPTH_MAX} names")));
+    if names.len() > MAX_PATH_DEPTH {
+        return Err(invalid_path(format_args!("expected at most {MAX_PATH_DEPTH} names")));
     }
     Ok(names.into())
 }
@@ -113,13 +116,13 @@ fn path_in_url(text: &str) -> Result<DrivePath, Failure> {
 /// Parses a path in a query or a body.
 ///
 /// # Errors
-/// 400 as for [`path_in_url`].
-pub(super) fn path_in_text(field: &str, text: &str) -> Result<DrivePath, Failure> {
+/// 400 as for [`parse_url_path`].
+pub(super) fn parse_path(field: &str, text: &str) -> Result<DrivePath, Failure> {
     DrivePath::from_text(text).map_err(|error| Failure::invalid(field, error))
 }
 
-fn invalid_path(why: impl std::fmt::Display) -> Failure {
-    Failure::invalid("path", why)
+fn invalid_path(reason: impl std::fmt::Display) -> Failure {
+    Failure::invalid("path", reason)
 }
 
 #[cfg(test)]
@@ -128,13 +131,13 @@ mod tests {
 
     #[test]
     fn paths_in_urls_are_decoded() {
-        let path = path_in_url("Photos/100%25%20%C3%A4/a+b").expect("the path is valid");
+        let path = parse_url_path("Photos/100%25%20%C3%A4/a+b").expect("the path is valid");
         assert_eq!(path.to_string(), "/Photos/100% ä/a+b");
-        assert!(path_in_url("").expect("the path is valid").is_root());
-        assert_eq!(path_in_url("a/").expect("the path is valid").names().len(), 1);
-        assert_eq!(path_in_url("a%2Fb%2f").expect("the path is valid").to_string(), "/a/b");
-        for bad in ["a/%2e%2e/b", "..", "a%2F..%2Fb", "%00", "%", "%zz", &"a/".repeat(DEPTH_MAX + 1)] {
-            assert!(path_in_url(bad).is_err(), "{bad}");
+        assert!(parse_url_path("").expect("the path is valid").is_root());
+        assert_eq!(parse_url_path("a/").expect("the path is valid").names().len(), 1);
+        assert_eq!(parse_url_path("a%2Fb%2f").expect("the path is valid").to_string(), "/a/b");
+        for bad in ["a/%2e%2e/b", "..", "a%2F..%2Fb", "%00", "%", "%zz", &"a/".repeat(MAX_PATH_DEPTH + 1)] {
+            assert!(parse_url_path(bad).is_err(), "{bad}");
         }
     }
 }

@@ -1,32 +1,32 @@
-//! The state of a file that a query chooses, and the moments at which something changed.
+//! Selects a past state of a file from a query, and lists the times at which a folder changed.
 
-use super::{enter, path_in_text};
+use super::{open_project, parse_path};
 use crate::call::ApiCall;
-use crate::reply::{Outcome, Reply};
+use crate::reply::{HandlerResult, Reply};
 use crate::values::author::change_author;
 use http::Uri;
-use larder_api::{Failure, Query};
+use larder_api_common::{Failure, Query};
 use larder_core::{Result, Timestamp};
 use larder_drive::{Moment, RestorePoint};
-use larder_messages::{ChangeAuthor, time};
-use larder_team::ProjectAction;
+use larder_rest_proto::{ChangeAuthor, time};
+use larder_services::ProjectAction;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
-/// The most moments in an answer.
-const MOMENTS_MAX: usize = 1000;
+/// Maximum number of moments (bursts of changes by one person) per response.
+const MAX_MOMENTS: usize = 1000;
 
-/// When something changed below a folder.
+/// The times at which anything under a folder changed.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct FolderMoments {
-    /// The days with changes, oldest first, in UTC.
+    /// The days with changes, in UTC, oldest first.
     days: Vec<ChangedDay>,
-    /// The newest 1,000 moments, newest first.
+    /// The 1,000 most recent moments, newest first.
     moments: Vec<FolderMoment>,
 }
 
-/// The changes of a day.
+/// The changes made on one day.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct ChangedDay {
     /// The day, such as `2026-12-23`.
@@ -35,68 +35,73 @@ pub(crate) struct ChangedDay {
     changes: u64,
 }
 
-/// Changes that one person made without a pause.
+/// A burst of changes that one person made without a pause.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct FolderMoment {
-    /// When the last of them was made. A folder has all of them at this time.
+    /// When the last of the changes was made. The folder as of this time includes all of them.
     #[schema(format = DateTime)]
     at: String,
     /// How many files and folders were added, replaced, renamed or deleted.
     changes: u64,
-    /// Who made them.
+    /// Who made the changes.
     by: ChangeAuthor,
 }
 
-/// Returns the state of a file whose content a request with this URL asks for; `None` for the present one.
+/// Returns the past state of a file that a content request with this URL asks for, or `None` for the current
+/// state.
 ///
 /// # Errors
-/// `Invalid` for an unknown parameter, and for a wrong value. The REST API explains them.
+/// `Invalid` for an unknown parameter or an invalid value. The REST API reports the details.
 pub fn requested_state(uri: &Uri) -> Result<Option<RestorePoint>> {
     let query =
         Query::from_uri(uri).and_then(|query| crate::check_query("GET", uri.path(), &query).map(|()| query));
-    Ok(query.and_then(|query| chosen(&query))?)
+    Ok(query.and_then(|query| parse_restore_point(&query))?)
 }
 
-/// Returns the state that a query chooses; `None` for the present one.
+/// Returns the past state that a query selects, or `None` for the current state.
 ///
 /// # Errors
-/// 400 for a wrong number or time, and for both.
-pub(super) fn chosen(query: &Query<'_>) -> Result<Option<RestorePoint>, Failure> {
-    let at = moment(query, "at")?;
+/// 400 if the version or time is invalid, or if both are given.
+pub(super) fn parse_restore_point(query: &Query<'_>) -> Result<Option<RestorePoint>, Failure> {
+    let at = parse_time(query, "at")?;
     let number = query.text("version")?.map(|text| {
         let number = text.parse::<u32>().ok().filter(|number| *number > 0).map(u64::from);
-        number.ok_or_else(|| Failure::invalid("version", "expected a number from 1 on"))
+        number.ok_or_else(|| Failure::invalid("version", "expected a number of at least 1"))
     });
     match (at, number.transpose()?) {
-        (Some(_), Some(_)) => Err(Failure::invalid("version", "expected no time besides it")),
+        (Some(_), Some(_)) => Err(Failure::invalid("version", "cannot be combined with a time")),
         (at, number) => Ok(at.map(RestorePoint::At).or(number.map(RestorePoint::Version))),
     }
 }
 
-/// Returns the time in a parameter.
-pub(super) fn moment(query: &Query<'_>, name: &str) -> Result<Option<Timestamp>, Failure> {
-    Ok(time::parse_given(name, query.text(name)?.as_deref())?)
+/// Parses a query parameter as a time.
+pub(super) fn parse_time(query: &Query<'_>, name: &str) -> Result<Option<Timestamp>, Failure> {
+    Ok(time::parse_optional(name, query.text(name)?.as_deref())?)
 }
 
-/// Returns when something changed below the folder in the query.
-pub(crate) fn moments(call: &ApiCall) -> Outcome {
+/// Returns the times at which anything changed under the folder in the query.
+pub(crate) fn moments(call: &ApiCall) -> HandlerResult {
     let query = call.query()?;
-    let path = path_in_text("path", &query.text("path")?.unwrap_or_default())?;
-    let entered = enter(call, ProjectAction::Read)?;
-    let drive = &entered.drive;
-    let until = moment(&query, "until")?.unwrap_or(Timestamp(i64::MAX));
-    let begins = Timestamp(drive.retention().accepted_now().0.saturating_sub(drive.retention().history_ns()));
-    let since = moment(&query, "since")?.unwrap_or(begins);
+    let path = parse_path("path", &query.text("path")?.unwrap_or_default())?;
+    let handle = open_project(call, ProjectAction::Read)?;
+    let drive = &handle.drive;
+    let until = parse_time(&query, "until")?.unwrap_or(Timestamp(i64::MAX));
+    let history_start =
+        Timestamp(drive.retention().accepted_now().0.saturating_sub(drive.retention().history_ns()));
+    let since = parse_time(&query, "since")?.unwrap_or(history_start);
     let folder = drive.history().folder_at(&path, until.min(drive.now()))?;
-    let all = drive.history().moments(folder, since, until)?;
+    let all_moments = drive.history().moments(folder, since, until)?;
     let mut days: BTreeMap<String, u64> = BTreeMap::new();
-    for Moment { at, changes, .. } in &all {
+    for Moment { at, changes, .. } in &all_moments {
         *days.entry(time::rfc3339(*at).chars().take(10).collect()).or_default() += changes;
     }
-    let shown =
-        |Moment { at, changes, by }| FolderMoment { at: time::rfc3339(at), changes, by: change_author(by) };
+    let to_entry = |Moment { at, changes, author }| FolderMoment {
+        at: time::rfc3339(at),
+        changes,
+        by: change_author(author),
+    };
     Ok(Reply::ok(&FolderMoments {
         days: days.into_iter().map(|(day, changes)| ChangedDay { day, changes }).collect(),
-        moments: all.into_iter().take(MOMENTS_MAX).map(shown).collect(),
+        moments: all_moments.into_iter().take(MAX_MOMENTS).map(to_entry).collect(),
     }))
 }

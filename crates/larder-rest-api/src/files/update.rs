@@ -1,190 +1,200 @@
-//! Applies a batch of changes. Each is a separate commit, and a refused one does not stop the others, unless
-//! the client wants one commit for all. `delta` is what the client sends, and `change` makes one of them.
+//! Applies a batch of changes. `delta` is one change as the client sends it, and `change` applies it.
 //!
-//! If a client repeats an interrupted request with the same Idempotency-Key, its commits are recognised by
-//! their ids, and no change is applied twice. Refused changes before the last applied one are not tried
-//! again.
+//! Each change is a separate commit, and a rejected change does not stop the others, unless the client
+//! requests an atomic batch.
+//!
+//! If a client retries an interrupted request with the same `Idempotency-Key`, the commits are recognized by
+//! their IDs, so no change is applied twice. Rejected changes that precede the last applied one are not
+//! attempted again.
 
-use super::change::{Change, MadeChange, Writer};
+use super::change::{AppliedChange, Change, Writer};
 use super::delta::{FileChange, Operation};
-use super::{actor, enter, together};
+use super::{actor, atomic, open_project};
 use crate::call::ApiCall;
-use crate::create::once;
-use crate::reply::{Outcome, Reply};
-use larder_api::Failure;
+use crate::create::run_idempotent;
+use crate::reply::{HandlerResult, Reply};
+use larder_api_common::Failure;
 use larder_core::{Error, ErrorKind, OpId, Result, stop};
+use larder_device_proto::WireProblem;
 use larder_drive::Actor;
-use larder_protocol::WireProblem;
-use larder_team::{ProjectAction, StepIds};
+use larder_services::{ProjectAction, StepIds};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The longest body of a request, in bytes. Larger files are uploaded before it.
+/// Maximum request body size in bytes. Larger files must be uploaded beforehand.
 pub(crate) const BODY_BYTES: usize = 2 << 20;
-/// Memory for the text of the body, its values, and the content of a file, in bytes.
+/// Memory needed for the body's text, its parsed values, and one file's content, in bytes.
 pub(crate) const MEMORY_BYTES: usize = 3 * BODY_BYTES;
 
-/// The most changes in a batch.
-const CHANGES_MAX: usize = 1000;
+/// Maximum number of changes per batch.
+const MAX_CHANGES: usize = 1000;
 
-/// Changes of files.
+/// A batch of file changes.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct FileChanges {
-    /// 1 to 1,000 changes, which are made in this order.
+    /// 1 to 1,000 changes, which are applied in order.
     deltas: Vec<FileChange>,
-    /// True to make all of them in one commit, or none: the problem of one is then that of the request. Only
-    /// for `delete` and `rename` within the project, with paths of which none is in another one.
+    /// Whether to apply all changes in one commit, or none of them. If one change is rejected, the whole
+    /// request fails with its error. Only supported for `delete` and `rename` within the project, and no path
+    /// may be inside another.
     atomic: Option<bool>,
 }
 
 /// The results of a batch.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct FileResults {
-    /// One for each change, in the same order.
+    /// One result per change, in the same order.
     results: Vec<FileResult>,
 }
 
-/// The result of a change. Fields are null if the change was refused, or if an earlier request with the same
-/// Idempotency-Key made it.
+/// The result of one change. Fields are null if the change was rejected, or if it was applied by an earlier
+/// request with the same Idempotency-Key.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct FileResult {
-    /// The status that the change alone would have: 200, 201 or 204 if it was made.
+    /// The HTTP status that the change would have on its own: 200, 201 or 204 if it was applied.
     status: u16,
-    /// The new version. Also null if the file is gone, or was changed again at once.
+    /// The new version. Also null if the file was deleted, or was immediately changed again.
     version: Option<u64>,
     /// The path of the file or folder after the change, or before it was deleted.
     path: Option<String>,
-    /// The id of the file or folder.
+    /// The ID of the file or folder.
     id: Option<String>,
-    /// The id among the deleted files, with which it can be restored.
+    /// The file's ID among the deleted files, which can be used to restore it.
     deleted_id: Option<String>,
-    /// Why the change was refused.
+    /// Why the change was rejected.
     problem: Option<FileProblem>,
 }
 
-/// Why a change was refused.
+/// Why a change was rejected.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct FileProblem {
-    /// The kind of the error, for programs, such as `conflict`.
+    /// The machine-readable error kind, such as `conflict`.
     kind: String,
-    /// The message, for people.
+    /// The cause of the error. See `ErrorCode`.
+    code: String,
+    /// The human-readable message.
     what: String,
 }
 
 impl FileResult {
-    fn new(delta: &FileChange, outcome: Result<MadeChange>) -> Self {
+    fn new(delta: &FileChange, outcome: Result<AppliedChange>) -> Self {
         let error = match outcome {
-            Ok(MadeChange { status, version, path, id, deleted_id }) => {
+            Ok(AppliedChange { status, version, path, id, deleted_id }) => {
                 let id = id.map(|id| id.to_string());
                 return Self { status, version, path, id, deleted_id, problem: None };
             }
             Err(error) => error,
         };
         if matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Internal) {
-            tracing::warn!(op = ?delta.op, path = delta.path, %error, "change of a file failed");
+            tracing::warn!(op = ?delta.op, path = delta.path, %error, "file change failed");
         }
-        let WireProblem { status, kind, what, .. } = Failure::from(error).into_problem();
-        let problem = Some(FileProblem { kind, what });
+        let WireProblem { status, kind, code, what, .. } = Failure::from(error).into_problem();
+        let problem = Some(FileProblem { kind, code, what });
         Self { status, version: None, path: None, id: None, deleted_id: None, problem }
     }
 }
 
-/// Carries out the changes of the request.
-pub(crate) fn update(call: &ApiCall) -> Outcome {
+/// Applies the changes in the request.
+pub(crate) fn update(call: &ApiCall) -> HandlerResult {
     let FileChanges { deltas, atomic } = call.json()?;
-    if deltas.is_empty() || deltas.len() > CHANGES_MAX {
-        return Err(Failure::invalid("deltas", format_args!("expected 1 to {CHANGES_MAX}")));
+    if deltas.is_empty() || deltas.len() > MAX_CHANGES {
+        return Err(Failure::invalid("deltas", format_args!("expected 1 to {MAX_CHANGES}")));
     }
-    once(call, |ids| {
-        let entered = enter(call, ProjectAction::Write)?;
-        let writer = Writer { team: &call.team, entered: &entered, by: call.by()? };
+    run_idempotent(call, |ids| {
+        let handle = open_project(call, ProjectAction::Write)?;
+        let writer = Writer { services: &call.services, handle: &handle, caller: call.require_caller()? };
         let batch = Batch { writer, ids };
         let results = if atomic == Some(true) {
-            batch.carry_out_together(&deltas)?
+            batch.apply_atomically(&deltas)?
         } else {
-            batch.carry_out(&deltas)?
+            batch.apply_each(&deltas)?
         };
-        // Some changes have left this to the end.
-        entered.drive.commits().wait_durable()?;
+        // Some changes defer durability to the end of the batch.
+        handle.drive.commits().wait_durable()?;
         Ok(Reply::ok(&FileResults { results }))
     })
 }
 
-/// A batch in a project.
+/// A batch of changes to one project.
 struct Batch<'a> {
     writer: Writer<'a>,
-    /// The ids of the commits, if the request can be repeated.
+    /// The commit IDs, if the request has an idempotency key.
     ids: Option<StepIds>,
 }
 
 impl Batch<'_> {
-    fn carry_out(&self, deltas: &[FileChange]) -> Result<Vec<FileResult>> {
-        let settled = self.settled(deltas)?;
+    fn apply_each(&self, deltas: &[FileChange]) -> Result<Vec<FileResult>> {
+        let settled_count = self.settled_count(deltas)?;
         let mut results = Vec::with_capacity(deltas.len());
-        for (place, delta) in deltas.iter().enumerate() {
-            // Cancelled only between changes: each is made completely or not at all.
+        for (index, delta) in deltas.iter().enumerate() {
+            // Only cancel between changes, each of which is atomic.
             stop::step()?;
-            let op_id = self.ids.map(|ids| ids.id(place as u64));
-            let outcome =
-                if place < settled { self.earlier(delta, op_id) } else { self.change(delta, op_id) };
+            let op_id = self.ids.map(|ids| ids.id(index as u64));
+            let outcome = if index < settled_count {
+                self.replay_result(delta, op_id)
+            } else {
+                self.apply_one(delta, op_id)
+            };
             results.push(FileResult::new(delta, outcome));
         }
         Ok(results)
     }
 
-    fn carry_out_together(&self, deltas: &[FileChange]) -> Result<Vec<FileResult>> {
-        let Writer { entered, by, .. } = self.writer;
+    fn apply_atomically(&self, deltas: &[FileChange]) -> Result<Vec<FileResult>> {
+        let Writer { handle, caller, .. } = self.writer;
         let op_id = self.ids.map(|ids| ids.id(0));
-        let made = if self.is_done(&deltas[0], op_id)? {
-            deltas.iter().map(MadeChange::earlier).collect()
+        let applied = if self.is_applied(&deltas[0], op_id)? {
+            deltas.iter().map(AppliedChange::already_applied).collect()
         } else {
-            self.writer.check_access(entered)?;
-            let actor = Actor { op_id, ..actor(entered, by) };
+            self.writer.check_access(handle)?;
+            let actor = Actor { op_id, ..actor(handle, caller) };
             let changes = deltas.iter().map(|delta| Change::new(self.writer, &actor, delta));
-            together::make(&entered.drive, &actor, &changes.collect::<Result<Vec<_>>>()?)?
+            atomic::apply(&handle.drive, &actor, &changes.collect::<Result<Vec<_>>>()?)?
         };
-        Ok(deltas.iter().zip(made).map(|(delta, made)| FileResult::new(delta, Ok(made))).collect())
+        Ok(deltas.iter().zip(applied).map(|(delta, applied)| FileResult::new(delta, Ok(applied))).collect())
     }
 
-    /// Returns true if an earlier request has made the change with this id.
-    fn is_done(&self, delta: &FileChange, op_id: Option<OpId>) -> Result<bool> {
+    /// Returns true if an earlier attempt of the request applied the change with this ID.
+    fn is_applied(&self, delta: &FileChange, op_id: Option<OpId>) -> Result<bool> {
         let Some(op_id) = op_id else { return Ok(false) };
-        let Writer { team, entered, by } = self.writer;
+        let Writer { services, handle, caller } = self.writer;
         if let (Operation::Copy, Some(project)) = (delta.op, &delta.to_project) {
-            // The caller may have lost access since.
-            let there = team.access().enter(by, project, ProjectAction::Write);
-            return there.map_or(Ok(false), |there| there.drive.catalog().is_done(op_id));
+            // A copy to another project is committed there. If the caller has since lost access to that
+            // project, treat the change as not applied.
+            let dest_project = services.access().open_project(caller, project, ProjectAction::Write);
+            return dest_project
+                .map_or(Ok(false), |dest_project| dest_project.drive.catalog().is_applied(op_id));
         }
-        entered.drive.catalog().is_done(op_id)
+        handle.drive.catalog().is_applied(op_id)
     }
 
-    /// Returns the number of changes that an earlier request has made or refused: up to the last one that it
-    /// made.
-    fn settled(&self, deltas: &[FileChange]) -> Result<usize> {
+    /// Returns the number of changes that an earlier attempt already applied or rejected, which is everything
+    /// up to the last one that it applied.
+    fn settled_count(&self, deltas: &[FileChange]) -> Result<usize> {
         let Some(ids) = self.ids else { return Ok(0) };
-        for (place, delta) in deltas.iter().enumerate().rev() {
-            if self.is_done(delta, Some(ids.id(place as u64)))? {
-                return Ok(place + 1);
+        for (index, delta) in deltas.iter().enumerate().rev() {
+            if self.is_applied(delta, Some(ids.id(index as u64)))? {
+                return Ok(index + 1);
             }
         }
         Ok(0)
     }
 
-    fn earlier(&self, delta: &FileChange, op_id: Option<OpId>) -> Result<MadeChange> {
-        if self.is_done(delta, op_id)? {
-            return Ok(MadeChange::earlier(delta));
+    fn replay_result(&self, delta: &FileChange, op_id: Option<OpId>) -> Result<AppliedChange> {
+        if self.is_applied(delta, op_id)? {
+            return Ok(AppliedChange::already_applied(delta));
         }
-        Err(Error::conflict("it was refused when the request came first"))
+        Err(Error::conflict("this change was rejected in the original request"))
     }
 
-    fn change(&self, delta: &FileChange, op_id: Option<OpId>) -> Result<MadeChange> {
-        self.writer.check_access(self.writer.entered)?;
-        let actor = Actor { op_id, ..actor(self.writer.entered, self.writer.by) };
-        let outcome = Change::new(self.writer, &actor, delta)?.make();
-        // The same request may have come twice, and the other one was faster.
-        if outcome.is_err() && self.is_done(delta, op_id)? {
-            return Ok(MadeChange::earlier(delta));
+    fn apply_one(&self, delta: &FileChange, op_id: Option<OpId>) -> Result<AppliedChange> {
+        self.writer.check_access(self.writer.handle)?;
+        let actor = Actor { op_id, ..actor(self.writer.handle, self.writer.caller) };
+        let outcome = Change::new(self.writer, &actor, delta)?.apply();
+        // A concurrent duplicate of this request may have applied the change first.
+        if outcome.is_err() && self.is_applied(delta, op_id)? {
+            return Ok(AppliedChange::already_applied(delta));
         }
         outcome
     }

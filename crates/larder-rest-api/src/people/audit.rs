@@ -1,44 +1,48 @@
-//! The audit log. `larder-team` records the events, and limits who may read them. A new field of its records
-//! must be added to `Event`, or no client sees it.
+//! The audit log. `larder-services` records the events and controls who may read them. A new field in its
+//! records must also be added to `Event`, or clients will not see it.
 
 use crate::call::ApiCall;
-use crate::page::Section;
-use crate::reply::Outcome;
+use crate::page::PageRequest;
+use crate::reply::HandlerResult;
 use larder_core::Result;
-use larder_messages::{Event, OUTCOMES, RunResult, time};
-use larder_team::{AuditEntry, AuditFilter, Team};
+use larder_rest_proto::{Event, OUTCOMES, RunResult, time};
+use larder_services::{AuditEntry, AuditFilter, Services};
 
-/// Lists the events, newest first: for admins all, for the owners of a project those about it.
-pub(crate) fn list(call: &ApiCall) -> Outcome {
-    let team = &call.team;
-    let by = call.by()?;
+/// Lists audit events, newest first. Admins see all events, and a project's owners see those about their
+/// project.
+pub(crate) fn list(call: &ApiCall) -> HandlerResult {
+    let services = &call.services;
+    let caller = call.require_caller()?;
     let query = call.query()?;
-    let id = query.filled("project")?;
-    let project = match &id {
-        Some(id) => Some(team.projects().listed(by, id)?.project.record.number),
+    let project_id = query.non_empty("project")?;
+    let project = match &project_id {
+        Some(project_id) => Some(services.projects().info(caller, project_id)?.project.record.number),
         None => None,
     };
     let actor = query.text("actor")?;
     let since = query.text("since")?.map(|since| time::parse("since", &since)).transpose()?;
-    // The start of the list changes nothing about its order.
-    let listed = format!("{}\n{}", id.unwrap_or_default(), actor.as_deref().unwrap_or_default());
+    // `since` only limits the list and does not affect its order, so it is not part of the cursor's context.
+    let cursor_context =
+        format!("{}\n{}", project_id.unwrap_or_default(), actor.as_deref().unwrap_or_default());
     let filter = AuditFilter { project, actor, since };
-    Section::from_call(call, &listed)?
-        .fill(|after, limit| team.audit().list(by, &filter, after, limit), |entry| shown(team, entry))
+    PageRequest::from_call(call, &cursor_context)?.fill(
+        |after, limit| services.audit().list(caller, &filter, after, limit),
+        |entry| to_event(services, entry),
+    )
 }
 
-fn shown(team: &Team, entry: AuditEntry) -> Result<Event> {
+fn to_event(services: &Services, entry: AuditEntry) -> Result<Event> {
     let [success, failure] = OUTCOMES;
-    let outcome = if entry.has_failed() { failure } else { success }.to_owned();
+    let outcome = if entry.is_failure() { failure } else { success }.to_owned();
     let project = match entry.project {
-        Some(number) => team.projects().id_of(number)?,
+        Some(number) => services.projects().project_id(number)?,
         None => None,
     };
     Ok(Event {
         time: time::rfc3339(entry.at),
-        request_id: entry.request,
+        request_id: entry.request_id,
         actor: entry.actor,
-        token_id: entry.token,
+        token_id: entry.token_id,
         address: entry.address,
         client: entry.client,
         event: entry.event,
@@ -49,6 +53,6 @@ fn shown(team: &Team, entry: AuditEntry) -> Result<Event> {
         settings: entry.settings,
         purged_at: entry.purge_at.map(time::rfc3339),
         result: entry.outcome.map(RunResult::from),
-        others: entry.others,
+        others: entry.earlier_events,
     })
 }

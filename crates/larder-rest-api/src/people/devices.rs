@@ -1,20 +1,20 @@
-//! Registers devices. `tokens` manages them afterward, together with app passwords.
+//! Registers devices. Afterward they are managed by `tokens`, together with app passwords.
 
 use crate::call::ApiCall;
 use crate::create::create;
-use crate::reply::{Outcome, Reply};
+use crate::reply::{HandlerResult, Reply};
 use http::StatusCode;
-use larder_messages::{NewDevice, RegisteredDevice};
-use larder_team::{NewToken, Token};
+use larder_rest_proto::{NewDevice, RegisteredDevice};
+use larder_services::{NewToken, Token};
 
-/// Registers a device of the caller's user, or gives a new token to the one that logs in again.
-pub(crate) fn add(call: &ApiCall) -> Outcome {
+/// Registers a device for the calling user, or issues a new token to a device that is logging in again.
+pub(crate) fn add(call: &ApiCall) -> HandlerResult {
     let NewDevice { name } = call.json()?;
-    let by = call.by()?;
-    let new = NewToken { replaces: call.earlier.device.clone(), ..NewToken::device(name) };
+    let caller = call.require_caller()?;
+    let new_token = NewToken { replaces: call.earlier_secrets.device.clone(), ..NewToken::device(name) };
     create(
         call,
-        || call.team.tokens().make(by, new.clone()),
+        || call.services.tokens().create(caller, new_token.clone()),
         |(device, secret)| {
             let Token { id, name, user, .. } = device.clone();
             Reply::json(StatusCode::CREATED, &RegisteredDevice { id, name, user, token: secret.clone() })

@@ -1,6 +1,6 @@
-//! The people of the server: users, their log-ins, devices and app passwords, and the audit log.
+//! Endpoints for users, their logins, devices and app passwords, and the audit log.
 //!
-//! These handlers only translate. `larder-team` stores what they are about, and checks who may change it.
+//! These handlers are thin adapters. `larder-services` stores the data and checks who may change it.
 
 pub(super) mod audit;
 pub(super) mod devices;

@@ -1,40 +1,41 @@
-//! The passkeys of the caller, and log-ins with one. Bytes are in base64url without padding.
+//! Manages the caller's passkeys, and logs in with one. Binary values are base64url without padding.
 
-use super::sessions::logged_in;
+use super::sessions::login_reply;
 use crate::call::ApiCall;
-use crate::change::refused;
+use crate::conditional_update::denied_as_conflict;
 use crate::create::create;
-use crate::page::{Section, key_by_time};
-use crate::reply::{Outcome, Reply};
+use crate::page::{PageRequest, key_by_time};
+use crate::reply::{HandlerResult, Reply};
 use http::StatusCode;
-use larder_messages::time;
-use larder_team::Passkey;
+use larder_rest_proto::time;
+use larder_services::Passkey;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// What a passkey signs.
+/// A challenge for a passkey to sign.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct PasskeyChallenge {
     /// The `challenge` for the browser.
     challenge: String,
 }
 
-/// What a browser needs to make a passkey. The passkey has to be discoverable, and to verify its user.
+/// The options that a browser needs to create a passkey. The passkey must be discoverable and must verify its
+/// user.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct PasskeyOptions {
     /// The `challenge`.
     challenge: String,
     /// The `id` of the `user`.
     user_handle: String,
-    /// The ids for `excludeCredentials`.
+    /// The IDs for `excludeCredentials`.
     credentials: Vec<String>,
 }
 
-/// A passkey that a browser has made. Bytes are in base64url.
+/// A passkey that a browser has created. Binary values are base64url.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewPasskey {
-    /// A name for the list: 1 to 64 bytes.
+    /// A display name of 1 to 64 bytes.
     name: String,
     /// The `rawId`.
     credential: String,
@@ -44,24 +45,24 @@ pub(crate) struct NewPasskey {
     attestation: String,
 }
 
-/// A passkey with which the user can log in.
+/// A passkey that the user can log in with.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct PasskeyEntry {
-    /// 32 hexadecimal digits.
+    /// The passkey's ID: 32 hex digits.
     id: String,
-    /// The name that the user gave it.
+    /// The name that the user gave the passkey.
     name: String,
-    /// The only origin at which it works: the scheme, the host and the port of a page.
+    /// The only origin (scheme, host and port) at which the passkey works.
     origin: String,
-    /// When it was added.
+    /// When the passkey was added.
     #[schema(format = DateTime)]
     made: String,
-    /// Its last use; null if there was none.
+    /// When the passkey was last used. Null if it has never been used.
     #[schema(format = DateTime)]
     last_used: Option<String>,
 }
 
-/// A change of a passkey.
+/// An update to a passkey.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PasskeyChange {
@@ -69,96 +70,114 @@ pub(crate) struct PasskeyChange {
     name: String,
 }
 
-/// A log-in with a passkey.
+/// A request to log in with a passkey.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct PasskeyLogIn {
-    /// `rawId`, `clientDataJSON`, `authenticatorData` and `signature` in base64url, with dots between them.
-    /// Such a text also replaces the code of an authenticator app.
+pub(crate) struct PasskeyLogin {
+    /// `rawId`, `clientDataJSON`, `authenticatorData` and `signature` in base64url, joined by dots. The same
+    /// string is also accepted in place of an authenticator app's code.
     signature: String,
 }
 
-/// Whether the password needs a passkey.
+/// Whether a password login also requires a passkey.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PasskeyNeed {
     /// True if the password alone is not enough.
     needed: bool,
-    /// The password, in a session.
+    /// The current password. Required when using a session.
     #[serde(rename = "current_password")]
     _password: Option<String>,
-    /// The code or the signature of a passkey beside it, if the user needs one.
+    /// A two-factor code or passkey signature, if the user's login requires one.
     #[serde(rename = "current_code")]
     _code: Option<String>,
 }
 
 impl From<Passkey> for PasskeyEntry {
     fn from(passkey: Passkey) -> Self {
-        let Passkey { id, name, origin, made, used, .. } = passkey;
-        Self { id, name, origin, made: time::rfc3339(made), last_used: used.map(time::rfc3339) }
+        let Passkey { id, name, origin, created_at, last_challenge_at, .. } = passkey;
+        Self {
+            id,
+            name,
+            origin,
+            made: time::rfc3339(created_at),
+            last_used: last_challenge_at.map(time::rfc3339),
+        }
     }
 }
 
 /// Returns a challenge.
-pub(crate) fn challenge(call: &ApiCall) -> Outcome {
-    Ok(Reply::ok(&PasskeyChallenge { challenge: call.team.logins().passkey_challenge()? }))
+pub(crate) fn challenge(call: &ApiCall) -> HandlerResult {
+    Ok(Reply::ok(&PasskeyChallenge { challenge: call.services.logins().passkey_challenge()? }))
 }
 
-/// Begins a session with a passkey.
-pub(crate) fn log_in(call: &ApiCall) -> Outcome {
-    let PasskeyLogIn { signature } = call.json()?;
-    let (session, secret) = call.team.logins().begin_session_by_passkey(&signature, call.sender())?;
-    Ok(logged_in(session, secret))
+/// Starts a session from a passkey signature.
+pub(crate) fn log_in(call: &ApiCall) -> HandlerResult {
+    let PasskeyLogin { signature } = call.json()?;
+    let (session, secret) = call.services.logins().log_in_with_passkey(&signature, call.request_client())?;
+    Ok(login_reply(session, secret))
 }
 
-/// Returns what a browser needs to make a passkey.
-pub(crate) fn options(call: &ApiCall) -> Outcome {
-    let by = call.by()?;
+/// Returns the options that a browser needs to create a passkey.
+pub(crate) fn options(call: &ApiCall) -> HandlerResult {
+    let caller = call.require_caller()?;
     Ok(Reply::ok(&PasskeyOptions {
-        challenge: call.team.logins().passkey_challenge()?,
-        user_handle: call.team.logins().passkey_handle(by)?,
-        credentials: call.team.logins().passkeys(by)?.into_iter().map(|passkey| passkey.credential).collect(),
+        challenge: call.services.logins().passkey_challenge()?,
+        user_handle: call.services.logins().passkey_handle(caller)?,
+        credentials: call
+            .services
+            .logins()
+            .passkeys(caller)?
+            .into_iter()
+            .map(|passkey| passkey.credential)
+            .collect(),
     }))
 }
 
 /// Adds a passkey.
-pub(crate) fn add(call: &ApiCall) -> Outcome {
+pub(crate) fn add(call: &ApiCall) -> HandlerResult {
     let NewPasskey { name, credential, client_data, attestation } = call.json()?;
-    let new = larder_team::NewPasskey { name, credential, client_data, attestation };
-    let by = call.by()?;
+    let new_passkey = larder_services::NewPasskey { name, credential, client_data, attestation };
+    let caller = call.require_caller()?;
     create(
         call,
-        || call.team.logins().add_passkey(by, &new),
+        || call.services.logins().add_passkey(caller, &new_passkey),
         |passkey| Reply::json(StatusCode::CREATED, &PasskeyEntry::from(passkey.clone())),
     )
 }
 
-/// Lists the passkeys of the caller's user, the oldest first.
-pub(crate) fn list(call: &ApiCall) -> Outcome {
-    let own = call.team.logins().passkeys(call.by()?)?;
-    let key = |passkey: &Passkey| key_by_time(passkey.made, &passkey.id);
-    Section::from_call(call, "")?.fill_from(own, key, |passkey| Ok(PasskeyEntry::from(passkey)))
+/// Lists the calling user's passkeys, oldest first.
+pub(crate) fn list(call: &ApiCall) -> HandlerResult {
+    let passkeys = call.services.logins().passkeys(call.require_caller()?)?;
+    let key = |passkey: &Passkey| key_by_time(passkey.created_at, &passkey.id);
+    PageRequest::from_call(call, "")?.fill_from(passkeys, key, |passkey| Ok(PasskeyEntry::from(passkey)))
 }
 
 /// Renames a passkey.
-pub(crate) fn rename(call: &ApiCall) -> Outcome {
+pub(crate) fn rename(call: &ApiCall) -> HandlerResult {
     let PasskeyChange { name } = call.json()?;
-    Ok(Reply::ok(&PasskeyEntry::from(call.team.logins().rename_passkey(
-        call.by()?,
+    Ok(Reply::ok(&PasskeyEntry::from(call.services.logins().rename_passkey(
+        call.require_caller()?,
         call.param("id"),
         &name,
     )?)))
 }
 
 /// Removes a passkey.
-pub(crate) fn remove(call: &ApiCall) -> Outcome {
-    call.team.logins().remove_passkey(call.by()?, call.param("id")).map_err(refused)?;
+pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
+    call.services
+        .logins()
+        .remove_passkey(call.require_caller()?, call.param("id"))
+        .map_err(denied_as_conflict)?;
     Ok(Reply::empty())
 }
 
-/// Sets whether the password needs a passkey.
-pub(crate) fn set_need(call: &ApiCall) -> Outcome {
+/// Sets whether a password login also requires a passkey.
+pub(crate) fn set_required(call: &ApiCall) -> HandlerResult {
     let PasskeyNeed { needed, .. } = call.json()?;
-    call.team.logins().set_passkey_need(call.by()?, needed).map_err(refused)?;
+    call.services
+        .logins()
+        .set_passkey_required(call.require_caller()?, needed)
+        .map_err(denied_as_conflict)?;
     Ok(Reply::empty())
 }

@@ -1,24 +1,24 @@
-//! The second factor of the caller's log-ins: codes of an authenticator app, and recovery codes.
+//! The caller's two-factor authentication: authenticator app codes (TOTP), and recovery codes.
 
 use super::sessions::CurrentPassword;
 use crate::call::ApiCall;
-use crate::change::refused;
+use crate::conditional_update::denied_as_conflict;
 use crate::create::create;
-use crate::reply::{Outcome, Reply};
-use larder_team::TotpSecret;
+use crate::reply::{HandlerResult, Reply};
+use larder_services::TotpSecret;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The secret for an authenticator app. No other answer contains it.
+/// The secret for an authenticator app, which is only returned in this response.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct NewTotp {
-    /// The secret in Base32, for people who type it.
+    /// The secret in Base32, for manual entry.
     secret: String,
-    /// The address that an app opens, or reads from a QR code.
+    /// The URI that an authenticator app opens, or scans as a QR code.
     uri: String,
 }
 
-/// The first code that the app shows.
+/// The first code from the authenticator app, which confirms the setup.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct FirstCode {
@@ -26,34 +26,35 @@ pub(crate) struct FirstCode {
     code: String,
 }
 
-/// The codes for a user without the app.
+/// Recovery codes, for a user who does not have their authenticator app.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct RecoveryCodes {
-    /// Each replaces a code of the app once. No other answer contains them.
+    /// Each code can be used once in place of an app code. They are only returned in this response.
     recovery_codes: Vec<String>,
 }
 
-/// Makes a secret for the app. Nothing changes before the first code was sent.
-pub(crate) fn begin(call: &ApiCall) -> Outcome {
+/// Generates a secret for an authenticator app. It does not take effect until the first code is confirmed.
+pub(crate) fn begin(call: &ApiCall) -> HandlerResult {
     call.json::<CurrentPassword>()?;
-    let TotpSecret { secret, uri } = call.team.logins().begin_second_factor(call.by()?).map_err(refused)?;
+    let TotpSecret { secret, uri } =
+        call.services.logins().begin_second_factor(call.require_caller()?).map_err(denied_as_conflict)?;
     Ok(Reply::ok(&NewTotp { secret, uri }))
 }
 
-/// Turns the second factor on.
-pub(crate) fn confirm(call: &ApiCall) -> Outcome {
+/// Enables two-factor authentication.
+pub(crate) fn confirm(call: &ApiCall) -> HandlerResult {
     let FirstCode { code } = call.json()?;
-    let by = call.by()?;
+    let caller = call.require_caller()?;
     create(
         call,
-        || call.team.logins().confirm_second_factor(by, &code),
+        || call.services.logins().confirm_second_factor(caller, &code),
         |codes| Reply::ok(&RecoveryCodes { recovery_codes: codes.clone() }),
     )
 }
 
-/// Turns the second factor off.
-pub(crate) fn remove(call: &ApiCall) -> Outcome {
+/// Disables two-factor authentication.
+pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
     call.json::<CurrentPassword>()?;
-    call.team.logins().end_second_factor(call.by()?).map_err(refused)?;
+    call.services.logins().remove_second_factor(call.require_caller()?).map_err(denied_as_conflict)?;
     Ok(Reply::empty())
 }

@@ -1,119 +1,120 @@
-//! Sessions of browsers: log-in, log-out, and the list of the caller's own ones.
+//! Browser sessions: logging in, logging out, and listing the caller's own sessions.
 
 use crate::call::ApiCall;
-use crate::page::{Section, key_by_time};
-use crate::reply::{Outcome, Reply};
-use larder_messages::{TokenUse, time};
-use larder_team::{BrowserSession, ListedSession};
+use crate::page::{PageRequest, key_by_time};
+use crate::reply::{HandlerResult, Reply};
+use larder_rest_proto::{TokenUse, time};
+use larder_services::{BrowserSession, SessionInfo};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The credentials for a log-in. The server above this API checks it, and passes the request on for the user.
+/// The credentials for a login. The server verifies them before passing the request to the API as that user.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct LogIn {
+pub struct Login {
     /// The name of the user.
     pub user: String,
     /// The password.
     pub password: String,
-    /// A code of the authenticator app, a recovery code or the signature of a passkey, if the user needs one.
+    /// An authenticator app code, a recovery code or a passkey signature, if the user's login requires one.
     pub code: Option<String>,
 }
 
-/// The password that a session sends again. The server above this API checks it, like that of a log-in.
+/// The password, sent again from within a session. The server verifies it in the same way as for a login.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct CurrentPassword {
-    /// The present password, in a session.
+    /// The current password. Required when using a session.
     #[serde(rename = "current_password")]
     _password: Option<String>,
-    /// The code or the signature of a passkey beside it, if the user needs one.
+    /// A two-factor code or passkey signature, if the user's login requires one.
     #[serde(rename = "current_code")]
     _code: Option<String>,
 }
 
-/// A user who has logged in. The cookie of the answer has the secret of the session.
+/// The result of a successful login. The response sets a cookie with the session's secret.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct LoggedIn {
     /// The name of the user.
     user: String,
-    /// The id of the session.
+    /// The ID of the session.
     session: String,
-    /// The CSRF token, which pages send in the header `X-CSRF-Token` with each change.
+    /// The CSRF token, which must be sent in the `X-CSRF-Token` header of every request that changes
+    /// something.
     csrf_token: String,
 }
 
-/// A browser in which the user is logged in.
+/// A browser session in which the user is logged in.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct SessionEntry {
-    /// 16 hexadecimal digits.
+    /// The session's ID: 16 hex digits.
     id: String,
     /// When the user logged in.
     #[schema(format = DateTime)]
     made: String,
-    /// When it ends unless it is used.
+    /// When the session expires unless it is used again.
     #[schema(format = DateTime)]
     expires: String,
     /// True for the session that sent this request.
     current: bool,
-    /// The last use; null if there was none.
+    /// The session's last use. Null if it has never been used.
     last_used: Option<TokenUse>,
 }
 
-/// Begins a session.
-pub(crate) fn log_in(call: &ApiCall) -> Outcome {
-    let by = call.by()?;
-    let begun = if call.earlier.is_brief {
-        call.team.logins().begin_brief_session(by)
+/// Starts a session.
+pub(crate) fn log_in(call: &ApiCall) -> HandlerResult {
+    let caller = call.require_caller()?;
+    let created = if call.earlier_secrets.wants_brief_session {
+        call.services.logins().begin_brief_session(caller)
     } else {
-        call.team.logins().begin_session(by)
+        call.services.logins().begin_session(caller)
     };
-    let (session, secret) = begun?;
-    Ok(logged_in(session, secret))
+    let (session, secret) = created?;
+    Ok(login_reply(session, secret))
 }
 
-/// Returns the answer to a log-in, whose cookie has the secret of the session.
-pub(super) fn logged_in(session: BrowserSession, secret: String) -> Reply {
+/// Builds the response to a login, which sets a cookie with the session's secret.
+pub(super) fn login_reply(session: BrowserSession, secret: String) -> Reply {
     let csrf_token = session.csrf_token();
     let BrowserSession { user, id, .. } = session;
     Reply::ok(&LoggedIn { user, session: id, csrf_token }).with_cookie(Some(secret))
 }
 
-/// Ends the session that sent the request, if it came from one.
-pub(crate) fn log_out(call: &ApiCall) -> Outcome {
-    let by = call.by()?;
-    if let Some(session) = by.session() {
-        call.team.logins().end_session(by, &session.id)?;
+/// Revokes the session that sent the request, if any, and clears its cookie.
+pub(crate) fn log_out(call: &ApiCall) -> HandlerResult {
+    let caller = call.require_caller()?;
+    if let Some(session) = caller.session() {
+        call.services.logins().revoke_session(caller, &session.id)?;
     }
     Ok(Reply::empty().with_cookie(None))
 }
 
-/// Lists the sessions of the caller's user, the oldest first.
-pub(crate) fn list(call: &ApiCall) -> Outcome {
-    let by = call.by()?;
-    let own = by.session().map(|session| session.id.as_str());
-    let shown = |listed: ListedSession| {
-        let ListedSession { session, last_use } = listed;
+/// Lists the calling user's sessions, oldest first.
+pub(crate) fn list(call: &ApiCall) -> HandlerResult {
+    let caller = call.require_caller()?;
+    let current_id = caller.session().map(|session| session.id.as_str());
+    let to_entry = |info: SessionInfo| {
+        let SessionInfo { session, last_use } = info;
         Ok(SessionEntry {
-            made: time::rfc3339(session.made),
-            expires: time::rfc3339(session.until),
-            current: own == Some(session.id.as_str()),
+            made: time::rfc3339(session.created_at),
+            expires: time::rfc3339(session.expires_at),
+            current: current_id == Some(session.id.as_str()),
             last_used: last_use.map(TokenUse::from),
             id: session.id,
         })
     };
-    let key = |listed: &ListedSession| key_by_time(listed.session.made, &listed.session.id);
-    Section::from_call(call, "")?.fill_from(call.team.logins().sessions(by)?, key, shown)
+    let key = |info: &SessionInfo| key_by_time(info.session.created_at, &info.session.id);
+    PageRequest::from_call(call, "")?.fill_from(call.services.logins().sessions(caller)?, key, to_entry)
 }
 
-/// Ends a session of the caller's user.
-pub(crate) fn remove(call: &ApiCall) -> Outcome {
-    call.team.logins().end_session(call.by()?, call.param("id"))?;
+/// Revokes one of the calling user's sessions.
+pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
+    call.services.logins().revoke_session(call.require_caller()?, call.param("id"))?;
     Ok(Reply::empty())
 }
 
-/// Ends all sessions of the caller's user.
-pub(crate) fn remove_all(call: &ApiCall) -> Outcome {
-    call.team.logins().end_sessions(call.by()?)?;
+/// Revokes all of the calling user's sessions.
+pub(crate) fn remove_all(call: &ApiCall) -> HandlerResult {
+    call.services.logins().revoke_all_sessions(call.require_caller()?)?;
     Ok(Reply::empty().with_cookie(None))
 }

@@ -1,37 +1,39 @@
-//! The settings that pages store for their user.
+//! Per-user preferences that the web app stores on the server.
 
 use crate::call::ApiCall;
-use crate::reply::{Outcome, Reply};
+use crate::reply::{HandlerResult, Reply};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::{AdditionalProperties, ObjectBuilder, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
-/// Memory for a change: two bytes of JSON can become a value of 32 bytes, and there are three copies.
+/// Memory needed for an update. Two bytes of JSON can become a 32-byte value when parsed, and an update holds
+/// three copies of the values.
 pub(crate) const MEMORY_BYTES: usize = 4 << 20;
 
-/// Settings by their names.
+/// Settings, by name.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct PageSettings(Map<String, Value>);
 
 impl PartialSchema for PageSettings {
     fn schema() -> RefOr<Schema> {
-        let about = "Any values by their names. In a change, null removes one, and absent ones stay.";
+        let description = "Arbitrary values by name. In an update, null removes a setting, and omitted settings are \
+             left unchanged.";
         let any = Some(AdditionalProperties::FreeForm(true));
-        ObjectBuilder::new().description(Some(about)).additional_properties(any).into()
+        ObjectBuilder::new().description(Some(description)).additional_properties(any).into()
     }
 }
 
 impl ToSchema for PageSettings {}
 
-/// Returns the settings of the caller's user.
-pub(crate) fn all(call: &ApiCall) -> Outcome {
-    Ok(Reply::ok(&PageSettings(call.team.logins().preferences(call.by()?)?)))
+/// Returns the calling user's settings.
+pub(crate) fn get(call: &ApiCall) -> HandlerResult {
+    Ok(Reply::ok(&PageSettings(call.services.logins().preferences(call.require_caller()?)?)))
 }
 
-/// Changes some of them.
-pub(crate) fn update(call: &ApiCall) -> Outcome {
-    let PageSettings(changed) = call.json()?;
-    Ok(Reply::ok(&PageSettings(call.team.logins().change_preferences(call.by()?, &changed)?)))
+/// Updates some of the calling user's settings.
+pub(crate) fn update(call: &ApiCall) -> HandlerResult {
+    let PageSettings(patch) = call.json()?;
+    Ok(Reply::ok(&PageSettings(call.services.logins().update_preferences(call.require_caller()?, &patch)?)))
 }

@@ -1,98 +1,102 @@
-//! Users: the one who is logged in, changes of the own password, and the administration of all accounts.
+//! Users: the current user, changing one's own password, and account administration.
 
 use crate::call::ApiCall;
-use crate::change::{change, refused};
+use crate::conditional_update::{change, denied_as_conflict};
 use crate::create::create;
-use crate::page::Section;
-use crate::reply::{Outcome, Reply};
+use crate::page::PageRequest;
+use crate::reply::{HandlerResult, Reply};
 use crate::sync::bandwidth;
 use http::StatusCode;
 use larder_core::{ProjectNumber, Result, Role};
-use larder_messages::{AddedUser, ChangedPassword, NewUser, User, UserChange, words};
-use larder_team::{Account, AccountState, BrowserSession, NewPassword, Scopes, ServerRole, Team, Versioned};
+use larder_rest_proto::{AddedUser, ChangedPassword, NewUser, User, UserChange, words};
+use larder_services::{
+    Account, AccountState, BrowserSession, NewPassword, Scopes, ServerRole, Services, Versioned,
+};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// The user who is logged in.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Me {
-    /// The name.
+    /// The user's name.
     user: String,
     #[schema(schema_with = words::server_role)]
     server_role: ServerRole,
-    /// The most bytes in the projects that the user pays for; null without a limit, and for credentials that
-    /// open one project only.
+    /// The quota in bytes for the projects that the user pays for. Null if there is no quota, or if the
+    /// credentials are limited to one project.
     quota: Option<u64>,
-    /// The bytes in these projects; null for credentials that open one project only.
+    /// The bytes used in those projects. Null if the credentials are limited to one project.
     used: Option<u64>,
-    /// The space as the user can fill it; null for credentials that open one project only.
+    /// The storage available to the user. Null if the credentials are limited to one project.
     storage: Option<UserStorage>,
     #[schema(schema_with = words::scopes)]
     scopes: Scopes,
-    /// True if the user needs a code of an authenticator app to log in.
+    /// True if the user needs a code from an authenticator app to log in.
     totp: bool,
     /// The number of passkeys.
     passkeys: usize,
-    /// True if the password needs a passkey beside it, or a code if `totp` is true.
+    /// True if a password login also requires a passkey or, if `totp` is true, a code.
     needs_passkey: bool,
-    /// The CSRF token, which pages send in the header `X-CSRF-Token` with each change; null without a
-    /// session.
+    /// The CSRF token, which must be sent in the `X-CSRF-Token` header of every request that changes
+    /// something. Null outside a session.
     csrf_token: Option<String>,
 }
 
-/// The space of a user: in the projects that count against their quota, or, without one, in all of theirs.
+/// A user's storage. It covers the projects that count against the user's quota or, without a quota, all of
+/// the user's projects.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct UserStorage {
-    /// The bytes of the files.
+    /// The bytes used by files.
     used: u64,
-    /// These, and the bytes that the quotas and the disk leave.
+    /// The bytes used, plus the bytes that the quotas and the disk still allow.
     total: u64,
 }
 
-/// A user, as other users see one.
+/// A user, as seen by other users.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Person {
-    /// The name.
+    /// The user's name.
     name: String,
 }
 
 /// A user who is being removed.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct LeavingUser {
-    /// The name.
+    /// The user's name.
     name: String,
     #[schema(schema_with = words::state)]
     state: AccountState,
 }
 
-/// A new password of the caller.
+/// A request to change the caller's own password.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct OwnPassword {
-    /// 8 to 1,024 bytes.
+    /// The new password: 8 to 1,024 bytes.
     password: String,
-    /// True to remove all devices, app passwords and passkeys, and the links to accounts at a provider.
+    /// Whether to also remove all devices, app passwords, passkeys and linked OpenID identities.
     #[serde(default)]
     end_devices: bool,
-    /// The present password, in a session.
+    /// The current password. Required when using a session.
     #[serde(rename = "current_password")]
     _password: Option<String>,
-    /// The code or the signature of a passkey beside it, if the user needs one.
+    /// A two-factor code or passkey signature, if the user's login requires one.
     #[serde(rename = "current_code")]
     _code: Option<String>,
 }
 
 /// Returns the user who is logged in.
-pub(crate) fn me(call: &ApiCall) -> Outcome {
-    let by = call.by()?;
-    let account = call.team.records().user(&by.user)?.record;
+pub(crate) fn me(call: &ApiCall) -> HandlerResult {
+    let caller = call.require_caller()?;
+    let account = call.services.records().user(&caller.user)?.record;
     let totp = account.has_totp();
-    let csrf_token = by.session().map(BrowserSession::csrf_token);
+    let csrf_token = caller.session().map(BrowserSession::csrf_token);
     let Account { name, server_role, quota_bytes, passkeys, needs_passkey, .. } = account;
-    // Credentials for one project say nothing about the others.
-    let quota = quota_bytes.filter(|_| by.only.is_none());
-    let used = by.only.is_none().then(|| call.team.drives().used_by(&name)).transpose()?;
-    let space = by.only.is_none().then(|| call.team.projects().space_of(by)).transpose()?;
+    // Credentials that are limited to one project must not reveal anything about the others.
+    let quota = quota_bytes.filter(|_| caller.only_project.is_none());
+    let used = caller.only_project.is_none().then(|| call.services.drives().used_by(&name)).transpose()?;
+    let space =
+        caller.only_project.is_none().then(|| call.services.projects().user_space(caller)).transpose()?;
     let storage = space.map(|space| UserStorage {
         used: space.used_bytes,
         total: space.used_bytes.saturating_add(space.available_bytes),
@@ -103,7 +107,7 @@ pub(crate) fn me(call: &ApiCall) -> Outcome {
         quota,
         used,
         storage,
-        scopes: by.scopes,
+        scopes: caller.scopes,
         totp,
         passkeys: passkeys.len(),
         needs_passkey,
@@ -111,88 +115,94 @@ pub(crate) fn me(call: &ApiCall) -> Outcome {
     }))
 }
 
-/// Changes the password of the caller's user.
-pub(crate) fn set_password(call: &ApiCall) -> Outcome {
+/// Changes the calling user's password.
+pub(crate) fn set_password(call: &ApiCall) -> HandlerResult {
     let OwnPassword { password, end_devices, .. } = call.json()?;
-    let new = NewPassword { password, end_devices };
-    let devices = call.team.accounts().change_password(call.by()?, &new, call.earlier.session.as_deref())?;
+    let request = NewPassword { password, end_devices };
+    let devices = call.services.accounts().change_password(
+        call.require_caller()?,
+        &request,
+        call.earlier_secrets.session.as_deref(),
+    )?;
     Ok(Reply::ok(&ChangedPassword { devices }))
 }
 
-/// Lists the users by name.
-pub(crate) fn list(call: &ApiCall) -> Outcome {
-    let team = &call.team;
-    Section::from_call(call, "")?
-        .fill(|after, limit| team.accounts().list(after, limit), |account| shown(team, account))
+/// Lists the users, sorted by name.
+pub(crate) fn list(call: &ApiCall) -> HandlerResult {
+    let services = &call.services;
+    PageRequest::from_call(call, "")?
+        .fill(|after, limit| services.accounts().list(after, limit), |account| describe(services, account))
 }
 
 /// Lists users whose name begins with the text in the query.
-pub(crate) fn people(call: &ApiCall) -> Outcome {
-    let by = call.by()?;
-    let start = call.named("q")?;
-    Section::from_call(call, &start)?.fill(
-        |after, limit| call.team.accounts().people(by, &start, after, limit),
+pub(crate) fn search(call: &ApiCall) -> HandlerResult {
+    let caller = call.require_caller()?;
+    let prefix = call.param_or_query("q")?;
+    PageRequest::from_call(call, &prefix)?.fill(
+        |after, limit| call.services.accounts().search_user_names(caller, &prefix, after, limit),
         |name| Ok(Person { name }),
     )
 }
 
 /// Returns a user.
-pub(crate) fn one(call: &ApiCall) -> Outcome {
-    let account = call.team.records().user(call.param("name"))?;
-    Ok(Reply::ok(&with_version(&call.team, account)?))
+pub(crate) fn get(call: &ApiCall) -> HandlerResult {
+    let account = call.services.records().user(call.param("name"))?;
+    Ok(Reply::ok(&with_version(&call.services, account)?))
 }
 
 /// Adds a user.
-pub(crate) fn add(call: &ApiCall) -> Outcome {
-    let mut new: NewUser = call.json()?;
-    let generated = new.password.is_none().then(|| call.team.accounts().new_password());
-    new.password = new.password.or_else(|| generated.clone());
-    let by = call.by()?;
+pub(crate) fn add(call: &ApiCall) -> HandlerResult {
+    let mut request: NewUser = call.json()?;
+    let generated = request.password.is_none().then(|| call.services.accounts().generate_password());
+    request.password = request.password.or_else(|| generated.clone());
+    let caller = call.require_caller()?;
     create(
         call,
-        || call.team.accounts().add(by, new.clone()),
+        || call.services.accounts().add(caller, request.clone()),
         |account| {
-            let user = of_account(account.clone(), new.role);
+            let user = base_user(account.clone(), request.role);
             Reply::json(StatusCode::CREATED, &AddedUser { user, password: generated.clone() })
         },
     )
 }
 
-/// Changes a user.
-pub(crate) fn update(call: &ApiCall) -> Outcome {
-    let new: UserChange = call.json()?;
-    let team = &call.team;
-    let by = call.by()?;
+/// Updates a user.
+pub(crate) fn update(call: &ApiCall) -> HandlerResult {
+    let request: UserChange = call.json()?;
+    let services = &call.services;
+    let caller = call.require_caller()?;
     let name = call.param("name");
-    team.accounts().check_change(by, name, &new)?;
-    let read = || team.records().user(name);
-    let changed = change(new.if_version, read, |seen| team.accounts().change(by, seen, new.clone()))?;
-    Ok(Reply::ok(&with_version(team, changed)?))
+    services.accounts().check_change(caller, name, &request)?;
+    let read = || services.records().user(name);
+    let changed = change(request.if_version, read, |current| {
+        services.accounts().change(caller, current, request.clone())
+    })?;
+    Ok(Reply::ok(&with_version(services, changed)?))
 }
 
 /// Removes a user.
-pub(crate) fn remove(call: &ApiCall) -> Outcome {
+pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
     let name = call.param("name");
-    call.team.remove_user(call.by()?, name).map_err(refused)?;
-    bandwidth::forget_gone(call);
-    let left = LeavingUser { name: name.to_owned(), state: AccountState::Leaving };
-    Ok(Reply::json(StatusCode::ACCEPTED, &left))
+    call.services.remove_user(call.require_caller()?, name).map_err(denied_as_conflict)?;
+    bandwidth::prune_removed_users(call);
+    let leaving = LeavingUser { name: name.to_owned(), state: AccountState::Leaving };
+    Ok(Reply::json(StatusCode::ACCEPTED, &leaving))
 }
 
-fn with_version(team: &Team, account: Versioned<Account>) -> Result<User> {
+fn with_version(services: &Services, account: Versioned<Account>) -> Result<User> {
     let version = Some(account.version.0);
-    Ok(User { version, ..shown(team, account.record)? })
+    Ok(User { version, ..describe(services, account.record)? })
 }
 
-fn shown(team: &Team, account: Account) -> Result<User> {
-    let role = team.access().role_in(ProjectNumber::HOME, &account.name)?;
-    let used = team.drives().used_by(&account.name)?;
-    let tokens = team.tokens().count(&account.name)? as u64;
-    Ok(User { used, tokens, ..of_account(account, role) })
+fn describe(services: &Services, account: Account) -> Result<User> {
+    let role = services.access().role_in(ProjectNumber::HOME, &account.name)?;
+    let used = services.drives().used_by(&account.name)?;
+    let tokens = services.tokens().count(&account.name)? as u64;
+    Ok(User { used, tokens, ..base_user(account, role) })
 }
 
-/// Describes a user without projects and tokens.
-fn of_account(account: Account, role: Option<Role>) -> User {
+/// Describes a user, with the storage usage and token count left at zero.
+fn base_user(account: Account, role: Option<Role>) -> User {
     let totp = account.has_totp();
     let passkeys = account.passkeys.len();
     let Account { name, server_role, email, quota_bytes: quota, state, .. } = account;

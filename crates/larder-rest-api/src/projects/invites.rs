@@ -1,88 +1,95 @@
-//! Invitations to a project: their administration by owners, and how people join with one.
+//! Project invitations: owners manage them, and invitees use them to join.
 
 use crate::call::ApiCall;
-use crate::change::refused;
+use crate::conditional_update::denied_as_conflict;
 use crate::create::create;
-use crate::page::Section;
-use crate::reply::{Outcome, Reply};
+use crate::page::PageRequest;
+use crate::reply::{HandlerResult, Reply};
 use http::StatusCode;
-use larder_api::Failure;
-use larder_messages::{CreatedInvite, Invitation, Invite, Membership, NewAccount, time};
-use larder_team::{Joined, SignUp};
+use larder_api_common::Failure;
+use larder_rest_proto::{CreatedInvite, Invitation, Invite, Membership, NewAccount, time};
+use larder_services::{AcceptedInvite, SignUp};
 
 /// Lists the invitations that can still be accepted.
-pub(crate) fn list(call: &ApiCall) -> Outcome {
-    let by = call.by()?;
+pub(crate) fn list(call: &ApiCall) -> HandlerResult {
+    let caller = call.require_caller()?;
     let project = call.param("project");
-    Section::from_call(call, "")?
-        .fill(|after, limit| call.team.invites().list(by, project, after, limit), |invite| Ok(shown(&invite)))
+    PageRequest::from_call(call, "")?.fill(
+        |after, limit| call.services.invites().list(caller, project, after, limit),
+        |invite| Ok(describe(&invite)),
+    )
 }
 
-/// Makes an invitation.
-pub(crate) fn add(call: &ApiCall) -> Outcome {
-    let new = call.json()?;
-    let by = call.by()?;
+/// Creates an invitation.
+pub(crate) fn add(call: &ApiCall) -> HandlerResult {
+    let request = call.json()?;
+    let caller = call.require_caller()?;
     let project = call.param("project");
     create(
         call,
-        || call.team.invites().make(by, project, &new),
+        || call.services.invites().create(caller, project, &request),
         |(invite, secret)| {
-            let link = call.team.link(&format!("/invite/{secret}"));
-            let created = CreatedInvite { invite: shown(invite), token: secret.clone(), link };
+            let link = call.services.url_for(&format!("/invite/{secret}"));
+            let created = CreatedInvite { invite: describe(invite), token: secret.clone(), link };
             Reply::json(StatusCode::CREATED, &created)
         },
     )
 }
 
-/// Removes an invitation.
-pub(crate) fn remove(call: &ApiCall) -> Outcome {
-    call.team.invites().remove(call.by()?, call.param("project"), call.param("id")).map_err(refused)?;
+/// Revokes an invitation.
+pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
+    call.services
+        .invites()
+        .remove(call.require_caller()?, call.param("project"), call.param("id"))
+        .map_err(denied_as_conflict)?;
     Ok(Reply::empty())
 }
 
-/// Describes an invitation, also for people without an account.
-pub(crate) fn one(call: &ApiCall) -> Outcome {
-    let (invite, project) = call.team.invites().invitation(call.param("token"))?;
-    let larder_team::Invite { role, by, expires, .. } = invite;
-    Ok(Reply::ok(&Invitation { project, role, by, expires: time::rfc3339(expires) }))
+/// Describes an invitation. Also available to people without an account.
+pub(crate) fn get(call: &ApiCall) -> HandlerResult {
+    let (invite, project) = call.services.invites().invitation(call.param("token"))?;
+    let larder_services::InviteRecord { role, creator, expires, .. } = invite;
+    Ok(Reply::ok(&Invitation { project, role, by: creator, expires: time::rfc3339(expires) }))
 }
 
-/// Lets the caller join the project, or a new user, who gets an account.
-pub(crate) fn accept(call: &ApiCall) -> Outcome {
-    let team = &call.team;
+/// Accepts an invitation, either for the caller or for a new user who signs up with it.
+pub(crate) fn accept(call: &ApiCall) -> HandlerResult {
+    let services = &call.services;
     let token = call.param("token");
     let NewAccount { name, password } = call.json()?;
     if name.is_none() && password.is_none() {
-        let by = call.by().map_err(|failure| failure.hint("or send a name and a password to sign up"))?;
-        return create(call, || team.invites().accept(by, token), membership);
+        let caller = call
+            .require_caller()
+            .map_err(|failure| failure.hint("or send a name and a password to sign up"))?;
+        return create(call, || services.invites().accept(caller, token), membership);
     }
     if call.caller.is_some() {
-        return Err(Failure::invalid("name", "expected none from a user who is logged in"));
+        return Err(Failure::invalid("name", "not allowed for a user who is logged in"));
     }
     let name = name.ok_or_else(|| Failure::invalid("name", "missing"))?;
     let password = password.ok_or_else(|| Failure::invalid("password", "missing"))?;
-    let new = SignUp::new(name, password, call.client.clone());
-    create(call, || team.invites().sign_up(token, &new), membership)
+    let request = SignUp::new(name, password, call.client.clone());
+    create(call, || services.invites().sign_up(token, &request), membership)
 }
 
-fn membership(joined: &Joined) -> Reply {
-    let Joined { member, project } = joined;
+fn membership(accepted: &AcceptedInvite) -> Reply {
+    let AcceptedInvite { member, project_id } = accepted;
     let membership = Membership {
         user: member.user.clone(),
-        project: project.clone(),
+        project: project_id.clone(),
         name: member.label.clone(),
         role: member.role,
     };
     Reply::json(StatusCode::CREATED, &membership)
 }
 
-fn shown(invite: &larder_team::Invite) -> Invite {
-    let larder_team::Invite { id, role, by, made, expires, uses_left, .. } = invite;
+fn describe(invite: &larder_services::InviteRecord) -> Invite {
+    let larder_services::InviteRecord { id, role, creator, created_at, expires, uses_left, .. } = invite;
     Invite {
         id: id.clone(),
         role: *role,
-        by: by.clone(),
-        made: time::rfc3339(*made),
+        by: creator.clone(),
+        made: time::rfc3339(*created_at),
         expires: time::rfc3339(*expires),
         uses: *uses_left,
     }

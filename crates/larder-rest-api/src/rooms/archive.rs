@@ -1,58 +1,61 @@
-//! The files of a transfer as one zip archive, which is what a browser can save. The archive is made while
-//! the content passes, and has the fixed layout of `docs/decisions/0193-archives-have-a-fixed-layout.md`.
+//! Packs the files of a transfer into one zip archive, because a browser can only save a single file. The
+//! archive is generated as the content streams through, using the fixed layout from
+//! `docs/decisions/0193-deterministic-zip-archives.md`. *Content* means the files' bytes, concatenated
+//! without any zip records.
 //!
-//! Its checksums need all bytes in order. So a range that begins behind what has passed so far, as after a
-//! restart of the server, first reads the bytes before it.
+//! The checksums need all bytes in order. A range that starts beyond what has been streamed so far, for
+//! example after a server restart, therefore first reads the bytes before it.
 //!
-//! To go through 100,000 records takes a tenth of a second. So a job of the gate finds those that a range
-//! needs, and the task that sends them makes no others.
+//! Iterating over 100,000 zip records takes 0.1 s, which is too long for an async task. A job on the blocking
+//! pool therefore finds the first records that a range needs, and the async task that sends the range starts
+//! from there.
 
 use bytes::Bytes;
 use crc32fast::Hasher;
 use larder_core::{Error, Result, Timestamp};
-use larder_dav::zip::{self, ZipEntry};
-use larder_messages::RoomFile;
-use larder_rooms::{Checksums, Content};
+use larder_http::zip::{self, ZipEntry};
+use larder_rest_proto::RoomFile;
+use larder_rooms::{Checksums, ContentReader};
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// Records and small files are sent together, up to about this many bytes.
-const JOINED_BYTES: usize = 16 << 10;
+/// Records and small files are coalesced into writes of up to about this many bytes.
+const WRITE_BUFFER_BYTES: usize = 16 << 10;
 
-/// The plan of an archive.
+/// The layout of an archive.
 pub(super) struct Archive {
     files: Arc<Vec<RoomFile>>,
-    /// The position of the archive's directory.
+    /// The byte range of the central directory.
     directory: Range<u64>,
 }
 
-/// The place of a file in an archive.
+/// A file's position in an archive.
 #[derive(Clone, Copy, Default)]
-struct FilePlace {
+struct FilePosition {
     index: usize,
-    /// The position of its entry.
+    /// The offset of the file's entry.
     start: u64,
-    /// The bytes of content before it.
+    /// Total size of the files before this one.
     content_bytes: u64,
 }
 
 /// The first records that a range needs.
 pub(super) struct FirstRecords {
-    /// The file of the first entry.
-    entry: FilePlace,
-    /// The file of the first record in the directory.
-    listed: FilePlace,
-    /// The position of that record.
-    listed_at: u64,
+    /// The file whose entry comes first.
+    entry: FilePosition,
+    /// The file whose central directory record comes first.
+    directory_entry: FilePosition,
+    /// The offset of that record.
+    directory_offset: u64,
 }
 
-impl FilePlace {
-    /// Moves on from `entry` to the next file.
-    fn pass(&mut self, entry: &ZipEntry) {
+impl FilePosition {
+    /// Advances past `entry` to the next file.
+    fn advance(&mut self, entry: &ZipEntry) {
         self.index += 1;
-        self.start = entry.end();
+        self.start = entry.end_offset();
         self.content_bytes += entry.size_bytes;
     }
 }
@@ -60,61 +63,63 @@ impl FilePlace {
 impl Archive {
     pub(super) fn new(files: Arc<Vec<RoomFile>>) -> Self {
         let mut archive = Self { files, directory: 0..0 };
-        let start = archive.entries().last().map_or(0, |last| last.end());
+        let start = archive.entries().last().map_or(0, |last| last.end_offset());
         archive.directory =
-            start..start + archive.entries().map(|entry| entry.listing().len() as u64).sum::<u64>();
+            start..start + archive.entries().map(|entry| entry.directory_record().len() as u64).sum::<u64>();
         archive
     }
 
     /// Returns the length of the archive in bytes.
     pub(super) fn size_bytes(&self) -> u64 {
-        self.directory.end + zip::end(self.files.len(), &self.directory).len() as u64
+        self.directory.end + zip::end_records(self.files.len(), &self.directory).len() as u64
     }
 
-    /// Returns the number of bytes of content before a position in the archive.
+    /// Returns the number of file content bytes that precede an offset in the archive.
     pub(super) fn content_before(&self, position: u64) -> u64 {
         let before = self.entries().take_while(|entry| entry.start < position);
         before.map(|entry| position.saturating_sub(entry.content_start()).min(entry.size_bytes)).sum()
     }
 
-    /// Returns the first records for a range from `position` on, whose content is read from `content_at` on.
-    pub(super) fn first_records(&self, position: u64, content_at: u64) -> FirstRecords {
-        let [entry, listed] = [FilePlace::default(); 2];
-        let mut first = FirstRecords { entry, listed, listed_at: self.directory.start };
+    /// Returns the first records for a range that starts at `position`, when the content is read starting at
+    /// `content_offset`.
+    pub(super) fn first_records(&self, position: u64, content_offset: u64) -> FirstRecords {
+        let [entry, directory_entry] = [FilePosition::default(); 2];
+        let mut first = FirstRecords { entry, directory_entry, directory_offset: self.directory.start };
         for entry in self.entries() {
-            if entry.end() > position || first.entry.content_bytes + entry.size_bytes > content_at {
+            if entry.end_offset() > position || first.entry.content_bytes + entry.size_bytes > content_offset
+            {
                 break;
             }
-            first.entry.pass(&entry);
+            first.entry.advance(&entry);
         }
         for entry in self.entries() {
-            let end = first.listed_at + entry.listing().len() as u64;
+            let end = first.directory_offset + entry.directory_record().len() as u64;
             if end > position {
                 break;
             }
-            first.listed.pass(&entry);
-            first.listed_at = end;
+            first.directory_entry.advance(&entry);
+            first.directory_offset = end;
         }
         first
     }
 
     /// Returns the entries, without their checksums.
     fn entries(&self) -> impl Iterator<Item = ZipEntry> + Send {
-        self.entries_from(FilePlace::default())
+        self.entries_from(FilePosition::default())
     }
 
-    fn entries_from(&self, first: FilePlace) -> impl Iterator<Item = ZipEntry> + Send {
+    fn entries_from(&self, first: FilePosition) -> impl Iterator<Item = ZipEntry> + Send {
         self.files[first.index..].iter().scan(first.start, |start, file| {
             let entry = ZipEntry {
-                // A backslash would lead elsewhere on Windows.
+                // Escape backslashes, which Windows would treat as path separators.
                 path: file.path.replace('\\', "%5C").into(),
                 size_bytes: file.size,
                 mtime: Timestamp(file.modified_ms.unwrap_or_default().saturating_mul(1_000_000)),
-                is_program: file.executable,
+                is_executable: file.executable,
                 crc: None,
                 start: *start,
             };
-            *start = entry.end();
+            *start = entry.end_offset();
             Some(entry)
         })
     }
@@ -122,29 +127,30 @@ impl Archive {
 
 /// Sends a range of an archive.
 pub(super) struct ArchiveWriter {
-    /// The content from `content_at` on.
-    pub(super) content: Content,
-    /// It is neither behind the checksums nor behind `range`.
-    pub(super) content_at: u64,
-    pub(super) sums: Arc<Mutex<Checksums>>,
+    /// The content, starting at `content_offset`.
+    pub(super) content: ContentReader,
+    /// The current offset in the content. Initially, this is neither past the end of the bytes checksummed so
+    /// far, nor past the first content byte in `range`.
+    pub(super) content_offset: u64,
+    pub(super) checksums: Arc<Mutex<Checksums>>,
     pub(super) range: Range<u64>,
     pub(super) first: FirstRecords,
 }
 
-/// Passes on those bytes of an archive that are in a range.
+/// Forwards only those bytes of the archive that fall within a range.
 struct Output<'a> {
     sender: &'a mpsc::Sender<Result<Bytes>>,
     range: Range<u64>,
-    /// The position of the next bytes.
-    at: u64,
-    joined: Vec<u8>,
+    /// The archive offset of the next bytes.
+    offset: u64,
+    buffer: Vec<u8>,
 }
 
 impl ArchiveWriter {
-    /// Sends the bytes of the range, or up to an error, or until the receiver is dropped.
+    /// Sends the range's bytes, stopping early on an error or if the receiver is dropped.
     pub(super) async fn run(mut self, archive: Archive, sender: mpsc::Sender<Result<Bytes>>) {
-        let at = self.first.entry.start;
-        let mut output = Output { sender: &sender, range: self.range.clone(), at, joined: Vec::new() };
+        let offset = self.first.entry.start;
+        let mut output = Output { sender: &sender, range: self.range.clone(), offset, buffer: Vec::new() };
         tokio::select! {
             () = sender.closed() => {}
             written = self.write(&archive, &mut output) => {
@@ -156,84 +162,97 @@ impl ArchiveWriter {
     }
 
     async fn write(&mut self, archive: &Archive, output: &mut Output<'_>) -> Result<()> {
-        let mut unused = Bytes::new();
+        let mut pending = Bytes::new();
         let first = self.first.entry;
         let mut file_end = first.content_bytes;
         for (mut entry, index) in archive.entries_from(first).zip(first.index..) {
             output.add(entry.header().into()).await;
             file_end += entry.size_bytes;
-            output.at += entry.size_bytes - file_end.saturating_sub(self.content_at).min(entry.size_bytes);
-            while self.content_at < file_end && output.at < output.range.end {
-                if unused.is_empty() {
+            output.offset +=
+                entry.size_bytes - file_end.saturating_sub(self.content_offset).min(entry.size_bytes);
+            while self.content_offset < file_end && output.offset < output.range.end {
+                if pending.is_empty() {
                     output.flush().await;
-                    unused =
-                        self.content.next().await?.ok_or_else(|| Error::internal("content ends early"))?;
+                    pending = self
+                        .content
+                        .next()
+                        .await?
+                        .ok_or_else(|| Error::internal("the content ended early"))?;
                 }
-                let bytes = unused.split_to((file_end - self.content_at).min(unused.len() as u64) as usize);
-                add_to_sum(&mut self.sums.lock(), index, self.content_at, &bytes);
-                self.content_at += bytes.len() as u64;
+                let bytes =
+                    pending.split_to((file_end - self.content_offset).min(pending.len() as u64) as usize);
+                update_checksum(&mut self.checksums.lock(), index, self.content_offset, &bytes);
+                self.content_offset += bytes.len() as u64;
                 output.add(bytes).await;
             }
-            if output.at >= output.range.end {
+            if output.offset >= output.range.end {
                 output.flush().await;
                 return Ok(());
             }
-            entry.crc = self.sums.lock().of_files.get(index).copied();
+            entry.crc = self.checksums.lock().per_file.get(index).copied();
             output.add(entry.trailer().into()).await;
         }
-        let FirstRecords { listed, listed_at, .. } = self.first;
-        output.at = listed_at;
-        for (mut entry, index) in archive.entries_from(listed).zip(listed.index..) {
-            if output.at >= output.range.end {
+        let FirstRecords { directory_entry, directory_offset, .. } = self.first;
+        output.offset = directory_offset;
+        for (mut entry, index) in archive.entries_from(directory_entry).zip(directory_entry.index..) {
+            if output.offset >= output.range.end {
                 break;
             }
-            entry.crc = self.sums.lock().of_files.get(index).copied();
-            output.add(entry.listing().into()).await;
+            entry.crc = self.checksums.lock().per_file.get(index).copied();
+            output.add(entry.directory_record().into()).await;
         }
-        output.add(zip::end(archive.files.len(), &archive.directory).into()).await;
+        output.add(zip::end_records(archive.files.len(), &archive.directory).into()).await;
         output.flush().await;
         Ok(())
     }
 }
 
-/// Adds what is new of `bytes`, which are in one file and at the position `at` of the content.
-fn add_to_sum(sums: &mut Checksums, file: usize, at: u64, bytes: &[u8]) {
-    let Some(new) = sums.bytes.checked_sub(at).and_then(|known| bytes.get(known as usize..)) else { return };
-    if sums.of_files.len() <= file {
-        sums.of_files.resize(file + 1, 0);
+/// Adds the part of `bytes` that has not been checksummed yet to the file's checksum. The bytes belong to a
+/// single file, and start at offset `offset` in the content.
+fn update_checksum(checksums: &mut Checksums, file: usize, offset: u64, bytes: &[u8]) {
+    let Some(unhashed) = checksums
+        .covered_bytes
+        .checked_sub(offset)
+        .and_then(|already_hashed| bytes.get(already_hashed as usize..))
+    else {
+        return;
+    };
+    if checksums.per_file.len() <= file {
+        checksums.per_file.resize(file + 1, 0);
     }
-    let mut hasher = Hasher::new_with_initial(sums.of_files[file]);
-    hasher.update(new);
-    sums.of_files[file] = hasher.finalize();
-    sums.bytes += new.len() as u64;
+    let mut hasher = Hasher::new_with_initial(checksums.per_file[file]);
+    hasher.update(unhashed);
+    checksums.per_file[file] = hasher.finalize();
+    checksums.covered_bytes += unhashed.len() as u64;
 }
 
 impl Output<'_> {
     async fn add(&mut self, bytes: Bytes) {
-        // Records before the range wait for nothing, and are many while the checksums catch up.
+        // Yield to the runtime now and then. Bytes before the range are discarded without awaiting anything,
+        // and there can be many of them while the checksums catch up.
         tokio::task::coop::consume_budget().await;
         let [from, to] = [self.range.start, self.range.end]
-            .map(|edge| edge.saturating_sub(self.at).min(bytes.len() as u64) as usize);
-        self.at += bytes.len() as u64;
-        if self.joined.len() + (to - from) > JOINED_BYTES {
+            .map(|edge| edge.saturating_sub(self.offset).min(bytes.len() as u64) as usize);
+        self.offset += bytes.len() as u64;
+        if self.buffer.len() + (to - from) > WRITE_BUFFER_BYTES {
             self.flush().await;
         }
-        if to - from > JOINED_BYTES {
+        if to - from > WRITE_BUFFER_BYTES {
             self.send(bytes.slice(from..to)).await;
         } else {
-            self.joined.extend_from_slice(&bytes[from..to]);
+            self.buffer.extend_from_slice(&bytes[from..to]);
         }
     }
 
     async fn flush(&mut self) {
-        if !self.joined.is_empty() {
-            let joined = std::mem::take(&mut self.joined);
-            self.send(joined.into()).await;
+        if !self.buffer.is_empty() {
+            let buffer = std::mem::take(&mut self.buffer);
+            self.send(buffer.into()).await;
         }
     }
 
     async fn send(&self, bytes: Bytes) {
-        // `run` notices a receiver that is gone.
+        // A dropped receiver is handled by `run`.
         let _ = self.sender.send(Ok(bytes)).await;
     }
 }
@@ -243,13 +262,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_begins_with_the_records_that_it_needs() {
+    fn range_starts_at_the_first_record_it_needs() {
         let file = |number: u64| RoomFile { path: format!("{number:03}"), size: 5, ..RoomFile::default() };
         let archive = Archive::new(Arc::new((0..100).map(file).collect()));
         let Range { start, end } = archive.directory;
-        let first = |position, content_at| {
-            let FirstRecords { entry, listed, .. } = archive.first_records(position, content_at);
-            [entry.index, listed.index]
+        let first = |position, content_offset| {
+            let FirstRecords { entry, directory_entry, .. } = archive.first_records(position, content_offset);
+            [entry.index, directory_entry.index]
         };
         assert_eq!(
             [first(0, 0), first(start / 2 - 1, 250), first(start / 2, 250)],

@@ -1,97 +1,104 @@
-//! The bytes of a transfer in a room: the sender's requests with pieces, and the receiver's download.
+//! Relays the content of a transfer in a room: the sender uploads parts, and the receiver downloads them as
+//! one stream.
 
-use super::zipped::{Archive, ArchiveWriter};
-use super::{participant, refused};
+use super::archive::{Archive, ArchiveWriter};
+use super::{participant, room_failure};
 use crate::call::ApiCall;
 use crate::endpoint::Media;
-use crate::streamed::{PendingAnswer, StreamedCall};
+use crate::streamed::{PendingResponse, StreamedCall};
 use crate::uploads::bytes_schema;
-use crate::uploads::chunk::digest_of;
+use crate::uploads::chunk::content_digest;
 use bytes::Bytes;
 use futures_util::stream;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Response, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use larder_api::{Body, Failure, Incoming, answer};
+use larder_api_common::{Body, Failure, Incoming, response};
 use larder_core::{Error, ErrorKind};
-use larder_messages::{ROOM_PIECE_MAX_BYTES, RoomTransfer};
-use larder_pages::ranges::{self, RequestedRange};
-use larder_rooms::{ArrivingPiece, Content, Participant};
+use larder_http::ranges::{self, RequestedRange};
+use larder_rest_proto::{MAX_ROOM_PART_BYTES, RoomTransfer};
+use larder_rooms::{ContentReader, PartUpload, Participant};
 use sha2::{Digest, Sha256};
 use std::ops::Range;
 use tokio::sync::{mpsc, watch};
 
-/// The body of a piece. Its type is not checked, because a browser sends none for a part of a file, and no
-/// other site can send the token.
-pub(crate) const MEDIA: &[Media] = &[(answer::BYTES, bytes_schema)];
+/// The body type of a part. The media type is not checked, because browsers do not send one for a slice of a
+/// file. That does not allow cross-site requests, because no other site can send the participant's token.
+pub(crate) const MEDIA: &[Media] = &[(response::BYTES, bytes_schema)];
 
-/// Answers with the content, or with a range of it.
-pub(crate) fn get(streamed: StreamedCall) -> PendingAnswer {
-    let StreamedCall { call, headers, method, lane, .. } = streamed;
-    // The plan of an archive takes a tenth of a second for the longest list.
-    Box::pin(async move { lane.call(move || download(&call, &headers, &method)).await })
+/// Responds with the content, or with a range of it.
+pub(crate) fn get(streamed: StreamedCall) -> PendingResponse {
+    let StreamedCall { call, headers, method, queue, .. } = streamed;
+    // Run on a blocking thread: laying out an archive takes 0.1 s for the longest file list.
+    Box::pin(async move { queue.call(move || download(&call, &headers, &method)).await })
 }
 
 fn download(call: &ApiCall, headers: &HeaderMap, method: &Method) -> Result<Response<Body>, Failure> {
     let receiver = participant(call)?;
     let id = call.param("transfer_id");
-    receiver.may_read(id).map_err(refused)?;
+    receiver.check_readable(id).map_err(room_failure)?;
     let transfer = receiver.transfer(id)?;
-    let archive = call.query()?.text("as")?.map(|_| archive_of(&receiver, &transfer)).transpose()?;
-    let size = archive.as_ref().map_or(transfer.pieces().content_bytes(), Archive::size_bytes);
-    let ending = if archive.is_some() { ".zip" } else { "" };
-    let tag = format!("\"{}{ending}\"", transfer.transfer_id);
-    let part = requested_range(headers, &tag, size)?;
-    let range = part.clone().unwrap_or(0..size);
+    let archive = call.query()?.text("as")?.map(|_| archive_layout(&receiver, &transfer)).transpose()?;
+    let size = archive.as_ref().map_or(transfer.part_layout().content_bytes(), Archive::size_bytes);
+    let extension = if archive.is_some() { ".zip" } else { "" };
+    let etag = format!("\"{}{extension}\"", transfer.transfer_id);
+    let requested = requested_range(headers, &etag, size)?;
+    let range = requested.clone().unwrap_or(0..size);
     let mut response =
-        answer::empty(if part.is_some() { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK });
+        response::empty(if requested.is_some() { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK });
     if let Some(rest) = call.api.as_ref().filter(|_| method != Method::HEAD) {
         let source = match archive {
-            Some(archive) => zipped(&receiver, id, archive, range.clone()),
+            Some(archive) => stream_archive(&receiver, id, archive, range.clone()),
             None => receiver.read(id, range.clone()).map(Source::Content),
         };
-        *response.body_mut() = body_of(source.map_err(refused)?, rest.0.api.streams().ended());
+        *response.body_mut() =
+            abortable_body(source.map_err(room_failure)?, rest.0.api.streams().shutdown_signal());
     }
     let headers = response.headers_mut();
-    if part.is_some() {
-        headers
-            .insert(header::CONTENT_RANGE, value(format!("bytes {}-{}/{size}", range.start, range.end - 1)));
+    if requested.is_some() {
+        headers.insert(
+            header::CONTENT_RANGE,
+            header_value(format!("bytes {}-{}/{size}", range.start, range.end - 1)),
+        );
     }
     headers.insert(header::CONTENT_LENGTH, (range.end - range.start).into());
-    headers.insert(header::ETAG, value(tag));
+    headers.insert(header::ETAG, header_value(etag));
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-    mark_as_download(headers, &(transfer.filename + ending));
+    mark_as_download(headers, &(transfer.filename + extension));
     Ok(response)
 }
 
-/// Plans the archive of a transfer.
-fn archive_of(receiver: &Participant, transfer: &RoomTransfer) -> Result<Archive, Failure> {
+/// Computes the layout of a transfer's zip archive.
+fn archive_layout(receiver: &Participant, transfer: &RoomTransfer) -> Result<Archive, Failure> {
     if transfer.sealed || transfer.file_count == 0 {
-        return Err(Failure::invalid("as", "only several files that are not sealed make an archive"));
+        return Err(Failure::invalid(
+            "as",
+            "only an unencrypted transfer of several files can be downloaded as an archive",
+        ));
     }
     Ok(Archive::new(receiver.files(&transfer.transfer_id)?))
 }
 
-/// Begins to make a range of an archive.
-fn zipped(
+/// Starts generating a range of an archive.
+fn stream_archive(
     receiver: &Participant,
     id: &str,
     archive: Archive,
     range: Range<u64>,
 ) -> larder_core::Result<Source> {
-    let sums = receiver.checksums(id)?;
-    let content_at = archive.content_before(range.start).min(sums.lock().bytes);
-    let content = receiver.read(id, content_at..archive.content_before(range.end))?;
+    let checksums = receiver.checksums(id)?;
+    let content_offset = archive.content_before(range.start).min(checksums.lock().covered_bytes);
+    let content = receiver.read(id, content_offset..archive.content_before(range.end))?;
     let (sender, bytes) = mpsc::channel(1);
-    let first = archive.first_records(range.start, content_at);
-    tokio::spawn(ArchiveWriter { content, content_at, sums, range, first }.run(archive, sender));
+    let first = archive.first_records(range.start, content_offset);
+    tokio::spawn(ArchiveWriter { content, content_offset, checksums, range, first }.run(archive, sender));
     Ok(Source::Archive(bytes))
 }
 
-/// What a download consists of.
+/// The source of a download's bytes.
 enum Source {
-    Content(Content),
+    Content(ContentReader),
     Archive(mpsc::Receiver<larder_core::Result<Bytes>>),
 }
 
@@ -104,81 +111,81 @@ impl Source {
     }
 }
 
-/// Adds the headers that make a browser save content under a name, and that keep proxies from storing it.
+/// Adds headers that make a browser save the content under `name`, and that stop proxies from storing it.
 fn mark_as_download(headers: &mut HeaderMap, name: &str) {
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(answer::BYTES));
-    headers.insert(header::CONTENT_DISPOSITION, larder_pages::attachment(name));
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(response::BYTES));
+    headers.insert(header::CONTENT_DISPOSITION, larder_http::pages::attachment(name));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
-    // Otherwise, nginx reads ahead of the receiver, and writes that to its disk.
+    // Otherwise nginx reads ahead of the receiver, and buffers the content on its disk.
     headers.insert(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
-    larder_pages::guard(headers);
+    larder_http::pages::harden_file(headers);
 }
 
-/// Returns the one range that a request wants, or `None` for all of the content.
+/// Returns the single range that a request asks for, or `None` for the entire content.
 ///
 /// # Errors
-/// 416 for a range behind the content.
-fn requested_range(headers: &HeaderMap, tag: &str, size: u64) -> Result<Option<Range<u64>>, Failure> {
-    let range = ranges::header_for(headers, tag).filter(|range| !range.contains(','));
+/// 416 if the range starts past the end of the content.
+fn requested_range(headers: &HeaderMap, etag: &str, size: u64) -> Result<Option<Range<u64>>, Failure> {
+    let range = ranges::header_for(headers, etag).filter(|range| !range.contains(','));
     match range.map_or(RequestedRange::Whole, |range| ranges::parse(range, size, 1)) {
         RequestedRange::Whole => Ok(None),
         RequestedRange::Parts(mut parts) => Ok(parts.pop()),
         RequestedRange::Unsatisfiable => {
-            let what = format!("Range: the content has {size} bytes");
-            let failure = Failure::new(StatusCode::RANGE_NOT_SATISFIABLE, ErrorKind::Invalid, what);
-            Err(failure.header(header::CONTENT_RANGE, value(format!("bytes */{size}"))))
+            let message = format!("Range: the content has {size} bytes");
+            let failure = Failure::new(StatusCode::RANGE_NOT_SATISFIABLE, ErrorKind::Invalid, message);
+            Err(failure.header(header::CONTENT_RANGE, header_value(format!("bytes */{size}"))))
         }
     }
 }
 
-fn value(text: String) -> HeaderValue {
-    HeaderValue::try_from(text).expect("it consists of digits and plain letters")
+fn header_value(text: String) -> HeaderValue {
+    HeaderValue::try_from(text).expect("the value is plain ASCII")
 }
 
-/// Returns a body that breaks off when the server stops, which would otherwise wait for it.
-fn body_of(content: Source, ended: watch::Receiver<bool>) -> Body {
-    let frames = stream::try_unfold((content, ended), |(mut content, mut ended)| async move {
+/// Returns a body that is aborted when the server shuts down, so that it does not delay the shutdown.
+fn abortable_body(content: Source, shutdown: watch::Receiver<bool>) -> Body {
+    let frames = stream::try_unfold((content, shutdown), |(mut content, mut shutdown)| async move {
         let bytes = tokio::select! {
             biased;
-            _ = ended.wait_for(|ended| *ended) => return Err(Error::unavailable("the server stops")),
+            _ = shutdown.wait_for(|shutdown| *shutdown) => return Err(Error::unavailable("the server is shutting down")),
             bytes = content.next() => bytes?,
         };
-        Ok(bytes.map(|bytes| (Frame::data(bytes), (content, ended))))
+        Ok(bytes.map(|bytes| (Frame::data(bytes), (content, shutdown))))
     });
     StreamBody::new(frames).boxed_unsync()
 }
 
-/// Takes a piece.
-pub(crate) fn put(streamed: StreamedCall) -> PendingAnswer {
+/// Receives a part from the sender.
+pub(crate) fn put(streamed: StreamedCall) -> PendingResponse {
     Box::pin(async move {
         let StreamedCall { call, headers, body, .. } = streamed;
         let first =
             call.param("first").parse().map_err(|_| Failure::invalid("first", "expected a number"))?;
-        let digest = digest_of(&headers)?;
-        let piece = participant(&call)?.send_piece(call.param("transfer_id"), first);
-        receive(body, piece, digest).await.map(|()| answer::empty(StatusCode::NO_CONTENT))
+        let digest = content_digest(&headers)?;
+        let part = participant(&call)?.begin_part(call.param("transfer_id"), first);
+        receive(body, part, digest).await.map(|()| response::empty(StatusCode::NO_CONTENT))
     })
 }
 
-/// Passes a body on to `piece`. It also reads one that is not needed, so that the sender gets the answer, and
-/// keeps its connection.
+/// Forwards a request body to `part`. The body is drained even if it is not needed, so that the sender
+/// receives the response and keeps its connection.
 async fn receive(
     mut body: Incoming,
-    mut piece: larder_core::Result<ArrivingPiece>,
+    mut part: larder_core::Result<PartUpload>,
     digest: Option<Vec<u8>>,
 ) -> Result<(), Failure> {
     let mut hasher = Sha256::new();
     let mut received_bytes = 0;
-    while received_bytes <= ROOM_PIECE_MAX_BYTES
+    while received_bytes <= MAX_ROOM_PART_BYTES
         && let Some(frame) = body.frame().await
     {
         let Ok(bytes) = frame.map_err(|error| Failure::invalid("body", error))?.into_data() else { continue };
         received_bytes += bytes.len() as u64;
-        piece = piece.and_then(|mut piece| piece.add(&bytes).map(|()| piece));
+        part = part.and_then(|mut part| part.append(&bytes).map(|()| part));
         if digest.is_some() {
             hasher.update(&bytes);
         }
     }
-    let matches = digest.is_none_or(|digest| digest[..] == hasher.finalize()[..]);
-    piece.and_then(|piece| piece.end(matches)).map_err(refused)
+    let digest_matches = digest.is_none_or(|digest| digest[..] == hasher.finalize()[..]);
+    part.and_then(|part| part.finish(digest_matches)).map_err(room_failure)
 }

@@ -1,13 +1,13 @@
-//! The WebSocket of a participant. A message that is refused gets an answer, and the socket stays open.
+//! A room participant's WebSocket. A rejected message gets an error reply, and the socket stays open.
 
-use super::{participant, refused, served};
+use super::{participant, room_failure, room_service};
 use crate::call::{ApiCall, json};
 use http::{Response, request};
-use larder_api::news::{End, Received, Socket, Upgrade, needs_socket};
-use larder_api::{Body, Failure};
-use larder_gate::Lane;
-use larder_messages::{ParticipantMessage, RoomMessage, RoomReject, RoomReport};
-use larder_rooms::{Connection, SILENCE_MAX};
+use larder_api_common::notifications::{CloseReason, Received, Socket, Upgrade, upgrade_required};
+use larder_api_common::{Body, Failure};
+use larder_http::UserQueue;
+use larder_rest_proto::{ParticipantMessage, RoomMessage, RoomReject, RoomReport};
+use larder_rooms::Connection;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,27 +15,31 @@ use tokio::time::{Instant, sleep_until};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-/// The longest message, in bytes. An offer with a longer list of files is made by a call.
-const MESSAGE_MAX_BYTES: usize = 64 << 10;
-/// The longest `SIGNAL`, in bytes.
-const SIGNAL_MAX_BYTES: usize = 16 << 10;
-/// The pause after a message, so that a socket gets no more done than calls would.
-const MESSAGE_PAUSE: Duration = Duration::from_millis(2);
+/// Maximum message size in bytes. An offer with a longer file list must be made over HTTP.
+const MAX_MESSAGE_BYTES: usize = 64 << 10;
+/// Maximum size of a `SIGNAL` message in bytes.
+const MAX_SIGNAL_BYTES: usize = 16 << 10;
+/// Minimum interval between messages, so that a socket cannot cause more work than HTTP requests could.
+const MIN_MESSAGE_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Answers the handshake.
+/// Accepts the WebSocket handshake.
 ///
 /// # Errors
-/// 426 for another request.
-pub(crate) fn open(call: ApiCall, lane: Lane, head: &request::Parts) -> Result<Response<Body>, Failure> {
-    let upgrade = Upgrade::asked(head)?.ok_or_else(needs_socket)?;
-    let api = call.api.as_ref().ok_or_else(needs_socket)?.0.api.clone();
+/// 426 if the request is not a handshake.
+pub(crate) fn open(
+    call: ApiCall,
+    queue: UserQueue,
+    head: &request::Parts,
+) -> Result<Response<Body>, Failure> {
+    let upgrade = Upgrade::from_request(head)?.ok_or_else(upgrade_required)?;
+    let api = call.api.as_ref().ok_or_else(upgrade_required)?.0.api.clone();
     let is_browser = call.room_token.as_ref().is_some_and(|token| token.is_cookie);
-    let browser = call.sender().filter(|_| is_browser).map(|client| client.address);
-    // Before the answer, so that the participant is online for its next call.
-    let connection = participant(&call)?.connect(browser);
-    Ok(upgrade.open(&api, MESSAGE_MAX_BYTES, move |mut socket| async move {
-        let Err(end) = serve(&mut socket, connection, Arc::new(call), lane).await;
-        socket.close(end).await;
+    let browser_address = call.request_client().filter(|_| is_browser).map(|client| client.address);
+    // Connect before responding, so that the participant is already online for its next request.
+    let connection = participant(&call)?.connect(browser_address);
+    Ok(upgrade.open(&api, MAX_MESSAGE_BYTES, move |mut socket| async move {
+        let Err(reason) = serve(&mut socket, connection, Arc::new(call), queue).await;
+        socket.close(reason).await;
     }))
 }
 
@@ -43,61 +47,71 @@ async fn serve(
     socket: &mut Socket,
     mut connection: Connection,
     call: Arc<ApiCall>,
-    lane: Lane,
-) -> Result<Infallible, End> {
-    socket.limit_silence(SILENCE_MAX);
-    let mut next_at = Instant::now();
+    queue: UserQueue,
+) -> Result<Infallible, CloseReason> {
+    socket.limit_silence(connection.silence_timeout());
+    let mut next_allowed_at = Instant::now();
     loop {
         let received = tokio::select! {
             text = connection.next() => {
-                let Some(text) = text else { return Err(closed(&call)) };
+                let Some(text) = text else { return Err(close_reason(&call)) };
                 socket.send(Message::text(text)).await?;
                 continue;
             }
             received = socket.receive() => received?,
         };
         let text = match received {
-            Received::Beat => continue,
+            Received::Heartbeat => continue,
             Received::Text(text) => text,
-            Received::Binary(_) => return Err(End::Close(CloseCode::Unsupported)),
+            Received::Binary(_) => return Err(CloseReason::Close(CloseCode::Unsupported)),
         };
-        sleep_until(next_at).await;
-        next_at = Instant::now() + MESSAGE_PAUSE;
+        sleep_until(next_allowed_at).await;
+        next_allowed_at = Instant::now() + MIN_MESSAGE_INTERVAL;
         let message = json::<ParticipantMessage>(text.as_bytes());
         let transfer_id = message.as_ref().ok().and_then(|message| message.transfer_id.clone());
         let call = call.clone();
-        if let Err(failure) = lane.change(move || carry_out(&call, &message?, text.as_bytes())).await {
+        if let Err(failure) =
+            queue.call_checked(move || handle_message(&call, &message?, text.as_bytes())).await
+        {
             let problem = failure.into_problem();
-            let error = RoomMessage::Error { status: problem.status, message: problem.what, transfer_id };
-            let text = serde_json::to_string(&error).expect("plain values become JSON");
+            let error = RoomMessage::Error {
+                status: problem.status,
+                code: problem.code,
+                params: problem.params,
+                message: problem.what,
+                transfer_id,
+            };
+            let text = serde_json::to_string(&error).expect("plain values serialize to JSON");
             socket.send(Message::text(text)).await?;
         }
     }
 }
 
-/// Returns the end of a socket that its room has dropped.
-fn closed(call: &ApiCall) -> End {
-    let is_open = served(call).is_ok_and(|rooms| rooms.all.creator(call.param("room_id")).is_some());
-    End::Close(if is_open { CloseCode::Again } else { CloseCode::Normal })
+/// Returns the close reason for a socket that its room has dropped.
+fn close_reason(call: &ApiCall) -> CloseReason {
+    let is_open =
+        room_service(call).is_ok_and(|rooms| rooms.registry.creator(call.param("room_id")).is_some());
+    CloseReason::Close(if is_open { CloseCode::Again } else { CloseCode::Normal })
 }
 
-/// Does what a message says. `text` is the whole of it.
-fn carry_out(call: &ApiCall, message: &ParticipantMessage, text: &[u8]) -> Result<(), Failure> {
-    let from = participant(call)?;
+/// Handles a message. `text` is the complete raw message.
+fn handle_message(call: &ApiCall, message: &ParticipantMessage, text: &[u8]) -> Result<(), Failure> {
+    let sender = participant(call)?;
     let id = message.transfer_id.as_deref().unwrap_or_default();
-    let done = match message.kind.as_str() {
-        "FILE_SHARE_OFFER" => from.offer(json(text)?).map(drop),
-        "FILE_SHARE_ACCEPT" => from.accept(id, &json(text)?).map(drop),
-        "FILE_SHARE_REJECT" => from.reject(id, json::<RoomReject>(text)?.reason.as_deref()).map(drop),
-        "FILE_SHARE_PROGRESS" => from.report(id, &json(text)?).map(drop),
-        // The server knows better than the sender when the receiver has everything.
-        "FILE_SHARE_COMPLETE" if from.may_read(id).is_err() => from.transfer(id).map(drop),
-        "FILE_SHARE_COMPLETE" => from.report(id, &RoomReport { verified: true, ..json(text)? }).map(drop),
-        "SIGNAL" if text.len() > SIGNAL_MAX_BYTES => {
-            return Err(Failure::invalid("SIGNAL", format_args!("more than {SIGNAL_MAX_BYTES} bytes")));
+    let result = match message.kind.as_str() {
+        "FILE_SHARE_OFFER" => sender.offer(json(text)?).map(drop),
+        "FILE_SHARE_ACCEPT" => sender.accept(id, &json(text)?).map(drop),
+        "FILE_SHARE_REJECT" => sender.reject(id, json::<RoomReject>(text)?.reason.as_deref()).map(drop),
+        "FILE_SHARE_PROGRESS" => sender.report(id, &json(text)?).map(drop),
+        // Ignore this message if it comes from the file's sender, because only the server and the receiver
+        // can tell when everything has arrived.
+        "FILE_SHARE_COMPLETE" if sender.check_readable(id).is_err() => sender.transfer(id).map(drop),
+        "FILE_SHARE_COMPLETE" => sender.report(id, &RoomReport { verified: true, ..json(text)? }).map(drop),
+        "SIGNAL" if text.len() > MAX_SIGNAL_BYTES => {
+            return Err(Failure::invalid("SIGNAL", format_args!("more than {MAX_SIGNAL_BYTES} bytes")));
         }
-        "SIGNAL" => from.signal(message.to.as_deref().unwrap_or_default(), json(text)?),
+        "SIGNAL" => sender.signal(message.to.as_deref().unwrap_or_default(), json(text)?),
         _ => return Err(Failure::invalid("type", "unknown message")),
     };
-    done.map_err(refused)
+    result.map_err(room_failure)
 }

@@ -1,185 +1,196 @@
-//! The state of devices, and orders for them. Only the user of a device learns what it reports, because that
-//! has paths of projects, and only this user gives orders.
+//! The status of devices, and remote commands for them.
+//!
+//! Only a device's own user can see its reports, because they contain paths in projects. Likewise, only that
+//! user can send it commands.
 
 use crate::call::ApiCall;
-use crate::page::Section;
-use crate::reply::{Outcome, Reply};
+use crate::page::PageRequest;
+use crate::reply::{HandlerResult, Reply};
 use http::StatusCode;
-use larder_api::Failure;
-use larder_api::news::OnlineDevices;
+use larder_api_common::Failure;
+use larder_api_common::notifications::OnlineDevices;
 use larder_core::{Error, ErrorKind, Result};
-use larder_messages::{
+use larder_rest_proto::{
     DeviceAction, DeviceOrder, DeviceOrders, DeviceReport, ReportedConflict, ReportedFetch, time,
 };
-use larder_team::{Caller, ProjectAction, Token, TokenKind};
+use larder_services::{Caller, ProjectAction, Token, TokenKind};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The longest report, in bytes: its longest texts, with room for escapes.
-pub(crate) const REPORT_BYTES: usize = 128 << 10;
-/// Memory for the text of a report and for its values, in bytes.
-pub(crate) const MEMORY_BYTES: usize = 4 * REPORT_BYTES;
+/// Maximum size of a report in bytes. This allows for the longest possible strings, with room for JSON
+/// escapes.
+pub(crate) const MAX_REPORT_BYTES: usize = 128 << 10;
+/// Memory needed for a report's text and parsed values, in bytes.
+pub(crate) const MEMORY_BYTES: usize = 4 * MAX_REPORT_BYTES;
 
 /// A device.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Device {
-    /// 16 hexadecimal digits.
+    /// The device's ID: 16 hex digits.
     id: String,
     name: String,
-    /// The user for whom it acts.
+    /// The user that the device acts for.
     user: String,
-    /// When it was registered.
+    /// When the device was registered.
     #[schema(format = DateTime)]
     made: String,
     /// True for the device that sent the request.
     current: bool,
-    /// True while it is connected, and follows the changes of a project.
+    /// True while the device is connected and following a project's changes.
     online: bool,
-    /// When it was last online, to some minutes; null if it never was.
+    /// When the device was last online, accurate to a few minutes. Null if it has never been online.
     #[schema(format = DateTime)]
     last_seen_at: Option<String>,
-    /// What it has reported. Each request asks it for a new report, which later answers have. It is null
-    /// before the first one, while the device is offline, and for other users.
+    /// The state that the device last reported. Each request asks the device for a fresh report, which
+    /// appears in later responses. Null before the first report, while the device is offline, and for other
+    /// users.
     state: Option<DeviceState>,
 }
 
-/// The state of a device, in all projects that it has mounted or published.
+/// A device's state, across all projects that it has mounted or published.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct DeviceState {
     /// The operating system.
     system: String,
-    /// What it stores, in bytes.
+    /// The bytes stored on the device.
     kept_bytes: u64,
-    /// The free space of its disk, in bytes.
+    /// The free space on the device's disk, in bytes.
     free_bytes: u64,
-    /// The number of changes that it has not sent yet.
+    /// The number of changes that the device has not sent yet.
     unsent: u64,
-    /// True if it pauses something.
+    /// True if any of the device's transfers are paused.
     paused: bool,
-    /// The number of files that were changed both there and elsewhere.
+    /// The number of files that were changed both on the device and elsewhere.
     conflicts: u64,
-    /// The number of files that it is fetching.
+    /// The number of files that the device is fetching.
     fetches: u64,
-    /// The projects, with some of these files.
+    /// The projects, each with a sample of those files.
     projects: Vec<ProjectOnDevice>,
 }
 
 /// What a device reports about one project.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct ProjectOnDevice {
-    /// The id of the project.
+    /// The ID of the project.
     id: String,
-    /// Up to 10 files that were changed both there and elsewhere.
+    /// Up to 10 files that were changed both on the device and elsewhere.
     conflicts: Vec<ReportedConflict>,
-    /// Up to 10 files that it is fetching.
+    /// Up to 10 files that the device is fetching.
     fetches: Vec<ReportedFetch>,
 }
 
-/// An order for a device.
+/// A command for a device.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewOrder {
     action: DeviceAction,
-    /// The id or the name of the project; all projects without it.
+    /// The ID or name of the project. Defaults to all projects.
     project: Option<String>,
-    /// The id of a fetch or of a conflict in `project`, as the device has reported it.
+    /// The ID of a fetch or conflict in `project`, as reported by the device.
     file: Option<String>,
 }
 
-/// Lists the devices of the user in the query. Without one, lists those of the caller's user, or all devices
-/// if the caller may manage them.
-pub(crate) fn list(call: &ApiCall) -> Outcome {
-    let by = call.by()?;
-    by.must_open_all_projects()?;
-    let named = call.query()?.filled("user")?;
-    if named.as_ref().is_some_and(|user| *user != by.user) && !by.manages_all_tokens() {
-        return Err(Error::denied("only admins list the devices of others").into());
+/// Lists the devices of the user in the query. By default, lists the calling user's devices, or all devices
+/// if the caller is allowed to manage them.
+pub(crate) fn list(call: &ApiCall) -> HandlerResult {
+    let caller = call.require_caller()?;
+    caller.require_all_projects()?;
+    let requested_user = call.query()?.non_empty("user")?;
+    if requested_user.as_ref().is_some_and(|user| *user != caller.user) && !caller.manages_all_tokens() {
+        return Err(Error::denied("only admins may list the devices of other users").into());
     }
-    let user = if by.manages_all_tokens() { named.as_deref() } else { Some(by.user.as_str()) };
-    Section::from_call(call, user.unwrap_or_default())?
-        .fill(|after, limit| call.team.tokens().devices(user, after, limit), |device| shown(call, by, device))
+    let user =
+        if caller.manages_all_tokens() { requested_user.as_deref() } else { Some(caller.user.as_str()) };
+    PageRequest::from_call(call, user.unwrap_or_default())?.fill(
+        |after, limit| call.services.tokens().devices(user, after, limit),
+        |device| describe(call, caller, device),
+    )
 }
 
 /// Returns a device.
-pub(crate) fn one(call: &ApiCall) -> Outcome {
-    Ok(Reply::ok(&shown(call, call.by()?, device(call)?)?))
+pub(crate) fn get(call: &ApiCall) -> HandlerResult {
+    Ok(Reply::ok(&describe(call, call.require_caller()?, device(call)?)?))
 }
 
-/// Passes an order to a device that is online.
-pub(crate) fn order(call: &ApiCall) -> Outcome {
+/// Sends a command to an online device.
+pub(crate) fn send_command(call: &ApiCall) -> HandlerResult {
     let NewOrder { action, project, file } = call.json()?;
-    let by = call.by()?;
+    let caller = call.require_caller()?;
     let device = device(call)?;
-    if device.user != by.user {
-        return Err(Error::denied("only the user of a device gives it orders").into());
+    if device.user != caller.user {
+        return Err(Error::denied("only a device's own user may send it commands").into());
     }
     let file = file.map(|id| id.parse::<u64>()).transpose();
-    let file = file.map_err(|_| Failure::invalid("file", "expected the id of a file"))?;
-    let is_for_all = matches!(action, DeviceAction::Pause | DeviceAction::Resume | DeviceAction::Free);
-    if file.is_none() && !is_for_all {
+    let file = file.map_err(|_| Failure::invalid("file", "expected a file ID"))?;
+    let works_without_file =
+        matches!(action, DeviceAction::Pause | DeviceAction::Resume | DeviceAction::Free);
+    if file.is_none() && !works_without_file {
         return Err(Failure::invalid("file", "missing"));
     }
     if file.is_some() && project.is_none() {
         return Err(Failure::invalid("project", "missing"));
     }
-    let entered =
-        project.map(|project| call.team.access().enter(by, &project, ProjectAction::Read)).transpose()?;
-    let project = entered.map(|entered| entered.number);
-    if online(call).is_some_and(|online| online.order(&device.id, project, DeviceOrder { action, file })) {
+    let handle = project
+        .map(|project| call.services.access().open_project(caller, &project, ProjectAction::Read))
+        .transpose()?;
+    let project = handle.map(|handle| handle.number);
+    if online(call)
+        .is_some_and(|online| online.send_command(&device.id, project, DeviceOrder { action, file }))
+    {
         return Ok(Reply::empty());
     }
     let failure =
-        Failure::new(StatusCode::CONFLICT, ErrorKind::Conflict, format!("{} does not answer", device.name));
+        Failure::new(StatusCode::CONFLICT, ErrorKind::Conflict, format!("{} is not responding", device.name));
     Err(failure.hint("try again when it is online"))
 }
 
-/// Takes the report of the device that sends it, and returns the orders for that device.
-pub(crate) fn report(call: &ApiCall) -> Outcome {
+/// Receives the calling device's report, and returns the commands queued for it.
+pub(crate) fn report(call: &ApiCall) -> HandlerResult {
     let report: DeviceReport = call.json()?;
-    if !report.is_short() {
-        return Err(Failure::invalid("body", "expected at most 10 files in a list, and 512 bytes in a text"));
+    if !report.is_within_limits() {
+        return Err(Failure::invalid("body", "expected at most 10 files per list, and 512 bytes per string"));
     }
-    let sender = online(call).zip(call.by()?.token());
-    let orders = sender.and_then(|(online, device)| online.note_report(&device.id, report));
-    let orders = orders.ok_or_else(|| Error::not_found("this report was not requested"))?;
-    Ok(Reply::ok(&DeviceOrders { orders }))
+    let sender = online(call).zip(call.require_caller()?.token());
+    let commands = sender.and_then(|(online, device)| online.store_report(&device.id, report));
+    let commands = commands.ok_or_else(|| Error::not_found("this report was not requested"))?;
+    Ok(Reply::ok(&DeviceOrders { orders: commands }))
 }
 
-/// Returns the device that the path names.
+/// Returns the device named in the path.
 fn device(call: &ApiCall) -> Result<Token, Failure> {
-    let by = call.by()?;
-    by.must_open_all_projects()?;
-    let token = call.team.tokens().named(by, call.param("id"))?;
+    let caller = call.require_caller()?;
+    caller.require_all_projects()?;
+    let token = call.services.tokens().matching(caller, call.param("id"))?;
     if token.kind == TokenKind::Device {
         return Ok(token);
     }
     Err(Error::not_found(format!("{} is an app password, not a device", token.name)).into())
 }
 
-/// Returns the devices that are online; `None` for a command on the server's machine.
+/// Returns the registry of online devices, or `None` for a command on the server's machine.
 fn online(call: &ApiCall) -> Option<&OnlineDevices> {
     call.api.as_ref().map(|api| &api.0.api.streams().devices)
 }
 
-fn shown(call: &ApiCall, by: &Caller, device: Token) -> Result<Device> {
-    let is_online = online(call).is_some_and(|online| online.has(&device.id));
+fn describe(call: &ApiCall, caller: &Caller, device: Token) -> Result<Device> {
+    let is_online = online(call).is_some_and(|online| online.is_online(&device.id));
     let last_seen = if is_online {
-        Some(call.team.home().now())
+        Some(call.services.home().now())
     } else {
-        call.team.records().last_use(&device)?.map(|last| last.at)
+        call.services.records().last_use(&device)?.map(|last| last.at)
     };
     let mut state = None;
-    let own = online(call).filter(|_| device.user == by.user);
+    let own = online(call).filter(|_| device.user == caller.user);
     for (project, report) in own.map(|online| online.reports(&device.id)).unwrap_or_default() {
-        let Some(project) = call.team.projects().id_of(project)? else { continue };
-        state.get_or_insert_with(|| DeviceState::empty(&report)).add(project, report);
+        let Some(project) = call.services.projects().project_id(project)? else { continue };
+        state.get_or_insert_with(|| DeviceState::empty(&report)).add_project(project, report);
     }
     Ok(Device {
-        current: by.token().is_some_and(|own| own.id == device.id),
+        current: caller.token().is_some_and(|own| own.id == device.id),
         id: device.id,
         name: device.name,
         user: device.user,
-        made: time::rfc3339(device.made),
+        made: time::rfc3339(device.created_at),
         online: is_online,
         last_seen_at: last_seen.map(time::rfc3339),
         state,
@@ -187,7 +198,7 @@ fn shown(call: &ApiCall, by: &Caller, device: Token) -> Result<Device> {
 }
 
 impl DeviceState {
-    /// Returns the state of the machine that has sent `report`, without any project.
+    /// Returns the machine-wide part of `report`, with no projects added yet.
     fn empty(report: &DeviceReport) -> Self {
         Self {
             system: report.system.clone(),
@@ -201,7 +212,7 @@ impl DeviceState {
         }
     }
 
-    fn add(&mut self, id: String, report: DeviceReport) {
+    fn add_project(&mut self, id: String, report: DeviceReport) {
         self.kept_bytes = self.kept_bytes.saturating_add(report.kept_bytes);
         self.free_bytes = self.free_bytes.min(report.free_bytes);
         self.unsent = self.unsent.saturating_add(report.unsent);

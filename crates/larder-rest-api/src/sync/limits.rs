@@ -1,92 +1,92 @@
-//! The speeds of a user or of a device over the week. They are the limits that `larder limit` shows.
+//! Weekly rate limit schedules for a user or device. These are the same limits that `larder limit` shows.
 
 use super::bandwidth::limiter;
 use crate::call::ApiCall;
-use crate::reply::{Outcome, Reply};
+use crate::reply::{HandlerResult, Reply};
 use crate::values::user_limits::UserLimits;
-use larder_api::Failure;
-use larder_policy::week::{self, WindowRates};
-use larder_policy::{Direction, RATE_MIN_BYTES_PER_S, Rate};
+use larder_api_common::Failure;
+use larder_policy::window_rates::{self, WindowRates};
+use larder_policy::{Direction, MIN_RATE_BYTES_PER_S, Rate};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The most windows: one for each hour of the week.
-const WINDOWS_MAX: usize = 7 * 24;
-/// The longest text of a window, in bytes. One that names all days has 39.
-const WINDOW_MAX_BYTES: usize = 64;
-/// The longest body, in bytes.
+/// Maximum number of windows: one for each hour of the week.
+const MAX_WINDOWS: usize = 7 * 24;
+/// Maximum length of a window's text, in bytes. A window that names every day takes 39 bytes.
+const MAX_WINDOW_BYTES: usize = 64;
+/// Maximum request body size in bytes.
 pub(crate) const BODY_BYTES: usize = 32 << 10;
-/// Memory for the body, and for the rates of each minute of the week, in bytes.
+/// Memory needed for the body and for the rates of every minute of the week, in bytes.
 pub(crate) const MEMORY_BYTES: usize = 256 << 10;
 
-/// The speeds at some times of the week.
+/// The rate limits for a time window in the week.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(crate) struct SpeedWindow {
-    /// The times, such as `mon-fri 08:00-18:00`, or `00:00-24:00` for always, in the time zone of the server.
+    /// The window in the server's time zone, such as `mon-fri 08:00-18:00`, or `00:00-24:00` for always.
     window: String,
-    /// The most bytes that are sent to the server in a second, at least 1,024; null without a limit.
+    /// The upload limit in bytes per second, at least 1,024. Null for no limit.
     up: Option<u64>,
-    /// The same for what is received from it.
+    /// The download limit in bytes per second, at least 1,024. Null for no limit.
     down: Option<u64>,
 }
 
-/// Speeds to set. They replace all that were set before.
+/// New rate limits, which replace all previous ones.
 #[derive(Deserialize, ToSchema)]
 pub(crate) struct NewSpeeds {
-    /// Up to 168 windows. Where they overlap, the last one applies. Outside of all, there is no limit.
+    /// Up to 168 windows. Where windows overlap, the last one applies. There is no limit outside the windows.
     windows: Vec<SpeedWindow>,
 }
 
-/// The speeds of a user or of a device over the week.
+/// The weekly rate limit schedule of a user or device.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Speeds {
-    /// The name of the user, or the id of the device.
+    /// The user's name, or the device's ID.
     id: String,
-    /// The times with a limit. They do not overlap, and none goes beyond midnight.
+    /// The windows that have a limit. They do not overlap, and none crosses midnight.
     windows: Vec<SpeedWindow>,
 }
 
-/// Returns the speeds of the device in the path, or of the caller's user.
-pub(crate) fn show(call: &ApiCall) -> Outcome {
-    answer(call, None)
+/// Returns the rate limits of the device in the path, or else of the calling user.
+pub(crate) fn show(call: &ApiCall) -> HandlerResult {
+    get_or_set_limits(call, None)
 }
 
-/// Replaces them.
-pub(crate) fn set(call: &ApiCall) -> Outcome {
+/// Replaces the rate limits of the device in the path, or else of the calling user.
+pub(crate) fn set(call: &ApiCall) -> HandlerResult {
     let NewSpeeds { windows } = call.json()?;
-    if windows.len() > WINDOWS_MAX {
-        return Err(Failure::invalid("windows", format_args!("expected at most {WINDOWS_MAX}")));
+    if windows.len() > MAX_WINDOWS {
+        return Err(Failure::invalid("windows", format_args!("expected at most {MAX_WINDOWS}")));
     }
-    let windows = windows.into_iter().map(SpeedWindow::parsed).collect::<Result<Vec<_>, Failure>>()?;
-    let up = week::timetable(&windows, Direction::Up)?;
-    let down = week::timetable(&windows, Direction::Down)?;
-    answer(call, Some(UserLimits { up, down }))
+    let windows = windows.into_iter().map(SpeedWindow::parse).collect::<Result<Vec<_>, Failure>>()?;
+    let up = window_rates::to_timetable(&windows, Direction::Up)?;
+    let down = window_rates::to_timetable(&windows, Direction::Down)?;
+    get_or_set_limits(call, Some(UserLimits { up, down }))
 }
 
-fn answer(call: &ApiCall, new: Option<UserLimits>) -> Outcome {
-    let by = call.by()?;
+fn get_or_set_limits(call: &ApiCall, new_limits: Option<UserLimits>) -> HandlerResult {
+    let caller = call.require_caller()?;
     let device = match call.param("id") {
         "" => None,
-        name => Some(call.team.tokens().named(by, name)?.id),
+        name => Some(call.services.tokens().matching(caller, name)?.id),
     };
-    let UserLimits { up, down } = limiter(call)?.limits(by, device.as_deref(), new)?;
-    let windows = week::windows(&up, &down).into_iter().map(SpeedWindow::from).collect();
-    Ok(Reply::ok(&Speeds { id: device.unwrap_or_else(|| by.user.clone()), windows }))
+    let UserLimits { up, down } = limiter(call)?.limits(caller, device.as_deref(), new_limits)?;
+    let windows = window_rates::windows(&up, &down).into_iter().map(SpeedWindow::from).collect();
+    Ok(Reply::ok(&Speeds { id: device.unwrap_or_else(|| caller.user.clone()), windows }))
 }
 
 impl SpeedWindow {
-    fn parsed(self) -> Result<WindowRates, Failure> {
+    fn parse(self) -> Result<WindowRates, Failure> {
         let Self { window, up, down } = self;
-        if window.len() > WINDOW_MAX_BYTES {
+        if window.len() > MAX_WINDOW_BYTES {
             return Err(Failure::invalid(
                 "window",
-                format_args!("expected at most {WINDOW_MAX_BYTES} bytes"),
+                format_args!("expected at most {MAX_WINDOW_BYTES} bytes"),
             ));
         }
         let rate = |field: &str, bytes_per_s: Option<u64>| {
-            if bytes_per_s.is_some_and(|bytes| bytes < RATE_MIN_BYTES_PER_S) {
-                let why = format!("expected null, or at least {RATE_MIN_BYTES_PER_S} bytes a second");
-                return Err(Failure::invalid(field, why));
+            if bytes_per_s.is_some_and(|bytes| bytes < MIN_RATE_BYTES_PER_S) {
+                let reason = format!("expected null, or at least {MIN_RATE_BYTES_PER_S} bytes per second");
+                return Err(Failure::invalid(field, reason));
             }
             Ok(bytes_per_s.map(Rate::new))
         };

@@ -1,9 +1,10 @@
-//! Devices, and the settings of clients that synchronise files.
+//! Devices and their sync settings.
 //!
-//! - `devices` shows the state of devices, and passes orders to them.
-//! - `placements` sets what they keep, and `limits` how fast they are. `selective` and `bandwidth` do the
-//!   same in the forms of earlier clients.
-//! - `schedules` sets when they synchronise folders, and `runs` is for devices that carry that out.
+//! - `devices` shows the status of devices and sends them commands.
+//! - `placements` configures selective sync, and `limits` configures rate limits. `selective` and `bandwidth`
+//!   do the same in the formats of older clients.
+//! - `schedules` configures when devices sync folders, and `runs` is used by the devices that run those
+//!   schedules.
 
 pub(super) mod bandwidth;
 pub(super) mod devices;

@@ -1,33 +1,33 @@
-//! The placement of each folder on a device. It follows from the rules of the device, the same ones that
-//! `larder admin rules` shows.
+//! The selective sync placement of each folder on a device. Placements are derived from the device's rules,
+//! the same ones that `larder rules` shows.
 
-use super::selective::device_in;
+use super::selective::device_and_project;
 use crate::call::ApiCall;
-use crate::files::{enter_project, path_in_text};
-use crate::page::{PAGE_TEXT_BYTES, Section};
-use crate::reply::{Outcome, Reply};
-use larder_api::rules::{self, RuleAuthor};
+use crate::files::{open_named_project, parse_path};
+use crate::page::{MAX_PAGE_TEXT_BYTES, PageRequest};
+use crate::reply::{HandlerResult, Reply};
+use larder_api_common::rules::{self, RuleAuthor};
 use larder_core::{DrivePath, Name, NodeId, NodeKind, Result, stop};
+use larder_device_proto::{RulesRecord, WireRulesUpdate};
 use larder_drive::{Drive, ListStart, SortBy, SortOrder};
-use larder_policy::rules::{Placement, Rule, Rules, with_placement};
-use larder_protocol::{RulesRecord, WireRulesUpdate};
+use larder_policy::selective_sync::{Placement, Rule, Rules, with_placement};
+use larder_services::{ProjectAction, Token, retry};
 use larder_store::DirEntry;
 use larder_store::catalog::entries;
-use larder_team::{ProjectAction, Token, retry};
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 use utoipa::ToSchema;
 
-/// The most entries of a folder among which its folders are looked for. They have the size 0, so they come
-/// first by size, with the empty files.
-const FOLDERS_MAX: usize = 1000;
-/// The most entries that are read for the sizes in an answer.
-const COUNTED_MAX: usize = 100_000;
-/// The length of a folder in an answer without the path above it, in bytes.
+/// Maximum number of a folder's entries that are searched for subfolders. Folders have size 0, so sorting by
+/// size puts them first, along with empty files.
+const MAX_FOLDERS: usize = 1000;
+/// Maximum number of entries read to compute the sizes in one response.
+const MAX_COUNTED_ENTRIES: usize = 100_000;
+/// Size of one folder in a response, in bytes, excluding its parent's path.
 const FOLDER_BYTES: usize = 700;
 
-/// How a device treats a folder: it always keeps a `pinned` one, fetches the files of one that is `on-demand`
-/// when they are opened, and hides an `excluded` one.
+/// How a device treats a folder. A `pinned` folder is always kept on the device, the files of an
+/// `on-demand` folder are fetched when they are opened, and an `excluded` folder is hidden.
 #[derive(Clone, Copy, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum FolderPlacement {
@@ -36,34 +36,34 @@ pub(crate) enum FolderPlacement {
     Excluded,
 }
 
-/// The rules of a device in a project.
+/// A device's rules for a project.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct RuleList {
-    /// The id of the device.
+    /// The ID of the device.
     id: String,
-    /// The placement of the project itself, which applies unless a rule says otherwise.
+    /// The placement of the project root, which applies unless a rule overrides it.
     placement: FolderPlacement,
     /// The rules. The last one that matches a path applies.
     rules: Vec<RuleEntry>,
 }
 
-/// A rule of a device.
+/// One of a device's rules.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct RuleEntry {
-    /// The rule as `larder admin rules` shows it, such as `exclude *.iso`.
+    /// The rule as `larder rules` shows it, such as `exclude *.iso`.
     text: String,
-    /// The path that it is for; null for a pattern.
+    /// The path that the rule applies to. Null if the rule is a pattern.
     path: Option<String>,
     placement: FolderPlacement,
 }
 
-/// The placement of a folder. Rules for paths below it, and patterns, keep their effect.
+/// A new placement for a folder. Pattern rules, and rules for paths under the folder, remain in effect.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PlacementChange {
-    /// The id or the name of the project; `home` without it.
+    /// The ID or name of the project. Defaults to `home`.
     project: Option<String>,
-    /// The path in the project; an empty text for the whole project.
+    /// The path in the project, or an empty string for the whole project.
     path: String,
     placement: FolderPlacement,
 }
@@ -71,96 +71,99 @@ pub(crate) struct PlacementChange {
 /// A folder, and how a device treats it.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct PlacedFolder {
-    /// The id in the project.
+    /// The folder's ID in the project.
     id: String,
     /// The path in the project.
     path: String,
-    /// The last name of the path.
+    /// The folder's name.
     name: String,
     placement: FolderPlacement,
-    /// The size of all files below it, in bytes.
+    /// The total size of all files under the folder, in bytes.
     total_size: u64,
-    /// False if it has too many files to count: then it has at least `total_size`.
+    /// False if the folder has too many files to count, in which case `total_size` is a lower bound.
     total_size_known: bool,
 }
 
 /// Returns the rules of a device.
-pub(crate) fn list(call: &ApiCall) -> Outcome {
-    let project = call.query()?.filled("project")?;
-    let (device, entered) = device_in(call, call.param("id"), project.as_deref())?;
-    Ok(Reply::ok(&shown(&device, &rules::read(&entered.drive, &device.id)?)?))
+pub(crate) fn list(call: &ApiCall) -> HandlerResult {
+    let project = call.query()?.non_empty("project")?;
+    let (device, handle) = device_and_project(call, call.param("id"), project.as_deref())?;
+    Ok(Reply::ok(&describe(&device, &rules::read(&handle.drive, &device.id)?)?))
 }
 
 /// Sets the placement of a folder.
-pub(crate) fn update(call: &ApiCall) -> Outcome {
+pub(crate) fn update(call: &ApiCall) -> HandlerResult {
     let PlacementChange { project, path, placement } = call.json()?;
-    let path = path_in_text("path", &path)?;
-    let (device, entered) = device_in(call, call.param("id"), project.as_deref())?;
-    let by = call.by()?;
-    let writer = RuleAuthor { user: &by.user, on: by.token().map_or("", |own| &own.name) };
-    let ruled = retry(|| {
-        let ruled = rules::read(&entered.drive, &device.id)?;
-        let text = with_placement(&ruled.text, &path, placement.into())?;
-        if text == ruled.text {
-            return Ok(ruled);
+    let path = parse_path("path", &path)?;
+    let (device, handle) = device_and_project(call, call.param("id"), project.as_deref())?;
+    let caller = call.require_caller()?;
+    let author = RuleAuthor { user: &caller.user, device: caller.token().map_or("", |own| &own.name) };
+    let record = retry(|| {
+        let record = rules::read(&handle.drive, &device.id)?;
+        let text = with_placement(&record.text, &path, placement.into())?;
+        if text == record.text {
+            return Ok(record);
         }
-        rules::set(&entered.drive, &device, WireRulesUpdate { text, version: ruled.version }, &writer)
+        rules::set(&handle.drive, &device, WireRulesUpdate { text, version: record.version }, &author)
     })?;
-    Ok(Reply::ok(&shown(&device, &ruled)?))
+    Ok(Reply::ok(&describe(&device, &record)?))
 }
 
-/// Lists the folders in a folder by name, with their placements and sizes.
-pub(crate) fn folders(call: &ApiCall) -> Outcome {
+/// Lists a folder's subfolders, sorted by name, with their placements and sizes.
+pub(crate) fn folders(call: &ApiCall) -> HandlerResult {
     let query = call.query()?;
-    let text = query.text("path")?.unwrap_or_default();
-    let path = path_in_text("path", &text)?;
-    let (device, entered) = device_in(call, call.param("id"), query.filled("project")?.as_deref())?;
-    let rules = Rules::parse_stored(&rules::read(&entered.drive, &device.id)?.text)?.within(&path);
-    // A device that asks sees only what its own rules show, as everywhere else.
-    let drive = enter_project(&call.team, call.by()?, &entered.id, ProjectAction::Read)?.drive;
+    let path_text = query.text("path")?.unwrap_or_default();
+    let path = parse_path("path", &path_text)?;
+    let (device, handle) =
+        device_and_project(call, call.param("id"), query.non_empty("project")?.as_deref())?;
+    let rules = Rules::parse_stored(&rules::read(&handle.drive, &device.id)?.text)?.for_folder(&path);
+    // If the caller is itself a device, filter the drive by the caller's own rules, as all other endpoints
+    // do.
+    let drive =
+        open_named_project(&call.services, call.require_caller()?, &handle.id, ProjectAction::Read)?.drive;
     let folder = drive.resolve(&path)?.id;
     let order = SortOrder { by: SortBy::Size, is_descending: false };
-    let mut found = drive.listing().page(folder, order, ListStart::First, FOLDERS_MAX)?.items;
+    let mut found = drive.listing().page(folder, order, ListStart::First, MAX_FOLDERS)?.items;
     found.retain(|entry| entry.node.is_folder());
-    let countable = Cell::new(COUNTED_MAX);
-    let shown = |DirEntry { name, node }: DirEntry| {
-        // A large folder leaves some for those after it.
-        let size = FolderSize::measure(&drive, node.id, countable.get() / 2)?;
-        countable.set(countable.get() - size.entries);
+    let budget = Cell::new(MAX_COUNTED_ENTRIES);
+    let to_entry = |DirEntry { name, node }: DirEntry| {
+        // Spend at most half of the remaining budget, so that a large folder leaves some for later ones.
+        let size = FolderSize::measure(&drive, node.id, budget.get() / 2)?;
+        budget.set(budget.get() - size.entries);
         Ok(PlacedFolder {
             id: node.id.to_string(),
             placement: rules.placement(&name, NodeKind::Folder).placement.into(),
             name: name.to_string_lossy().into_owned(),
             path: path.join(name).to_text(),
             total_size: size.bytes,
-            total_size_known: size.is_whole,
+            total_size_known: size.is_complete,
         })
     };
     let key = |entry: &DirEntry| format!("{}/{}", Name::to_string_lossy(&entry.name), entry.node.id);
-    Section::from_call(call, &format!("{} {folder}", entered.id))?
-        .at_most(PAGE_TEXT_BYTES / (text.len() + FOLDER_BYTES))
-        .fill_from(found, key, shown)
+    PageRequest::from_call(call, &format!("{} {folder}", handle.id))?
+        .at_most(MAX_PAGE_TEXT_BYTES / (path_text.len() + FOLDER_BYTES))
+        .fill_from(found, key, to_entry)
 }
 
-/// The size of the files below a folder.
+/// The total size of the files under a folder.
 #[derive(Default)]
 struct FolderSize {
     bytes: u64,
     /// The number of entries that were read.
     entries: usize,
-    /// True if these were all.
-    is_whole: bool,
+    /// True if every entry was read.
+    is_complete: bool,
 }
 
 impl FolderSize {
-    /// Adds up the files among at most `most` entries.
-    fn measure(drive: &Drive, top: NodeId, most: usize) -> Result<Self> {
+    /// Adds up file sizes, reading at most `max_entries` entries.
+    fn measure(drive: &Drive, root: NodeId, max_entries: usize) -> Result<Self> {
         let mut size = Self::default();
-        let mut folders = vec![top];
+        let mut folders = vec![root];
         while let Some(folder) = folders.pop() {
             stop::check()?;
             for entry in entries(drive.catalog(), folder) {
-                if size.entries == most {
+                if size.entries == max_entries {
                     return Ok(size);
                 }
                 size.entries += 1;
@@ -169,12 +172,12 @@ impl FolderSize {
                 folders.extend(node.is_folder().then_some(node.id));
             }
         }
-        Ok(Self { is_whole: true, ..size })
+        Ok(Self { is_complete: true, ..size })
     }
 }
 
-fn shown(device: &Token, ruled: &RulesRecord) -> Result<RuleList> {
-    let rules = Rules::parse_stored(&ruled.text)?;
+fn describe(device: &Token, record: &RulesRecord) -> Result<RuleList> {
+    let rules = Rules::parse_stored(&record.text)?;
     let entry = |rule: &Rule| RuleEntry {
         text: rule.to_string(),
         path: rule.path().as_ref().map(larder_core::DrivePath::to_text),

@@ -1,59 +1,59 @@
-//! Selective sync as a list of folders. They are rules of a device, the same ones that `larder admin rules`
-//! shows.
+//! Selective sync, presented as a list of folders. The list is stored as the device's rules, the same ones
+//! that `larder rules` shows.
 
 use crate::call::ApiCall;
-use crate::reply::{Outcome, Reply};
-use larder_api::Failure;
-use larder_api::rules::{self, RuleAuthor};
+use crate::reply::{HandlerResult, Reply};
+use larder_api_common::Failure;
+use larder_api_common::rules::{self, RuleAuthor};
 use larder_core::{DrivePath, Result};
-use larder_policy::rules::{Rule, Rules, SyncFolder, with_folders};
-use larder_protocol::{RulesRecord, WireRulesUpdate};
-use larder_store::catalog::RECORD_MAX_BYTES;
-use larder_team::{HOME, ProjectAction, ProjectHandle, Token, retry};
+use larder_device_proto::{RulesRecord, WireRulesUpdate};
+use larder_policy::selective_sync::{Rule, Rules, SyncFolder, with_folders};
+use larder_services::{HOME, ProjectAction, ProjectHandle, Token, retry};
+use larder_store::catalog::MAX_RECORD_BYTES;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The longest body, in bytes: as many folders as the rules of a device can have, with room for escapes.
-pub(crate) const BODY_BYTES: usize = 2 * RECORD_MAX_BYTES;
-/// Memory for the text of the body and for its values, in bytes.
+/// Maximum body size in bytes: as many folders as a device's rules can hold, with room for escapes.
+pub(crate) const BODY_BYTES: usize = 2 * MAX_RECORD_BYTES;
+/// Memory needed for the body's text and parsed values, in bytes.
 pub(crate) const MEMORY_BYTES: usize = 4 * BODY_BYTES;
 
-/// The folders that a device shows or hides. They replace all that were set before.
+/// The folders that a device shows or hides. They replace the previous selection.
 #[derive(Deserialize, ToSchema)]
 pub(crate) struct NewSelection {
-    /// The device: its name, its id, or `current` for the one that sends this.
+    /// The device's name or ID, or `current` for the device that sends the request.
     device_id: String,
-    /// The id or the name of the project; `home` without it.
+    /// The ID or name of the project. Defaults to `home`.
     project: Option<String>,
-    /// For a folder and one within it, the latter applies there.
+    /// The folders. If one is inside another, the inner folder's setting applies to it.
     folders: Vec<SelectedFolder>,
 }
 
 /// A folder that a device shows or hides.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(crate) struct SelectedFolder {
-    /// The path in the project; an empty text for the whole project.
+    /// The path in the project, or an empty string for the whole project.
     path: String,
     /// False for a folder that the device hides and never fetches.
     enabled: bool,
-    /// False if this applies only to the folder and the files directly in it.
+    /// False if the setting only applies to the folder and the files directly in it.
     #[serde(default = "included")]
     include_subfolders: bool,
 }
 
-/// The selective sync of a device.
+/// A device's selective sync settings.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Selection {
-    /// The id of the device.
+    /// The ID of the device.
     device_id: String,
-    /// The folders for which this was set. All others are shown.
+    /// The folders that have a setting. All other folders are shown.
     folders: Vec<SelectedFolder>,
-    /// The number of these folders.
+    /// The number of entries in `folders`.
     folders_configured: usize,
-    /// Other rules of the device, such as `pin Photos` or `exclude *.iso`. They apply after the folders, and
-    /// stay when these are set.
+    /// The device's other rules, such as `pin Photos` or `exclude *.iso`. They are applied after the folders,
+    /// and are preserved when the folders are replaced.
     other_rules: Vec<String>,
-    /// Pins that this request has removed, because it hides their paths.
+    /// Pin rules that this request removed, because it hides their paths.
     removed_rules: Vec<String>,
 }
 
@@ -61,60 +61,60 @@ fn included() -> bool {
     true
 }
 
-/// Returns the selective sync of a device.
-pub(crate) fn list(call: &ApiCall) -> Outcome {
-    let project = call.query()?.filled("project")?;
-    let (device, entered) = device_in(call, call.param("id"), project.as_deref())?;
-    let ruled = rules::read(&entered.drive, &device.id)?;
-    Ok(Reply::ok(&shown(&device, &ruled, &[])?))
+/// Returns a device's selective sync settings.
+pub(crate) fn list(call: &ApiCall) -> HandlerResult {
+    let project = call.query()?.non_empty("project")?;
+    let (device, handle) = device_and_project(call, call.param("id"), project.as_deref())?;
+    let record = rules::read(&handle.drive, &device.id)?;
+    Ok(Reply::ok(&describe(&device, &record, &[])?))
 }
 
 /// Replaces the folders that a device shows or hides.
-pub(crate) fn configure(call: &ApiCall) -> Outcome {
+pub(crate) fn configure(call: &ApiCall) -> HandlerResult {
     let NewSelection { device_id, project, folders } = call.json()?;
-    let folders = folders.into_iter().map(SelectedFolder::parsed).collect::<Result<Vec<_>, Failure>>()?;
-    let (device, entered) = device_in(call, &device_id, project.as_deref())?;
-    let by = call.by()?;
-    let writer = RuleAuthor { user: &by.user, on: by.token().map_or("", |own| &own.name) };
-    let (ruled, removed) = retry(|| {
-        let ruled = rules::read(&entered.drive, &device.id)?;
-        let change = with_folders(&ruled.text, &folders)?;
-        if change.text == ruled.text {
-            return Ok((ruled, change.removed));
+    let folders = folders.into_iter().map(SelectedFolder::parse).collect::<Result<Vec<_>, Failure>>()?;
+    let (device, handle) = device_and_project(call, &device_id, project.as_deref())?;
+    let caller = call.require_caller()?;
+    let author = RuleAuthor { user: &caller.user, device: caller.token().map_or("", |token| &token.name) };
+    let (record, removed) = retry(|| {
+        let record = rules::read(&handle.drive, &device.id)?;
+        let change = with_folders(&record.text, &folders)?;
+        if change.text == record.text {
+            return Ok((record, change.removed_pins));
         }
-        let update = WireRulesUpdate { text: change.text, version: ruled.version };
-        Ok((rules::set(&entered.drive, &device, update, &writer)?, change.removed))
+        let update = WireRulesUpdate { text: change.text, version: record.version };
+        Ok((rules::set(&handle.drive, &device, update, &author)?, change.removed_pins))
     })?;
-    Ok(Reply::ok(&shown(&device, &ruled, &removed)?))
+    Ok(Reply::ok(&describe(&device, &record, &removed)?))
 }
 
-/// Returns a device that the caller may manage, and the project whose rules are meant. Members may set the
-/// rules of their devices, whatever their role.
-pub(super) fn device_in(
+/// Returns a device that the caller may manage, and the project that the rules apply to. Members may set
+/// their devices' rules regardless of their role.
+pub(super) fn device_and_project(
     call: &ApiCall,
     id: &str,
     project: Option<&str>,
 ) -> Result<(Token, ProjectHandle), Failure> {
-    let by = call.by()?;
-    let device = call.team.tokens().device_named(by, id)?;
-    let entered = call.team.access().enter(by, project.unwrap_or(HOME), ProjectAction::Read)?;
-    Ok((device, entered))
+    let caller = call.require_caller()?;
+    let device = call.services.tokens().resolve_device(caller, id)?;
+    let handle = call.services.access().open_project(caller, project.unwrap_or(HOME), ProjectAction::Read)?;
+    Ok((device, handle))
 }
 
-fn shown(device: &Token, ruled: &RulesRecord, removed: &[Rule]) -> Result<Selection> {
-    let list = Rules::parse_stored(&ruled.text)?.folders()?;
+fn describe(device: &Token, record: &RulesRecord, removed: &[Rule]) -> Result<Selection> {
+    let list = Rules::parse_stored(&record.text)?.folders()?;
     let texts = |rules: &[Rule]| rules.iter().map(Rule::to_string).collect();
     Ok(Selection {
         device_id: device.id.clone(),
         folders_configured: list.folders.len(),
         folders: list.folders.into_iter().map(SelectedFolder::from).collect(),
-        other_rules: texts(&list.others),
+        other_rules: texts(&list.other_rules),
         removed_rules: texts(removed),
     })
 }
 
 impl SelectedFolder {
-    fn parsed(self) -> Result<SyncFolder, Failure> {
+    fn parse(self) -> Result<SyncFolder, Failure> {
         let Self { path, enabled: is_shown, include_subfolders } = self;
         let path = DrivePath::from_text(&path).map_err(|error| Failure::invalid("path", error))?;
         Ok(SyncFolder { path, is_shown, include_subfolders })

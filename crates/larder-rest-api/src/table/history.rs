@@ -1,82 +1,87 @@
-//! The endpoints about the history of files and about long changes, which `table` lists.
+//! Endpoint table entries for file history and background jobs.
 
-use crate::access::Access::{self, Project, Writer};
+use crate::access::AccessRule::{self, Project, Writer};
 use crate::endpoint::Endpoint;
-use crate::files::{past, selected, trash, update, versions};
+use crate::files::{bulk_restore, past, trash, update, versions};
 use crate::jobs;
-use crate::parameters::ParameterFormat::{Needed, Text, Time};
-use larder_messages::{
+use crate::parameters::ParameterFormat::{RequiredText, Text, Time};
+use larder_rest_proto::{
     DeletedAgain, DeletedFile, FileVersion, RestoredFile, RestoredFiles, VersionToRestore,
 };
-use larder_team::ProjectAction;
+use larder_services::ProjectAction;
 
-const READ: Access = Project(ProjectAction::Read);
-const WRITE: Access = Project(ProjectAction::Write);
-const MANAGE: Access = Project(ProjectAction::Manage);
+const READ: AccessRule = Project(ProjectAction::Read);
+const WRITE: AccessRule = Project(ProjectAction::Write);
+const MANAGE: AccessRule = Project(ProjectAction::Manage);
 
 pub(super) const LIST_DELETED: Endpoint =
-    Endpoint::new("GET", "/api/projects/{project}/trash", READ, selected::list)
-        .about("Lists what was deleted from a folder, by name, or in the whole project, newest first.")
-        .query(&selected::PARAMETERS)
+    Endpoint::new("GET", "/api/projects/{project}/trash", READ, bulk_restore::list)
+        .summary("Lists the files deleted from a folder, by name, or from the whole project, newest first.")
+        .query(&bulk_restore::PARAMETERS)
         .lists::<DeletedFile>()
         .on_drive(trash::list);
 pub(super) const RESTORE_MANY: Endpoint =
-    Endpoint::new("POST", "/api/projects/{project}/trash/restore", WRITE, selected::restore)
-        .about("Restores many deleted files at once: some, or all by a user, on a device or in a time.")
-        .takes::<selected::DeletionsToRestore>()
-        .takes_up_to(update::BODY_BYTES, update::MEMORY_BYTES)
+    Endpoint::new("POST", "/api/projects/{project}/trash/restore", WRITE, bulk_restore::restore)
+        .summary("Restores many deleted files at once, selected by ID, or by user, device or time.")
+        .takes::<bulk_restore::DeletionsToRestore>()
+        .body_limit(update::BODY_BYTES, update::MEMORY_BYTES)
         .returns::<RestoredFiles>(200)
         .as_job();
-pub(super) const DELETE_AGAIN: Endpoint =
-    Endpoint::new("DELETE", "/api/projects/{project}/trash/restore", WRITE, selected::take_back)
-        .about("Deletes again what the last restore of many files brought back.")
+pub(super) const UNDO_RESTORE: Endpoint =
+    Endpoint::new("DELETE", "/api/projects/{project}/trash/restore", WRITE, bulk_restore::undo_restore)
+        .summary("Undoes the last bulk restore by deleting the restored files again.")
         .returns::<DeletedAgain>(200);
 pub(super) const RESTORE_DELETED: Endpoint =
     Endpoint::new("POST", "/api/projects/{project}/trash/{id}/restore", WRITE, trash::restore)
-        .about("Restores a deleted file, or a folder with what was deleted with it.")
-        .query(&[("to", Text, "Another path for it, which must be free.")])
+        .summary("Restores a deleted file, or a folder with everything that was deleted with it.")
+        .query(&[("to", Text, "A different path to restore to, which must not exist.")])
         .returns::<RestoredFile>(200)
-        .repeatable()
+        .idempotent()
         .as_job();
 pub(super) const PURGE_DELETED: Endpoint =
     Endpoint::new("DELETE", "/api/projects/{project}/trash/{id}", MANAGE, trash::purge)
-        .about("Deletes a file for good that was deleted before, or a folder with its contents.");
+        .summary("Permanently removes a deleted file, or a deleted folder with its contents.");
 pub(super) const LIST_VERSIONS: Endpoint =
     Endpoint::new("GET", "/api/projects/{project}/versions", READ, versions::list)
-        .about("Lists the present and earlier versions of a file or folder, newest first.")
-        .query(&[("path", Needed, "The file or folder.")])
+        .summary("Lists the current and earlier versions of a file or folder, newest first.")
+        .query(&[("path", RequiredText, "The file or folder.")])
         .lists::<FileVersion>()
-        .on_drive(versions::list_on);
+        .on_drive(versions::list_on_drive);
 pub(super) const PURGE_VERSION: Endpoint =
     Endpoint::new("DELETE", "/api/projects/{project}/versions", MANAGE, versions::purge)
-        .about("Deletes an earlier version of a file for good.")
+        .summary("Permanently deletes an earlier version of a file.")
         .query(&[
-            ("path", Needed, "The file."),
-            ("until", Time, "When the version ended, as the list says. It is needed, too."),
+            ("path", RequiredText, "The file."),
+            ("until", Time, "The version's `until` time from the version list. Required."),
         ]);
 pub(super) const RESTORE_VERSION: Endpoint =
     Endpoint::new("POST", "/api/projects/{project}/versions/restore", WRITE, versions::restore)
-        .about("Brings back an earlier version. The present one becomes an earlier one.")
+        .summary("Restores an earlier version. The current version is kept in the history.")
         .takes::<VersionToRestore>()
         .returns::<RestoredFile>(200)
-        .repeatable()
+        .idempotent()
         .as_job()
-        .on_drive(versions::restore_on);
-pub(super) const SHOW_JOB: Endpoint = Endpoint::new("GET", "/api/jobs/{id}", Writer, jobs::one)
-    .about("Returns how far a long change of the caller is, and its answer once it has ended.")
+        .on_drive(versions::restore_on_drive);
+pub(super) const SHOW_JOB: Endpoint = Endpoint::new("GET", "/api/jobs/{id}", Writer, jobs::status)
+    .summary(
+        "Returns the progress of one of the caller's background jobs, and its response once it has \
+         finished.",
+    )
     .returns::<jobs::JobState>(200)
-    .at_length();
+    .large_response();
 pub(super) const CANCEL_JOB: Endpoint = Endpoint::new("POST", "/api/jobs/{id}/cancel", Writer, jobs::cancel)
-    .about("Cancels a long change of the caller. Its answer says what it has done.");
+    .summary("Cancels one of the caller's background jobs. The job's response reports what was done.");
 pub(super) const REMOVE_JOB: Endpoint = Endpoint::new("DELETE", "/api/jobs/{id}", Writer, jobs::remove)
-    .about("Forgets a long change of the caller, and cancels it unless it has ended.");
+    .summary("Removes one of the caller's background jobs, and cancels it if it is still running.");
 pub(super) const LIST_MOMENTS: Endpoint =
     Endpoint::new("GET", "/api/projects/{project}/moments", READ, past::moments)
-        .about("Returns when something changed below a folder, as far back as the history goes.")
+        .summary(
+            "Returns the times at which anything changed under a folder, as far back as the history goes.",
+        )
         .query(&[
-            ("path", Text, "The folder; without it, that of the whole project."),
+            ("path", Text, "The folder. Defaults to the project root."),
             ("since", Time, "Only changes since this time."),
             ("until", Time, "Only changes until this time."),
         ])
         .returns::<past::FolderMoments>(200)
-        .at_length();
+        .large_response();

@@ -1,86 +1,98 @@
-//! The endpoints of rooms, which `table` lists.
+//! Endpoint table entries for rooms.
 
-use crate::access::Access::{Open, Participant, RoomCreator, Sender};
+use crate::access::AccessRule::{AnyCredentials, Participant, Public, RoomCreator};
 use crate::endpoint::Endpoint;
 use crate::files::events::needs_socket;
-use crate::parameters::ParameterFormat::Word;
+use crate::parameters::ParameterFormat::OneOf;
 use crate::rooms::{self, content};
-use larder_api::BODY_BYTES;
-use larder_messages::{
+use larder_api_common::MAX_BODY_BYTES;
+use larder_rest_proto::{
     JoinedRoom, NewRoom, OpenedRoom, RoomAccept, RoomEntry, RoomFiles, RoomJoin, RoomOffer, RoomReject,
     RoomReport, RoomTransfer, RoomTransfers,
 };
 
-/// Memory for the longest list of files as text.
-const LIST_BYTES: usize = 24 << 20;
+/// Memory needed for the JSON text of the largest allowed file list.
+const FILE_LIST_MEMORY_BYTES: usize = 24 << 20;
 
-macro_rules! of_transfer {
+macro_rules! transfer_path {
     ($end:literal) => {
         concat!("/api/rooms/{room_id}/file-transfer/{transfer_id}", $end)
     };
 }
 
-pub(super) const OF_ROOMS: &[Endpoint] = &[
-    Endpoint::new("POST", "/api/rooms", Sender, rooms::open)
-        .about("Opens a room, in which people send files to one another. Its creator joins it like others.")
+pub(super) const ROOM_ENDPOINTS: &[Endpoint] = &[
+    Endpoint::new("POST", "/api/rooms", AnyCredentials, rooms::open)
+        .summary(
+            "Opens a room, in which people send files to each other. Its creator joins it like anyone else.",
+        )
         .takes::<NewRoom>()
         .returns::<OpenedRoom>(201),
-    Endpoint::new("POST", "/api/rooms/{room_id}/join", Open, rooms::join)
-        .about("Joins a room, as the user who is logged in, or as a guest.")
+    Endpoint::new("POST", "/api/rooms/{room_id}/join", Public, rooms::join)
+        .summary("Joins a room, as the current user or as a guest.")
         .takes::<RoomJoin>()
         .returns::<JoinedRoom>(200),
-    Endpoint::new("GET", "/api/rooms/{room_id}", Participant, rooms::one)
-        .about("Returns who is in a room, and the transfers that concern the caller.")
+    Endpoint::new("GET", "/api/rooms/{room_id}", Participant, rooms::get)
+        .summary("Returns a room's participants, and the transfers that involve the caller.")
         .returns::<RoomEntry>(200)
-        .at_length(),
-    Endpoint::new("DELETE", "/api/rooms/{room_id}", RoomCreator, rooms::end)
-        .about("Ends a room with all its transfers."),
+        .large_response(),
+    Endpoint::new("DELETE", "/api/rooms/{room_id}", RoomCreator, rooms::close)
+        .summary("Closes a room and stops all of its transfers."),
     Endpoint::new("GET", "/api/rooms/{room_id}/ws", Participant, needs_socket)
-        .about("Opens the WebSocket of a participant, over which a sender is asked for chunks.")
+        .summary("Opens a participant's WebSocket, over which the server requests chunks from a sender.")
         .opens_socket(),
     Endpoint::new("GET", "/api/rooms/{room_id}/file-transfers", Participant, rooms::transfers)
-        .about("Lists the offers for all, and what the caller sends or receives.")
+        .summary("Lists the offers made to everyone, and the transfers that the caller sends or receives.")
         .returns::<RoomTransfers>(200)
-        .at_length(),
+        .large_response(),
     Endpoint::streamed("POST", "/api/rooms/{room_id}/file-transfer/offer", Participant, rooms::offer)
-        .about("Offers a file or a folder to one participant, or to all.")
+        .summary("Offers a file or folder to one participant, or to everyone.")
         .takes::<RoomOffer>()
-        .takes_up_to(BODY_BYTES, LIST_BYTES)
+        .body_limit(MAX_BODY_BYTES, FILE_LIST_MEMORY_BYTES)
         .returns::<RoomTransfer>(201),
-    Endpoint::new("POST", of_transfer!("/accept"), Participant, rooms::accept)
-        .about("Accepts an offer. For an offer for all, the answer is a transfer with another id.")
+    Endpoint::new("POST", transfer_path!("/accept"), Participant, rooms::accept)
+        .summary(
+            "Accepts an offer. For an offer made to everyone, the response is a new transfer with its own \
+             ID.",
+        )
         .takes::<RoomAccept>()
         .returns::<RoomTransfer>(200),
-    Endpoint::new("POST", of_transfer!("/reject"), Participant, rooms::reject)
-        .about("Rejects an offer.")
+    Endpoint::new("POST", transfer_path!("/reject"), Participant, rooms::reject)
+        .summary("Rejects an offer.")
         .takes::<RoomReject>()
         .returns::<RoomTransfer>(200),
-    Endpoint::new("POST", of_transfer!("/pause"), Participant, rooms::pause)
-        .about("Pauses a transfer, for its sender or its receiver.")
+    Endpoint::new("POST", transfer_path!("/pause"), Participant, rooms::pause)
+        .summary("Pauses a transfer. Both the sender and the receiver can do this.")
         .returns::<RoomTransfer>(200),
-    Endpoint::new("POST", of_transfer!("/resume"), Participant, rooms::resume)
-        .about("Lets a paused transfer go on.")
+    Endpoint::new("POST", transfer_path!("/resume"), Participant, rooms::resume)
+        .summary("Resumes a paused transfer.")
         .returns::<RoomTransfer>(200),
-    Endpoint::new("GET", of_transfer!("/progress"), Participant, rooms::progress)
-        .about("Returns a transfer, with its progress and speed.")
+    Endpoint::new("GET", transfer_path!("/progress"), Participant, rooms::progress)
+        .summary("Returns a transfer, with its progress and speed.")
         .returns::<RoomTransfer>(200),
-    Endpoint::new("POST", of_transfer!("/progress"), Participant, rooms::report)
-        .about("Reports what the receiver has, that it has verified everything, or why one end gives up.")
+    Endpoint::new("POST", transfer_path!("/progress"), Participant, rooms::report)
+        .summary(
+            "Reports the receiver's progress, that it has verified the content, or why either side is \
+             giving up.",
+        )
         .takes::<RoomReport>()
         .returns::<RoomTransfer>(200),
-    Endpoint::new("DELETE", of_transfer!(""), Participant, rooms::cancel)
-        .about("Cancels a transfer, or an offer with all its transfers."),
-    Endpoint::new("GET", of_transfer!("/files"), Participant, rooms::files)
-        .about("Lists the files of an offer.")
-        .takes_up_to(BODY_BYTES, LIST_BYTES)
+    Endpoint::new("DELETE", transfer_path!(""), Participant, rooms::cancel)
+        .summary("Cancels a transfer, or an offer with all its transfers."),
+    Endpoint::new("GET", transfer_path!("/files"), Participant, rooms::files)
+        .summary("Lists the files of an offer.")
+        .body_limit(MAX_BODY_BYTES, FILE_LIST_MEMORY_BYTES)
         .returns::<RoomFiles>(200),
-    Endpoint::streamed("GET", of_transfer!("/content"), Participant, content::get)
-        .about("Returns the content to the receiver while the sender sends it. It takes Range and If-Range.")
-        .query(&[("as", Word(&["zip"]), "Returns several files that are not sealed as one archive.")])
+    Endpoint::streamed("GET", transfer_path!("/content"), Participant, content::get)
+        .summary("Streams the content to the receiver as the sender uploads it. Supports Range and If-Range.")
+        .query(&[(
+            "as",
+            OneOf(&["zip"]),
+            "Returns the files of an unencrypted multi-file transfer as one archive.",
+        )])
         .returns_content(),
-    Endpoint::streamed("PUT", of_transfer!("/chunks/{first}"), Participant, content::put)
-        .about("Sends the chunks of a FILE_SHARE_REQUEST, optionally with their SHA-256 in Content-Digest.")
-        .reads(content::MEDIA)
-        // The transfer has the memory for it.
-        .takes_up_to(0, 0),
+    Endpoint::streamed("PUT", transfer_path!("/chunks/{first}"), Participant, content::put)
+        .summary("Sends the chunks of a FILE_SHARE_REQUEST, optionally with their SHA-256 in Content-Digest.")
+        .streams(content::MEDIA)
+        // The transfer has already reserved the memory for the body.
+        .body_limit(0, 0),
 ];

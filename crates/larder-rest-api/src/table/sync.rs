@@ -1,188 +1,200 @@
-//! The endpoints about devices, uploads and schedules: a part of `table`.
+//! Endpoint table entries for devices, uploads and schedules.
 
-use crate::access::Access::{Open, Present, TokenEnd, User, Writer};
+use crate::access::AccessRule::{Public, RecentLogin, TokenRevocation, User, Writer};
 use crate::endpoint::Endpoint;
 use crate::parameters::Parameter;
 use crate::parameters::ParameterFormat::{Flag, Text};
 use crate::people::{self, tokens};
 use crate::sync::{bandwidth, devices, limits, placements, runs, schedules, selective};
 use crate::uploads::{self, chunk, tus, unfinished};
-use larder_messages as messages;
+use larder_rest_proto as messages;
 
-const PROJECT: Parameter = ("project", Text, "The id or the name of the project; `home` without it.");
+const PROJECT: Parameter = ("project", Text, "The project ID or name. Defaults to `home`.");
 
-const ADD_DEVICE: Endpoint = Endpoint::new("POST", "/api/devices", Present, people::devices::add)
-    .about("Registers a device of the caller, which then logs in with its token.")
+const ADD_DEVICE: Endpoint = Endpoint::new("POST", "/api/devices", RecentLogin, people::devices::add)
+    .summary("Registers a device for the caller, and returns the token that the device authenticates with.")
     .takes::<messages::NewDevice>()
     .returns::<messages::RegisteredDevice>(201);
-const REMOVE_DEVICE: Endpoint = Endpoint::new("DELETE", "/api/devices/{id}", TokenEnd, tokens::remove)
-    .about("Removes a device, which can then no longer log in. `current` is the one that sends this.");
+const REMOVE_DEVICE: Endpoint = Endpoint::new("DELETE", "/api/devices/{id}", TokenRevocation, tokens::remove)
+    .summary("Removes a device and revokes its token. `current` refers to the device making the request.");
 
 const LIST_UPLOADS: Endpoint = Endpoint::new("GET", "/api/uploads", Writer, unfinished::list)
-    .about("Lists the unfinished uploads of the caller.")
+    .summary("Lists the caller's unfinished uploads.")
     .lists::<messages::OpenUpload>();
 const START_UPLOAD: Endpoint = Endpoint::new("POST", "/api/uploads", Writer, uploads::start)
-    .about("Starts an upload that can be resumed, or returns an interrupted one of the same file.")
+    .summary("Starts a resumable upload, or returns an interrupted upload of the same file.")
     .takes::<messages::NewUpload>()
     .returns::<messages::StartedUpload>(201);
 const STORE_CHUNK: Endpoint =
     Endpoint::streamed("POST", "/api/uploads/{id}/chunks/{number}", Writer, chunk::receive)
-        .about("Stores a chunk, in any order. The last missing one publishes the file.")
-        .reads(chunk::MEDIA)
+        .summary(
+            "Stores a chunk. Chunks may arrive in any order, and the last missing one publishes the file.",
+        )
+        .streams(chunk::MEDIA)
         .returns::<chunk::ReceivedChunk>(200);
 const SHOW_UPLOAD: Endpoint = Endpoint::new("GET", "/api/uploads/{id}", Writer, uploads::progress)
-    .about("Returns how far an upload is.")
+    .summary("Returns the progress of an upload.")
     .returns::<messages::UploadProgress>(200);
 const RESUME_UPLOAD: Endpoint = Endpoint::new("PATCH", "/api/uploads/{id}", Writer, uploads::resume)
-    .about("Renews an upload, and returns which chunks are missing.")
+    .summary("Renews an upload, and returns which chunks are missing.")
     .takes::<uploads::UploadResumption>()
     .returns::<messages::ResumedUpload>(200);
-const END_UPLOAD: Endpoint = Endpoint::new("DELETE", "/api/uploads/{id}", Writer, uploads::cancel)
-    .about("Ends an upload and forgets what has arrived.");
+const CANCEL_UPLOAD: Endpoint = Endpoint::new("DELETE", "/api/uploads/{id}", Writer, uploads::cancel)
+    .summary("Cancels an upload and discards the data received so far.");
 
-const DESCRIBE_TUS: Endpoint = Endpoint::streamed("OPTIONS", "/api/tus", Open, tus::describe)
-    .about("Returns in headers what this server supports of the protocol tus 1.0.");
-const CREATE_BY_TUS: Endpoint = Endpoint::streamed("POST", "/api/tus", Writer, tus::create)
-    .about("Creates an upload for clients that know tus. Its metadata names the file.")
+const TUS_OPTIONS: Endpoint = Endpoint::streamed("OPTIONS", "/api/tus", Public, tus::describe)
+    .summary("Returns the tus 1.0 features that this server supports, in headers.");
+const TUS_CREATE: Endpoint = Endpoint::streamed("POST", "/api/tus", Writer, tus::create)
+    .summary("Creates an upload for a tus client. The upload's metadata names the file.")
     .query(&[
-        ("project", Text, "The id or the name of the project, unless the metadata has it."),
-        ("path", Text, "The folder, unless the metadata has it."),
+        ("project", Text, "The project ID or name, unless it is in the metadata."),
+        ("path", Text, "The folder, unless it is in the metadata."),
     ])
-    .reads(tus::MEDIA)
+    .streams(tus::MEDIA)
     .returns_location();
-const SHOW_BY_TUS: Endpoint = Endpoint::streamed("HEAD", "/api/tus/{id}", Writer, tus::offset)
-    .about("Returns in headers how much of an upload has arrived.")
+const TUS_OFFSET: Endpoint = Endpoint::streamed("HEAD", "/api/tus/{id}", Writer, tus::offset)
+    .summary("Returns the current offset of an upload, in headers.")
     .returns_headers();
-const APPEND_BY_TUS: Endpoint = Endpoint::streamed("PATCH", "/api/tus/{id}", Writer, tus::append)
-    .about("Appends to an upload. Its last bytes publish the file.")
-    .reads(tus::MEDIA);
-const END_BY_TUS: Endpoint = Endpoint::streamed("DELETE", "/api/tus/{id}", Writer, tus::terminate)
-    .about("Ends an upload and forgets what has arrived.");
+const TUS_APPEND: Endpoint = Endpoint::streamed("PATCH", "/api/tus/{id}", Writer, tus::append)
+    .summary("Appends to an upload. Its last bytes publish the file.")
+    .streams(tus::MEDIA);
+const TUS_TERMINATE: Endpoint = Endpoint::streamed("DELETE", "/api/tus/{id}", Writer, tus::terminate)
+    .summary("Cancels an upload and discards the data received so far.");
 
 const LIST_SCHEDULES: Endpoint = Endpoint::new("GET", "/api/schedules", User, schedules::list)
-    .about("Lists the schedules of the caller, each with its next runs and its last result.")
-    .query(&[("server", Flag, "`true` lists the schedules of the server. Only admins may do that.")])
+    .summary("Lists the caller's schedules, each with its next runs and its last result.")
+    .query(&[("server", Flag, "`true` lists the server's schedules. Only available to admins.")])
     .lists::<messages::ScheduleEntry>();
 const ADD_SCHEDULE: Endpoint = Endpoint::new("POST", "/api/schedules", User, schedules::add)
-    .about("Makes a schedule for a folder of the caller's device, or, for admins, a task of the server.")
+    .summary(
+        "Creates a schedule for a folder on one of the caller's devices or, for admins, for a server task.",
+    )
     .takes::<messages::NewSchedule>()
     .returns::<messages::ScheduleEntry>(201);
 const REMOVE_SCHEDULE: Endpoint = Endpoint::new("DELETE", "/api/schedules/{id}", User, schedules::remove)
-    .about("Removes a schedule, and cancels its run.");
+    .summary("Removes a schedule, and cancels its run.");
 const RUN_SCHEDULE: Endpoint = Endpoint::new("POST", "/api/schedules/{id}/runs", User, schedules::run)
-    .about("Lets a schedule run now, once.")
+    .summary("Triggers one run of a schedule now.")
     .returns::<messages::ScheduleEntry>(200)
-    .repeatable();
+    .idempotent();
 const CLAIM_RUN: Endpoint = Endpoint::new("POST", "/api/devices/current/runs", User, runs::claim)
-    .about("Gives the device that sends this its next run, if that is due.")
+    .summary("Assigns the calling device its next run, if one is due.")
     .returns::<messages::NextRun>(200);
 const REPORT_RUN: Endpoint = Endpoint::new("POST", "/api/schedules/{id}/reports", User, runs::report)
-    .about("Records how a run goes. 404 means that it was cancelled.")
+    .summary("Records the progress of a run. 404 means that the run was canceled.")
     .takes::<messages::NewRunReport>();
 
-pub(super) const OF_SYNC: &[Endpoint] = &[
+pub(super) const SYNC_ENDPOINTS: &[Endpoint] = &[
     Endpoint::new("GET", "/api/devices", User, devices::list)
-        .about("Lists devices with their state: the caller's own, or those of all users for an admin.")
-        .query(&[("user", Text, "Only those of this user.")])
+        .summary("Lists devices with their state: the caller's own, or those of all users for an admin.")
+        .query(&[("user", Text, "Only this user's devices.")])
         .lists::<devices::Device>(),
     ADD_DEVICE,
-    Endpoint::new("GET", "/api/devices/{id}", User, devices::one)
-        .about("Returns a device with its state.")
+    Endpoint::new("GET", "/api/devices/{id}", User, devices::get)
+        .summary("Returns a device with its state.")
         .returns::<devices::Device>(200)
-        .at_length(),
+        .large_response(),
     REMOVE_DEVICE,
-    Endpoint::new("POST", "/api/devices/{id}/orders", User, devices::order)
-        .about("Lets a device of the caller pause, resume, free space or settle a conflict, if it is online.")
+    Endpoint::new("POST", "/api/devices/{id}/orders", User, devices::send_command)
+        .summary(
+            "Tells one of the caller's online devices to pause, resume, free space or resolve a conflict.",
+        )
         .takes::<devices::NewOrder>(),
     Endpoint::new("PUT", "/api/devices/current/report", User, devices::report)
-        .about(
-            "Takes the state of the device that sends this, which was asked for it, and returns its orders.",
+        .summary(
+            "Receives a requested status report from the calling device, and returns its pending commands.",
         )
         .takes::<messages::DeviceReport>()
-        .takes_up_to(devices::REPORT_BYTES, devices::MEMORY_BYTES)
+        .body_limit(devices::MAX_REPORT_BYTES, devices::MEMORY_BYTES)
         .returns::<messages::DeviceOrders>(200),
     Endpoint::new("GET", "/api/devices/{id}/rules", User, placements::list)
-        .about("Returns the rules that say what a device keeps, shows and hides.")
+        .summary("Returns a device's selective sync rules.")
         .query(&[PROJECT])
         .returns::<placements::RuleList>(200)
-        .at_length(),
+        .large_response(),
     Endpoint::new("PATCH", "/api/devices/{id}/rules", User, placements::update)
-        .about("Lets a device always keep a folder, fetch its files when they are opened, or hide it.")
+        .summary("Sets whether a device always keeps a folder, fetches its files on demand, or hides it.")
         .takes::<placements::PlacementChange>()
         .returns::<placements::RuleList>(200)
-        .at_length(),
+        .large_response(),
     Endpoint::new("GET", "/api/devices/{id}/folders", User, placements::folders)
-        .about("Lists up to 1,000 folders in a folder, each with its size and its placement on a device.")
-        .query(&[PROJECT, ("path", Text, "The folder; the whole project without it.")])
+        .summary(
+            "Lists up to 1,000 subfolders of a folder, each with its size and its placement on a device.",
+        )
+        .query(&[PROJECT, ("path", Text, "The folder. Defaults to the project root.")])
         .lists::<placements::PlacedFolder>(),
     Endpoint::new("GET", "/api/devices/{id}/limits", User, limits::show)
-        .about("Returns how fast a device may be, over the week.")
+        .summary("Returns a device's weekly rate limits.")
         .returns::<limits::Speeds>(200),
     Endpoint::new("PUT", "/api/devices/{id}/limits", User, limits::set)
-        .about("Sets how fast a device may be, unless an admin has limited it.")
+        .summary("Sets a device's rate limits, unless an admin has set them.")
         .takes::<limits::NewSpeeds>()
-        .takes_up_to(limits::BODY_BYTES, limits::MEMORY_BYTES)
+        .body_limit(limits::BODY_BYTES, limits::MEMORY_BYTES)
         .returns::<limits::Speeds>(200),
     Endpoint::new("GET", "/api/me/limits", User, limits::show)
-        .about("Returns how fast all devices of the caller together may be, over the week.")
+        .summary("Returns the weekly rate limits for all of the caller's devices combined.")
         .returns::<limits::Speeds>(200),
     Endpoint::new("PUT", "/api/me/limits", User, limits::set)
-        .about("Sets how fast all devices of the caller together may be, unless an admin has limited them.")
+        .summary(
+            "Sets the rate limits for all of the caller's devices combined, unless an admin has set them.",
+        )
         .takes::<limits::NewSpeeds>()
-        .takes_up_to(limits::BODY_BYTES, limits::MEMORY_BYTES)
+        .body_limit(limits::BODY_BYTES, limits::MEMORY_BYTES)
         .returns::<limits::Speeds>(200),
     LIST_UPLOADS,
     START_UPLOAD,
     SHOW_UPLOAD,
     RESUME_UPLOAD,
-    END_UPLOAD,
+    CANCEL_UPLOAD,
     STORE_CHUNK,
-    DESCRIBE_TUS,
-    CREATE_BY_TUS,
-    SHOW_BY_TUS,
-    APPEND_BY_TUS,
-    END_BY_TUS,
+    TUS_OPTIONS,
+    TUS_CREATE,
+    TUS_OFFSET,
+    TUS_APPEND,
+    TUS_TERMINATE,
     LIST_SCHEDULES,
     ADD_SCHEDULE,
     Endpoint::new("PATCH", "/api/schedules/{id}", User, schedules::update)
-        .about("Stops a schedule and cancels its run, or lets it run again.")
+        .summary("Enables or disables a schedule. Disabling it also cancels its run.")
         .takes::<schedules::ScheduleChange>()
         .returns::<messages::ScheduleEntry>(200),
     REMOVE_SCHEDULE,
     RUN_SCHEDULE,
     CLAIM_RUN,
     REPORT_RUN,
-    // Alternative URLs, which third-party programs use.
-    START_UPLOAD.formerly_at("/api/sync/upload/start"),
-    STORE_CHUNK.formerly_at("/api/sync/upload/{id}/chunk/{number}"),
-    SHOW_UPLOAD.formerly_at("/api/sync/upload/{id}/progress"),
-    RESUME_UPLOAD.formerly_by("POST").formerly_at("/api/sync/upload/{id}/resume"),
-    END_UPLOAD.formerly_at("/api/sync/upload/{id}"),
+    // Alternative URLs that third-party applications use.
+    START_UPLOAD.deprecated_path("/api/sync/upload/start"),
+    STORE_CHUNK.deprecated_path("/api/sync/upload/{id}/chunk/{number}"),
+    SHOW_UPLOAD.deprecated_path("/api/sync/upload/{id}/progress"),
+    RESUME_UPLOAD.deprecated_method("POST").deprecated_path("/api/sync/upload/{id}/resume"),
+    CANCEL_UPLOAD.deprecated_path("/api/sync/upload/{id}"),
     Endpoint::new("GET", "/api/sync/bandwidth/limit", User, bandwidth::show)
-        .about("Returns how fast all devices of the caller together may be.")
+        .summary("Returns the bandwidth limits for all of the caller's devices combined.")
         .returns::<bandwidth::BandwidthLimits>(200)
         .deprecated(),
     Endpoint::new("POST", "/api/sync/bandwidth/limit", User, bandwidth::set)
-        .about("Sets how fast all devices of the caller together may be, unless an admin has limited them.")
+        .summary(
+            "Sets the bandwidth limits for all of the caller's devices combined, unless an admin has set \
+             them.",
+        )
         .takes::<bandwidth::NewBandwidthLimits>()
         .returns::<bandwidth::BandwidthLimits>(200)
         .deprecated(),
     Endpoint::new("GET", "/api/sync/selective/list/{id}", User, selective::list)
-        .about("Returns which folders a device shows and hides.")
+        .summary("Returns which folders a device shows and hides.")
         .query(&[PROJECT])
         .returns::<selective::Selection>(200)
         .deprecated(),
     Endpoint::new("POST", "/api/sync/selective/configure", User, selective::configure)
-        .about("Sets which folders a device shows and hides. Its other rules stay.")
+        .summary("Sets which folders a device shows and hides. Its other rules are preserved.")
         .takes::<selective::NewSelection>()
-        .takes_up_to(selective::BODY_BYTES, selective::MEMORY_BYTES)
+        .body_limit(selective::BODY_BYTES, selective::MEMORY_BYTES)
         .returns::<selective::Selection>(200)
         .deprecated(),
-    ADD_SCHEDULE.formerly_at("/api/sync/schedule/create"),
-    LIST_SCHEDULES.formerly_at("/api/sync/schedule/list"),
+    ADD_SCHEDULE.deprecated_path("/api/sync/schedule/create"),
+    LIST_SCHEDULES.deprecated_path("/api/sync/schedule/list"),
     Endpoint::new("POST", "/api/sync/schedule/{id}/disable", User, schedules::disable)
-        .about("Stops a schedule until it is enabled again, and cancels its run.")
+        .summary("Disables a schedule, and cancels its run.")
         .returns::<messages::ScheduleEntry>(200)
         .deprecated(),
-    RUN_SCHEDULE.formerly_at("/api/sync/schedule/{id}/run"),
 ];

@@ -1,8 +1,8 @@
-//! Transfers over REST: their progress and event logs. No content passes here: it comes from the address in
-//! the answer to a request.
+//! Transfers over REST: their progress and event logs. File content does not pass through here. It is
+//! downloaded from the URL returned when the file is requested.
 //!
 //! - `request` requests a file.
-//! - `change` pauses, resumes and cancels, and takes reports.
+//! - `change` pauses, resumes and cancels transfers, and accepts progress reports.
 
 mod change;
 mod request;
@@ -12,40 +12,44 @@ pub(super) use request::request;
 
 use super::call::ApiCall;
 use super::files;
-use super::page::{LONG_ENTRIES_MAX, Section};
-use super::reply::{Outcome, Reply};
-use larder_api::Failure;
-use larder_messages::{FileProgress, STATES, TransferEntry, time, words};
+use super::page::{MAX_LONG_ENTRIES, PageRequest};
+use super::reply::{HandlerResult, Reply};
+use larder_api_common::Failure;
+use larder_core::ErrorCode;
 use larder_policy::transfer::{TransferEvent, TransferSource, TransferState, percent_of};
-use larder_team::{LoggedTransferEvent, ProjectAction, Transfer, TransferFilter, TransferStatus};
+use larder_rest_proto::{FileProgress, TRANSFER_STATES, TransferEntry, time, words};
+use larder_services::{LoggedTransferEvent, ProjectAction, Transfer, TransferFilter, TransferStatus};
 use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
 use utoipa::openapi::schema::ObjectBuilder;
 
-/// The words for [`TransferEvent`].
+/// The wire names of the [`TransferEvent`] variants.
 const EVENTS: [&str; 6] = ["started", "progress", "paused", "completed", "failed", "cancelled"];
 
-/// Something that happened to a transfer.
+/// An event in a transfer's log.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct TransferEventEntry {
     #[schema(schema_with = event)]
     event: TransferEvent,
-    /// When it happened.
+    /// When the event happened.
     #[schema(format = DateTime)]
     time: String,
     data: TransferEventData,
 }
 
-/// The state of a transfer at an event.
+/// The state of a transfer at the time of an event.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct TransferEventData {
-    /// The part of the file that the receiver had, in bytes.
+    /// The number of bytes that the receiver had.
     bytes_transferred: u64,
-    /// The device that sent the file; null for the server.
+    /// The device that sent the file. Null if the server sent it.
     source_device: Option<String>,
     /// Why the transfer failed.
     error_message: Option<String>,
+    /// Why the transfer failed or was canceled, in machine-readable form. See `ErrorCode`.
+    #[schema(value_type = Option<String>)]
+    error_code: Option<ErrorCode>,
 }
 
 fn event() -> ObjectBuilder {
@@ -53,45 +57,50 @@ fn event() -> ObjectBuilder {
 }
 
 /// Lists transfers, newest first.
-pub(crate) fn list(call: &ApiCall) -> Outcome {
+pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let status = call.query()?.text("status")?;
-    let state = status.as_deref().map(state_named).transpose()?;
-    let entered = files::enter(call, ProjectAction::Read)?;
-    let filter = TransferFilter { project: &entered, state };
-    let by = call.by()?;
-    Section::from_call(call, status.as_deref().unwrap_or_default())?.at_most(LONG_ENTRIES_MAX).fill(
-        |after, limit| call.team.transfers().list(by, &filter, after, limit),
-        |status| Ok(shown(status)),
+    let state = status.as_deref().map(parse_state).transpose()?;
+    let handle = files::open_project(call, ProjectAction::Read)?;
+    let filter = TransferFilter { project: &handle, state };
+    let caller = call.require_caller()?;
+    PageRequest::from_call(call, status.as_deref().unwrap_or_default())?.at_most(MAX_LONG_ENTRIES).fill(
+        |after, limit| call.services.transfers().list(caller, &filter, after, limit),
+        |status| Ok(describe(status)),
     )
 }
 
 /// Returns a transfer.
-pub(crate) fn one(call: &ApiCall) -> Outcome {
-    let entered = files::enter(call, ProjectAction::Read)?;
-    Ok(Reply::ok(&shown(call.team.transfers().status(call.by()?, &entered, call.param("id"))?)))
+pub(crate) fn get(call: &ApiCall) -> HandlerResult {
+    let handle = files::open_project(call, ProjectAction::Read)?;
+    Ok(Reply::ok(&describe(call.services.transfers().status(
+        call.require_caller()?,
+        &handle,
+        call.param("id"),
+    )?)))
 }
 
 /// Lists the events of a transfer.
-pub(crate) fn events(call: &ApiCall) -> Outcome {
-    let entered = files::enter(call, ProjectAction::Read)?;
-    let section = Section::from_call(call, "")?;
+pub(crate) fn events(call: &ApiCall) -> HandlerResult {
+    let handle = files::open_project(call, ProjectAction::Read)?;
+    let page_request = PageRequest::from_call(call, "")?;
     let TransferStatus { transfer, .. } =
-        call.team.transfers().status(call.by()?, &entered, call.param("id"))?;
-    section.fill(
-        |after, limit| call.team.transfers().events(&transfer, after, limit),
-        |logged| Ok(shown_event(logged)),
+        call.services.transfers().status(call.require_caller()?, &handle, call.param("id"))?;
+    page_request.fill(
+        |after, limit| call.services.transfers().events(&transfer, after, limit),
+        |logged| Ok(describe_event(logged, &transfer)),
     )
 }
 
-fn state_named(word: &str) -> Result<TransferState, Failure> {
-    serde_json::from_value(Value::from(word))
-        .map_err(|_| Failure::invalid("status", format_args!("expected one of {}", STATES.join(", "))))
+fn parse_state(name: &str) -> Result<TransferState, Failure> {
+    serde_json::from_value(Value::from(name)).map_err(|_| {
+        Failure::invalid("status", format_args!("expected one of {}", TRANSFER_STATES.join(", ")))
+    })
 }
 
-fn shown(status: TransferStatus) -> TransferEntry {
+fn describe(status: TransferStatus) -> TransferEntry {
     let TransferStatus { transfer, speed_bytes_per_s } = status;
     let id = transfer.id();
-    let Transfer { path, user, device, priority, requested, started, ended, file, .. } = transfer;
+    let Transfer { path, user, device, priority, requested_at, started_at, finished_at, file, .. } = transfer;
     let [done_bytes, total_bytes] = [file.done_bytes(), file.total_bytes()];
     TransferEntry {
         id,
@@ -104,19 +113,27 @@ fn shown(status: TransferStatus) -> TransferEntry {
         speed_mbps: speed_bytes_per_s as f64 * 8.0 / 1e6,
         source_device: file.source().and_then(TransferSource::device).map(str::to_owned),
         error_message: file.reason().map(str::to_owned),
+        error_code: file.error_code(),
         priority,
-        requested_at: time::rfc3339(requested),
-        started_at: started.map(time::rfc3339),
-        completed_at: ended.map(time::rfc3339),
+        requested_at: time::rfc3339(requested_at),
+        started_at: started_at.map(time::rfc3339),
+        completed_at: finished_at.map(time::rfc3339),
         progress: FileProgress::new(&path, done_bytes, total_bytes, speed_bytes_per_s),
         path,
     }
 }
 
-fn shown_event(logged: LoggedTransferEvent) -> TransferEventEntry {
+fn describe_event(logged: LoggedTransferEvent, transfer: &Transfer) -> TransferEventEntry {
     let LoggedTransferEvent { at, event, done_bytes, source, reason, .. } = logged;
     let source_device = source.as_ref().and_then(TransferSource::device).map(str::to_owned);
-    let data = TransferEventData { bytes_transferred: done_bytes, source_device, error_message: reason };
+    // The log does not store the error code. These events are always a transfer's last, so its current code
+    // is the one that they had.
+    let error_code = match event {
+        TransferEvent::Failed | TransferEvent::Cancelled => transfer.file.error_code(),
+        _ => None,
+    };
+    let data =
+        TransferEventData { bytes_transferred: done_bytes, source_device, error_message: reason, error_code };
     TransferEventEntry { event, time: time::rfc3339(at), data }
 }
 
@@ -126,8 +143,8 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn words_are_those_that_values_become() {
-        assert_eq!(json!(TransferState::ALL), json!(STATES));
+    fn wire_names_match_the_serialized_values() {
+        assert_eq!(json!(TransferState::ALL), json!(TRANSFER_STATES));
         let events = [
             TransferEvent::Started,
             TransferEvent::Progress,

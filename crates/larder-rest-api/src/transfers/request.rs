@@ -1,95 +1,97 @@
-//! Requests a file, and returns the address of its content. The content does not pass through here: WebDAV
-//! sends whole files, and the device protocol chunks. `larder-team` chooses the source.
+//! Requests a file, and returns the URL of its content. `larder-services` chooses the source.
+//!
+//! The content does not pass through here: whole files are served by WebDAV, and chunks by the device
+//! protocol.
 
 use crate::call::ApiCall;
-use crate::create::{create_and, first_reply};
+use crate::create::{create_then, original_reply};
 use crate::files;
-use crate::reply::{Outcome, Reply};
+use crate::reply::{HandlerResult, Reply};
 use crate::values::entry;
-use larder_api::Failure;
+use larder_api_common::Failure;
 use larder_core::{Timestamp, percent};
-use larder_messages::{
+use larder_policy::TransferSource;
+use larder_rest_proto::{
     NewDownload, RequestMode, RequestedDownload, RequestedFile, TransferInfo, TransferProtocol, time,
 };
-use larder_policy::TransferSource;
-use larder_team::{Caller, NewTransfer, ProjectAction, ProjectHandle, Team, Transfer};
+use larder_services::{Caller, NewTransfer, ProjectAction, ProjectHandle, Services, Transfer};
 
-/// Digits of a BLAKE3 or SHA-256 hash.
+/// Number of hex digits in a BLAKE3 or SHA-256 hash.
 const HASH_DIGITS: usize = 64;
 /// The highest priority.
-const PRIORITY_MAX: u8 = 10;
+const MAX_PRIORITY: u8 = 10;
 const NS_PER_MS: i64 = 1_000_000;
 
-/// Requests a file. A repeated request gets the first answer, even if the file has changed since.
-pub(crate) fn request(call: &ApiCall) -> Outcome {
+/// Requests a file. A retried request gets the original response, even if the file has changed since.
+pub(crate) fn request(call: &ApiCall) -> HandlerResult {
     let NewDownload { file_path, file_hash, request_mode, device_id, priority, ttl_ms } = call.json()?;
-    let path = files::path_in_text("file_path", &file_path)?;
-    let hash = file_hash.as_deref().map(checked_hash).transpose()?;
-    if priority.is_some_and(|priority| !(1..=PRIORITY_MAX).contains(&priority)) {
-        return Err(Failure::invalid("priority", format_args!("expected 1 to {PRIORITY_MAX}")));
+    let path = files::parse_path("file_path", &file_path)?;
+    let hash = file_hash.as_deref().map(validate_hash).transpose()?;
+    if priority.is_some_and(|priority| !(1..=MAX_PRIORITY).contains(&priority)) {
+        return Err(Failure::invalid("priority", format_args!("expected 1 to {MAX_PRIORITY}")));
     }
-    if let Some(reply) = first_reply(call)? {
+    if let Some(reply) = original_reply(call)? {
         return Ok(reply);
     }
-    let entered = files::enter(call, ProjectAction::Read)?;
-    let by = call.by()?;
+    let handle = files::open_project(call, ProjectAction::Read)?;
+    let caller = call.require_caller()?;
     let device = match &device_id {
-        Some(id) => Some(call.team.tokens().device_named(by, id)?.id),
-        None => by.token().map(|own| own.id.clone()),
+        Some(id) => Some(call.services.tokens().resolve_device(caller, id)?.id),
+        None => caller.token().map(|token| token.id.clone()),
     };
-    let node = entered.drive.resolve(&path)?;
+    let node = handle.drive.resolve(&path)?;
     if !node.is_file() {
         return Err(Failure::invalid("file_path", "expected a file"));
     }
     let ttl_ns = ttl_ms.filter(|ttl| *ttl > 0).map(|ttl| i64::try_from(ttl).unwrap_or(i64::MAX));
     let ttl_ns = ttl_ns.map(|ttl| ttl.saturating_mul(NS_PER_MS));
-    let ends = ttl_ns.map(|ttl| Timestamp(entered.drive.now().0.saturating_add(ttl)));
-    let new = NewTransfer { node, path: path.to_text(), hash, device, priority, ends };
-    let transfer = call.team.transfers().new_transfer(by, &entered, &new)?;
+    let deadline = ttl_ns.map(|ttl| Timestamp(handle.drive.now().0.saturating_add(ttl)));
+    let spec = NewTransfer { node, path: path.to_text(), hash, device, priority, deadline };
+    let transfer = call.services.transfers().new_transfer(caller, &handle, &spec)?;
     let is_delta = request_mode == Some(RequestMode::Delta);
-    let request = FileRequest { team: &call.team, by, entered, path: new.path, is_delta };
-    create_and(
+    let request = FileRequest { services: &call.services, caller, handle, path: spec.path, is_delta };
+    create_then(
         call,
-        || call.team.transfers().request(&transfer),
-        |requested| Reply::ok(&request.answer(&requested.transfer)),
-        |requested| call.team.transfers().report_request(requested),
+        || call.services.transfers().request(&transfer),
+        |requested| Reply::ok(&request.response(&requested.transfer)),
+        |requested| call.services.transfers().notify_requested(requested),
     )
 }
 
 /// A request for a file that the caller may read.
 struct FileRequest<'a> {
-    team: &'a Team,
-    by: &'a Caller,
-    entered: ProjectHandle,
+    services: &'a Services,
+    caller: &'a Caller,
+    handle: ProjectHandle,
     /// The path in the project.
     path: String,
-    /// True if the receiver wants only chunks that it lacks.
+    /// True if the receiver only wants the chunks that it is missing.
     is_delta: bool,
 }
 
 impl FileRequest<'_> {
-    fn answer(&self, transfer: &Transfer) -> RequestedDownload {
-        let Self { team, by, entered, path, is_delta } = self;
+    fn response(&self, transfer: &Transfer) -> RequestedDownload {
+        let Self { services, caller, handle, path, is_delta } = self;
         let source = transfer.file.source();
-        // Only a device can receive chunks from another one.
-        let is_receiver = by.token().is_some_and(|own| transfer.device.as_ref() == Some(&own.id));
+        // Only a device can receive chunks directly from another device.
+        let is_receiver = caller.token().is_some_and(|token| transfer.device.as_ref() == Some(&token.id));
         let is_direct = match source {
             Some(TransferSource::Device(sender)) if is_receiver && *is_delta => {
-                team.holders().caches().is_reachable(entered.number, sender, by.address())
+                services.hosts().caches().is_reachable(handle.number, sender, caller.address())
             }
             _ => false,
         };
         let url = if *is_delta {
-            format!("/api/v1/projects/{}/nodes/{}/chunks", entered.id, transfer.node)
+            format!("/api/v1/projects/{}/nodes/{}/chunks", handle.id, transfer.node)
         } else {
             let names: Vec<String> = path.split('/').map(percent::encoded).collect();
-            format!("/api/projects/{}/files/{}", entered.id, names.join("/"))
+            format!("/api/projects/{}/files/{}", handle.id, names.join("/"))
         };
         let is_relayed = source != Some(&TransferSource::Server) && !is_direct;
         let transfer_info = TransferInfo {
             protocol: if is_relayed { TransferProtocol::Relay } else { TransferProtocol::Http },
             source_device_id: source.and_then(TransferSource::device).map(str::to_owned),
-            expires_at: time::rfc3339(transfer.until),
+            expires_at: time::rfc3339(transfer.expires_at),
             url,
         };
         let file = RequestedFile {
@@ -108,11 +110,11 @@ impl FileRequest<'_> {
     }
 }
 
-/// Returns the hash of a file in lower case.
+/// Validates a file hash and converts it to lowercase.
 ///
 /// # Errors
-/// 400 for anything else than 64 hexadecimal digits.
-pub(super) fn checked_hash(hash: &str) -> Result<String, Failure> {
+/// 400 unless it consists of 64 hex digits.
+pub(super) fn validate_hash(hash: &str) -> Result<String, Failure> {
     if hash.len() == HASH_DIGITS && hash.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return Ok(hash.to_ascii_lowercase());
     }

@@ -1,103 +1,103 @@
-//! Reads a form that consists of several parts while it arrives. Sources: RFC 7578, RFC 2046 § 5.1.1.
+//! A streaming parser for `multipart/form-data`. Sources: RFC 7578, RFC 2046 § 5.1.1.
 //!
-//! It buffers only the head of a part, and the few bytes that may begin a delimiter. So a part can have any
-//! length.
+//! The parser only buffers a part's headers and the few bytes that could be the start of a delimiter, so
+//! parts can be arbitrarily large.
 
 use bytes::{Buf, Bytes, BytesMut};
 use larder_core::{Error, Result};
 use memchr::memmem::{self, Finder};
 
-/// The media type of such a form.
+/// The media type of a multipart form.
 pub(super) const FORM: &str = "multipart/form-data";
-/// The longest boundary, in bytes. Source: RFC 2046 § 5.1.1.
-const BOUNDARY_MAX_BYTES: usize = 70;
-/// The longest head of a part, in bytes.
-const HEAD_MAX_BYTES: usize = 8 << 10;
-/// The most parts of a form.
-const PARTS_MAX: usize = 1000;
+/// Maximum length of a boundary, in bytes. Source: RFC 2046 § 5.1.1.
+const MAX_BOUNDARY_BYTES: usize = 70;
+/// Maximum size of a part's headers, in bytes.
+const MAX_HEADER_BYTES: usize = 8 << 10;
+/// Maximum number of parts in a form.
+const MAX_PARTS: usize = 1000;
 
-/// A form that is arriving.
+/// An incremental parser for a multipart form.
 pub struct Multipart {
-    /// The delimiter before the head of each part: the end of a line, two hyphens and the boundary.
+    /// The delimiter that precedes each part's headers: CRLF, two hyphens and the boundary.
     delimiter: Finder<'static>,
-    /// The bytes that have arrived and were not returned yet.
+    /// Bytes that have been received but not yet returned.
     buffer: BytesMut,
     state: ParserState,
-    parts: usize,
-    /// The name of the file that the present part contains.
+    part_count: usize,
+    /// The file name of the current part.
     file_name: Option<String>,
 }
 
-/// The state of the parser: the next element of the form.
+/// The element of the form that the parser expects next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ParserState {
-    /// Text before the first part, which has no meaning.
+    /// Text before the first part, which is ignored.
     Preamble,
-    /// The head of a part, or the end of the form.
-    Head,
+    /// A part's headers, or the end of the form.
+    Headers,
     /// The content of a part.
     Content,
-    /// Text after the last part, which has no meaning.
+    /// Text after the last part, which is ignored.
     End,
 }
 
-/// An element of a form.
+/// An event from parsing a form.
 #[derive(Debug, PartialEq, Eq)]
 pub enum FormEvent {
-    /// A part with this name begins.
+    /// The start of a part with this name.
     Part(String),
-    /// The next bytes of the part.
+    /// The next bytes of the current part.
     Bytes(Bytes),
 }
 
 impl Multipart {
-    /// Prepares to read a body with this Content-Type.
+    /// Creates a parser for a body with this `Content-Type`.
     ///
     /// # Errors
-    /// `Invalid` without a valid boundary.
+    /// `Invalid` if the type has no valid boundary.
     pub fn new(content_type: &str) -> Result<Self> {
-        let boundary = parameter(content_type, "boundary").filter(|boundary| {
-            (1..=BOUNDARY_MAX_BYTES).contains(&boundary.len()) && !boundary.contains(['\r', '\n'])
+        let boundary = header_parameter(content_type, "boundary").filter(|boundary| {
+            (1..=MAX_BOUNDARY_BYTES).contains(&boundary.len()) && !boundary.contains(['\r', '\n'])
         });
         let boundary =
             boundary.ok_or_else(|| Error::invalid("Content-Type: expected a form with a boundary"))?;
         let delimiter = format!("\r\n--{boundary}");
         Ok(Self {
             delimiter: Finder::new(&delimiter).into_owned(),
-            // The first boundary may be at the very beginning, without the end of a line.
+            // The first boundary can be at the very start of the body, without a preceding CRLF.
             buffer: BytesMut::from("\r\n"),
             state: ParserState::Preamble,
-            parts: 0,
+            part_count: 0,
             file_name: None,
         })
     }
 
-    /// Adds bytes that have arrived. Then [`Multipart::next`] has to be called until it returns `None`.
-    pub fn add(&mut self, bytes: &[u8]) {
+    /// Feeds received bytes to the parser. Afterward, call [`Multipart::next`] until it returns `None`.
+    pub fn feed(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Returns the next element, or `None` if more bytes have to arrive.
+    /// Returns the next event, or `None` if more input is needed.
     ///
     /// # Errors
-    /// `Invalid` for a form that is damaged, and for one with too many parts or too long a head.
+    /// `Invalid` if the form is malformed, has too many parts, or has a part whose headers are too large.
     #[allow(clippy::should_implement_trait, reason = "`None` is not the end")]
     pub fn next(&mut self) -> Result<Option<FormEvent>> {
         loop {
             match self.state {
                 ParserState::Preamble | ParserState::Content => {
                     let is_content = self.state == ParserState::Content;
-                    let bytes = self.before_delimiter();
+                    let bytes = self.take_until_delimiter();
                     if is_content && !bytes.is_empty() {
                         return Ok(Some(FormEvent::Bytes(bytes)));
                     }
-                    if self.state != ParserState::Head {
+                    if self.state != ParserState::Headers {
                         return Ok(None);
                     }
                 }
-                ParserState::Head => match self.head()? {
+                ParserState::Headers => match self.headers()? {
                     Some(name) => return Ok(Some(FormEvent::Part(name))),
-                    None if self.state == ParserState::Head => return Ok(None),
+                    None if self.state == ParserState::Headers => return Ok(None),
                     None => {}
                 },
                 ParserState::End => {
@@ -113,53 +113,54 @@ impl Multipart {
         self.state == ParserState::End
     }
 
-    /// Returns the name of the file that the present part contains, as its sender calls it.
+    /// Returns the file name that the sender gave for the current part.
     pub fn file_name(&self) -> Option<&str> {
         self.file_name.as_deref()
     }
 
-    /// Takes the bytes that surely precede the next delimiter, and the delimiter if it is there.
-    fn before_delimiter(&mut self) -> Bytes {
+    /// Consumes the bytes that are known to precede the next delimiter, and the delimiter itself if it has
+    /// arrived.
+    fn take_until_delimiter(&mut self) -> Bytes {
         let length = self.delimiter.needle().len();
         if let Some(end) = self.delimiter.find(&self.buffer) {
             let bytes = self.buffer.split_to(end).freeze();
             self.buffer.advance(length);
-            self.state = ParserState::Head;
+            self.state = ParserState::Headers;
             return bytes;
         }
-        // The last bytes may begin a delimiter.
+        // Hold back the last bytes, which could be the start of a delimiter.
         self.buffer.split_to((self.buffer.len() + 1).saturating_sub(length)).freeze()
     }
 
-    /// Takes the head of a part, and returns the part's name. Returns `None` at the end of the form, and if
-    /// the head is not complete.
-    fn head(&mut self) -> Result<Option<String>> {
+    /// Consumes a part's headers and returns its name. Returns `None` at the end of the form, or if the
+    /// headers are incomplete.
+    fn headers(&mut self) -> Result<Option<String>> {
         if self.buffer.starts_with(b"--") {
             self.state = ParserState::End;
             return Ok(None);
         }
         let end = memmem::find(&self.buffer, b"\r\n\r\n");
-        if end.unwrap_or(self.buffer.len()) > HEAD_MAX_BYTES {
-            let what = format!("body: the head of a part has more than {HEAD_MAX_BYTES} bytes");
-            return Err(Error::invalid(what));
+        if end.unwrap_or(self.buffer.len()) > MAX_HEADER_BYTES {
+            let message = format!("body: the headers of a part exceed {MAX_HEADER_BYTES} bytes");
+            return Err(Error::invalid(message));
         }
         let Some(end) = end else { return Ok(None) };
-        let head = self.buffer.split_to(end + 4);
-        let head = String::from_utf8_lossy(&head);
-        let mut lines = head.split("\r\n");
+        let headers = self.buffer.split_to(end + 4);
+        let headers = String::from_utf8_lossy(&headers);
+        let mut lines = headers.split("\r\n");
         // Only white space may follow a boundary.
         let is_boundary = lines.next().is_some_and(|rest| rest.trim().is_empty());
-        let described = lines.find_map(|line| {
+        let disposition = lines.find_map(|line| {
             let (name, value) = line.split_once(':')?;
             name.eq_ignore_ascii_case("content-disposition").then_some(value)
         });
-        let described = described.filter(|_| is_boundary).unwrap_or_default();
-        let name = parameter(described, "name");
+        let disposition = disposition.filter(|_| is_boundary).unwrap_or_default();
+        let name = header_parameter(disposition, "name");
         let name = name.ok_or_else(|| Error::invalid("body: expected parts with names"))?;
-        self.file_name = parameter(described, "filename");
-        self.parts += 1;
-        if self.parts > PARTS_MAX {
-            return Err(Error::invalid(format!("body: more than {PARTS_MAX} parts")));
+        self.file_name = header_parameter(disposition, "filename");
+        self.part_count += 1;
+        if self.part_count > MAX_PARTS {
+            return Err(Error::invalid(format!("body: more than {MAX_PARTS} parts")));
         }
         self.state = ParserState::Content;
         Ok(Some(name))
@@ -167,12 +168,12 @@ impl Multipart {
 }
 
 /// Returns a parameter of a header such as `form-data; name="file"`. Source: RFC 9110 § 5.6.6.
-fn parameter(value: &str, name: &str) -> Option<String> {
+fn header_parameter(value: &str, name: &str) -> Option<String> {
     let (_, mut rest) = value.split_once(';')?;
     loop {
         let (key, value) = rest.split_once('=')?;
         let (text, after) = match value.strip_prefix('"') {
-            Some(quoted) => unquoted(quoted)?,
+            Some(quoted) => unquote(quoted)?,
             None => {
                 let (text, after) = value.split_at(value.find(';').unwrap_or(value.len()));
                 (text.trim().to_owned(), after)
@@ -185,16 +186,16 @@ fn parameter(value: &str, name: &str) -> Option<String> {
     }
 }
 
-/// Returns the text before the next quote, and what follows the quote. The character
-/// after a backslash is taken literally.
-fn unquoted(text: &str) -> Option<(String, &str)> {
+/// Parses the rest of a quoted string, and returns it along with the text after the closing quote. A
+/// backslash escapes the next character.
+fn unquote(text: &str) -> Option<(String, &str)> {
     let mut plain = String::new();
-    let mut letters = text.char_indices();
-    while let Some((at, letter)) = letters.next() {
-        match letter {
+    let mut characters = text.char_indices();
+    while let Some((at, character)) = characters.next() {
+        match character {
             '"' => return Some((plain, &text[at + 1..])),
-            '\\' => plain.push(letters.next()?.1),
-            _ => plain.push(letter),
+            '\\' => plain.push(characters.next()?.1),
+            _ => plain.push(character),
         }
     }
     None
@@ -207,12 +208,13 @@ mod tests {
 
     const TYPE: &str = "multipart/form-data; charset=utf-8; boundary=\"a b\"";
 
-    /// Reads a form that arrives in pieces of `length` bytes. Returns its parts, or `None` if it is damaged.
+    /// Reads a form that arrives in packets of `length` bytes. Returns its parts, or `None` if it is
+    /// malformed.
     fn read(form: &[u8], length: usize) -> Option<Vec<(String, Vec<u8>)>> {
         let mut reader = Multipart::new(TYPE).expect("the type has a boundary");
         let mut parts: Vec<(String, Vec<u8>)> = Vec::new();
-        for piece in form.chunks(length) {
-            reader.add(piece);
+        for packet in form.chunks(length) {
+            reader.feed(packet);
             while let Some(event) = reader.next().ok()? {
                 match event {
                     FormEvent::Part(name) => parts.push((name, Vec::new())),
@@ -221,13 +223,13 @@ mod tests {
                     }
                 }
             }
-            assert!(reader.buffer.len() <= HEAD_MAX_BYTES + length);
+            assert!(reader.buffer.len() <= MAX_HEADER_BYTES + length);
         }
         reader.is_complete().then_some(parts)
     }
 
     #[test]
-    fn parts_are_the_same_however_they_arrive() {
+    fn parts_do_not_depend_on_packet_boundaries() {
         let content = b"\r\n--a \r\n--a c\r\n-\0\r\r\n".repeat(3);
         let form = [
             &b"ignored\r\n--a b \t\r\nContent-Type: x/y\r\n"[..],
@@ -245,9 +247,9 @@ mod tests {
     }
 
     #[test]
-    fn damaged_and_endless_forms_are_refused() {
+    fn malformed_and_oversized_forms_are_rejected() {
         let part = "--a b\r\nContent-Disposition: form-data; name=x\r\n\r\n\r\n";
-        let long = format!("--a b\r\nContent-Disposition: form-data; x={}", "y".repeat(HEAD_MAX_BYTES));
+        let long = format!("--a b\r\nContent-Disposition: form-data; x={}", "y".repeat(MAX_HEADER_BYTES));
         for form in [
             "",
             "x",
@@ -256,21 +258,21 @@ mod tests {
             "--a bc\r\nContent-Disposition: form-data; name=x\r\n\r\n\r\n--a b--",
             "--a b\r\nContent-Disposition: form-data; name=\"x\r\n\r\n\r\n--a b--",
             &long,
-            &format!("{}--a b--", part.repeat(PARTS_MAX + 1)),
+            &format!("{}--a b--", part.repeat(MAX_PARTS + 1)),
         ] {
             for length in [1, 5, 100_000] {
                 assert_eq!(read(form.as_bytes(), length), None, "{form}");
             }
         }
-        assert!(read(format!("{}--a b--", part.repeat(PARTS_MAX)).as_bytes(), 9).is_some());
-        let long = format!("multipart/form-data; boundary={}", "x".repeat(BOUNDARY_MAX_BYTES + 1));
+        assert!(read(format!("{}--a b--", part.repeat(MAX_PARTS)).as_bytes(), 9).is_some());
+        let long = format!("multipart/form-data; boundary={}", "x".repeat(MAX_BOUNDARY_BYTES + 1));
         for wrong in ["", "multipart/form-data", "multipart/form-data; boundary=", &long] {
             assert!(Multipart::new(wrong).is_err(), "{wrong}");
         }
     }
 
     #[test]
-    fn no_form_panics_or_depends_on_its_packets() {
+    fn fuzzed_forms_never_panic_or_depend_on_packet_size() {
         let form = "ignored\r\n--a b \t\r\nContent-Disposition: form-data; filename=\"\\\"\"; name=\"f\"\
                     \r\n\r\nx\r\n--a\r\n--a b\r\nContent-Disposition: form-data; name=hash\r\n\r\n\r\n\
                     --a b--";

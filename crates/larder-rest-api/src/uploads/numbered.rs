@@ -1,55 +1,58 @@
-//! Receives the numbered pieces that clients of Nextcloud send. The program above this crate answers their
-//! requests, and joins the pieces at the end. A piece counts only once all of it has arrived.
+//! Receives the numbered upload parts that Nextcloud clients send. `larder-server` handles their requests and
+//! joins the parts at the end. A part only counts once it has been received in full.
 
-use super::sums::HashedPiece;
+use super::hashing::HashedPart;
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
-use larder_api::{Api, Incoming};
+use larder_api_common::{Api, Incoming};
 use larder_core::{Error, Result};
-use larder_gate::{INTAKE_BYTES, Intake};
-use larder_team::{Caller, UploadStatus};
+use larder_http::{BODY_WRITER_BYTES, BodyWriter};
+use larder_services::{Caller, UploadStatus};
 
-/// Stores a piece of an upload that [`larder_team::Uploads::start_numbered`] has
-/// started. Must run on a tokio runtime.
+/// Stores one part of an upload started by [`larder_services::Uploads::start_numbered`]. Must be polled on a
+/// tokio runtime.
 ///
 /// # Errors
-/// `Invalid` if the body ends early; errors of [`larder_team::Uploads::begin_numbered`] and
-/// [`larder_team::PieceWriter`].
+/// `Invalid` if the body is cut off, and errors from [`larder_services::Uploads::begin_numbered_part`] and
+/// [`larder_services::PartWriter`].
 ///
 /// # Cancel safety
-/// Dropping the future before the end of the body stores nothing.
-pub fn receive_piece(api: &Api, by: Caller, piece: ArrivingPiece) -> BoxFuture<'_, Result<UploadStatus>> {
-    let ArrivingPiece { upload, number, mut body } = piece;
+/// If the future is dropped before the end of the body, nothing is stored.
+pub fn receive_part(api: &Api, caller: Caller, part: IncomingPart) -> BoxFuture<'_, Result<UploadStatus>> {
+    let IncomingPart { upload_id, number, mut body } = part;
     // Boxed, so that the compiler generates the code of the future in this crate.
     Box::pin(async move {
-        let lane = api.lane(&by);
-        let _room = lane.room(INTAKE_BYTES).await?;
-        let team = api.team().clone();
+        let queue = api.queue(&caller);
+        let _reservation = queue.reserve(BODY_WRITER_BYTES).await?;
+        let services = api.services().clone();
         let size_bytes = http_body::Body::size_hint(&body).lower();
-        let piece =
-            lane.change(move || team.uploads().begin_numbered(&by, &upload, number, size_bytes)).await?;
-        let mut intake = Intake::new(&lane, HashedPiece::new(piece, &[]));
+        let part = queue
+            .call_checked(move || {
+                services.uploads().begin_numbered_part(&caller, &upload_id, number, size_bytes)
+            })
+            .await?;
+        let mut writer = BodyWriter::new(&queue, HashedPart::new(part, &[]));
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| Error::invalid(format!("request body: {error}")))?;
             if let Ok(bytes) = frame.into_data() {
-                intake.take(bytes).await?;
+                writer.push(bytes).await?;
             }
         }
-        let arrived = intake.end().await?;
-        let keep = move || {
-            let piece = arrived.written()?.verified(None);
-            piece.ok_or_else(|| Error::internal("a piece without a hash has no wrong one"))?.store()
+        let received = writer.finish().await?;
+        let store = move || {
+            let part = received.into_sink()?.verify(None);
+            part.ok_or_else(|| Error::internal("a part without an expected hash cannot mismatch"))?.store()
         };
-        lane.change(keep).await
+        queue.call_checked(store).await
     })
 }
 
-/// A piece of an upload, while it arrives.
-pub struct ArrivingPiece {
-    /// The id of the upload.
-    pub upload: String,
-    /// The number of the piece.
+/// An incoming part of an upload.
+pub struct IncomingPart {
+    /// The ID of the upload.
+    pub upload_id: String,
+    /// The part's number.
     pub number: u64,
-    /// Its content.
+    /// The part's content.
     pub body: Incoming,
 }

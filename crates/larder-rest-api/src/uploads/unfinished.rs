@@ -1,28 +1,28 @@
 //! Lists the uploads that can still be resumed.
 
 use crate::call::ApiCall;
-use crate::page::{LONG_ENTRIES_MAX, Section};
-use crate::reply::Outcome;
-use larder_messages::{OpenUpload, time};
-use larder_team::UploadStatus;
+use crate::page::{MAX_LONG_ENTRIES, PageRequest};
+use crate::reply::HandlerResult;
+use larder_rest_proto::{OpenUpload, time};
+use larder_services::UploadStatus;
 
-/// Lists the unfinished uploads of the caller's user.
-pub(crate) fn list(call: &ApiCall) -> Outcome {
-    let team = &call.team;
-    let by = call.by()?;
-    let shown = |UploadStatus { upload, received_bytes }: UploadStatus| {
+/// Lists the calling user's unfinished uploads.
+pub(crate) fn list(call: &ApiCall) -> HandlerResult {
+    let services = &call.services;
+    let caller = call.require_caller()?;
+    let to_entry = |UploadStatus { upload, received_bytes }: UploadStatus| {
         Ok(OpenUpload {
             id: upload.id(),
             upload_id: upload.id(),
-            project: team.projects().id_of(upload.project)?,
+            project: services.projects().project_id(upload.project)?,
             path: upload.path,
             total_size: upload.size_bytes,
             received_size: received_bytes,
             device_id: upload.device,
-            expires_at: time::rfc3339(upload.until),
+            expires_at: time::rfc3339(upload.expires_at),
         })
     };
-    Section::from_call(call, "")?
-        .at_most(LONG_ENTRIES_MAX)
-        .fill(|after, limit| team.uploads().list_open(by, after, limit), shown)
+    PageRequest::from_call(call, "")?
+        .at_most(MAX_LONG_ENTRIES)
+        .fill(|after, limit| services.uploads().list_open(caller, after, limit), to_entry)
 }

@@ -1,9 +1,9 @@
-//! Describes who made a change. Events, versions and deleted files use it.
+//! The author of a change, as shown in events, versions and deleted files.
 
-use larder_messages::ChangeAuthor;
+use larder_rest_proto::ChangeAuthor;
 use larder_store::catalog::Author;
 
-/// Returns the author as answers name one.
+/// Converts an author to its API representation.
 pub(crate) fn change_author(Author { user, device }: Author) -> ChangeAuthor {
     ChangeAuthor { user, device }
 }

@@ -1,86 +1,87 @@
-//! The health of a server, as the program above this API watches it.
+//! Types that describe a server's health. The daemon does the monitoring.
 
 use larder_core::{ProjectNumber, Result, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 
-/// Returns the present state of the server.
+/// A callback that returns the server's current health.
 #[derive(Clone)]
 pub struct HealthSource(pub(crate) Arc<dyn Fn() -> Result<HealthReport> + Send + Sync>);
 
-/// The state of a server.
+/// A snapshot of a server's health.
 #[derive(Clone, Debug)]
 pub struct HealthReport {
     /// When the process started.
-    pub started: Timestamp,
-    /// The size of the files of all projects, with deleted ones until their history ends.
+    pub started_at: Timestamp,
+    /// The size of the files in all projects, including deleted files that are still in the history.
     pub used_bytes: u64,
-    /// The approximate bytes that still fit on the disk, or into a drive with a copy.
+    /// Approximate free space on the disk or, for a drive with a backup, within the configured drive size.
     pub available_bytes: u64,
     /// The last scrub, if there was one.
     pub scrub: Option<ScrubSummary>,
-    /// What an admin has to deal with, the most urgent first.
+    /// Problems that need an admin's attention, most urgent first.
     pub warnings: Vec<HealthWarning>,
     /// The recent activity, oldest first.
     pub samples: Vec<ActivitySample>,
 }
 
-/// What a scrub has found. It is stored in this form.
+/// The result of a scrub. This is also its stored format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ScrubSummary {
-    /// When it ended.
+    /// When the scrub finished.
     pub ended: Timestamp,
-    /// The bytes that it read.
+    /// The number of bytes checked.
     pub checked_bytes: u64,
-    /// False if it could not check some data, or not repair damaged metadata.
+    /// False if some data could not be checked, or damaged metadata could not be repaired.
     pub is_complete: bool,
     /// The number of damaged files.
     pub damaged_files: usize,
-    /// The first of them, each with its project and its path.
+    /// The first few damaged files, each as its project and path.
     pub damaged: Vec<(ProjectNumber, String)>,
 }
 
-/// Something that an admin has to deal with.
+/// A problem that needs an admin's attention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HealthWarning {
-    /// Another server has continued the drive from its copy, so changes here are in no copy.
+    /// Another server was restored from this drive's backup and has taken it over, so changes made here are
+    /// not backed up.
     Replaced,
-    /// The server only shows the past of a drive.
+    /// The server only shows a point-in-time view of a drive.
     PastView,
     /// Segments of the log are missing.
     MissingSegments,
     /// The last scrub found damaged files.
     DamagedFiles,
-    /// The last scrub could not check some data, or not repair damaged metadata.
+    /// The last scrub could not check some data, or could not repair damaged metadata.
     IncompleteScrub,
-    /// Programs wrote files in a mount of the server for which there is no room.
+    /// Applications wrote files through a mount on the server, and there is no space to store them.
     NotStored,
-    /// Changes have not reached the copy of the drive for minutes.
-    CopyLate,
+    /// The backup is failing, or is several minutes behind.
+    BackupLate,
     /// The disk is nearly full.
     LowSpace,
-    /// The certificate ends soon, and was not renewed.
+    /// The certificate expires soon and has not been renewed.
     CertificateEnds,
-    /// The process may open too few files.
+    /// The process's open file limit is too low.
     FewOpenFiles,
 }
 
-/// What a server did during some time.
+/// A server's activity during one interval.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ActivitySample {
-    /// The end of that time.
-    pub until: Timestamp,
+    /// The end of the interval.
+    pub ends_at: Timestamp,
     /// The bytes received from clients.
     pub received_bytes: u64,
-    /// The bytes sent to them.
+    /// The bytes sent to clients.
     pub sent_bytes: u64,
-    /// The requests that were answered.
+    /// The number of requests handled.
     pub requests: u64,
-    /// Those among them with a status from 500 on.
+    /// The number of requests that failed with a 5xx status.
     pub errors: u64,
-    /// The size of all files at the end.
+    /// The total size of all files at the end of the interval.
     pub used_bytes: u64,
 }
 

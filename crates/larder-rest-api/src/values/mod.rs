@@ -1,4 +1,4 @@
-//! Forms of values in JSON, as the REST API and events have them.
+//! Value types and conversions shared by REST responses and events.
 
 pub(crate) mod author;
 pub(crate) mod entry;

@@ -1,23 +1,25 @@
-//! Finds the devices of a user whose rules always keep a file. This is what the rules say: a device may not
-//! have fetched the file yet. Many or costly rules must not make a list slow, so the work has limits.
+//! Finds which of a user's devices pin a file. This only reflects the rules, so a device may not have fetched
+//! the file yet.
+//!
+//! The work is bounded, so that many or expensive rules cannot slow down a listing.
 
 use larder_core::{DrivePath, NodeKind, Result};
+use larder_device_proto::RulesRecord;
 use larder_drive::Drive;
-use larder_messages::PinningDevice;
-use larder_policy::rules::{Placement, Rules};
-use larder_protocol::RulesRecord;
-use larder_store::catalog::{RECORD_MAX_BYTES, RawTable};
-use larder_team::{Caller, Team};
+use larder_policy::selective_sync::{Placement, Rules};
+use larder_rest_proto::PinningDevice;
+use larder_services::{Caller, Services};
+use larder_store::catalog::{MAX_RECORD_BYTES, RawTable};
 use std::cell::Cell;
 
-/// The most tokens that a user has.
-const TOKENS_MAX: usize = 256;
-/// The most text of rules that is parsed for an answer, in bytes: as much as one device can have.
-const TEXT_MAX_BYTES: usize = RECORD_MAX_BYTES;
-/// The most comparisons of names for an answer. They take about 0.1 s.
-const COMPARISONS_MAX: usize = 5_000_000;
+/// Maximum number of tokens to read. A user cannot have more than this.
+const MAX_TOKENS: usize = 256;
+/// Maximum amount of rule text parsed per response, in bytes. This is as much as one device can have.
+const MAX_RULE_TEXT_BYTES: usize = MAX_RECORD_BYTES;
+/// Maximum number of name comparisons per response. That many take about 0.1 s.
+const MAX_COMPARISONS: usize = 5_000_000;
 
-/// The devices of a user that pin something in a project.
+/// The devices of one user that pin anything in a project.
 #[derive(Default)]
 pub(super) struct DevicePins {
     devices: Vec<(PinningDevice, Rules)>,
@@ -25,22 +27,22 @@ pub(super) struct DevicePins {
 }
 
 impl DevicePins {
-    /// Reads the rules that the devices of the caller's user have in the project of `drive`. Credentials for
-    /// one project learn no names of devices.
-    pub(super) fn read(team: &Team, drive: &Drive, caller: &Caller) -> Result<Self> {
+    /// Reads the rules that the calling user's devices have for the project of `drive`. Returns no devices
+    /// for credentials that are limited to one project, which must not learn device names.
+    pub(super) fn read(services: &Services, drive: &Drive, caller: &Caller) -> Result<Self> {
         let mut pins = Self::default();
-        if caller.must_open_all_projects().is_err() {
+        if caller.require_all_projects().is_err() {
             return Ok(pins);
         }
         let mut text_bytes = 0;
-        for device in team.tokens().devices(Some(&caller.user), None, TOKENS_MAX)?.items {
+        for device in services.tokens().devices(Some(&caller.user), None, MAX_TOKENS)?.items {
             let record = drive.catalog().record(RawTable::Rules, device.id.as_bytes())?;
             let text = RulesRecord::decode(record.as_deref())?.text;
             text_bytes += text.len();
-            if text_bytes > TEXT_MAX_BYTES {
+            if text_bytes > MAX_RULE_TEXT_BYTES {
                 break;
             }
-            // Rules of a later release pin nothing that this one could name.
+            // Rules written by a newer release may not parse, and are treated as pinning nothing.
             let rules = Rules::parse_stored(&text).unwrap_or_default();
             if rules.may_pin_below(&DrivePath::default()) {
                 pins.devices.push((PinningDevice { id: device.id, name: device.name }, rules));
@@ -50,13 +52,13 @@ impl DevicePins {
         Ok(pins)
     }
 
-    /// Returns the devices that pin `path`, by name.
-    pub(super) fn of_path(&self, path: &DrivePath, kind: NodeKind) -> Vec<PinningDevice> {
-        let pins = |rules: &Rules| {
+    /// Returns the devices that pin `path`, sorted by name.
+    pub(super) fn devices_pinning(&self, path: &DrivePath, kind: NodeKind) -> Vec<PinningDevice> {
+        let is_pinned = |rules: &Rules| {
             self.comparisons.set(self.comparisons.get().saturating_add(rules.cost() * path.names().len()));
-            self.comparisons.get() <= COMPARISONS_MAX
+            self.comparisons.get() <= MAX_COMPARISONS
                 && rules.placement(path, kind).placement == Placement::Pinned
         };
-        self.devices.iter().filter(|(_, rules)| pins(rules)).map(|(device, _)| device.clone()).collect()
+        self.devices.iter().filter(|(_, rules)| is_pinned(rules)).map(|(device, _)| device.clone()).collect()
     }
 }

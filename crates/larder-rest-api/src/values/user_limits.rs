@@ -1,67 +1,69 @@
-//! The bandwidth limits of users and their devices, as the program above this API keeps and enforces them.
+//! The bandwidth limits of users and their devices. The daemon stores and enforces them.
 
 use larder_core::Result;
 use larder_policy::Timetable;
-use larder_team::Caller;
+use larder_services::Caller;
 use std::fmt;
 use std::sync::Arc;
 
-/// The limits of a user, for all devices, connections and doors together, or those of one device.
+/// The limits of one device, or of one user across all devices, connections and frontends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserLimits {
-    /// The upload limit of the user's devices.
+    /// The upload limit.
     pub up: Timetable,
-    /// Their download limit.
+    /// The download limit.
     pub down: Timetable,
 }
 
-/// Returns the limits of a caller's user, or of the device with an id, after replacing them by new ones if
-/// there are some. Blocks.
-type LimitUser = dyn Fn(&Caller, Option<&str>, Option<UserLimits>) -> Result<UserLimits> + Send + Sync;
+/// Returns the limits of the calling user, or of the device with the given ID. If new limits are given,
+/// stores them first. Blocks.
+type LimitsFn = dyn Fn(&Caller, Option<&str>, Option<UserLimits>) -> Result<UserLimits> + Send + Sync;
 
 /// Removes the limits of users who no longer exist. Blocks.
-type ForgetUsers = dyn Fn() -> Result<()> + Send + Sync;
+type PruneFn = dyn Fn() -> Result<()> + Send + Sync;
 
-/// Shows and changes the limits of users.
+/// A handle for reading and changing per-user limits.
 #[derive(Clone)]
-pub struct UserLimiter {
-    limit: Arc<LimitUser>,
-    forget_gone: Arc<ForgetUsers>,
+pub struct UserLimitsHandle {
+    get_or_set: Arc<LimitsFn>,
+    prune_removed_users: Arc<PruneFn>,
 }
 
-impl UserLimiter {
-    /// Creates a limiter. `limit` returns the limits of the caller's user, or of the device whose id it gets.
-    /// If it gets new ones, it stores them first. `forget_gone` removes the limits of users who no longer
-    /// exist. Both may block.
-    pub fn new<L>(limit: L, forget_gone: impl Fn() -> Result<()> + Send + Sync + 'static) -> Self
+impl UserLimitsHandle {
+    /// Creates a handle from two callbacks, both of which may block.
+    ///
+    /// The first returns the limits of the calling user, or of the device whose ID it is given. If it is also
+    /// given new limits, it stores them first. `prune_removed_users` removes the limits of users who no
+    /// longer exist.
+    pub fn new<L>(get_or_set: L, prune_removed_users: impl Fn() -> Result<()> + Send + Sync + 'static) -> Self
     where
         L: Fn(&Caller, Option<&str>, Option<UserLimits>) -> Result<UserLimits> + Send + Sync + 'static,
     {
-        Self { limit: Arc::new(limit), forget_gone: Arc::new(forget_gone) }
+        Self { get_or_set: Arc::new(get_or_set), prune_removed_users: Arc::new(prune_removed_users) }
     }
 
-    /// Returns the limits of the caller's user, or of the device with the id `device`, after replacing them
-    /// by `new` if there are some.
+    /// Returns the limits of the calling user, or of the device with the ID `device`. If new limits are
+    /// given, stores them first.
     ///
     /// # Errors
-    /// `Denied` if an admin has set them; errors from saving the limits.
+    /// `Denied` if an admin has set the limits, and errors from saving them.
     pub(crate) fn limits(
         &self,
-        by: &Caller,
+        caller: &Caller,
         device: Option<&str>,
-        new: Option<UserLimits>,
+        new_limits: Option<UserLimits>,
     ) -> Result<UserLimits> {
-        (self.limit)(by, device, new)
+        (self.get_or_set)(caller, device, new_limits)
     }
 
-    /// Removes the limits of users who no longer exist, because a later user may have the same name.
-    pub(crate) fn forget_gone(&self) -> Result<()> {
-        (self.forget_gone)()
+    /// Removes the limits of users who no longer exist, because a future user could have the same name.
+    pub(crate) fn prune_removed_users(&self) -> Result<()> {
+        (self.prune_removed_users)()
     }
 }
 
-impl fmt::Debug for UserLimiter {
+impl fmt::Debug for UserLimitsHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("UserLimiter").finish_non_exhaustive()
+        f.debug_struct("UserLimitsHandle").finish_non_exhaustive()
     }
 }

@@ -1,4 +1,4 @@
-//! Rooms on a clock that the tests move.
+//! Tests rooms with a manual clock.
 
 mod limits;
 mod relay;

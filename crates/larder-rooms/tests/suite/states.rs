@@ -1,20 +1,24 @@
-//! States and timeouts. Comments quote the errors of the plan that older clients follow.
+//! Tests transfer states and timeouts. The doc comments on the tests quote the error cases in the original
+//! specification of this feature, which older clients follow.
 
-use crate::support::{PIECE, Person, ROOM, Server, file_of, kind, offer_of, take, user};
+use crate::support::{
+    PART_BYTES, Person, ROOM, Server, error_kind, file_offer, read_available, test_bytes, user,
+};
 use futures_util::FutureExt;
+use larder_core::ErrorCode;
 use larder_core::ErrorKind::{Conflict, Exists, Invalid, RateLimited};
-use larder_messages::RoomStatus::{Active, Cancelled, Completed, Failed, Paused, Pending, Rejected};
-use larder_messages::{RoomAccept, RoomMessage, RoomOffer, RoomReport, RoomTransfer};
-use larder_rooms::{RoomLimits, SILENCE_MAX};
+use larder_rest_proto::RoomStatus::{Active, Cancelled, Completed, Failed, Paused, Pending, Rejected};
+use larder_rest_proto::{RoomAccept, RoomMessage, RoomOffer, RoomReport, RoomTransfer};
+use larder_rooms::{RoomLimits, RoomTimeouts};
 use serde_json::json;
 
-fn failure(why: &str) -> RoomReport {
-    RoomReport { error: Some(why.to_owned()), ..RoomReport::default() }
+fn failure_report(reason: &str) -> RoomReport {
+    RoomReport { error: Some(reason.to_owned()), ..RoomReport::default() }
 }
 
 #[test]
-fn the_transfer_object_is_that_of_the_plan() {
-    let server = Server::with(RoomLimits::default());
+fn transfer_json_matches_the_original_spec() {
+    let server = Server::new(RoomLimits::default());
     server.open("room_123", user("user1@example.com")).expect("the room opens");
     let [mut sender, receiver] = ["user1@example.com", "user2@example.com"]
         .map(|name| server.join("room_123", Some(user(name)), None));
@@ -23,8 +27,8 @@ fn the_transfer_object_is_that_of_the_plan() {
         "filename": "document.pdf", "size": 10485760, "chunks": 160,
     });
     let id = receiver.accept(&sender.offer(serde_json::from_value(offer).expect("the offer is valid")));
-    let mut content = receiver.acts.read(&id, 0..85 << 16).expect("it can be read");
-    sender.serve(&id, &file_of(10 << 20), &mut content);
+    let mut content = receiver.participant.read(&id, 0..85 << 16).expect("it can be read");
+    sender.serve(&id, &test_bytes(10 << 20), &mut content);
     let expected = json!({
         "transfer_id": "0f3c9be1d2a84c57b6e0a1f29d7c8e35",
         "room_id": "room_123",
@@ -42,85 +46,85 @@ fn the_transfer_object_is_that_of_the_plan() {
         "completed_at": null,
         "error": null
     });
-    let shown = json!(sender.transfer("0f3c9be1-d2a8-4c57-b6e0-a1f29d7c8e35"));
+    let snapshot = json!(sender.transfer("0f3c9be1-d2a8-4c57-b6e0-a1f29d7c8e35"));
     for (field, value) in expected.as_object().expect("it is an object") {
-        assert_eq!(shown.get(field), Some(value), "{field}");
+        assert_eq!(snapshot.get(field), Some(value), "{field}");
     }
 }
 
 /// 1. Network interruption → Auto-resume from last chunk
 /// 2. Receiver disconnects → Pause transfer, resume on reconnect
 #[test]
-fn a_receiver_who_is_gone_pauses_it_until_it_is_back() {
-    let (server, mut anna, ben) = Server::with_two(RoomLimits::default());
-    let file = file_of(9 * PIECE);
-    let id = ben.accept(&anna.offer(offer_of(file.len())));
+fn transfer_pauses_while_the_receiver_is_absent() {
+    let (server, mut anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let file = test_bytes(9 * PART_BYTES);
+    let id = ben.accept(&anna.offer(file_offer(file.len())));
     let mut content = ben.read_from(&id, 0);
-    anna.answer(&id, &file);
-    let mut got = take(&mut content).expect("it goes on");
+    anna.send_requested(&id, &file);
+    let mut received = read_available(&mut content).expect("it continues");
     drop(content);
-    server.pass_s(4);
+    server.advance_secs(4);
     assert_eq!(anna.status(&id), Active);
-    // Its page is still open.
-    server.pass_s(1);
+    // The receiver's browser tab is still open.
+    server.advance_secs(1);
     assert_eq!((anna.status(&id), anna.transfer(&id).waiting_for), (Paused, Some(ben.id.clone())));
-    server.pass_s(3000);
+    server.advance_secs(3000);
     anna.messages();
-    // Some of what its connection had taken was lost.
-    got.truncate(2 * PIECE + 7);
-    let mut content = ben.read_from(&id, got.len());
+    // Some bytes that the receiver's connection had already taken were lost.
+    received.truncate(2 * PART_BYTES + 7);
+    let mut content = ben.read_from(&id, received.len());
     assert_eq!(anna.requests()[0], 30);
     anna.connect();
-    got.extend(anna.serve(&id, &file, &mut content));
-    assert!(got == file);
+    received.extend(anna.serve(&id, &file, &mut content));
+    assert!(received == file);
     assert_eq!(anna.status(&id), Completed);
 }
 
 /// 3. Sender disconnects → Cancel transfer, cleanup
 #[test]
-fn a_sender_who_stays_away_cancels_it() {
-    let (server, mut anna, ben) = Server::with_two(RoomLimits::default());
-    let file = file_of(9 * PIECE);
-    let offer_id = anna.offer(offer_of(file.len()));
+fn transfer_is_canceled_if_the_sender_stays_offline() {
+    let (server, mut anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let file = test_bytes(9 * PART_BYTES);
+    let offer_id = anna.offer(file_offer(file.len()));
     let id = ben.accept(&offer_id);
     let mut content = ben.read_from(&id, 0);
-    anna.answer(&id, &file);
-    let mut got = take(&mut content).expect("it goes on");
+    anna.send_requested(&id, &file);
+    let mut received = read_available(&mut content).expect("it continues");
     anna.socket = None;
-    server.pass_s(119);
+    server.advance_secs(119);
     assert_eq!((ben.status(&id), ben.transfer(&id).waiting_for), (Pending, Some(anna.id.clone())));
     anna.connect();
-    assert_eq!(anna.requests(), [105, 120], "the new socket is asked for what is missing");
+    assert_eq!(anna.requests(), [105, 120], "the missing parts are requested on the new socket");
     anna.socket = None;
-    server.pass_s(120);
+    server.advance_secs(120);
     assert_eq!([ben.status(&offer_id), ben.status(&id)], [Cancelled; 2]);
     assert_eq!(
-        take(&mut content).expect_err("it ends").what(),
+        read_available(&mut content).expect_err("it ends").message(),
         "the transfer has ended: the sender has left"
     );
-    assert_eq!(kind(anna.put(&id, 105, &file, true)), Conflict);
+    assert_eq!(error_kind(anna.put_part(&id, 105, &file, true)), Conflict);
 
-    // The lid is opened again.
+    // The sender's laptop wakes up.
     anna.connect();
-    anna.offer(RoomOffer { transfer_id: Some(offer_id), ..offer_of(file.len()) });
-    got.extend(anna.serve(&id, &file, &mut ben.read_from(&id, got.len())));
-    assert!(got == file);
+    anna.offer(RoomOffer { transfer_id: Some(offer_id), ..file_offer(file.len()) });
+    received.extend(anna.serve(&id, &file, &mut ben.read_from(&id, received.len())));
+    assert!(received == file);
 }
 
 #[test]
-fn an_end_that_sleeps_is_waited_for() {
-    let (server, mut anna, ben) = Server::with_two(RoomLimits::default());
+fn transfer_waits_for_a_sleeping_participant() {
+    let (server, mut anna, ben) = Server::with_two_participants(RoomLimits::default());
     let mut cleo = server.join(ROOM, None, None);
-    let relayed = ben.accept(&anna.offer(offer_of(5)));
+    let relayed = ben.accept(&anna.offer(file_offer(5)));
     let mut content = ben.read_from(&relayed, 0);
-    // As on the direct path, it reads no content.
-    let direct = cleo.accept(&ben.offer(offer_of(5)));
-    // The server notices them late, because its machine is busy.
-    server.pass_s(SILENCE_MAX.as_secs() + 3);
+    // As in a direct transfer, this receiver reads no content from the server.
+    let direct = cleo.accept(&ben.offer(file_offer(5)));
+    // The server is overloaded, so it notices the silent sockets late.
+    server.advance_secs(RoomTimeouts::default().socket_silence().as_secs() + 3);
     anna.socket = None;
     cleo.socket = None;
-    server.pass_s(3);
-    server.pass_s(116);
+    server.advance_secs(3);
+    server.advance_secs(116);
     for (id, status, sleeper) in [(&relayed, Pending, &anna), (&direct, Paused, &cleo)] {
         assert_eq!((ben.status(id), ben.transfer(id).waiting_for), (status, Some(sleeper.id.clone())));
     }
@@ -130,47 +134,47 @@ fn an_end_that_sleeps_is_waited_for() {
     assert_eq!((ben.status(&direct), ben.transfer(&direct).waiting_for), (Pending, None));
 }
 
-/// Returns the transfer in the last message that a person has got.
-fn last_news(person: &mut Person) -> RoomTransfer {
+/// Returns the transfer in the last message that a person received.
+fn last_notification(person: &mut Person) -> RoomTransfer {
     let Some(RoomMessage::FileShareProgress { transfer }) = person.messages().pop() else {
-        panic!("no news")
+        panic!("no notification")
     };
     transfer
 }
 
 #[test]
 fn a_change_that_keeps_the_status_is_announced() {
-    let (server, mut anna, ben) = Server::with_two(RoomLimits::default());
-    let id = ben.accept(&anna.offer(offer_of(5)));
-    server.pass_s(30);
-    assert!(last_news(&mut anna).lapsed);
-    ben.acts.cancel(&id).expect("it can be cancelled");
-    let ended = last_news(&mut anna);
-    assert_eq!((ended.lapsed, ended.error.as_deref()), (false, Some("the receiver has cancelled it")));
+    let (server, mut anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let id = ben.accept(&anna.offer(file_offer(5)));
+    server.advance_secs(30);
+    assert!(last_notification(&mut anna).lapsed);
+    ben.participant.cancel(&id).expect("it can be canceled");
+    let ended = last_notification(&mut anna);
+    assert_eq!((ended.lapsed, ended.error.as_deref()), (false, Some("the receiver canceled the transfer")));
 
-    let id = ben.accept(&anna.offer(offer_of(5)));
+    let id = ben.accept(&anna.offer(file_offer(5)));
     drop(ben.read_from(&id, 0));
-    server.pass_s(5);
-    assert_eq!(last_news(&mut anna).waiting_for, Some(ben.id.clone()));
-    anna.acts.set_paused(&id, true).expect("it can be paused");
-    assert_eq!(last_news(&mut anna).waiting_for, None);
+    server.advance_secs(5);
+    assert_eq!(last_notification(&mut anna).waiting_for, Some(ben.id.clone()));
+    anna.participant.set_paused(&id, true).expect("it can be paused");
+    assert_eq!(last_notification(&mut anna).waiting_for, None);
 }
 
 #[test]
 fn a_timed_out_transfer_can_be_canceled_failed_or_accepted_again() {
-    let (server, anna, ben) = Server::with_two(RoomLimits::default());
-    let ids = [(); 3].map(|()| ben.accept(&anna.offer(offer_of(5))));
+    let (server, anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let ids = [(); 3].map(|()| ben.accept(&anna.offer(file_offer(5))));
     let readers = ids.each_ref().map(|id| ben.read_from(id, 0));
-    server.pass_s(30);
+    server.advance_secs(30);
     let [canceled, failed, replaced] = &ids;
-    ben.acts.cancel(canceled).expect("it can be canceled");
-    ben.acts.report(failed, &failure("the disk is full")).expect("the report is accepted");
+    ben.participant.cancel(canceled).expect("it can be canceled");
+    ben.participant.report(failed, &failure_report("the disk is full")).expect("the report is accepted");
     ben.accept(replaced);
-    assert_eq!(readers.map(|mut content| kind(take(&mut content))), [Conflict; 3]);
+    assert_eq!(readers.map(|mut content| error_kind(read_available(&mut content))), [Conflict; 3]);
 
     // Repeating the offer revives only transfers that are still timed out.
     for id in &ids {
-        anna.offer(RoomOffer { transfer_id: Some(ben.transfer(id).offer_id), ..offer_of(5) });
+        anna.offer(RoomOffer { transfer_id: Some(ben.transfer(id).offer_id), ..file_offer(5) });
     }
     assert_eq!(ids.each_ref().map(|id| ben.status(id)), [Cancelled, Failed, Pending]);
     assert_eq!(ben.transfer(failed).error.as_deref(), Some("the disk is full"));
@@ -179,199 +183,236 @@ fn a_timed_out_transfer_can_be_canceled_failed_or_accepted_again() {
 /// 4. File system full → Fail gracefully, notify user
 #[test]
 fn a_full_disk_is_reported_to_the_sender() {
-    let (_server, mut anna, ben) = Server::with_two(RoomLimits::default());
-    let offer_id = anna.offer(offer_of(5));
+    let (_server, mut anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let offer_id = anna.offer(file_offer(5));
     let id = ben.accept(&offer_id);
-    // Also after the last byte.
+    // The receiver can report a failure even after the last byte.
     anna.serve(&id, b"hello", &mut ben.read_from(&id, 0));
-    ben.acts.report(&id, &failure("the disk\u{1b} is full")).expect("it is taken");
-    let Some(RoomMessage::FileShareProgress { transfer }) = anna.messages().pop() else { panic!("no news") };
+    ben.participant.report(&id, &failure_report("the disk\u{1b} is full")).expect("the report is accepted");
+    let Some(RoomMessage::FileShareProgress { transfer }) = anna.messages().pop() else {
+        panic!("no notification")
+    };
     assert_eq!((transfer.status, transfer.error.as_deref()), (Failed, Some("the disk is full")));
     assert_eq!((ben.accept(&offer_id), ben.status(&id)), (id.clone(), Pending), "it can try again");
-    anna.acts.report(&offer_id, &failure("the file has changed")).expect("it is taken");
+    anna.participant
+        .report(&offer_id, &failure_report("the file has changed"))
+        .expect("the report is accepted");
     assert_eq!([ben.status(&offer_id), ben.status(&id)], [Failed; 2]);
 }
 
 /// 5. Invalid chunk checksum → Request retransmission
 #[test]
-fn a_damaged_piece_is_requested_again_three_times() {
+fn corrupted_part_is_retried_three_times() {
     for (faults, expected) in [(3, Completed), (4, Failed)] {
-        let (_server, mut anna, ben) = Server::with_two(RoomLimits::default());
-        let id = ben.accept(&anna.offer(offer_of(5)));
+        let (_server, mut anna, ben) = Server::with_two_participants(RoomLimits::default());
+        let id = ben.accept(&anna.offer(file_offer(5)));
         let mut content = ben.read_from(&id, 0);
         for (wrong, matches) in
             [("hallo", false), ("hell", true), ("hello!", true), ("", true)].iter().take(faults)
         {
-            assert_eq!((anna.requests(), take(&mut content).ok()), (vec![0], Some(Vec::new())));
-            assert_eq!(kind(anna.put(&id, 0, wrong.as_bytes(), *matches)), Invalid);
+            assert_eq!((anna.requests(), read_available(&mut content).ok()), (vec![0], Some(Vec::new())));
+            assert_eq!(error_kind(anna.put_part(&id, 0, wrong.as_bytes(), *matches)), Invalid);
         }
-        anna.answer(&id, b"hello");
-        assert_eq!(take(&mut content).ok(), (expected == Completed).then(|| b"hello".to_vec()));
+        anna.send_requested(&id, b"hello");
+        assert_eq!(read_available(&mut content).ok(), (expected == Completed).then(|| b"hello".to_vec()));
         assert_eq!(ben.status(&id), expected);
     }
 }
 
 /// 6. Timeout (no activity 30s) → Auto-cancel
 #[test]
-fn thirty_seconds_without_activity_cancel_it() {
-    let (server, mut anna, ben) = Server::with_two(RoomLimits::default());
-    let [unread, unsent, slow, untaken] = [(); 4].map(|()| ben.accept(&anna.offer(offer_of(5))));
-    let _readers = [&unsent, &slow, &untaken].map(|id| ben.read_from(id, 0));
-    anna.put(&untaken, 0, b"hello", true).expect("it is needed");
-    let mut piece = anna.acts.send_piece(&slow, 0).expect("it is needed");
+fn transfer_is_canceled_after_30_idle_seconds() {
+    let (server, mut anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let [unread, unsent, slow, undelivered] = [(); 4].map(|()| ben.accept(&anna.offer(file_offer(5))));
+    let _readers = [&unsent, &slow, &undelivered].map(|id| ben.read_from(id, 0));
+    anna.put_part(&undelivered, 0, b"hello", true).expect("it is needed");
+    let mut upload = anna.participant.begin_part(&slow, 0).expect("it is needed");
     anna.messages();
-    server.pass_s(9);
-    piece.add(b"h").expect("it is needed");
-    server.pass_s(1);
-    assert_eq!(anna.requests(), [0], "the request may have got lost");
-    server.pass_s(19);
+    server.advance_secs(9);
+    upload.append(b"h").expect("it is needed");
+    server.advance_secs(1);
+    assert_eq!(anna.requests(), [0], "the request may have been lost");
+    server.advance_secs(19);
     assert_eq!(ben.status(&unsent), Pending);
-    server.pass_s(1);
+    server.advance_secs(1);
     assert_eq!(
-        [&unread, &unsent, &slow, &untaken].map(|id| ben.status(id)),
+        [&unread, &unsent, &slow, &undelivered].map(|id| ben.status(id)),
         [Cancelled, Cancelled, Pending, Pending]
     );
     assert_eq!(ben.transfer(&unsent).error.as_deref(), Some("no activity"));
+    assert_eq!(ben.transfer(&unsent).error_code, Some(ErrorCode::NoActivity));
+}
+
+#[test]
+fn the_error_code_does_not_depend_on_the_message() {
+    let (_server, anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let [failed, cancelled, open] = [(); 3].map(|()| ben.accept(&anna.offer(file_offer(5))));
+    ben.participant.report(&failed, &failure_report("no activity")).expect("the receiver may give up");
+    ben.participant.cancel(&cancelled).expect("the receiver may cancel");
+    let rejected = ben.participant.reject(&anna.offer(file_offer(5)), None).expect("the receiver may reject");
+    assert_eq!(
+        [&failed, &cancelled, &open].map(|id| ben.transfer(id).error_code),
+        [Some(ErrorCode::TransferFailed), Some(ErrorCode::TransferCancelled), None]
+    );
+    assert_eq!((rejected.error, rejected.error_code), (None, Some(ErrorCode::TransferRejected)));
 }
 
 /// Transfer expiration (1 hour timeout)
 #[test]
-fn what_waits_for_a_person_expires_after_an_hour() {
-    let (server, anna, ben) = Server::with_two(RoomLimits::default());
-    let [unused, used] = [(); 2].map(|()| anna.offer(offer_of(5)));
+fn unaccepted_or_paused_transfer_expires_after_an_hour() {
+    let (server, anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let [unused, used] = [(); 2].map(|()| anna.offer(file_offer(5)));
     let id = ben.accept(&used);
-    anna.acts.set_paused(&id, true).expect("it can be paused");
-    server.pass_s(3599);
+    anna.participant.set_paused(&id, true).expect("it can be paused");
+    server.advance_secs(3599);
     assert_eq!([ben.status(&unused), ben.status(&id)], [Pending, Paused]);
-    server.pass_s(1);
+    server.advance_secs(1);
     assert_eq!([&unused, &id, &used].map(|id| ben.status(id)), [Failed, Failed, Pending]);
 }
 
 /// Cleanup Latency: < 1 second after completion
 #[test]
-fn the_last_byte_frees_the_memory_and_the_place_at_once() {
-    let (_server, mut anna, ben) = Server::with_two(RoomLimits { room_transfers: 1, ..Default::default() });
-    let [first, second] = [200_000, 5].map(|size_bytes| anna.offer(offer_of(size_bytes)));
+fn last_byte_frees_memory_and_slot_immediately() {
+    let (_server, mut anna, ben) =
+        Server::with_two_participants(RoomLimits { room_transfers: 1, ..Default::default() });
+    let [first, second] = [200_000, 5].map(|size_bytes| anna.offer(file_offer(size_bytes)));
     let id = ben.accept(&first);
     let mut content = ben.read_from(&id, 0);
-    anna.answer(&id, &file_of(200_000));
+    anna.send_requested(&id, &test_bytes(200_000));
     let mut next = || content.next().now_or_never().and_then(Result::ok).flatten().expect("bytes are there");
-    assert!(!next().is_unique(), "the room has the piece");
-    assert_eq!(kind(ben.acts.accept(&second, &RoomAccept::default())), RateLimited);
-    // The clock stands still.
-    assert!(next().is_unique(), "only the connection has the piece");
+    assert!(!next().is_unique(), "the room still holds the part");
+    assert_eq!(error_kind(ben.participant.accept(&second, &RoomAccept::default())), RateLimited);
+    // No time passes here.
+    assert!(next().is_unique(), "only the connection holds the part");
     assert_eq!((ben.status(&id), ben.status(&ben.accept(&second))), (Completed, Pending));
 }
 
 #[test]
-fn progress_has_the_speed_and_the_time_left() {
-    let (server, mut anna, ben) = Server::with_two(RoomLimits::default());
-    let file = file_of(60 * PIECE);
-    let id = ben.accept(&anna.offer(offer_of(file.len())));
+fn progress_includes_speed_and_eta() {
+    let (server, mut anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let file = test_bytes(60 * PART_BYTES);
+    let id = ben.accept(&anna.offer(file_offer(file.len())));
     let mut content = ben.read_from(&id, 0);
-    // A piece each second.
-    for piece in 0..20 {
-        server.pass_s(1);
-        anna.put(&id, 15 * piece, &file, true).expect("it is needed");
-        take(&mut content).expect("it goes on");
+    // Send one part per second.
+    for part in 0..20 {
+        server.advance_secs(1);
+        anna.put_part(&id, 15 * part, &file, true).expect("it is needed");
+        read_available(&mut content).expect("it continues");
     }
-    server.pass_ms(500);
-    let Some(RoomMessage::FileShareProgress { transfer }) = anna.messages().pop() else { panic!("no news") };
-    for shown in [transfer, ben.transfer(&id)] {
-        let speed = shown.speed_bytes_per_s as usize;
-        assert!(speed.abs_diff(PIECE) <= PIECE / 8, "{speed}");
-        assert!(shown.eta_seconds.is_some_and(|left| left.abs_diff(40) <= 5), "{:?}", shown.eta_seconds);
+    server.advance_ms(500);
+    let Some(RoomMessage::FileShareProgress { transfer }) = anna.messages().pop() else {
+        panic!("no notification")
+    };
+    for snapshot in [transfer, ben.transfer(&id)] {
+        let speed = snapshot.speed_bytes_per_s as usize;
+        assert!(speed.abs_diff(PART_BYTES) <= PART_BYTES / 8, "{speed}");
+        assert!(
+            snapshot.eta_seconds.is_some_and(|left| left.abs_diff(40) <= 5),
+            "{:?}",
+            snapshot.eta_seconds
+        );
     }
-    let paused = ben.acts.set_paused(&id, true).expect("it can be paused");
+    let paused = ben.participant.set_paused(&id, true).expect("it can be paused");
     assert_eq!((paused.speed_bytes_per_s, paused.eta_seconds), (0, None));
 }
 
 #[test]
 fn a_pause_stops_bytes_until_it_is_resumed() {
-    let (server, mut anna, ben) = Server::with_two(RoomLimits::default());
-    let file = file_of(9 * PIECE);
-    let id = ben.accept(&anna.offer(offer_of(file.len())));
+    let (server, mut anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let file = test_bytes(9 * PART_BYTES);
+    let id = ben.accept(&anna.offer(file_offer(file.len())));
     let mut content = ben.read_from(&id, 0);
-    anna.acts.set_paused(&id, true).expect("it can be paused");
-    assert_eq!(anna.answer(&id, &file), 7, "what was requested is taken");
-    server.pass_s(600);
+    anna.participant.set_paused(&id, true).expect("it can be paused");
+    assert_eq!(anna.send_requested(&id, &file), 7, "requested parts are still accepted");
+    server.advance_secs(600);
     drop(ben.read_from(&id, 0));
-    assert_eq!((take(&mut content).ok(), anna.requests(), ben.status(&id)), (Some(vec![]), vec![], Paused));
-    ben.acts.set_paused(&id, false).expect("it can be resumed");
+    assert_eq!(
+        (read_available(&mut content).ok(), anna.requests(), ben.status(&id)),
+        (Some(vec![]), vec![], Paused)
+    );
+    ben.participant.set_paused(&id, false).expect("it can be resumed");
     assert!(anna.serve(&id, &file, &mut content) == file);
-    assert_eq!(kind(ben.acts.set_paused(&id, true)), Conflict);
+    assert_eq!(error_kind(ben.participant.set_paused(&id, true)), Conflict);
 }
 
 #[test]
-fn each_receiver_of_an_offer_for_all_has_its_own_transfer() {
-    let (server, mut anna, ben) = Server::with_two(RoomLimits::default());
+fn each_receiver_of_a_broadcast_offer_gets_its_own_transfer() {
+    let (server, mut anna, ben) = Server::with_two_participants(RoomLimits::default());
     let mut cleo = server.join(ROOM, None, None);
-    let offer_id = anna.offer(offer_of(5));
+    let offer_id = anna.offer(file_offer(5));
     cleo.messages();
     let id = ben.accept(&offer_id);
     assert_eq!(ben.accept(&offer_id), id);
-    assert!(cleo.messages().is_empty() && cleo.acts.room().transfers.len() == 1, "others learn nothing");
-    let rejected = cleo.acts.reject(&offer_id, Some("too large")).expect("it can be rejected");
-    let Some(RoomMessage::FileShareReject { reason, .. }) = anna.messages().pop() else { panic!("no news") };
+    assert!(
+        cleo.messages().is_empty() && cleo.participant.room().transfers.len() == 1,
+        "others learn nothing"
+    );
+    let rejected = cleo.participant.reject(&offer_id, Some("too large")).expect("it can be rejected");
+    let Some(RoomMessage::FileShareReject { reason, .. }) = anna.messages().pop() else {
+        panic!("no notification")
+    };
     assert_eq!((rejected.status, reason.as_deref(), ben.status(&id)), (Rejected, Some("too large"), Pending));
 
     let hash =
         RoomOffer { transfer_id: Some(offer_id.clone()), file_hash: Some("ab".into()), ..Default::default() };
     anna.offer(hash);
     assert_eq!(ben.transfer(&id).file_hash.as_deref(), Some("ab"));
-    let same = RoomOffer { transfer_id: Some(offer_id.clone()), ..offer_of(5) };
-    assert_eq!(kind(ben.acts.offer(same.clone())), Exists);
-    assert_eq!(kind(anna.acts.offer(RoomOffer { file_size: 6, ..same.clone() })), Exists);
-    anna.acts.cancel(&offer_id).expect("it can be cancelled");
+    let same = RoomOffer { transfer_id: Some(offer_id.clone()), ..file_offer(5) };
+    assert_eq!(error_kind(ben.participant.offer(same.clone())), Exists);
+    assert_eq!(error_kind(anna.participant.offer(RoomOffer { file_size: 6, ..same.clone() })), Exists);
+    anna.participant.cancel(&offer_id).expect("it can be canceled");
     anna.offer(same);
-    assert_eq!([ben.status(&offer_id), ben.status(&id)], [Cancelled; 2], "what a person ends stays ended");
+    assert_eq!([ben.status(&offer_id), ben.status(&id)], [Cancelled; 2], "a canceled offer is not revived");
 }
 
 #[test]
 fn completed_content_can_be_read_again_and_verified() {
-    let (_server, mut anna, ben) = Server::with_two(RoomLimits::default());
+    let (_server, mut anna, ben) = Server::with_two_participants(RoomLimits::default());
     let accept = RoomAccept { verifies: true, ..RoomAccept::default() };
-    let id = ben.acts.accept(&anna.offer(offer_of(5)), &accept).expect("it can be accepted").transfer_id;
+    let id =
+        ben.participant.accept(&anna.offer(file_offer(5)), &accept).expect("it can be accepted").transfer_id;
     anna.serve(&id, b"hello", &mut ben.read_from(&id, 0));
     let done = anna.transfer(&id);
     assert_eq!((done.status, done.verifies, done.verified), (Completed, true, false));
     assert_eq!(anna.serve(&id, b"hello", &mut ben.read_from(&id, 3)), b"lo");
     let report = RoomReport { verified: true, signature: Some("ab".into()), ..RoomReport::default() };
-    ben.acts.report(&id, &report).expect("it is taken");
-    let Some(RoomMessage::FileShareComplete { transfer }) = anna.messages().pop() else { panic!("no news") };
+    ben.participant.report(&id, &report).expect("the report is accepted");
+    let Some(RoomMessage::FileShareComplete { transfer }) = anna.messages().pop() else {
+        panic!("no notification")
+    };
     assert_eq!((transfer.verified, transfer.verified_signature.as_deref()), (true, Some("ab")));
 }
 
 #[test]
 fn reports_drive_a_transfer_on_the_direct_path() {
-    let (server, mut anna, mut ben) = Server::with_two(RoomLimits::default());
-    let shell = ben.accept(&anna.offer(offer_of(5)));
+    let (server, mut anna, mut ben) = Server::with_two_participants(RoomLimits::default());
+    let cli_transfer = ben.accept(&anna.offer(file_offer(5)));
     for person in [&mut anna, &mut ben] {
-        person.socket = Some(person.acts.connect(Some([198, 18, 0, 1].into())));
+        person.socket = Some(person.participant.connect(Some([198, 18, 0, 1].into())));
     }
-    let id = ben.accept(&anna.offer(offer_of(1000)));
-    assert_eq!([&shell, &id].map(|id| ben.transfer(id).direct), [false, true]);
-    ben.acts.cancel(&shell).expect("it can be cancelled");
+    let id = ben.accept(&anna.offer(file_offer(1000)));
+    assert_eq!([&cli_transfer, &id].map(|id| ben.transfer(id).direct), [false, true]);
+    ben.participant.cancel(&cli_transfer).expect("it can be canceled");
     anna.messages();
     for bytes in 1..=1000 {
         let report = RoomReport { bytes_transferred: Some(bytes), ..RoomReport::default() };
-        ben.acts.report(&id, &report).expect("it is taken");
-        // Before the last byte, the page compares hashes.
-        server.pass_ms(if bytes == 999 { 600_000 } else { 50 });
+        ben.participant.report(&id, &report).expect("the report is accepted");
+        // The browser compares hashes before it reports the last byte, which can take a long time.
+        server.advance_ms(if bytes == 999 { 600_000 } else { 50 });
     }
-    assert!((190..=205).contains(&anna.messages().len()), "four a second");
+    assert!((190..=205).contains(&anna.messages().len()), "four per second");
     assert_eq!(anna.status(&id), Completed);
 }
 
 #[test]
-fn a_download_keeps_its_address_after_a_restart() {
-    let (_before, anna, ben) = Server::with_two(RoomLimits::default());
-    let offer_id = anna.offer(offer_of(5));
+fn download_url_survives_a_restart() {
+    let (_before, anna, ben) = Server::with_two_participants(RoomLimits::default());
+    let offer_id = anna.offer(file_offer(5));
     let id = ben.accept(&offer_id);
-    let after = Server::with(RoomLimits::default());
+    let after = Server::new(RoomLimits::default());
     let same_ben = after.join(ROOM, None, Some(&ben.token));
     let mut anna = after.join(ROOM, Some(user("anna")), Some(&anna.token));
-    anna.offer(RoomOffer { transfer_id: Some(offer_id.clone()), ..offer_of(5) });
+    anna.offer(RoomOffer { transfer_id: Some(offer_id.clone()), ..file_offer(5) });
     assert_eq!((&same_ben.id, &same_ben.accept(&offer_id)), (&ben.id, &id));
     assert_eq!(anna.serve(&id, b"hello", &mut same_ben.read_from(&id, 2)), b"llo");
     assert_eq!(anna.status(&id), Completed);

@@ -1,43 +1,43 @@
-//! Reads cookies, and makes those of sessions, log-ins and rooms. Sources: RFC 6265 and, for the prefix of
-//! its name, draft-ietf-httpbis-rfc6265bis.
+//! Reads and sets the cookies for sessions, pending logins and rooms. See RFC 6265 and, for the name prefix,
+//! draft-ietf-httpbis-rfc6265bis.
 
 use http::header::{self, HeaderMap, HeaderValue};
 
-/// The name over HTTPS. With this prefix, browsers accept the cookie from this host only, so no other site
-/// can choose a session for a user.
+/// The session cookie's name over HTTPS. With this prefix, browsers accept the cookie only from this host,
+/// which prevents session fixation by other sites.
 const NAME: &str = "__Host-larder";
-/// The name over plain HTTP, over which browsers refuse the prefix.
+/// The session cookie's name over plain HTTP, where browsers reject the prefix.
 const PLAIN_NAME: &str = "larder";
-/// The same names for the cookie of a log-in that has begun in this browser.
-const LOG_IN_NAME: &str = "__Host-larder-log-in";
-const PLAIN_LOG_IN_NAME: &str = "larder-log-in";
-/// The time for which a browser keeps the cookie, in seconds: the maximum that browsers accept. The server
-/// ends the session earlier.
+/// The names of the cookie for a login in progress, over HTTPS and plain HTTP.
+const LOGIN_NAME: &str = "__Host-larder-log-in";
+const PLAIN_LOGIN_NAME: &str = "larder-log-in";
+/// The session cookie's lifetime in seconds, which is the maximum that browsers accept. The server expires
+/// the session earlier.
 const MAX_AGE_S: u32 = 400 * 24 * 3600;
-/// The same for the cookie of a room, which ends after a day.
+/// The lifetime of a room's cookie in seconds. Rooms expire after a day.
 const ROOM_MAX_AGE_S: u32 = 24 * 3600;
 
-/// Returns the secret in the cookie of a request, which came over HTTPS if `is_secure`.
+/// Returns the secret in a request's session cookie. `is_secure` is true if the request came over HTTPS.
 pub(crate) fn secret(headers: &HeaderMap, is_secure: bool) -> Option<&str> {
     values(headers, if is_secure { NAME } else { PLAIN_NAME }).next()
 }
 
-/// Returns the secret of the log-in that has begun in the browser of a request.
-pub(crate) fn log_in_secret(headers: &HeaderMap, is_secure: bool) -> Option<&str> {
-    values(headers, if is_secure { LOG_IN_NAME } else { PLAIN_LOG_IN_NAME }).next()
+/// Returns the secret of the login that is in progress in the requesting browser.
+pub(crate) fn login_secret(headers: &HeaderMap, is_secure: bool) -> Option<&str> {
+    values(headers, if is_secure { LOGIN_NAME } else { PLAIN_LOGIN_NAME }).next()
 }
 
 /// Returns the token in the cookie of a room.
 pub(crate) fn room_secret(headers: &HeaderMap, room: &str, is_secure: bool) -> Option<String> {
-    values(headers, &room_name(room, is_secure)).next().map(str::to_owned)
+    values(headers, &room_cookie_name(room, is_secure)).next().map(str::to_owned)
 }
 
-/// Returns the header Set-Cookie that stores such a token. `room` is the id of a room that is open.
+/// Returns the Set-Cookie value that stores a room token. `room` must be the ID of an open room.
 pub(crate) fn set_room(room: &str, secret: &str, is_secure: bool) -> HeaderValue {
-    value(&format!("{}={secret}; Max-Age={ROOM_MAX_AGE_S}", room_name(room, is_secure)), is_secure)
+    value(&format!("{}={secret}; Max-Age={ROOM_MAX_AGE_S}", room_cookie_name(room, is_secure)), is_secure)
 }
 
-fn room_name(room: &str, is_secure: bool) -> String {
+fn room_cookie_name(room: &str, is_secure: bool) -> String {
     format!("{}-room-{room}", if is_secure { NAME } else { PLAIN_NAME })
 }
 
@@ -46,28 +46,30 @@ pub(crate) fn values<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator
     let fields = headers.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
     let pairs = fields.flat_map(|value| value.split(';'));
     let cookies = pairs.filter_map(|pair| pair.trim().split_once('='));
-    cookies.filter(move |(own, _)| *own == name).map(|(_, value)| value)
+    cookies.filter(move |(key, _)| *key == name).map(|(_, value)| value)
 }
 
-/// Returns the header Set-Cookie that stores a secret, or deletes the cookie for `None`.
+/// Returns the Set-Cookie value that stores a session secret, or deletes the cookie for `None`.
 pub(crate) fn set(secret: Option<&str>, is_secure: bool) -> HeaderValue {
     let name = if is_secure { NAME } else { PLAIN_NAME };
     let max_age_s = secret.map_or(0, |_| MAX_AGE_S);
     value(&format!("{name}={}; Max-Age={max_age_s}", secret.unwrap_or_default()), is_secure)
 }
 
-/// Does the same for a log-in that has begun. The browser forgets it when it is closed.
-pub(crate) fn set_log_in(secret: Option<&str>, is_secure: bool) -> HeaderValue {
-    let name = if is_secure { LOG_IN_NAME } else { PLAIN_LOG_IN_NAME };
-    let end = if secret.is_some() { "" } else { "; Max-Age=0" };
-    value(&format!("{name}={}{end}", secret.unwrap_or_default()), is_secure)
+/// Returns the Set-Cookie value for a login in progress, or deletes the cookie for `None`. The browser
+/// discards the cookie when it is closed.
+pub(crate) fn set_login(secret: Option<&str>, is_secure: bool) -> HeaderValue {
+    let name = if is_secure { LOGIN_NAME } else { PLAIN_LOGIN_NAME };
+    let expiry = if secret.is_some() { "" } else { "; Max-Age=0" };
+    value(&format!("{name}={}{expiry}", secret.unwrap_or_default()), is_secure)
 }
 
-/// Returns a cookie that neither scripts nor pages of other sites can use.
+/// Returns the Set-Cookie value for `cookie`, with attributes that keep scripts and other sites' pages from
+/// using it.
 fn value(cookie: &str, is_secure: bool) -> HeaderValue {
     let secure = if is_secure { "; Secure" } else { "" };
     let text = format!("{cookie}; Path=/; HttpOnly; SameSite=Lax{secure}");
-    HeaderValue::try_from(text).expect("a secret has letters of Base64 only")
+    HeaderValue::try_from(text).expect("secrets contain only Base64 characters")
 }
 
 #[cfg(test)]
@@ -76,7 +78,7 @@ mod tests {
     use larder_testkit::fuzz;
 
     #[test]
-    fn a_cookie_is_found_by_the_name_for_its_scheme() {
+    fn cookie_name_depends_on_the_scheme() {
         let value = HeaderValue::from_static("a=b; larder=plain;__Host-larder=secure; larder=other");
         let headers = HeaderMap::from_iter([(header::COOKIE, value)]);
         assert_eq!(secret(&headers, true), Some("secure"));
@@ -85,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn no_cookie_panics_or_has_another_one_in_its_value() {
+    fn parsing_never_panics_or_merges_cookies() {
         fuzz(&["a=b; larder=plain;__Host-larder=secure; larder=other"], |bytes| {
             let Ok(value) = HeaderValue::from_bytes(bytes) else { return };
             let headers = HeaderMap::from_iter([(header::COOKIE, value)]);
@@ -94,13 +96,13 @@ mod tests {
     }
 
     #[test]
-    fn scripts_and_other_sites_do_not_get_the_cookie() {
+    fn cookies_are_http_only_and_same_site() {
         assert_eq!(
             set(Some("x"), true),
             "__Host-larder=x; Max-Age=34560000; Path=/; HttpOnly; SameSite=Lax; Secure"
         );
         assert_eq!(set(None, false), "larder=; Max-Age=0; Path=/; HttpOnly; SameSite=Lax");
-        let log_in = set_log_in(Some("x"), true);
-        assert_eq!(log_in, "__Host-larder-log-in=x; Path=/; HttpOnly; SameSite=Lax; Secure");
+        let login = set_login(Some("x"), true);
+        assert_eq!(login, "__Host-larder-log-in=x; Path=/; HttpOnly; SameSite=Lax; Secure");
     }
 }

@@ -1,9 +1,10 @@
-//! Authenticates devices and programs by their tokens: finds the token in a request, and its user.
+//! Token authentication for devices and applications: extracts the token from a request and looks up its
+//! user.
 
-use super::basic_header::credentials;
-use super::refusal::Refusal;
+use super::basic_header::parse_credentials;
+use super::rejection::Rejection;
 use http::{HeaderMap, header};
-use larder_team::{Caller, Team};
+use larder_services::{Caller, Services};
 
 /// Returns the token of `Authorization: Bearer TOKEN`, or `None` if the header is missing or has another
 /// scheme. Source: RFC 6750 § 2.1.
@@ -14,39 +15,42 @@ fn token(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// Returns the token of a WebDAV request, and whether it is certainly a token. Many clients have a field for
-/// a password but none for a token, so a token is also accepted as the password of any user name. In that
-/// case the second value is false, because it may be a real password.
-pub(crate) fn token_of_device(headers: &HeaderMap) -> Option<(String, bool)> {
+/// a password but none for a token, so a token is also accepted in the password field, with any user name. In
+/// that case the flag is false, because the text may be a real password that only looks like a token.
+pub(crate) fn bearer_or_password_token(headers: &HeaderMap) -> Option<(String, bool)> {
     if let Some(token) = token(headers) {
         return Some((token.to_owned(), true));
     }
-    let (_, password) = credentials(headers.get(header::AUTHORIZATION)?.as_bytes())?;
-    larder_team::is_token(&password).then_some((password, false))
+    let (_, password) = parse_credentials(headers.get(header::AUTHORIZATION)?.as_bytes())?;
+    larder_services::looks_like_token(&password).then_some((password, false))
 }
 
-/// Returns the caller that `token` belongs to. This needs two lookups in the index at most and no blocking
-/// thread, like the path lookups of WebDAV. Attempts are not counted, because a token has 256 random bits.
+/// Returns the caller that `token` belongs to. This takes at most two index lookups, so like WebDAV's path
+/// lookups it runs without a blocking thread. Attempts are not rate limited, because a token has 256 random
+/// bits and cannot be guessed.
 ///
 /// # Errors
-/// `Unknown` for an unknown token or user; `Busy` if the lookup fails.
-pub(crate) fn caller(team: &Team, token: &str) -> Result<Caller, Refusal> {
-    match team.callers().token_caller(token) {
-        Ok(caller) => caller.ok_or(Refusal::Unknown),
+/// `BadCredentials` if the token or its user is unknown; `Busy` if the lookup fails.
+pub(crate) fn caller(services: &Services, token: &str) -> Result<Caller, Rejection> {
+    match services.callers().token_caller(token) {
+        Ok(caller) => caller.ok_or(Rejection::BadCredentials),
         Err(error) => {
             tracing::error!(%error, "token check failed");
-            Err(Refusal::Busy)
+            Err(Rejection::Busy)
         }
     }
 }
 
-/// Converts a refusal to the type of the device API.
-pub(crate) fn refusal(refusal: &Refusal) -> larder_api::AuthError {
-    let wait_s = refusal.status().1.unwrap_or(1);
-    match refusal {
-        Refusal::Unknown => larder_api::AuthError::Unknown,
-        Refusal::TooMany(_) | Refusal::TooFast(_) => larder_api::AuthError::TooMany(wait_s),
-        Refusal::Busy => larder_api::AuthError::Busy(wait_s),
-        Refusal::NeedsCode => larder_api::AuthError::NeedsCode,
-        Refusal::NeedsCsrfToken => larder_api::AuthError::NeedsCsrfToken,
+/// Converts a rejection to the device API's error type.
+pub(crate) fn rejection(rejection: &Rejection) -> larder_api_common::AuthError {
+    let wait_s = rejection.status().1.unwrap_or(1);
+    match rejection {
+        Rejection::BadCredentials => larder_api_common::AuthError::Unknown,
+        Rejection::TooManyAttempts(_) | Rejection::RateLimited(_) => {
+            larder_api_common::AuthError::RateLimited(wait_s)
+        }
+        Rejection::Busy => larder_api_common::AuthError::Busy(wait_s),
+        Rejection::NeedsCode => larder_api_common::AuthError::NeedsCode,
+        Rejection::NeedsCsrfToken => larder_api_common::AuthError::NeedsCsrfToken,
     }
 }

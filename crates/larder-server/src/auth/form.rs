@@ -1,33 +1,37 @@
-//! The form with which people log in on a page without scripts.
+//! The login form for pages without scripts.
 
-use super::refusal::Refusal;
-use crate::html::SentForm;
-use larder_rest::LogIn;
+use super::rejection::Rejection;
+use crate::html::SubmittedForm;
+use larder_rest_api::Login;
 
-/// Returns the form. Its button has the text `button`.
+/// Returns the form's HTML, with `button` as the button label.
 pub(crate) fn html(button: &str) -> String {
     include_str!("log_in.html").replace("BUTTON", button)
 }
 
-/// Returns the credentials in a form that was sent.
-pub(crate) fn log_in(form: &SentForm) -> LogIn {
+/// Extracts the credentials from a submitted form.
+pub(crate) fn parse_login(form: &SubmittedForm) -> Login {
     let text = |name: &str| form.field(name).unwrap_or_default();
     let code = Some(text("code").trim().to_owned()).filter(|code| !code.is_empty());
-    LogIn { user: text("user"), password: text("password"), code }
+    Login { user: text("user"), password: text("password"), code }
 }
 
-/// Returns a message about wrong credentials, or `None` if the refusal has another reason. The page is shown
-/// again with 403: for 401, the browser would ask for a password itself.
-pub(crate) fn problem(refusal: &Refusal) -> Option<&'static str> {
-    match refusal {
-        Refusal::Unknown => Some("the name, the password or the code is wrong"),
-        Refusal::NeedsCode => Some("you need a code of your authenticator app, too"),
-        Refusal::TooMany(_) | Refusal::TooFast(_) | Refusal::Busy | Refusal::NeedsCsrfToken => None,
+/// Returns a message about wrong credentials, or `None` if the request was rejected for another reason.
+/// Callers show the form again with this message and status 403, because a 401 would make the browser show
+/// its own password prompt.
+pub(crate) fn problem(rejection: &Rejection) -> Option<&'static str> {
+    match rejection {
+        Rejection::BadCredentials => Some("the name, password or code is wrong"),
+        Rejection::NeedsCode => Some("you also need a code from your authenticator app"),
+        Rejection::TooManyAttempts(_)
+        | Rejection::RateLimited(_)
+        | Rejection::Busy
+        | Rejection::NeedsCsrfToken => None,
     }
 }
 
-/// Returns a paragraph that shows a problem, or nothing for an empty one. Text that is not of this program
-/// must be escaped.
+/// Returns an HTML paragraph that shows `problem`, or an empty string if `problem` is empty. The caller must
+/// escape untrusted text.
 pub(crate) fn alert(problem: &str) -> String {
     if problem.is_empty() { String::new() } else { format!("<p role=\"alert\">Error: {problem}</p>\n") }
 }

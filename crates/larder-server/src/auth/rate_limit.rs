@@ -1,16 +1,17 @@
-//! Limits how many requests users and strangers may send.
+//! Rate limits requests from users and anonymous clients.
 //!
-//! Users are counted by name and strangers by address, so no one can use up the allowance of another.
-//! Visitors of share links have as much as users, because a shared folder may contain thousands of files.
-//! Requests for files have a higher limit of their own: those over WebDAV, the calls of devices and the
-//! pieces of uploads. A mount may read thousands of files a second. At that limit, requests are slowed down,
-//! because many programs take a refusal for a failure of the drive. Programs on this machine do not count as
-//! strangers.
+//! Users are counted by name and anonymous clients by address, so nobody can use up someone else's allowance.
+//! Share link visitors get the same allowance as users, because a shared folder may contain thousands of
+//! files. Anonymous clients on this machine are not limited.
+//!
+//! File requests (WebDAV, device calls and upload parts) have a separate, higher limit, because a mount may
+//! read thousands of files per second. At that limit, requests are delayed rather than rejected, because many
+//! applications treat a rejection as a drive failure.
 
-use super::attempts::network;
 use super::buckets::{Allowance, BucketKey, Buckets};
-use super::refusal::Refusal;
-use crate::counts::HttpCounts;
+use super::login_limiter::network;
+use super::rejection::Rejection;
+use crate::counters::HttpCounters;
 use crate::proxy::Client;
 use crate::system::clock::tick;
 use larder_policy::Tick;
@@ -20,119 +21,123 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Requests of one user, or of one address for one share link. A script that sends more has an error. The
-/// burst equals the rate of ten seconds, here and below.
+/// Requests from one user, or from one address to one share link. A script that sends more is probably buggy.
+/// Here and below, the burst is ten seconds' worth of requests.
 const PER_USER: Allowance = Allowance { burst: 6000.0, per_s: 600.0 };
-/// Requests without a login from one address, behind which there may be an office.
+/// Anonymous requests from one address, which may be shared by a whole office.
 const PER_ADDRESS: Allowance = Allowance { burst: 600.0, per_s: 60.0 };
-/// The same for files. Some clients send each request without the password first.
+/// Anonymous file requests from one address. Some clients first send every request without credentials.
 const FILES_PER_ADDRESS: Allowance = Allowance { burst: 6000.0, per_s: 600.0 };
-/// Default number of requests for files that a user may send in a second.
+/// The default limit on file requests per user per second.
 pub const FILES_PER_USER: u32 = 10_000;
-/// The longest delay of a request for files. Devices take a connection for lost if an answer does not begin
+/// The maximum delay for a file request. Devices consider a connection lost if a response does not start
 /// within two seconds.
-const DELAY_MAX: Duration = Duration::from_secs(1);
+const MAX_DELAY: Duration = Duration::from_secs(1);
 
 /// The sender of requests.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Sender {
     User(String),
-    /// A user's requests for files, with their maximum number a second.
-    FileUser(String, u32),
-    /// With the id of a share link.
+    /// A user's file requests, with their limit per second.
+    UserFiles(String, u32),
+    /// A visitor of the share link with this ID.
     Visitor(String, IpAddr),
-    Stranger(IpAddr),
-    FileStranger(IpAddr),
+    Anonymous(IpAddr),
+    AnonymousFiles(IpAddr),
 }
 
 impl BucketKey for Sender {
     fn allowance(&self) -> Allowance {
         match self {
             Sender::User(_) | Sender::Visitor(..) => PER_USER,
-            Sender::FileUser(_, per_s) => {
+            Sender::UserFiles(_, per_s) => {
                 let per_s = f64::from(*per_s);
                 Allowance { burst: 10.0 * per_s, per_s }
             }
-            Sender::Stranger(_) => PER_ADDRESS,
-            Sender::FileStranger(_) => FILES_PER_ADDRESS,
+            Sender::Anonymous(_) => PER_ADDRESS,
+            Sender::AnonymousFiles(_) => FILES_PER_ADDRESS,
         }
     }
 }
 
-/// Counts requests.
-pub struct RequestRates {
+/// Enforces the request rate limits.
+pub struct RateLimiter {
     buckets: Mutex<Buckets<Sender>>,
     files_per_user: u32,
-    counts: Arc<HttpCounts>,
+    counters: Arc<HttpCounters>,
 }
 
-impl RequestRates {
-    /// Lets each user send `files_per_user` requests for files in a second. Delayed ones are added to
-    /// `counts`.
-    pub fn new(files_per_user: u32, counts: Arc<HttpCounts>) -> Self {
-        Self { buckets: Mutex::default(), files_per_user, counts }
+impl RateLimiter {
+    /// Creates a limiter that allows each user `files_per_user` file requests per second. Delayed requests
+    /// are recorded in `counters`.
+    pub fn new(files_per_user: u32, counters: Arc<HttpCounters>) -> Self {
+        Self { buckets: Mutex::default(), files_per_user, counters }
     }
 
-    /// Counts a user's request for files. Over the limit, waits until the rate allows the request.
+    /// Counts a user's file request. If the user is over the limit, waits until the request is allowed.
     ///
     /// # Errors
-    /// `TooFast` if that would take longer than a second.
-    pub(crate) async fn delay_file_user(&self, name: &str) -> Result<(), Refusal> {
-        self.delay(Sender::FileUser(name.to_owned(), self.files_per_user)).await
+    /// `RateLimited` if the wait would exceed one second.
+    pub(crate) async fn throttle_user_files(&self, name: &str) -> Result<(), Rejection> {
+        self.delay(Sender::UserFiles(name.to_owned(), self.files_per_user)).await
     }
 
-    /// Does the same for a request for files without a login.
+    /// Counts an anonymous file request, and waits if the client is over the limit.
     ///
     /// # Errors
-    /// Same as [`RequestRates::delay_file_user`].
-    pub(crate) async fn delay_file_stranger(&self, client: Client) -> Result<(), Refusal> {
+    /// Same as [`RateLimiter::throttle_user_files`].
+    pub(crate) async fn throttle_anonymous_files(&self, client: Client) -> Result<(), Rejection> {
         if client.is_local {
             return Ok(());
         }
-        self.delay(Sender::FileStranger(network(client.address))).await
+        self.delay(Sender::AnonymousFiles(network(client.address))).await
     }
 
-    /// Counts any other request of a user.
+    /// Counts a user's request that is not a file request.
     ///
     /// # Errors
-    /// `TooFast` beyond the limit.
-    pub(crate) fn count_user(&self, name: &str) -> Result<(), Refusal> {
+    /// `RateLimited` if the limit is exceeded.
+    pub(crate) fn count_user(&self, name: &str) -> Result<(), Rejection> {
         self.count(Sender::User(name.to_owned()), tick())
     }
 
-    /// Counts a request about a share link that works.
+    /// Counts a request to a valid share link.
     ///
     /// # Errors
-    /// `TooFast` beyond the limit.
-    pub(crate) fn count_visitor(&self, link: &str, client: Client) -> Result<(), Refusal> {
-        self.count_remote(client, |address| Sender::Visitor(link.to_owned(), address))
+    /// `RateLimited` if the limit is exceeded.
+    pub(crate) fn count_visitor(&self, link: &str, client: Client) -> Result<(), Rejection> {
+        self.count_unless_local(client, |address| Sender::Visitor(link.to_owned(), address))
     }
 
-    /// Counts any other request without a login.
+    /// Counts an anonymous request that is neither a file request nor a request to a valid share link.
     ///
     /// # Errors
-    /// `TooFast` beyond the limit.
-    pub(crate) fn count_stranger(&self, client: Client) -> Result<(), Refusal> {
-        self.count_remote(client, Sender::Stranger)
+    /// `RateLimited` if the limit is exceeded.
+    pub(crate) fn count_anonymous(&self, client: Client) -> Result<(), Rejection> {
+        self.count_unless_local(client, Sender::Anonymous)
     }
 
-    fn count_remote(&self, client: Client, sender: impl FnOnce(IpAddr) -> Sender) -> Result<(), Refusal> {
+    fn count_unless_local(
+        &self,
+        client: Client,
+        sender: impl FnOnce(IpAddr) -> Sender,
+    ) -> Result<(), Rejection> {
         if client.is_local { Ok(()) } else { self.count(sender(network(client.address)), tick()) }
     }
 
-    async fn delay(&self, sender: Sender) -> Result<(), Refusal> {
-        let reserved = self.buckets.lock().reserve(sender, tick(), DELAY_MAX);
-        let wait = reserved.map_err(|wait| Refusal::TooFast(wait.as_secs() + 1))?;
+    async fn delay(&self, sender: Sender) -> Result<(), Rejection> {
+        let reserved = self.buckets.lock().reserve(sender, tick(), MAX_DELAY);
+        let wait = reserved.map_err(|wait| Rejection::RateLimited(wait.as_secs() + 1))?;
         if !wait.is_zero() {
-            self.counts.delayed.fetch_add(1, Ordering::Relaxed);
+            self.counters.delayed_requests.fetch_add(1, Ordering::Relaxed);
             tokio::time::sleep(wait).await;
         }
         Ok(())
     }
 
-    fn count(&self, sender: Sender, now: Tick) -> Result<(), Refusal> {
+    fn count(&self, sender: Sender, now: Tick) -> Result<(), Rejection> {
         let taken = self.buckets.lock().take(&[sender], now);
-        taken.map_err(|wait| Refusal::TooFast(wait.as_secs() + 1))
+        taken.map_err(|wait| Rejection::RateLimited(wait.as_secs() + 1))
     }
 }
 
@@ -142,19 +147,19 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn no_sender_uses_up_the_requests_of_another() {
-        let rates = RequestRates::new(20, Arc::default());
+    fn senders_have_separate_limits() {
+        let rates = RateLimiter::new(20, Arc::default());
         let user = |name: &str| Sender::User(name.to_owned());
-        let stranger = |n: u8| Sender::Stranger(IpAddr::from([10, 0, 0, n]));
+        let stranger = |n: u8| Sender::Anonymous(IpAddr::from([10, 0, 0, n]));
         let count = |sender: &Sender, now| {
             let is_counted = |_: &u32| rates.count(sender.clone(), now).is_ok();
             (0..10_000).filter(is_counted).count()
         };
         let visitor = Sender::Visitor("0123".to_owned(), IpAddr::from([10, 0, 0, 1]));
-        let files = Sender::FileUser("ann".to_owned(), rates.files_per_user);
+        let files = Sender::UserFiles("ann".to_owned(), rates.files_per_user);
         let counted = [user("ann"), files, stranger(1), visitor].map(|sender| count(&sender, Tick(0)));
         assert_eq!(counted, [6000, 200, 600, 6000]);
-        assert_eq!(rates.count(user("ann"), Tick(0)), Err(Refusal::TooFast(1)));
+        assert_eq!(rates.count(user("ann"), Tick(0)), Err(Rejection::RateLimited(1)));
         for other in [user("ben"), stranger(2)] {
             assert_eq!(rates.count(other, Tick(0)), Ok(()));
         }

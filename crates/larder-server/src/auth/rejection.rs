@@ -1,51 +1,57 @@
-//! The reasons for refusing a request, and their responses.
+//! The reasons for rejecting a request, and the corresponding responses.
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
 
-/// Challenge with the realm, and UTF-8 for names and passwords. Source: RFC 7617 § 2.
+/// The WWW-Authenticate challenge. It names the realm, and asks for names and passwords in UTF-8. Source: RFC
+/// 7617 § 2.
 const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"Larder\", charset=\"UTF-8\"");
 
-/// Why a request is refused.
+/// Why a request was rejected.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub(crate) enum Rejection {
     /// No credentials, or wrong ones.
-    Unknown,
-    /// Too many attempts; seconds to wait.
-    TooMany(u64),
-    /// Too many requests; seconds to wait.
-    TooFast(u64),
+    BadCredentials,
+    /// Too many wrong passwords. Contains the number of seconds to wait.
+    TooManyAttempts(u64),
+    /// Too many requests. Contains the number of seconds to wait.
+    RateLimited(u64),
     /// The server is too busy, or the catalog failed.
     Busy,
-    /// The password is right, but its user needs a code, too.
+    /// The password is correct, but the user also needs a second-factor code.
     NeedsCode,
-    /// A change came with the cookie of a session only, as pages of other sites can send it.
+    /// A modifying request had only the session cookie and no CSRF token, so it could have come from another
+    /// site.
     NeedsCsrfToken,
 }
 
-impl Refusal {
+impl Rejection {
     /// Returns the status code, and the value of Retry-After in seconds.
     pub(crate) fn status(&self) -> (StatusCode, Option<u64>) {
         match self {
-            Refusal::Unknown | Refusal::NeedsCode => (StatusCode::UNAUTHORIZED, None),
-            Refusal::NeedsCsrfToken => (StatusCode::FORBIDDEN, None),
-            Refusal::TooMany(wait_s) | Refusal::TooFast(wait_s) => {
+            Rejection::BadCredentials | Rejection::NeedsCode => (StatusCode::UNAUTHORIZED, None),
+            Rejection::NeedsCsrfToken => (StatusCode::FORBIDDEN, None),
+            Rejection::TooManyAttempts(wait_s) | Rejection::RateLimited(wait_s) => {
                 (StatusCode::TOO_MANY_REQUESTS, Some(*wait_s))
             }
-            Refusal::Busy => (StatusCode::SERVICE_UNAVAILABLE, Some(1)),
+            Rejection::Busy => (StatusCode::SERVICE_UNAVAILABLE, Some(1)),
         }
     }
 }
 
-/// Returns the response to a request that was refused.
-pub(crate) fn refused(refusal: &Refusal) -> Response {
-    let (status, wait_s) = refusal.status();
-    let text = match refusal {
-        Refusal::NeedsCode => "this user has a second factor: log in with an app password here\n".to_owned(),
-        Refusal::Unknown => "the password is missing or wrong\n".to_owned(),
-        Refusal::TooMany(wait_s) => format!("too many wrong passwords: try again in {wait_s} seconds\n"),
-        Refusal::TooFast(wait_s) => format!("too many requests: try again in {wait_s} seconds\n"),
-        Refusal::Busy | Refusal::NeedsCsrfToken => format!("{status}\n"),
+/// Returns the response for a rejected request.
+pub(crate) fn rejection_response(rejection: &Rejection) -> Response {
+    let (status, wait_s) = rejection.status();
+    let text = match rejection {
+        Rejection::NeedsCode => {
+            "this user has a second factor: log in with an app password here\n".to_owned()
+        }
+        Rejection::BadCredentials => "the password is missing or wrong\n".to_owned(),
+        Rejection::TooManyAttempts(wait_s) => {
+            format!("too many wrong passwords: try again in {wait_s} seconds\n")
+        }
+        Rejection::RateLimited(wait_s) => format!("too many requests: try again in {wait_s} seconds\n"),
+        Rejection::Busy | Rejection::NeedsCsrfToken => format!("{status}\n"),
     };
     let mut response = (status, text).into_response();
     if status == StatusCode::UNAUTHORIZED {

@@ -1,52 +1,53 @@
-//! Finds the sender of a request by the cookie of a browser's session.
+//! Authenticates a request by a browser's session cookie.
 
 use super::cookie;
-use super::refusal::Refusal;
-use crate::browser::{self, RequestGuard};
+use super::rejection::Rejection;
 use crate::proxy::Client;
+use crate::request_guard::{self, RequestGuard};
 use http::{HeaderMap, HeaderValue, Request, header};
-use larder_team::{BrowserSession, Caller, Team};
+use larder_services::{BrowserSession, Caller, Services};
 
-/// Returns the caller of a request with the cookie of a session, and without other credentials.
+/// Authenticates a request by its session cookie. Returns `None` if there is no cookie, or if the request has
+/// an Authorization header.
 pub(crate) fn caller<B>(
-    team: &Team,
+    services: &Services,
     guard: &RequestGuard,
     request: &Request<B>,
     client: Client,
-) -> Option<Result<Caller, Refusal>> {
+) -> Option<Result<Caller, Rejection>> {
     let headers = request.headers();
     if headers.contains_key(header::AUTHORIZATION) {
         return None;
     }
     let secret = cookie::secret(headers, guard.is_secure(client, headers))?;
-    let found = team.logins().session_caller(secret).map_err(|error| {
+    let lookup = services.logins().session_caller(secret).map_err(|error| {
         tracing::error!(%error, "session check failed");
-        Refusal::Busy
+        Rejection::Busy
     });
-    let token = headers.get(browser::CSRF_TOKEN).map(HeaderValue::as_bytes);
-    let is_meant = |caller: &Caller| {
+    let token = headers.get(request_guard::CSRF_TOKEN).map(HeaderValue::as_bytes);
+    let passes_csrf_check = |caller: &Caller| {
         let expected = caller.session().map(BrowserSession::csrf_token);
-        browser::is_reading(request.method()) || token == expected.as_ref().map(String::as_bytes)
+        request_guard::is_read_only(request.method()) || token == expected.as_ref().map(String::as_bytes)
     };
-    Some(match found {
-        Ok(Some(caller)) if is_meant(&caller) => Ok(caller),
-        Ok(Some(_)) => Err(Refusal::NeedsCsrfToken),
-        Ok(None) => Err(Refusal::Unknown),
-        Err(refusal) => Err(refusal),
+    Some(match lookup {
+        Ok(Some(caller)) if passes_csrf_check(&caller) => Ok(caller),
+        Ok(Some(_)) => Err(Rejection::NeedsCsrfToken),
+        Ok(None) => Err(Rejection::BadCredentials),
+        Err(rejection) => Err(rejection),
     })
 }
 
-/// Returns the caller who has sent a form of this server, with the CSRF token of the session in a field. The
-/// request came over HTTPS if `is_secure`.
-pub(crate) fn caller_of_form(
-    team: &Team,
+/// Authenticates a form submission, which carries the session's CSRF token in a field. `is_secure` is true if
+/// the request came over HTTPS.
+pub(crate) fn form_caller(
+    services: &Services,
     headers: &HeaderMap,
     is_secure: bool,
     csrf_token: &str,
 ) -> Option<Caller> {
     let secret = cookie::secret(headers, is_secure)?;
-    // An error of the catalog means that the user has to log in again.
-    let caller = team.logins().session_caller(secret).ok()??;
+    // On a catalog error, the user simply has to log in again.
+    let caller = services.logins().session_caller(secret).ok()??;
     let expected = caller.session().map(BrowserSession::csrf_token);
     (expected.as_deref() == Some(csrf_token)).then_some(caller)
 }

@@ -1,5 +1,5 @@
-//! The accounts that bytes are charged to, as a tree of limits: a device is below its user, and the user
-//! below the total.
+//! The accounts that traffic is charged to. They form a tree of limits, in which a device is nested under its
+//! user, and the user under the total.
 
 use super::shaper::LimitNode;
 use larder_policy::Rate;
@@ -12,13 +12,13 @@ use std::sync::{Arc, Weak};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LimitedAccount {
-    /// A user, by name, with all devices and connections together.
+    /// A user, by name, across all of the user's devices and connections.
     User(String),
     /// A device, by id.
     Device(String),
-    /// Reads and fetches of one file of a server's project, by its node.
+    /// Reads and fetches of one file in a server's project, by node ID.
     File(u64),
-    /// Fetches of that file that a user requested.
+    /// User-requested fetches of one file, by node ID.
     Fetch(u64),
 }
 
@@ -31,12 +31,12 @@ pub struct LimitPair {
 }
 
 impl LimitPair {
-    /// Returns a new pair of limits below these.
-    pub(crate) fn below(&self) -> Self {
-        Self { up: self.up.below(), down: self.down.below() }
+    /// Creates a new pair of limits nested under these.
+    pub(crate) fn child(&self) -> Self {
+        Self { up: self.up.child(), down: self.down.child() }
     }
 
-    /// Changes the rates now.
+    /// Changes the rates, with immediate effect.
     pub(crate) fn set_rates(&self, rates: RatePair) {
         self.up.set_limit(rates.up);
         self.down.set_limit(rates.down);
@@ -52,67 +52,70 @@ pub(crate) struct RatePair {
     pub down: Option<Rate>,
 }
 
-/// Returns the rates of an account at this moment.
-pub(crate) type Rates = Box<dyn Fn(&LimitedAccount) -> RatePair + Send + Sync>;
+/// A callback that returns an account's current rates.
+pub(crate) type RateLookup = Box<dyn Fn(&LimitedAccount) -> RatePair + Send + Sync>;
 
-/// The accounts that have connections.
+/// The tree of accounts that currently have connections.
 pub struct AccountTree {
-    top: Arc<LimitPair>,
-    rates: Rates,
+    root: Arc<LimitPair>,
+    rate_lookup: RateLookup,
     /// Accounts with connections. Accounts without connections are dropped together with their limits.
-    known: Mutex<HashMap<LimitedAccount, Weak<LimitPair>>>,
-    /// Serialises looking up rates and setting them, so that an older rate never replaces a newer one.
-    rating: Mutex<()>,
+    active: Mutex<HashMap<LimitedAccount, Weak<LimitPair>>>,
+    /// Serializes looking up and setting rates, so that an older rate never overwrites a newer one.
+    rate_lock: Mutex<()>,
 }
 
 impl AccountTree {
-    /// Creates an empty tree of accounts below `top`.
-    pub(crate) fn new(top: Arc<LimitPair>, rates: Rates) -> Arc<Self> {
-        Arc::new(Self { top, rates, known: Mutex::default(), rating: Mutex::default() })
+    /// Creates an empty tree of accounts below `root`.
+    pub(crate) fn new(root: Arc<LimitPair>, rate_lookup: RateLookup) -> Arc<Self> {
+        Arc::new(Self { root, rate_lookup, active: Mutex::default(), rate_lock: Mutex::default() })
     }
 
-    /// Returns the limits of all accounts together.
-    pub(crate) fn top(&self) -> &Arc<LimitPair> {
-        &self.top
+    /// Returns the top-level limits, which apply to all accounts combined.
+    pub(crate) fn root(&self) -> &Arc<LimitPair> {
+        &self.root
     }
 
-    /// Looks up and sets the rates of all accounts again.
-    pub fn apply(&self) {
-        let known: Vec<_> = {
-            let known = self.known.lock();
-            known.iter().filter_map(|(who, limits)| Some((who.clone(), limits.upgrade()?))).collect()
+    /// Refreshes the rates of all accounts.
+    pub fn refresh_rates(&self) {
+        let active: Vec<_> = {
+            let active = self.active.lock();
+            active.iter().filter_map(|(account, limits)| Some((account.clone(), limits.upgrade()?))).collect()
         };
-        known.iter().for_each(|(who, limits)| self.rate(who, limits));
+        active.iter().for_each(|(account, limits)| self.refresh_rate(account, limits));
     }
 
-    fn rate(&self, who: &LimitedAccount, limits: &LimitPair) {
-        let _one = self.rating.lock();
-        limits.set_rates((self.rates)(who));
+    fn refresh_rate(&self, account: &LimitedAccount, limits: &LimitPair) {
+        let _guard = self.rate_lock.lock();
+        limits.set_rates((self.rate_lookup)(account));
     }
 
-    /// Returns the limits of `above`, which is below the total, and of `below`, which is below `above`.
-    pub(crate) fn pair(
+    /// Returns the limits of two nested accounts: `parent`, which is under the total, and `child`, which is
+    /// under `parent`.
+    pub fn nested_limits(
         &self,
-        above: LimitedAccount,
-        below: LimitedAccount,
+        parent: LimitedAccount,
+        child: LimitedAccount,
     ) -> (Arc<LimitPair>, Arc<LimitPair>) {
-        let above = self.limits(above, &self.top);
-        let below = self.limits(below, &above);
-        (above, below)
+        let parent = self.limits(parent, &self.root);
+        let child = self.limits(child, &parent);
+        (parent, child)
     }
 
-    /// Returns the limits of `who`, which are below `above`. The account exists for as long as they are used.
-    pub(crate) fn limits(&self, who: LimitedAccount, above: &LimitPair) -> Arc<LimitPair> {
-        let mut known = self.known.lock();
-        if let Some(limits) = known.get(&who).and_then(Weak::upgrade) {
+    /// Returns the limits of `account`, creating them under `parent` if necessary. The account exists for as
+    /// long as its limits are in use.
+    pub(crate) fn limits(&self, account: LimitedAccount, parent: &LimitPair) -> Arc<LimitPair> {
+        let mut active = self.active.lock();
+        if let Some(limits) = active.get(&account).and_then(Weak::upgrade) {
             return limits;
         }
-        known.retain(|_, limits| limits.strong_count() > 0);
-        let limits = Arc::new(above.below());
-        known.insert(who.clone(), Arc::downgrade(&limits));
-        drop(known);
-        // The account is registered first, so that a change of limits from now on includes it.
-        self.rate(&who, &limits);
+        active.retain(|_, limits| limits.strong_count() > 0);
+        let limits = Arc::new(parent.child());
+        active.insert(account.clone(), Arc::downgrade(&limits));
+        drop(active);
+        // Register the account before looking up its rates, so that a concurrent `refresh_rates` cannot miss
+        // it.
+        self.refresh_rate(&account, &limits);
         limits
     }
 }

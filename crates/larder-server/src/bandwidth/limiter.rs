@@ -1,5 +1,6 @@
-//! Enforces bandwidth limits, and changes them when they are set or when their time window begins or ends. A
-//! change is saved before it applies, so that an error changes nothing. `shaper` delays the streams.
+//! Enforces bandwidth limits, and updates them when they are changed or when a time window starts or ends. A
+//! change is saved before it takes effect, so a failed save changes nothing. The streams themselves are
+//! delayed by `shaper`.
 
 use super::accounts::{AccountTree, LimitPair, LimitedAccount, RatePair};
 use super::limit_table::{LimitTable, LimitUpdate};
@@ -8,76 +9,78 @@ use crate::system::clock;
 use larder_core::{Error, NodeId, Result, Timestamp};
 use larder_drive::{Drive, Stoppable, Worker};
 use larder_policy::{NetworkMode, Rate};
+use larder_services::Services;
 use larder_store::Op;
-use larder_team::Team;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// Maximum interval between looks at the wall clock, which may be set, or may jump after the machine slept.
-const LOOK: Duration = Duration::from_secs(10);
+/// The maximum interval between wall clock checks. The clock can be adjusted, or jump after the machine has
+/// been suspended.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Enforces bandwidth limits.
 pub struct Limiter {
     shaper: Arc<Shaper>,
     /// The limit for both directions together.
     total: Arc<LimitNode>,
-    top: Arc<LimitPair>,
+    root: Arc<LimitPair>,
     accounts: Arc<AccountTree>,
-    set: Arc<Mutex<LimitTable>>,
+    table: Arc<Mutex<LimitTable>>,
     changed: Notify,
-    /// Serialises changes of the limits.
-    changing: Mutex<()>,
-    /// Serialises reading the limits and applying them, so that an older one never replaces a newer one.
-    applying: Mutex<()>,
+    /// Serializes changes to the limits.
+    update_lock: Mutex<()>,
+    /// Serializes reading and applying the limits, so that older limits never overwrite newer ones.
+    apply_lock: Mutex<()>,
 }
 
 impl Limiter {
-    /// Creates a limiter that enforces `set`. [`Limiter::run`] must run for as long as it is used.
-    pub fn new(set: LimitTable) -> Arc<Self> {
-        Self::with(set, |_| None)
+    /// Creates a limiter that enforces `table`. [`Limiter::run`] must run for as long as it is used.
+    pub fn new(table: LimitTable) -> Arc<Self> {
+        Self::with_fetch_limits(table, |_| None)
     }
 
-    /// Does the same as [`Limiter::new`] for a device; `fetch_limit` returns the limit of a single fetch.
-    pub fn with(
-        set: LimitTable,
+    /// Creates a limiter for a device, like [`Limiter::new`]. `fetch_limit` returns the rate limit for a
+    /// user-requested fetch of the given file.
+    pub fn with_fetch_limits(
+        table: LimitTable,
         fetch_limit: impl Fn(NodeId) -> Option<Rate> + Send + Sync + 'static,
     ) -> Arc<Self> {
         let (shaper, total) = Shaper::start();
-        let top = Arc::new(LimitPair { up: total.below(), down: total.below() });
-        let set = Arc::new(Mutex::new(set));
-        let of = set.clone();
-        let rates = move |who: &LimitedAccount| {
-            if let LimitedAccount::Fetch(file) = who {
+        let root = Arc::new(LimitPair { up: total.child(), down: total.child() });
+        let table = Arc::new(Mutex::new(table));
+        let shared_table = table.clone();
+        let rates = move |account: &LimitedAccount| {
+            if let LimitedAccount::Fetch(file) = account {
                 return RatePair { up: None, down: fetch_limit(NodeId(*file)) };
             }
-            let set = of.lock();
+            let table = shared_table.lock();
             let now = clock::week_minute();
-            let limits = set.of.get(who);
+            let limits = table.per_account.get(account);
             RatePair {
-                up: limits.and_then(|limits| limits.up.as_ref()?.at(now)),
-                down: limits.and_then(|limits| limits.down.as_ref()?.at(now)),
+                up: limits.and_then(|limits| limits.up.as_ref()?.rate_at(now)),
+                down: limits.and_then(|limits| limits.down.as_ref()?.rate_at(now)),
             }
         };
-        let accounts = AccountTree::new(top.clone(), Box::new(rates));
+        let accounts = AccountTree::new(root.clone(), Box::new(rates));
         let limiter = Self {
             shaper,
             total,
-            top,
+            root,
             accounts,
-            set,
+            table,
             changed: Notify::new(),
-            changing: Mutex::default(),
-            applying: Mutex::default(),
+            update_lock: Mutex::default(),
+            apply_lock: Mutex::default(),
         };
         limiter.apply();
         Arc::new(limiter)
     }
 
-    /// Returns the top limits of both directions.
-    pub fn top(&self) -> &Arc<LimitPair> {
-        &self.top
+    /// Returns the top-level limits for each direction.
+    pub fn root(&self) -> &Arc<LimitPair> {
+        &self.root
     }
 
     /// Returns the limits of users, devices and files.
@@ -85,73 +88,74 @@ impl Limiter {
         &self.accounts
     }
 
-    /// Applies `change` now, and saves it for the next start, with `noted`.
+    /// Saves `change`, together with the audit log operations in `audit_ops`, and applies it immediately.
     ///
     /// # Errors
-    /// Errors from saving it; then nothing changes.
-    pub fn change(&self, drive: &Drive, change: LimitUpdate, noted: Vec<Op>) -> Result<()> {
-        let _one = self.changing.lock();
-        let before = self.set.lock().clone();
-        let set = before.changed(change)?;
-        set.save(drive, &before, noted)?;
-        self.put(set);
+    /// Errors from validating or saving the change, in which case nothing changes.
+    pub fn change(&self, drive: &Drive, change: LimitUpdate, audit_ops: Vec<Op>) -> Result<()> {
+        let _guard = self.update_lock.lock();
+        let before = self.table.lock().clone();
+        let table = before.with_update(change)?;
+        table.save(drive, &before, audit_ops)?;
+        self.replace_table(table);
         Ok(())
     }
 
     /// Removes the limits of users and devices that no longer exist.
-    pub fn forget_gone(&self, team: &Team) -> Result<()> {
-        let _one = self.changing.lock();
-        let before = self.set.lock().clone();
-        let set = before.without_gone(team)?;
-        if set != before {
-            set.save(team.home(), &before, Vec::new())?;
-            self.put(set);
+    pub fn prune_deleted(&self, services: &Services) -> Result<()> {
+        let _guard = self.update_lock.lock();
+        let before = self.table.lock().clone();
+        let table = before.without_deleted(services)?;
+        if table != before {
+            table.save(services.home(), &before, Vec::new())?;
+            self.replace_table(table);
         }
         Ok(())
     }
 
-    fn put(&self, set: LimitTable) {
-        *self.set.lock() = set;
+    fn replace_table(&self, table: LimitTable) {
+        *self.table.lock() = table;
         self.apply();
         self.changed.notify_one();
     }
 
-    /// Returns the limits as they are set.
+    /// Returns the configured limits.
     pub fn table(&self) -> LimitTable {
-        self.set.lock().clone()
+        self.table.lock().clone()
     }
 
-    /// Grants bandwidth to waiting streams and follows the clock. Never returns.
+    /// Grants bandwidth to waiting streams and applies time-of-day schedules. Never returns.
     pub async fn run(self: Arc<Self>) {
         let granting = self.shaper.clone().run();
-        let following = async {
+        let scheduling = async {
             loop {
-                let changes = {
-                    let set = self.set.lock();
-                    set.of.values().chain([&set.whole]).any(|limits| limits.follow_clock())
+                let is_scheduled = {
+                    let table = self.table.lock();
+                    table.per_account.values().chain([&table.global]).any(|limits| limits.is_scheduled())
                 };
-                let next = clock::until_next_minute().min(LOOK);
+                let until_next_check = clock::until_next_minute().min(CLOCK_CHECK_INTERVAL);
                 tokio::select! {
-                    () = tokio::time::sleep(next), if changes => self.apply(),
+                    () = tokio::time::sleep(until_next_check), if is_scheduled => self.apply(),
                     () = self.changed.notified() => {}
                 }
             }
         };
-        tokio::join!(granting, following);
+        tokio::join!(granting, scheduling);
     }
 
-    /// Returns when a device may send again. Returns `None` if its limit is not 0 now.
-    pub fn sends_again_at(&self) -> Option<Timestamp> {
-        let left = self.set.lock().whole.up.as_ref()?.pause_at(clock::week_minute())?;
-        Some(clock::minutes_later(left))
+    /// Returns the time at which a device may resume sending, or `None` if its upload limit is not currently
+    /// 0.
+    pub fn uploads_resume_at(&self) -> Option<Timestamp> {
+        let remaining = self.table.lock().global.up.as_ref()?.pause_minutes_left(clock::week_minute())?;
+        Some(clock::minutes_later(remaining))
     }
 
     /// Returns how much a device may use its network.
     pub fn network_mode(&self) -> NetworkMode {
-        self.set.lock().network_mode
+        self.table.lock().network_mode
     }
 
-    /// Runs the limiter on a thread of its own, for callers that may have no asynchronous runtime.
+    /// Runs the limiter on a dedicated thread, for callers that may not have an async runtime.
     pub fn spawn(self: &Arc<Self>) -> Result<Worker<LimiterStop>> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         let runtime = runtime.map_err(|e| Error::io("starting a thread", e))?;
@@ -162,7 +166,7 @@ impl Limiter {
             runtime.block_on(async {
                 tokio::select! {
                     () = limiter.run() => {}
-                    // An error means that the sender is gone, which also ends the thread.
+                    // An error means that the sender was dropped, which also stops the thread.
                     _ = is_stopped.wait_for(|stopped| *stopped) => {}
                 }
             });
@@ -171,18 +175,18 @@ impl Limiter {
     }
 
     fn apply(&self) {
-        let _one = self.applying.lock();
-        let whole = self.set.lock().whole.clone();
+        let _guard = self.apply_lock.lock();
+        let global = self.table.lock().global.clone();
         let now = clock::week_minute();
         let [up, down, total] =
-            [whole.up, whole.down, whole.total].map(|limit| limit.and_then(|limit| limit.at(now)));
+            [global.up, global.down, global.total].map(|limit| limit.and_then(|limit| limit.rate_at(now)));
         self.total.set_limit(total);
-        self.top.set_rates(RatePair { up, down });
-        self.accounts.apply();
+        self.root.set_rates(RatePair { up, down });
+        self.accounts.refresh_rates();
     }
 }
 
-/// Ends the thread that runs a limiter.
+/// Stops the thread that runs a limiter.
 pub struct LimiterStop(watch::Sender<bool>);
 
 impl Stoppable for LimiterStop {
@@ -199,23 +203,23 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     #[test]
-    fn a_look_at_the_clock_replaces_no_newer_limit() {
+    fn clock_check_never_overwrites_a_newer_limit() {
         let limiter = Limiter::new(LimitTable::default());
-        let has_ended = AtomicBool::new(false);
+        let is_done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                while !has_ended.load(Ordering::Relaxed) {
+                while !is_done.load(Ordering::Relaxed) {
                     limiter.apply();
                 }
             });
-            let is_kept = (0..2000).all(|number| {
+            let is_always_current = (0..2000).all(|number| {
                 let rate = Some(Rate::mib_per_s(1 + number % 2));
-                let whole = RateLimits { down: Some(Timetable::always(rate)), ..RateLimits::default() };
-                limiter.put(LimitTable { whole, ..LimitTable::default() });
-                limiter.top.down.limit() == rate
+                let global = RateLimits { down: Some(Timetable::always(rate)), ..RateLimits::default() };
+                limiter.replace_table(LimitTable { global, ..LimitTable::default() });
+                limiter.root.down.limit() == rate
             });
-            has_ended.store(true, Ordering::Relaxed);
-            assert!(is_kept, "an older limit applies");
+            is_done.store(true, Ordering::Relaxed);
+            assert!(is_always_current, "an outdated limit was applied");
         });
     }
 }

@@ -1,9 +1,9 @@
-//! Applies a [`Throttle`] to asynchronous streams. One throttle covers everything that a process sends and
-//! receives.
+//! Applies a [`Throttle`] to async streams. One throttle covers everything that a process sends and receives.
 //!
-//! Each stream belongs to a [`LimitNode`] in a tree of limits. It requests bytes there, and carries out all
-//! grants that are due itself. If it has to wait, one task sleeps until the next tick of the throttle, or
-//! until a stream requests bytes or a rate changes.
+//! Each stream belongs to a [`LimitNode`] in a tree of limits. A stream requests bytes from its node and then
+//! polls the throttle itself, so that bytes that are available right away are granted without involving
+//! another task. Streams that have to wait are served by a single task, which sleeps until the throttle's
+//! next tick, or until a stream requests bytes or a rate changes.
 
 use crate::system::clock::{instant, tick};
 use larder_policy::{LimitLevel, Rate, StreamClass, Throttle, ThrottleStep, Ticket};
@@ -35,14 +35,14 @@ impl Shaper {
         let state = ShaperState { throttle, waiting: HashMap::new(), granted: HashMap::new() };
         let shaper = Arc::new(Self { state: Mutex::new(state), changed: Notify::new() });
         let is_limited = AtomicBool::new(false);
-        let top = LimitNode { shaper: shaper.clone(), level: LimitLevel::ROOT, above: None, is_limited };
-        (shaper, Arc::new(top))
+        let root = LimitNode { shaper: shaper.clone(), level: LimitLevel::ROOT, parent: None, is_limited };
+        (shaper, Arc::new(root))
     }
 
     /// Grants bytes to waiting streams. Never returns.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
-            let step = self.state.lock().grant_due();
+            let step = self.state.lock().process_due_grants();
             match step {
                 ThrottleStep::Wait(at) => {
                     tokio::select! {
@@ -57,7 +57,7 @@ impl Shaper {
 }
 
 impl ShaperState {
-    fn grant_due(&mut self) -> ThrottleStep {
+    fn process_due_grants(&mut self) -> ThrottleStep {
         loop {
             match self.throttle.poll(tick()) {
                 ThrottleStep::Grant(ticket, bytes) => {
@@ -82,17 +82,18 @@ impl ShaperState {
 pub struct LimitNode {
     shaper: Arc<Shaper>,
     level: LimitLevel,
-    above: Option<Arc<LimitNode>>,
-    /// Lets streams skip all accounting if no node has a limit.
+    parent: Option<Arc<LimitNode>>,
+    /// True if this node has a limit. A stream skips all accounting if neither its node nor any ancestor has
+    /// one.
     is_limited: AtomicBool,
 }
 
 impl LimitNode {
-    /// Creates a node below this one, without a limit.
-    pub(crate) fn below(self: &Arc<Self>) -> Arc<LimitNode> {
-        let level = self.shaper.state.lock().throttle.add(self.level, None, tick());
-        let above = Some(self.clone());
-        Arc::new(LimitNode { shaper: self.shaper.clone(), level, above, is_limited: AtomicBool::new(false) })
+    /// Creates an unlimited child of this node.
+    pub(crate) fn child(self: &Arc<Self>) -> Arc<LimitNode> {
+        let level = self.shaper.state.lock().throttle.add_level(self.level, None, tick());
+        let parent = Some(self.clone());
+        Arc::new(LimitNode { shaper: self.shaper.clone(), level, parent, is_limited: AtomicBool::new(false) })
     }
 
     /// Returns the rate of this node. The rates of the nodes above apply as well.
@@ -100,10 +101,11 @@ impl LimitNode {
         self.shaper.state.lock().throttle.limit(self.level)
     }
 
-    /// Changes the rate now.
+    /// Changes the rate, with immediate effect.
     pub(crate) fn set_limit(&self, limit: Option<Rate>) {
-        // A new limit must be visible to streams before it is enforced. A removed one must stay visible until
-        // the waiting streams are granted their bytes.
+        // When adding a limit, set `is_limited` before the throttle enforces it. When removing a limit, clear
+        // `is_limited` only after the throttle has been updated, so that streams keep using the throttle
+        // until the waiting streams can be granted their bytes.
         if limit.is_some() {
             self.is_limited.store(true, Ordering::Release);
         }
@@ -115,71 +117,71 @@ impl LimitNode {
     }
 
     fn is_limited(&self) -> bool {
-        let mut nodes = std::iter::successors(Some(self), |node| node.above.as_deref());
+        let mut nodes = std::iter::successors(Some(self), |node| node.parent.as_deref());
         nodes.any(|node| node.is_limited.load(Ordering::Acquire))
     }
 }
 
 impl Drop for LimitNode {
     fn drop(&mut self) {
-        if self.above.is_some() {
-            self.shaper.state.lock().throttle.remove(self.level);
+        if self.parent.is_some() {
+            self.shaper.state.lock().throttle.remove_level(self.level);
         }
     }
 }
 
-/// A stream's use of a node.
-pub(crate) struct StreamShare {
+/// One stream's handle for requesting bytes from a node.
+pub struct StreamShare {
     node: Arc<LimitNode>,
-    asked: Option<Ticket>,
-    /// Bytes granted but not moved yet; negative if more has moved than was granted.
+    pending_ticket: Option<Ticket>,
+    /// Bytes granted but not yet transferred. Negative if more was transferred than granted.
     balance_bytes: i64,
 }
 
 impl StreamShare {
-    /// Creates a share of `node`.
-    pub(crate) fn new(node: Arc<LimitNode>) -> Self {
-        Self { node, asked: None, balance_bytes: 0 }
+    /// Creates a handle that requests bytes from `node`.
+    pub fn new(node: Arc<LimitNode>) -> Self {
+        Self { node, pending_ticket: None, balance_bytes: 0 }
     }
 
-    /// Moves to another node of the same shaper.
-    pub(crate) fn enter(&mut self, node: &Arc<LimitNode>) {
+    /// Switches the stream to another node of the same shaper.
+    pub fn switch_to(&mut self, node: &Arc<LimitNode>) {
         if !Arc::ptr_eq(&self.node, node) {
-            self.give_up();
+            self.cancel_request();
             self.node = node.clone();
         }
     }
 
-    /// Returns how many of `wanted` bytes may move now, at least one. If `wanted` is 0, it returns 0 once
-    /// everything that moved before has been granted. Call [`StreamShare::moved`] with the number of bytes
-    /// that moved.
-    pub(crate) fn poll_allowed(
+    /// Returns how many of the `wanted` bytes may be transferred now, which is at least one. If `wanted` is
+    /// 0, returns 0 once all previously transferred bytes have been granted. Afterward, call
+    /// [`StreamShare::record_transferred`] with the number of bytes actually transferred.
+    pub fn poll_allowed(
         &mut self,
         context: &mut Context<'_>,
         class: StreamClass,
         wanted: usize,
     ) -> Poll<usize> {
-        if self.asked.is_none() && !self.node.is_limited() {
+        if self.pending_ticket.is_none() && !self.node.is_limited() {
             self.balance_bytes = 0;
             return Poll::Ready(wanted);
         }
-        let least = i64::from(wanted > 0);
-        while self.balance_bytes < least {
+        let min_balance = i64::from(wanted > 0);
+        while self.balance_bytes < min_balance {
             let shaper = &self.node.shaper;
             let mut state = shaper.state.lock();
-            let ticket = match self.asked {
+            let ticket = match self.pending_ticket {
                 Some(ticket) => ticket,
                 None => {
                     let missing = (wanted as u64).saturating_add_signed(-self.balance_bytes);
                     let ticket = state.throttle.request(self.node.level, class, missing, tick());
-                    state.grant_due();
-                    *self.asked.insert(ticket)
+                    state.process_due_grants();
+                    *self.pending_ticket.insert(ticket)
                 }
             };
             match state.granted.remove(&ticket) {
                 Some(bytes) => {
                     self.balance_bytes += i64::try_from(bytes).unwrap_or(i64::MAX);
-                    self.asked = None;
+                    self.pending_ticket = None;
                 }
                 None => {
                     if state.waiting.insert(ticket, context.waker().clone()).is_none() {
@@ -192,13 +194,13 @@ impl StreamShare {
         Poll::Ready(wanted.min(usize::try_from(self.balance_bytes).unwrap_or(usize::MAX)))
     }
 
-    /// Records that bytes have moved.
-    pub(crate) fn moved(&mut self, bytes: usize) {
+    /// Records that `bytes` were transferred.
+    pub fn record_transferred(&mut self, bytes: usize) {
         self.balance_bytes = self.balance_bytes.saturating_sub_unsigned(bytes as u64);
     }
 
-    fn give_up(&mut self) {
-        if let Some(ticket) = self.asked.take() {
+    fn cancel_request(&mut self) {
+        if let Some(ticket) = self.pending_ticket.take() {
             self.node.shaper.state.lock().forget(ticket);
             self.node.shaper.changed.notify_one();
         }
@@ -207,6 +209,6 @@ impl StreamShare {
 
 impl Drop for StreamShare {
     fn drop(&mut self) {
-        self.give_up();
+        self.cancel_request();
     }
 }

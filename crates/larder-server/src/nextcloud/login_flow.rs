@@ -1,116 +1,123 @@
-//! Log-ins of clients through a browser: a client shows a page, on which its user logs in, and then gets an
-//! app password. `larder login` gets the token of a device in the same way. Source: Nextcloud, "Login flow
-//! v2".
+//! Browser-based login for clients. The client opens a page on which its user logs in, and then receives an
+//! app password. `larder login` obtains a device token in the same way. Source: Nextcloud, "Login flow v2".
 //!
-//! The user agrees with a button, and sends the password or the CSRF token of a session with it. So no other
-//! site can agree for a user.
+//! The user grants access by submitting a form that contains either the password or the session's CSRF token,
+//! so other sites cannot grant access on the user's behalf.
 
 use super::NextcloudPages;
 use super::envelope::{self, unavailable};
-use crate::auth::pending_log_ins::{PendingLogIns, new_secret};
-use crate::auth::refusal::refused;
+use crate::auth::pending_logins::{PendingLogins, new_secret};
+use crate::auth::rejection::rejection_response;
 use crate::auth::{form, session};
-use crate::html::{SentForm, page};
+use crate::html::{SubmittedForm, page};
 use crate::openid;
 use crate::proxy::Client;
-use crate::proxy::request_client::described;
+use crate::proxy::request_client::describe_client;
 use crate::system::Random;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, Uri, header};
-use larder_api::Api;
+use larder_api_common::Api;
 use larder_core::{ErrorKind, Result};
-use larder_pages::escaped;
-use larder_team::{Caller, NewToken, Team, TokenKind, is_token, retry};
+use larder_http::pages::escape_html;
+use larder_services::{Caller, NewToken, Services, TokenKind, looks_like_token, retry};
 use serde_json::json;
 use std::net::IpAddr;
 use std::time::Instant;
 
-/// The longest name of an app password, in bytes.
-const NAME_MAX_BYTES: usize = 64;
+/// The maximum length of an app password's name, in bytes.
+const MAX_NAME_BYTES: usize = 64;
 
-/// The clients that wait until their users agree.
+/// The clients that are waiting for their users to grant access.
 #[derive(Default)]
-pub struct LogIns(PendingLogIns<AskingClient>);
+pub struct LoginFlows(PendingLogins<PendingClient>);
 
-struct AskingClient {
-    /// The secret with which the client asks for the result.
-    poll: String,
-    /// The secret in the address of the page.
-    flow: String,
-    client: ClientName,
-    /// The user who has agreed.
-    granted: Option<Caller>,
-    /// The time at which it began to wait.
-    since: Instant,
+struct PendingClient {
+    /// The secret with which the client polls for the result.
+    poll_secret: String,
+    /// The secret in the URL of the login page.
+    flow_secret: String,
+    client: ClientInfo,
+    /// The user who has granted access.
+    granted_by: Option<Caller>,
+    /// When the login was started.
+    started_at: Instant,
 }
 
-/// The client that asks for access, as it introduced itself.
+/// The client that is requesting access, as it identified itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct ClientName {
+struct ClientInfo {
     name: String,
     address: IpAddr,
     kind: TokenKind,
-    /// The present token of a device that logs in again.
+    /// The current token of a device that is logging in again.
     replaces: Option<String>,
 }
 
-impl ClientName {
+impl ClientInfo {
     /// Returns the token that the client asks for.
-    fn token(&self) -> NewToken {
+    fn requested_token(&self) -> NewToken {
         let Self { name, kind, replaces, .. } = self.clone();
         NewToken { kind, replaces, ..NewToken::device(name) }
     }
 }
 
-impl AskingClient {
-    /// Returns true if the page with this secret is about it, and its user has not agreed yet.
-    fn is_asking(&self, flow: &str) -> bool {
-        self.flow == flow && self.granted.is_none()
+impl PendingClient {
+    /// Returns true if `flow_secret` is the secret in the URL of this client's login page, and access has not
+    /// been granted yet.
+    fn awaits_grant(&self, flow_secret: &str) -> bool {
+        self.flow_secret == flow_secret && self.granted_by.is_none()
     }
 }
 
-impl LogIns {
-    /// Adds a client. Returns its secrets: that for the result, and that in the address of the page.
-    fn begin(&self, client: ClientName, now: Instant, random: Random) -> [String; 2] {
+impl LoginFlows {
+    /// Registers a client. Returns the secret with which it polls, and the secret for the URL of its login
+    /// page.
+    fn begin(&self, client: ClientInfo, now: Instant, random: Random) -> [String; 2] {
         let secrets = [new_secret(random), new_secret(random)];
-        let [poll, flow] = secrets.clone();
+        let [poll_secret, flow_secret] = secrets.clone();
         let address = client.address;
-        // Strangers can begin log-ins, and may send anything in its place.
-        let replaces = client.replaces.filter(|secret| is_token(secret));
-        let client = ClientName { replaces, ..client };
-        self.0.add(AskingClient { poll, flow, client, granted: None, since: now }, address, now);
+        // Anyone can start a login and send arbitrary data here, so keep only well-formed tokens.
+        let replaces = client.replaces.filter(|secret| looks_like_token(secret));
+        let client = ClientInfo { replaces, ..client };
+        self.0.add(
+            PendingClient { poll_secret, flow_secret, client, granted_by: None, started_at: now },
+            address,
+            now,
+        );
         secrets
     }
 
     /// Returns the client whose page has this secret.
-    fn client(&self, flow: &str, now: Instant) -> Option<ClientName> {
-        self.0.find(now, |asking| asking.is_asking(flow).then(|| asking.client.clone()))
+    fn client(&self, flow: &str, now: Instant) -> Option<ClientInfo> {
+        self.0.find(now, |pending| pending.awaits_grant(flow).then(|| pending.client.clone()))
     }
 
-    /// Lets the client act for `caller`. Returns false if it does not wait any more.
+    /// Grants the client access as `caller`. Returns false if the client is no longer waiting.
     fn grant(&self, flow: &str, caller: &Caller, now: Instant) -> bool {
-        let agree = |asking: &mut AskingClient| asking.granted = Some(caller.clone());
-        self.0.find(now, |asking| asking.is_asking(flow).then(|| agree(asking))).is_some()
+        let approve = |pending: &mut PendingClient| pending.granted_by = Some(caller.clone());
+        self.0.find(now, |pending| pending.awaits_grant(flow).then(|| approve(pending))).is_some()
     }
 
-    /// Returns the user who has agreed, and the client, which then does not wait any more.
-    fn take(&self, poll: &str, now: Instant) -> Option<(Caller, AskingClient)> {
-        let taken = self.0.take(now, |asking| asking.poll == poll && asking.granted.is_some())?;
-        Some((taken.granted.clone()?, taken))
+    /// If access has been granted, removes the client and returns it with the user who granted access.
+    fn take(&self, poll: &str, now: Instant) -> Option<(Caller, PendingClient)> {
+        let taken =
+            self.0.take(now, |pending| pending.poll_secret == poll && pending.granted_by.is_some())?;
+        Some((taken.granted_by.clone()?, taken))
     }
 
-    /// Lets a client ask again that got nothing. It has no more time than before.
-    fn put_back(&self, asking: AskingClient) {
-        let address = asking.client.address;
-        let since = asking.since;
-        self.0.add(asking, address, since);
+    /// Puts back a client whose token could not be issued, so that it can poll again. Its deadline is not
+    /// extended.
+    fn put_back(&self, pending: PendingClient) {
+        let address = pending.client.address;
+        let started_at = pending.started_at;
+        self.0.add(pending, address, started_at);
     }
 }
 
-/// Begins a log-in. A client that sends the name of a `device` gets the token of one. With the present token
-/// in `replaces`, it stays the same device.
+/// Starts a login. A client that sends a `device` name gets a device token. If it also sends its current
+/// token in `replaces`, it remains the same device.
 pub(crate) async fn begin(
     State(pages): State<NextcloudPages>,
     Extension(client): Extension<Client>,
@@ -118,210 +125,222 @@ pub(crate) async fn begin(
 ) -> Response {
     let agent = request.headers().get(header::USER_AGENT).map_or(&b""[..], HeaderValue::as_bytes);
     let agent = String::from_utf8_lossy(agent).into_owned();
-    let server = pages.guard.url(&request, client);
-    let sent = SentForm::read(request.into_body()).await;
-    let [device, replaces] = ["device", "replaces"].map(|name| sent.as_ref()?.field(name));
+    let server = pages.guard.server_url(&request, client);
+    let submitted = SubmittedForm::read(request.into_body()).await;
+    let [device, replaces] = ["device", "replaces"].map(|name| submitted.as_ref()?.field(name));
     let kind = if device.is_some() { TokenKind::Device } else { TokenKind::App };
-    let name = name_of(&device.unwrap_or(agent));
-    let asking = ClientName { name, address: client.address, kind, replaces };
-    let [poll, flow] = pages.log_ins.begin(asking, Instant::now(), pages.auth.random);
+    let name = token_name(&device.unwrap_or(agent));
+    let pending = ClientInfo { name, address: client.address, kind, replaces };
+    let [poll, flow] = pages.logins.begin(pending, Instant::now(), pages.auth.random);
     let endpoint = format!("{server}/index.php/login/v2/poll");
     let page = format!("{server}/index.php/login/v2/flow/{flow}");
-    let answer = json!({ "poll": { "token": poll, "endpoint": endpoint }, "login": page });
-    envelope::json(StatusCode::OK, &answer)
+    let response = json!({ "poll": { "token": poll, "endpoint": endpoint }, "login": page });
+    envelope::json(StatusCode::OK, &response)
 }
 
-/// Gives an app password, or the token of a device, to a client whose user has agreed.
+/// Issues an app password or device token to a client whose user has granted access.
 pub(crate) async fn poll(
     State(pages): State<NextcloudPages>,
     Extension(client): Extension<Client>,
     request: Request,
 ) -> Response {
-    let server = pages.guard.url(&request, client);
-    let Some(form) = SentForm::read(request.into_body()).await else {
+    let server = pages.guard.server_url(&request, client);
+    let Some(form) = SubmittedForm::read(request.into_body()).await else {
         return StatusCode::BAD_REQUEST.into_response();
     };
-    let granted = form.field("token").and_then(|token| pages.log_ins.take(&token, Instant::now()));
-    let Some((caller, asking)) = granted else { return envelope::json(StatusCode::NOT_FOUND, &json!([])) };
-    match new_token(&pages.api, &caller, asking.client.token()).await {
+    let granted = form.field("token").and_then(|token| pages.logins.take(&token, Instant::now()));
+    let Some((caller, pending)) = granted else { return envelope::json(StatusCode::NOT_FOUND, &json!([])) };
+    match new_token(&pages.api, &caller, pending.client.requested_token()).await {
         Ok(secret) => {
-            let answer = json!({ "server": server, "loginName": caller.user, "appPassword": secret });
-            envelope::json(StatusCode::OK, &answer)
+            let response = json!({ "server": server, "loginName": caller.user, "appPassword": secret });
+            envelope::json(StatusCode::OK, &response)
         }
         Err(error) => {
-            pages.log_ins.put_back(asking);
+            pages.logins.put_back(pending);
             unavailable("/index.php/login/v2/poll", &error)
         }
     }
 }
 
-/// Shows the page on which a user agrees.
+/// Shows the page on which the user grants access.
 pub(crate) async fn show(
     State(pages): State<NextcloudPages>,
     Extension(client): Extension<Client>,
     request: Request,
 ) -> Response {
-    let Some(asking) = pages.log_ins.client(flow_of(request.uri()), Instant::now()) else { return ended() };
-    let team = pages.auth.team();
-    let caller = session::caller(team, &pages.guard, &request, client).and_then(Result::ok);
-    // The others would be refused.
-    let caller = caller.filter(|caller| team.callers().check_presence(caller).is_ok());
-    let ways = other_ways(team, request.uri(), caller.as_ref());
-    form_page(StatusCode::OK, &asking, "", &ways)
+    let Some(pending) = pages.logins.client(flow_secret(request.uri()), Instant::now()) else {
+        return expired_page();
+    };
+    let services = pages.auth.services();
+    let caller = session::caller(services, &pages.guard, &request, client).and_then(Result::ok);
+    // Offer to use the session only if its login is recent, because issuing the token requires that later.
+    let caller = caller.filter(|caller| services.callers().require_recent_login(caller).is_ok());
+    let alternatives = alternative_logins(services, request.uri(), caller.as_ref());
+    form_page(StatusCode::OK, &pending, "", &alternatives)
 }
 
-/// Allows access to the client, if the user is logged in or logs in with this form.
+/// Grants the client access, provided that the user is logged in or logs in with this form.
 pub(crate) async fn grant(
     State(pages): State<NextcloudPages>,
     Extension(client): Extension<Client>,
     request: Request,
 ) -> Response {
-    let (head, body) = request.into_parts();
-    let flow = flow_of(&head.uri);
-    let Some(asking) = pages.log_ins.client(flow, Instant::now()) else { return ended() };
-    let Some(sent) = SentForm::read(body).await else { return StatusCode::BAD_REQUEST.into_response() };
-    let team = pages.auth.team();
-    let refused_with = |problem: &str| {
-        form_page(StatusCode::FORBIDDEN, &asking, problem, &other_ways(team, &head.uri, None))
+    let (parts, body) = request.into_parts();
+    let flow = flow_secret(&parts.uri);
+    let Some(pending) = pages.logins.client(flow, Instant::now()) else { return expired_page() };
+    let Some(submitted) = SubmittedForm::read(body).await else {
+        return StatusCode::BAD_REQUEST.into_response();
     };
-    let caller = if let Some(token) = sent.field("csrf_token") {
-        let is_secure = pages.guard.is_secure(client, &head.headers);
-        let found = session::caller_of_form(team, &head.headers, is_secure, &token);
-        let Some(caller) = found else { return refused_with("you are not logged in any more") };
+    let services = pages.auth.services();
+    let rejected_with = |problem: &str| {
+        form_page(StatusCode::FORBIDDEN, &pending, problem, &alternative_logins(services, &parts.uri, None))
+    };
+    let caller = if let Some(token) = submitted.field("csrf_token") {
+        let is_secure = pages.guard.is_secure(client, &parts.headers);
+        let session_caller = session::form_caller(services, &parts.headers, is_secure, &token);
+        let Some(caller) = session_caller else { return rejected_with("you are no longer logged in") };
         caller
     } else {
-        match pages.auth.log_in(form::log_in(&sent), &head.headers, client.address).await {
+        match pages.auth.log_in(form::parse_login(&submitted), &parts.headers, client.address).await {
             Ok(caller) => caller,
-            Err(refusal) => return form::problem(&refusal).map_or_else(|| refused(&refusal), refused_with),
+            Err(rejection) => {
+                return form::problem(&rejection)
+                    .map_or_else(|| rejection_response(&rejection), rejected_with);
+            }
         }
     };
-    let caller = Caller { client: Some(described(client.address, &head.headers)), ..caller };
-    // Clients do not show why they get nothing: their user may have too many of them.
-    let new = asking.token();
-    let prepared = pages.api.run(&caller, move |team, by| team.tokens().make(by, new).map(drop)).await;
+    let caller = Caller { client: Some(describe_client(client.address, &parts.headers)), ..caller };
+    // Check now that the token can be issued, because the user may have too many and clients do not display
+    // errors.
+    let token_request = pending.requested_token();
+    let prepared = pages
+        .api
+        .run(&caller, move |services, by| services.tokens().create(by, token_request).map(drop))
+        .await;
     if let Err(error) = prepared
         && error.kind() == ErrorKind::Denied
     {
-        return refused_with(&escaped(error.what()));
+        return rejected_with(&escape_html(error.message()));
     }
-    if pages.log_ins.grant(flow, &caller, Instant::now()) { granted(&asking) } else { ended() }
+    if pages.logins.grant(flow, &caller, Instant::now()) { granted(&pending) } else { expired_page() }
 }
 
-/// Makes an app password, or the token of a device, for a client. Its name is the one that the client gives
-/// itself.
+/// Creates an app password or device token for a client. The token's name is derived from the name that the
+/// client reports.
 ///
 /// # Errors
-/// Errors of [`larder_team::Tokens::make`].
-pub(crate) async fn new_token(api: &Api, caller: &Caller, new: NewToken) -> Result<String> {
-    let new = NewToken { name: name_of(&new.name), ..new };
-    let make = move |team: &Team, by: &Caller| {
-        retry(|| team.tokens().make(by, new.clone())?.commit()).map(|(_, secret)| secret)
+/// Errors from [`larder_services::Tokens::create`].
+pub(crate) async fn new_token(api: &Api, caller: &Caller, token_request: NewToken) -> Result<String> {
+    let token_request = NewToken { name: token_name(&token_request.name), ..token_request };
+    let create_token = move |services: &Services, by: &Caller| {
+        retry(|| services.tokens().create(by, token_request.clone())?.commit()).map(|(_, secret)| secret)
     };
-    api.run(caller, make).await
+    api.run(caller, create_token).await
 }
 
-/// Returns the secret in the address of a page.
-fn flow_of(page: &Uri) -> &str {
+/// Returns the secret in a login page's URL.
+fn flow_secret(page: &Uri) -> &str {
     page.path().rsplit('/').next().unwrap_or_default()
 }
 
-/// Returns a name for the token of a client that introduces itself as `agent`.
-fn name_of(agent: &str) -> String {
-    let letters = agent.chars().filter(|letter| !letter.is_control());
-    let plain: String = letters.map(|letter| if letter == '/' { ' ' } else { letter }).collect();
-    let end = (0..=plain.len().min(NAME_MAX_BYTES)).rev().find(|end| plain.is_char_boundary(*end));
+/// Derives a token name from the client's self-reported name `agent`.
+fn token_name(agent: &str) -> String {
+    let characters = agent.chars().filter(|character| !character.is_control());
+    let plain: String = characters.map(|character| if character == '/' { ' ' } else { character }).collect();
+    let end = (0..=plain.len().min(MAX_NAME_BYTES)).rev().find(|end| plain.is_char_boundary(*end));
     let name = plain[..end.unwrap_or_default()].trim();
     if name.is_empty() { "Nextcloud client".to_owned() } else { name.to_owned() }
 }
 
-/// Returns the ways to agree besides the form: as the user who is logged in in this browser, and after a
-/// log-in with a provider.
-fn other_ways(team: &Team, page: &Uri, caller: Option<&Caller>) -> String {
-    let own = caller.and_then(|caller| {
-        let user = escaped(&caller.user);
+/// Returns the HTML for the alternatives to the password form: granting access as the user who is logged in
+/// to this browser, and logging in through the identity provider.
+fn alternative_logins(services: &Services, page: &Uri, caller: Option<&Caller>) -> String {
+    let session_form = caller.and_then(|caller| {
+        let user = escape_html(&caller.user);
         let token = caller.session()?.csrf_token();
         Some(format!(
             "<form method=\"post\">\n<input type=\"hidden\" name=\"csrf_token\" value=\"{token}\">\n\
              <button>Allow access as {user}</button>\n</form>\n"
         ))
     });
-    own.unwrap_or_default() + &openid::link(team, page.path())
+    session_form.unwrap_or_default() + &openid::login_link(services, page.path())
 }
 
-fn form_page(status: StatusCode, client: &ClientName, problem: &str, ways: &str) -> Response {
-    let ClientName { name, address, .. } = client;
+fn form_page(status: StatusCode, client: &ClientInfo, problem: &str, alternatives: &str) -> Response {
+    let ClientInfo { name, address, .. } = client;
     let content = format!(
-        "<h1>Allow access to your files?</h1>\n{}\
-         <p>A program at the address {address} asks for access. It calls itself <code>{}</code>. Go on only \
-         if you have just started it yourself.</p>\n{ways}{}",
+        "<h1>Allow access to your files?</h1>\n{}<p>An application at {address} is requesting access. It \
+         identifies itself as <code>{}</code>. Continue only if you just started it \
+         yourself.</p>\n{alternatives}{}",
         form::alert(problem),
-        escaped(name),
+        escape_html(name),
         form::html("Log in and allow access"),
     );
     page(status, &content)
 }
 
-fn granted(client: &ClientName) -> Response {
-    let name = escaped(&client.name);
-    let what = if client.kind == TokenKind::App { "gets an app password for" } else { "is a device of" };
+fn granted(client: &ClientInfo) -> Response {
+    let name = escape_html(&client.name);
+    let outcome =
+        if client.kind == TokenKind::App { "gets an app password for" } else { "is now a device on" };
     let content = format!(
-        "<h1>Access allowed</h1>\n<p><code>{name}</code> {what} your account. You can close this page. \
+        "<h1>Access allowed</h1>\n<p><code>{name}</code> {outcome} your account. You can close this page. \
          <code>larder access list</code> shows all app passwords and devices.</p>\n"
     );
     page(StatusCode::OK, &content)
 }
 
-fn ended() -> Response {
-    let content = "<h1>This page has ended</h1>\n<p>Begin the log-in again in your program.</p>\n";
+fn expired_page() -> Response {
+    let content = "<h1>This page has expired</h1>\n<p>Start the login again in your application.</p>\n";
     page(StatusCode::NOT_FOUND, content)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::system::counted;
+    use crate::system::fake_random;
     use std::time::Duration;
 
     #[test]
-    fn a_client_gets_the_user_once_and_only_after_consent() {
-        let log_ins = LogIns::default();
+    fn client_gets_its_token_once_and_only_after_consent() {
+        let logins = LoginFlows::default();
         let now = Instant::now();
         let address = IpAddr::from([10, 0, 0, 1]);
-        let client = ClientName { name: "mirall".to_owned(), address, kind: TokenKind::App, replaces: None };
-        let [poll, flow] = log_ins.begin(client.clone(), now, Random(counted));
-        assert_eq!(log_ins.client(&flow, now), Some(client));
-        assert!(log_ins.take(&poll, now).is_none());
-        let grant = |flow: &str, user: &str| log_ins.grant(flow, &Caller::operator(user), now);
-        assert!(!grant(&poll, "eve"), "the client cannot agree itself");
+        let client = ClientInfo { name: "mirall".to_owned(), address, kind: TokenKind::App, replaces: None };
+        let [poll, flow] = logins.begin(client.clone(), now, Random(fake_random));
+        assert_eq!(logins.client(&flow, now), Some(client));
+        assert!(logins.take(&poll, now).is_none());
+        let grant = |flow: &str, user: &str| logins.grant(flow, &Caller::operator(user), now);
+        assert!(!grant(&poll, "eve"), "the client cannot grant access to itself");
         assert!(grant(&flow, "ann"));
         assert!(!grant(&flow, "eve"));
-        let (caller, asking) = log_ins.take(&poll, now).expect("the user has agreed");
-        assert_eq!((&*caller.user, log_ins.take(&poll, now).is_none()), ("ann", true));
-        // The server could not make the password.
-        log_ins.put_back(asking);
-        assert!(log_ins.take(&poll, now + Duration::from_secs(20 * 60)).is_none(), "its time has ended");
-        assert!(log_ins.take(&poll, now).is_some());
+        let (caller, pending) = logins.take(&poll, now).expect("the user has granted access");
+        assert_eq!((&*caller.user, logins.take(&poll, now).is_none()), ("ann", true));
+        // Simulate a failure to issue the app password.
+        logins.put_back(pending);
+        assert!(logins.take(&poll, now + Duration::from_secs(20 * 60)).is_none(), "the login has expired");
+        assert!(logins.take(&poll, now).is_some());
     }
 
     #[test]
-    fn app_passwords_are_called_like_their_clients() {
-        assert_eq!(name_of("Mozilla/5.0 (Linux) mirall/3.7"), "Mozilla 5.0 (Linux) mirall 3.7");
-        assert_eq!(name_of(" \n"), "Nextcloud client");
-        assert_eq!(name_of(&"ä".repeat(40)), "ä".repeat(32));
+    fn app_passwords_are_named_after_their_clients() {
+        assert_eq!(token_name("Mozilla/5.0 (Linux) mirall/3.7"), "Mozilla 5.0 (Linux) mirall 3.7");
+        assert_eq!(token_name(" \n"), "Nextcloud client");
+        assert_eq!(token_name(&"ä".repeat(40)), "ä".repeat(32));
     }
 
     #[test]
-    fn nothing_but_a_token_waits_for_its_replacement() {
-        let log_ins = LogIns::default();
+    fn malformed_replacement_tokens_are_dropped() {
+        let logins = LoginFlows::default();
         let now = Instant::now();
-        let kept = |secret: String| {
+        let is_kept = |secret: String| {
             let name = "laptop".to_owned();
             let address = IpAddr::from([10, 0, 0, 1]);
-            let client = ClientName { name, address, kind: TokenKind::Device, replaces: Some(secret) };
-            let [_, flow] = log_ins.begin(client, now, Random(counted));
-            log_ins.client(&flow, now).is_some_and(|client| client.replaces.is_some())
+            let client = ClientInfo { name, address, kind: TokenKind::Device, replaces: Some(secret) };
+            let [_, flow] = logins.begin(client, now, Random(fake_random));
+            logins.client(&flow, now).is_some_and(|client| client.replaces.is_some())
         };
-        assert!(kept("A".repeat(43)));
-        assert!(!kept("A".repeat(8000)));
+        assert!(is_kept("A".repeat(43)));
+        assert!(!is_kept("A".repeat(8000)));
     }
 }

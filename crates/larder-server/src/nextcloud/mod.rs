@@ -1,39 +1,39 @@
-//! An adapter for clients of Nextcloud and ownCloud, which translates their requests for the services that
-//! all doors use.
+//! An adapter for Nextcloud and ownCloud clients. It translates their requests into calls to the services
+//! that all frontends share.
 //!
-//! - `address` says where their WebDAV addresses lead. `larder-dav` serves files and their history there.
-//!   `previews` are addresses of small pictures.
-//! - `uploads` receives large files in pieces, and `tus` by the protocol of that name.
-//! - `pages` describes the server and its users, and `log_in` gives an app password to a client whose user
-//!   has agreed in a browser. `envelope` is the form of their answers.
-//! - `shares` are their calls about links, and `search` finds names. `fields` reads the values of both.
+//! - `urls` parses their WebDAV URLs, under which `larder-dav` serves files and history. `previews`
+//!   handles thumbnail URLs.
+//! - `uploads` receives large files in parts, and `tus` does so through the tus protocol.
+//! - `pages` describes the server and its users, and `login_flow` issues an app password once the user has
+//!   granted access in a browser. `envelope` is the format of their responses.
+//! - `shares` manages share links, and `search` finds files by name. `params` parses the parameters for both.
 
-pub(crate) mod address;
 pub(crate) mod envelope;
-pub(crate) mod fields;
-pub(crate) mod log_in;
+pub(crate) mod login_flow;
 pub mod pages;
+pub(crate) mod params;
 pub(crate) mod previews;
 pub(crate) mod search;
 pub(crate) mod shares;
 pub(crate) mod tus;
 pub(crate) mod uploads;
+pub(crate) mod urls;
 
 use super::auth::basic::Auth;
-use super::browser::RequestGuard;
-use larder_api::Api;
-use log_in::LogIns;
+use super::request_guard::RequestGuard;
+use larder_api_common::Api;
+use login_flow::LoginFlows;
 use std::sync::Arc;
 
-/// The service for requests outside of WebDAV.
+/// The state for Nextcloud requests other than WebDAV.
 #[derive(Clone)]
 pub struct NextcloudPages {
     /// Authenticates users.
     pub auth: Arc<Auth>,
-    /// Runs calls for users.
+    /// Runs service calls on behalf of users.
     pub api: Api,
-    /// Knows the address of this server.
+    /// Determines this server's URL.
     pub guard: Arc<RequestGuard>,
-    /// The clients that wait for their users.
-    pub log_ins: Arc<LogIns>,
+    /// The clients that are waiting for their users to grant access.
+    pub logins: Arc<LoginFlows>,
 }

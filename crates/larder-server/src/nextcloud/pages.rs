@@ -1,44 +1,44 @@
-//! Answers requests of Nextcloud clients about the server and its users. Only supported features are
-//! announced.
+//! Handles Nextcloud clients' requests for information about the server and its users. Only supported
+//! features are advertised.
 //!
 //! Sources: Nextcloud, "OCS APIs overview" and "Capabilities"; observed requests of nextcloudcmd 3.7.
 
 use super::NextcloudPages;
-use super::envelope::{self, answer};
-use super::fields::Fields;
+use super::envelope::{self, response};
+use super::params::Params;
 use super::shares::{self, ShareCall};
-use super::{log_in, search};
-use crate::auth::refusal::refused;
+use super::{login_flow, search};
+use crate::auth::rejection::rejection_response;
 use crate::auth::sender;
 use crate::proxy::Client;
-use crate::proxy::request_client::described;
+use crate::proxy::request_client::describe_client;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::{any, get, post};
 use axum::{Extension, Router};
 use http::{Method, StatusCode, header};
-use larder_api::Api;
+use larder_api_common::Api;
 use larder_core::{Error, percent};
-use larder_team::{Account, Caller, NewToken, Scopes, Team, TokenKind};
+use larder_services::{Account, Caller, NewToken, Scopes, Services, TokenKind};
 use serde_json::{Value, json};
 
 /// The version of Nextcloud whose interface clients may expect.
 const VERSION: [u32; 3] = [30, 0, 0];
 /// The name of the server, which clients show.
 const PRODUCT: &str = "Larder";
-/// The memory that the hash of a password takes, in bytes.
-const HASH_BYTES: usize = 19 << 20;
+/// The memory needed to hash a password, in bytes.
+const HASH_MEMORY_BYTES: usize = 19 << 20;
 
 /// Returns the routes of the pages.
 pub fn router(pages: NextcloudPages) -> Router {
     Router::new()
         .route("/status.php", get(status))
-        // Clients ask for it to find out if they are online.
+        // Clients request this to check their connectivity.
         .route("/index.php/204", get(StatusCode::NO_CONTENT))
         .route("/ocs/{version}/{*call}", any(call))
-        .route("/index.php/login/v2", post(log_in::begin))
-        .route("/index.php/login/v2/poll", post(log_in::poll))
-        .route("/index.php/login/v2/flow/{token}", get(log_in::show).post(log_in::grant))
+        .route("/index.php/login/v2", post(login_flow::begin))
+        .route("/index.php/login/v2/poll", post(login_flow::poll))
+        .route("/index.php/login/v2/flow/{token}", get(login_flow::show).post(login_flow::grant))
         .with_state(pages)
 }
 
@@ -57,81 +57,88 @@ async fn status() -> Response {
     envelope::json(StatusCode::OK, &description)
 }
 
-/// Answers a call with an envelope.
+/// Handles an OCS call.
 async fn call(
     State(pages): State<NextcloudPages>,
     Extension(client): Extension<Client>,
     request: Request,
 ) -> Response {
-    let server = pages.guard.url(&request, client);
-    let (mut head, body) = request.into_parts();
-    head.uri = envelope::with_format(&head.uri, &head.headers);
-    let name = head.uri.path().splitn(4, '/').nth(3).unwrap_or_default().trim_end_matches('/');
-    if head.method == Method::GET && name == "cloud/capabilities" {
-        let has_credentials = head.headers.contains_key(header::AUTHORIZATION);
+    let server_url = pages.guard.server_url(&request, client);
+    let (mut parts, body) = request.into_parts();
+    parts.uri = envelope::with_format(&parts.uri, &parts.headers);
+    let name = parts.uri.path().splitn(4, '/').nth(3).unwrap_or_default().trim_end_matches('/');
+    if parts.method == Method::GET && name == "cloud/capabilities" {
+        let has_credentials = parts.headers.contains_key(header::AUTHORIZATION);
         let may_share = has_credentials
-            && sender::caller(&pages.auth, &head.headers, client.address)
+            && sender::caller(&pages.auth, &parts.headers, client.address)
                 .await
                 .is_ok_and(|caller| caller.scopes == Scopes::Admin);
-        return answer(&head.uri, StatusCode::OK, capabilities(may_share));
+        return response(&parts.uri, StatusCode::OK, capabilities(may_share));
     }
-    let caller = match sender::caller(&pages.auth, &head.headers, client.address).await {
-        Ok(caller) => Caller { client: Some(described(client.address, &head.headers)), ..caller },
-        Err(refusal) => return refused(&refusal),
+    let caller = match sender::caller(&pages.auth, &parts.headers, client.address).await {
+        Ok(caller) => Caller { client: Some(describe_client(client.address, &parts.headers)), ..caller },
+        Err(rejection) => return rejection_response(&rejection),
     };
-    let answered = match (head.method.as_str(), name) {
-        ("GET", name) if name == "cloud/user" || is_own_page(name, &caller) => {
+    let result = match (parts.method.as_str(), name) {
+        ("GET", name) if name == "cloud/user" || is_own_user_record(name, &caller) => {
             pages.api.run(&caller, user).await
         }
-        // Clients send this header. Pages of other sites cannot, and must not use up the user's passwords.
-        ("GET", "core/getapppassword") if head.headers.contains_key("ocs-apirequest") => {
-            let agent = head.headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
-            let new = NewToken { kind: TokenKind::App, ..NewToken::device(agent.unwrap_or_default()) };
-            let secret = log_in::new_token(&pages.api, &caller, new).await;
+        // Require this header, which clients send but other sites' pages cannot, so that those pages cannot
+        // exhaust the user's app passwords.
+        ("GET", "core/getapppassword") if parts.headers.contains_key("ocs-apirequest") => {
+            let agent = parts.headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
+            let token_request =
+                NewToken { kind: TokenKind::App, ..NewToken::device(agent.unwrap_or_default()) };
+            let secret = login_flow::new_token(&pages.api, &caller, token_request).await;
             secret.map(|secret| json!({ "apppassword": secret }))
         }
         ("DELETE", "core/apppassword") => log_out(&pages.api, &caller).await,
         ("GET", search::PROVIDERS) => Ok(search::providers()),
-        ("GET", search::OF_FILES) => match Fields::read(&head.uri, body).await {
-            Ok(fields) => {
-                pages.api.run(&caller, move |team, by| search::files(team, by, &fields, &server)).await
+        ("GET", search::FILE_SEARCH) => match Params::read(&parts.uri, body).await {
+            Ok(params) => {
+                pages
+                    .api
+                    .run(&caller, move |services, by| search::files(services, by, &params, &server_url))
+                    .await
             }
             Err(error) => Err(error),
         },
-        (method, name) if name.starts_with(shares::CALL) && head.headers.contains_key("ocs-apirequest") => {
-            let number = name[shares::CALL.len()..].trim_start_matches('/').to_owned();
-            match Fields::read(&head.uri, body).await {
-                Ok(fields) => {
+        (method, name)
+            if name.starts_with(shares::API_PATH) && parts.headers.contains_key("ocs-apirequest") =>
+        {
+            let link_id = name[shares::API_PATH.len()..].trim_start_matches('/').to_owned();
+            match Params::read(&parts.uri, body).await {
+                Ok(params) => {
                     share(
                         &pages.api,
                         &caller,
-                        ShareCall { method: method.to_owned(), number, fields, server },
+                        ShareCall { method: method.to_owned(), link_id, params, server_url },
                     )
                     .await
                 }
                 Err(error) => Err(error),
             }
         }
-        _ => return answer(&head.uri, StatusCode::NOT_FOUND, json!([])),
+        _ => return response(&parts.uri, StatusCode::NOT_FOUND, json!([])),
     };
-    match answered {
-        Ok(data) => answer(&head.uri, StatusCode::OK, data),
-        Err(error) => envelope::failure(&head.uri, &error),
+    match result {
+        Ok(data) => response(&parts.uri, StatusCode::OK, data),
+        Err(error) => envelope::failure(&parts.uri, &error),
     }
 }
 
-/// Carries out a call about share links.
+/// Runs a share link call.
 async fn share(api: &Api, caller: &Caller, call: ShareCall) -> larder_core::Result<Value> {
-    // It may hash a password.
-    let room = api.room(caller, HASH_BYTES).await?;
-    api.run(caller, move |team, by| {
-        let _room = room;
-        call.run(team, by)
+    // Reserve memory, because the call may hash a share link's password.
+    let reservation = api.reserve(caller, HASH_MEMORY_BYTES).await?;
+    api.run(caller, move |services, caller| {
+        let _reservation = reservation;
+        call.run(services, caller)
     })
     .await
 }
 
-/// Returns the supported features. tus works, but is not among them, because desktop clients of ownCloud 2.11
+/// Returns the supported features. tus works but is not advertised, because the ownCloud 2.11 desktop client
 /// cannot resume uploads with it. Source: owncloud/client, `propagateuploadtus.cpp`.
 fn capabilities(may_share: bool) -> Value {
     let [major, minor, micro] = VERSION;
@@ -167,25 +174,28 @@ fn capabilities(may_share: bool) -> Value {
                     "expire_date": { "enabled": false },
                 },
             },
-            // Otherwise, one of two versions would stay on a single machine.
+            // Tells clients to upload their conflict copies. Otherwise one side of a conflict would exist on
+            // only one machine.
             "uploadConflictFiles": true,
         },
     })
 }
 
-/// Returns true for the call that describes one user, if that is the caller. Others are none of its business.
-fn is_own_page(name: &str, caller: &Caller) -> bool {
+/// Returns true if the call requests the caller's own user record. Other users' records are not served.
+fn is_own_user_record(name: &str, caller: &Caller) -> bool {
     let user = name.strip_prefix("cloud/users/").and_then(|user| percent::decoded(user.as_bytes()).ok());
     user.is_some_and(|user| *user == *caller.user.as_bytes())
 }
 
 /// Describes the caller, with the quota for the projects that the caller pays for.
-fn user(team: &Team, caller: &Caller) -> larder_core::Result<Value> {
+fn user(services: &Services, caller: &Caller) -> larder_core::Result<Value> {
     let name = &caller.user;
-    let Account { email, quota_bytes, .. } = team.records().user(name)?.record;
+    let Account { email, quota_bytes, .. } = services.records().user(name)?.record;
     let quota = match quota_bytes {
-        // Credentials for one project say nothing about the others.
-        Some(total_bytes) if caller.only.is_none() => quota(team.drives().used_by(name)?, total_bytes),
+        // Credentials that are limited to one project must not reveal anything about the others.
+        Some(total_bytes) if caller.only_project.is_none() => {
+            quota(services.drives().used_by(name)?, total_bytes)
+        }
         // -3 means that there is no quota, or that it is not shown.
         _ => json!({ "quota": -3 }),
     };
@@ -197,8 +207,8 @@ fn user(team: &Team, caller: &Caller) -> larder_core::Result<Value> {
         "enabled": true,
         "quota": quota,
         "backend": "Larder",
-        // In milliseconds. This request is its last one.
-        "lastLogin": team.home().clock().now().secs() * 1000,
+        // In milliseconds. This request counts as the most recent login.
+        "lastLogin": services.home().clock().now().secs() * 1000,
         "groups": [],
         "subadmin": [],
         "language": "en",
@@ -207,14 +217,14 @@ fn user(team: &Team, caller: &Caller) -> larder_core::Result<Value> {
 }
 
 fn quota(used_bytes: u64, total_bytes: u64) -> Value {
-    let hundredths = u128::from(used_bytes) * 10_000 / u128::from(total_bytes.max(1));
+    let hundredths_of_percent = u128::from(used_bytes) * 10_000 / u128::from(total_bytes.max(1));
     json!({
         "quota": total_bytes,
         "total": total_bytes,
         "used": used_bytes,
         "free": total_bytes.saturating_sub(used_bytes),
-        // In per cent.
-        "relative": hundredths as f64 / 100.0,
+        // In percent.
+        "relative": hundredths_of_percent as f64 / 100.0,
     })
 }
 
@@ -222,6 +232,6 @@ fn quota(used_bytes: u64, total_bytes: u64) -> Value {
 async fn log_out(api: &Api, caller: &Caller) -> larder_core::Result<Value> {
     let token = caller.token().map(|token| token.id.clone());
     let id = token.ok_or_else(|| Error::denied("this client has no app password"))?;
-    api.run(caller, move |team, by| team.tokens().remove(by, &id)).await?;
+    api.run(caller, move |services, caller| services.tokens().remove(caller, &id)).await?;
     Ok(json!([]))
 }

@@ -1,45 +1,45 @@
-//! The addresses at which clients of Nextcloud ask for previews. They become WebDAV addresses of the files,
-//! which have the size in their query. Source: nextcloud/server, `core/routes.php` and
-//! `apps/files/appinfo/routes.php`.
+//! The URLs at which Nextcloud clients request previews. They are rewritten to the file's WebDAV URL, with
+//! the size in the query. Source: nextcloud/server, `core/routes.php` and `apps/files/appinfo/routes.php`.
 
-use super::address::{self, AddressTarget};
+use super::urls::{self, UrlTarget};
 use http::uri::PathAndQuery;
 use http::{Request, Uri};
-use larder_protocol::bytes_of;
+use larder_device_proto::unescape_bytes;
 
-/// The addresses that name a file by its id, or by its path, in the query.
-const CORE: [&str; 2] = ["/core/preview", "/core/preview.png"];
-/// The address that has the length of both sides, and then the path.
-const FILES: &str = "/apps/files/api/v1/thumbnail/";
+/// The paths that identify the file in the query, by ID or by path.
+const CORE_PATHS: [&str; 2] = ["/core/preview", "/core/preview.png"];
+/// The path prefix that is followed by the width, the height and the file's path.
+const THUMBNAIL_PREFIX: &str = "/apps/files/api/v1/thumbnail/";
 
-/// Returns where a request leads, or `None` if it is not one of such a client. One for a preview gets the
-/// address of its file, and a SEARCH that of all projects: its body says where to look.
-pub(crate) fn place<B>(request: &mut Request<B>) -> Option<AddressTarget> {
-    if let Some(file) = file_address(request.uri()) {
+/// Returns the resource that a request refers to, or `None` if it is not a Nextcloud WebDAV request. A
+/// preview request is first rewritten to its file's URL. A SEARCH is rewritten to the project list, because
+/// its body specifies the scope.
+pub(crate) fn resolve_target<B>(request: &mut Request<B>) -> Option<UrlTarget> {
+    if let Some(file) = file_url(request.uri()) {
         *request.uri_mut() = file;
     } else if request.method() == "SEARCH" && request.uri().path().trim_end_matches('/') == "/remote.php/dav"
     {
         *request.uri_mut() = Uri::from_static("/remote.php/webdav/");
     }
-    address::place(request.uri().path())
+    urls::parse_target(request.uri().path())
 }
 
-fn file_address(uri: &Uri) -> Option<Uri> {
+fn file_url(uri: &Uri) -> Option<Uri> {
     let path = uri.path().strip_prefix("/index.php").unwrap_or(uri.path());
     let query = uri.query().unwrap_or_default();
-    let address = if let Some(rest) = path.strip_prefix(FILES) {
+    let url = if let Some(rest) = path.strip_prefix(THUMBNAIL_PREFIX) {
         let [width, height, file] = <[&str; 3]>::try_from(rest.splitn(3, '/').collect::<Vec<_>>()).ok()?;
         format!("/remote.php/webdav/{file}?x={width}&y={height}")
-    } else if CORE.contains(&path) {
-        let value = |name: &str| {
+    } else if CORE_PATHS.contains(&path) {
+        let query_param = |name: &str| {
             let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
-            pairs.find(|(own, _)| *own == name).map(|(_, value)| value)
+            pairs.find(|(key, _)| *key == name).map(|(_, query_param)| query_param)
         };
-        match (value("fileId"), value("file")) {
-            (Some(id), _) => format!("{}{id}?{query}", address::BY_ID),
+        match (query_param("fileId"), query_param("file")) {
+            (Some(id), _) => format!("{}{id}?{query}", urls::BY_ID_PREFIX),
             (None, Some(file)) => {
-                // Its slashes are encoded, as in all values of a query.
-                let names = String::from_utf8(bytes_of(file).ok()?).ok()?;
+                // As a query value, the path has its slashes percent-encoded.
+                let names = String::from_utf8(unescape_bytes(file).ok()?).ok()?;
                 let names: Vec<String> = names.split('/').map(larder_core::percent::encoded).collect();
                 format!("/remote.php/webdav/{}?{query}", names.join("/").trim_start_matches('/'))
             }
@@ -48,7 +48,7 @@ fn file_address(uri: &Uri) -> Option<Uri> {
     } else {
         return None;
     };
-    address.parse::<PathAndQuery>().ok().map(Uri::from)
+    url.parse::<PathAndQuery>().ok().map(Uri::from)
 }
 
 #[cfg(test)]
@@ -56,8 +56,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn previews_lead_to_their_files() {
-        for (asked, file) in [
+    fn preview_urls_are_rewritten_to_file_urls() {
+        for (requested, file) in [
             (
                 "/index.php/core/preview?fileId=12&x=64&y=64&a=1",
                 "/remote.php/dav/previews/12?fileId=12&x=64&y=64&a=1",
@@ -71,13 +71,13 @@ mod tests {
                 "/remote.php/webdav/home/a%20b.jpg?x=64&y=32",
             ),
         ] {
-            let mut request = Request::get(asked).body(()).expect("the request is valid");
-            assert!(matches!(place(&mut request), Some(AddressTarget::Files(_))), "{asked}");
+            let mut request = Request::get(requested).body(()).expect("the request is valid");
+            assert!(matches!(resolve_target(&mut request), Some(UrlTarget::Files(_))), "{requested}");
             assert_eq!(request.uri().to_string(), file);
         }
         for other in ["/index.php/core/preview", "/index.php/204", "/apps/files/api/v1/thumbnail/64"] {
             let mut request = Request::get(other).body(()).expect("the request is valid");
-            assert!(place(&mut request).is_none(), "{other}");
+            assert!(resolve_target(&mut request).is_none(), "{other}");
             assert_eq!(request.uri(), other);
         }
     }

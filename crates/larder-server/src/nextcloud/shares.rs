@@ -1,136 +1,143 @@
-//! Share links, as clients of Nextcloud list, make, change and remove them. They are those of the web app,
-//! with the same permissions. Shares with users and groups are refused: Larder has projects for that.
+//! Lets Nextcloud clients list, create, update and remove share links. These are the same links as in the web
+//! app, with the same permissions. Sharing with users and groups is rejected, because Larder uses projects
+//! for that.
 //!
 //! Sources: Nextcloud, "OCS Share API"; nextcloud/android-library, `ShareXMLParser.java`;
 //! nextcloud/NextcloudKit, `NextcloudKit+Share.swift`.
 
-use super::fields::Fields;
+use super::params::Params;
 use larder_core::{DrivePath, Error, Name, Result, Timestamp};
-use larder_messages::{Share, time};
-use larder_team::{Caller, NewShare, ShareKind, ShareUpdate, Team, retry};
+use larder_rest_proto::{Share, time};
+use larder_services::{Caller, NewShare, Services, ShareKind, ShareUpdate, retry};
 use serde_json::{Value, json};
 
-/// The name of the calls.
-pub(crate) const CALL: &str = "apps/files_sharing/api/v1/shares";
-/// The type of share that is a link.
-const LINK: u8 = 3;
-/// The permissions to read and to add files.
+/// The path of the share API.
+pub(crate) const API_PATH: &str = "apps/files_sharing/api/v1/shares";
+/// The share type for links.
+const LINK_SHARE_TYPE: u8 = 3;
+/// Nextcloud's permission bits for reading and for adding files.
 const READ: u8 = 1;
 const CREATE: u8 = 4;
-/// Links that are read at once, and the most such pages.
-const LINKS_AT_ONCE: usize = 100;
-const PAGES_MAX: usize = 50;
+/// The number of links read per page, and the maximum number of pages.
+const LINKS_PER_PAGE: usize = 100;
+const MAX_PAGES: usize = 50;
 
-/// A call about the links of a user.
+/// A call that reads or changes a user's links.
 pub(crate) struct ShareCall {
     /// The method of the request.
     pub method: String,
-    /// The number of a link; empty for all of them.
-    pub number: String,
-    pub fields: Fields,
+    /// The numeric ID of a link, or empty for the whole collection.
+    pub link_id: String,
+    pub params: Params,
     /// The URL of this server.
-    pub server: String,
+    pub server_url: String,
 }
 
-/// A link, with the place that clients know: the name of the project, and the path in it.
-struct PlacedLink {
+/// A link with its path as clients see it, which starts with the project name.
+struct LinkWithPath {
     share: Share,
-    place: DrivePath,
+    full_path: DrivePath,
 }
 
 impl ShareCall {
-    /// Carries the call out, and returns the data of its answer.
+    /// Runs the call and returns the response data.
     ///
     /// # Errors
-    /// `Invalid` for what Larder does not have; `NotFound`; errors of [`larder_team::ShareLinks::make`] and
-    /// its siblings.
-    pub(crate) fn run(&self, team: &Team, by: &Caller) -> Result<Value> {
-        match (self.method.as_str(), self.number.is_empty()) {
-            ("GET", true) => self.list(team, by),
-            ("POST", true) => self.add(team, by),
-            ("GET", false) => Ok(json!([self.shown(&self.link(team, by)?)])),
+    /// `Invalid` for features that Larder does not support; `NotFound`; errors from
+    /// [`larder_services::ShareLinks::create`] and related methods.
+    pub(crate) fn run(&self, services: &Services, caller: &Caller) -> Result<Value> {
+        match (self.method.as_str(), self.link_id.is_empty()) {
+            ("GET", true) => self.list(services, caller),
+            ("POST", true) => self.add(services, caller),
+            ("GET", false) => Ok(json!([self.to_json(&self.link(services, caller)?)])),
             ("PUT", false) => {
-                let Share { id, project, .. } = self.link(team, by)?.share;
-                team.shares().change(by, &project, &id, &self.change()?)?;
-                Ok(self.shown(&self.link(team, by)?))
+                let Share { id, project, .. } = self.link(services, caller)?.share;
+                services.shares().change(caller, &project, &id, &self.requested_update()?)?;
+                Ok(self.to_json(&self.link(services, caller)?))
             }
             ("DELETE", false) => {
-                let Share { id, project, .. } = self.link(team, by)?.share;
-                team.shares().remove(by, &project, &id).map(|()| json!([]))
+                let Share { id, project, .. } = self.link(services, caller)?.share;
+                services.shares().remove(caller, &project, &id).map(|()| json!([]))
             }
             _ => Err(Error::not_found("there is no such call")),
         }
     }
 
-    fn list(&self, team: &Team, by: &Caller) -> Result<Value> {
-        if self.fields.is_set("shared_with_me") {
+    fn list(&self, services: &Services, caller: &Caller) -> Result<Value> {
+        if self.params.is_set("shared_with_me") {
             return Ok(json!([]));
         }
-        let wanted = self.fields.text("path").map(DrivePath::parse).transpose()?;
-        let is_in_folder = self.fields.is_set("subfiles");
-        let is_wanted = |link: &&PlacedLink| match &wanted {
-            Some(folder) if is_in_folder => link.place.split().is_some_and(|(above, _)| above == *folder),
-            Some(place) => link.place == *place,
+        let requested_path = self.params.text("path").map(DrivePath::parse).transpose()?;
+        let lists_children = self.params.is_set("subfiles");
+        let is_wanted = |link: &&LinkWithPath| match &requested_path {
+            Some(folder) if lists_children => {
+                link.full_path.split().is_some_and(|(parent, _)| parent == *folder)
+            }
+            Some(full_path) => link.full_path == *full_path,
             None => true,
         };
-        Ok(own_links(team, by)?.iter().filter(is_wanted).map(|link| self.shown(link)).collect())
+        Ok(own_links(services, caller)?.iter().filter(is_wanted).map(|link| self.to_json(link)).collect())
     }
 
-    fn add(&self, team: &Team, by: &Caller) -> Result<Value> {
-        if self.fields.text("shareType") != Some(LINK.to_string()) {
+    fn add(&self, services: &Services, caller: &Caller) -> Result<Value> {
+        if self.params.text("shareType") != Some(LINK_SHARE_TYPE.to_string()) {
             return Err(Error::invalid(
-                "this server shares by links: add people to the project in a browser",
+                "this server only shares through links: to add people to the project, use a browser",
             ));
         }
-        let place = DrivePath::parse(self.fields.text("path").unwrap_or_default())?;
-        let (project, names) = place.names().split_first().ok_or_else(|| Error::invalid("path: missing"))?;
-        let ShareUpdate { kind, expires, password, .. } = self.change()?;
-        let new = NewShare {
+        let full_path = DrivePath::parse(self.params.text("path").unwrap_or_default())?;
+        let (project, names) =
+            full_path.names().split_first().ok_or_else(|| Error::invalid("path: missing"))?;
+        let ShareUpdate { kind, expires, password, .. } = self.requested_update()?;
+        let new_share = NewShare {
             path: DrivePath::from(names.to_vec()).to_text(),
             kind,
             expires: expires.flatten(),
             password: password.flatten(),
             ..NewShare::default()
         };
-        let (link, _) = retry(|| team.shares().make(by, &project.to_string_lossy(), &new)?.commit())?;
-        Ok(self.shown(&PlacedLink { share: team.shares().listed(by, link)?, place }))
+        let (link, _) =
+            retry(|| services.shares().create(caller, &project.to_string_lossy(), &new_share)?.commit())?;
+        Ok(self.to_json(&LinkWithPath { share: services.shares().describe(caller, link)?, full_path }))
     }
 
-    /// Returns the settings that the request names. An empty one is removed.
-    fn change(&self) -> Result<ShareUpdate> {
-        // The user would rely on it.
-        if self.fields.is_set("hideDownload") {
-            return Err(Error::invalid("what a link shows can always be downloaded"));
+    /// Returns the settings given in the request. An empty value clears a setting.
+    fn requested_update(&self) -> Result<ShareUpdate> {
+        // Reject `hideDownload` rather than ignoring it, because the user would rely on downloads being
+        // disabled.
+        if self.params.is_set("hideDownload") {
+            return Err(Error::invalid("downloads cannot be disabled for a link"));
         }
-        let filled = |name| self.fields.text(name).map(|text| Some(text).filter(|text| !text.is_empty()));
-        let permissions = filled("permissions").flatten().map(|text| text.parse::<u8>()).transpose();
+        let non_empty = |name| self.params.text(name).map(|text| Some(text).filter(|text| !text.is_empty()));
+        let permissions = non_empty("permissions").flatten().map(|text| text.parse::<u8>()).transpose();
         let kind = match permissions.map_err(|_| Error::invalid("permissions: expected a number"))? {
             Some(bits) if bits & CREATE == 0 => Some(ShareKind::Read),
             Some(bits) if bits & READ == 0 => Some(ShareKind::Upload),
             Some(_) => Some(ShareKind::Both),
-            None if self.fields.is_set("publicUpload") => Some(ShareKind::Both),
-            None => self.fields.text("publicUpload").map(|_| ShareKind::Read),
+            None if self.params.is_set("publicUpload") => Some(ShareKind::Both),
+            None => self.params.text("publicUpload").map(|_| ShareKind::Read),
         };
-        let expires = filled("expireDate").map(|day| day.as_deref().map(end_of).transpose()).transpose()?;
-        Ok(ShareUpdate { kind, expires, password: filled("password"), ..ShareUpdate::default() })
+        let expires =
+            non_empty("expireDate").map(|day| day.as_deref().map(end_of_day).transpose()).transpose()?;
+        Ok(ShareUpdate { kind, expires, password: non_empty("password"), ..ShareUpdate::default() })
     }
 
-    /// Returns the link that the address names.
-    fn link(&self, team: &Team, by: &Caller) -> Result<PlacedLink> {
-        let mut links = own_links(team, by)?;
-        links.retain(|link| number_of(&link.share).to_string() == self.number);
+    /// Returns the link named in the URL.
+    fn link(&self, services: &Services, caller: &Caller) -> Result<LinkWithPath> {
+        let mut links = own_links(services, caller)?;
+        links.retain(|link| numeric_id(&link.share).to_string() == self.link_id);
         links.pop().filter(|_| links.is_empty()).ok_or_else(|| Error::not_found("there is no such link"))
     }
 
-    fn shown(&self, PlacedLink { share, place }: &PlacedLink) -> Value {
+    fn to_json(&self, LinkWithPath { share, full_path }: &LinkWithPath) -> Value {
         let Share { kind, by, is_folder, link, .. } = share;
         let secret = link.as_ref().and_then(|link| link.rsplit('/').next());
-        let permissions = u8::from(kind.shows()) * READ + u8::from(kind.takes_files()) * CREATE;
-        // Clients see by both that there is a password.
+        let permissions = u8::from(kind.allows_read()) * READ + u8::from(kind.allows_upload()) * CREATE;
+        // Clients detect a password from the `password` and `share_with` fields.
         let password = share.password.then_some("redacted");
         json!({
-            "id": number_of(share).to_string(),
-            "share_type": LINK,
+            "id": numeric_id(share).to_string(),
+            "share_type": LINK_SHARE_TYPE,
             "uid_owner": by,
             "displayname_owner": by,
             "uid_file_owner": by,
@@ -140,12 +147,12 @@ impl ShareCall {
             "permissions": permissions,
             "stime": time::parse("made", &share.made).unwrap_or_default().secs(),
             "expiration": share.expires.as_ref().map(|end| format!("{end:.10} 00:00:00")),
-            "path": place.to_string(),
+            "path": full_path.to_string(),
             "item_type": if *is_folder { "folder" } else { "file" },
             "password": password,
             "share_with": password,
             "token": secret,
-            "url": secret.map(|secret| format!("{}/s/{secret}", self.server)),
+            "url": secret.map(|secret| format!("{}/s/{secret}", self.server_url)),
             "label": "",
             "note": "",
             "hide_download": 0,
@@ -153,21 +160,21 @@ impl ShareCall {
     }
 }
 
-/// Returns the links of the caller, without those to what is deleted.
-fn own_links(team: &Team, by: &Caller) -> Result<Vec<PlacedLink>> {
-    let projects = team.access().visible_projects(by)?;
-    let placed = |share: Share| {
+/// Returns the caller's links, except those to deleted files and folders.
+fn own_links(services: &Services, caller: &Caller) -> Result<Vec<LinkWithPath>> {
+    let projects = services.access().visible_projects(caller)?;
+    let with_path = |share: Share| {
         let project = projects.iter().find(|project| project.id == share.project)?;
         let path = DrivePath::from_text(share.path.as_ref()?).ok()?;
         let names = [&project.name].into_iter().chain(path.names());
-        let place = names.cloned().collect::<Vec<Name>>().into();
-        Some(PlacedLink { share, place })
+        let full_path = names.cloned().collect::<Vec<Name>>().into();
+        Some(LinkWithPath { share, full_path })
     };
     let mut links = Vec::new();
     let mut after = None;
-    for _ in 0..PAGES_MAX {
-        let page = team.shares().list_own(by, after.as_ref(), LINKS_AT_ONCE)?;
-        links.extend(page.items.into_iter().filter_map(placed));
+    for _ in 0..MAX_PAGES {
+        let page = services.shares().list_own(caller, after.as_ref(), LINKS_PER_PAGE)?;
+        links.extend(page.items.into_iter().filter_map(with_path));
         after = page.next;
         if after.is_none() {
             break;
@@ -176,16 +183,16 @@ fn own_links(team: &Team, by: &Caller) -> Result<Vec<PlacedLink>> {
     Ok(links)
 }
 
-/// Returns the number by which clients know a link: the first 31 bits of its id. Those for Android take no
-/// more.
-fn number_of(share: &Share) -> u32 {
+/// Returns the numeric ID by which clients know a link, which is the first 31 bits of its ID. The Android
+/// client cannot handle larger numbers.
+fn numeric_id(share: &Share) -> u32 {
     let digits = share.id.get(..8).unwrap_or_default();
     u32::from_str_radix(digits, 16).unwrap_or_default() >> 1
 }
 
-/// Returns the last second of a day in UTC. Some clients write a time after the day.
-fn end_of(day: &str) -> Result<String> {
+/// Returns the last second of a day in UTC. Some clients append a time to the date, which is ignored.
+fn end_of_day(day: &str) -> Result<String> {
     let end = format!("{day:.10}T23:59:59Z").parse::<jiff::Timestamp>().ok();
-    let end = end.ok_or_else(|| Error::invalid("expireDate: expected a day such as 2027-03-20"))?;
+    let end = end.ok_or_else(|| Error::invalid("expireDate: expected a date such as 2027-03-20"))?;
     Ok(time::rfc3339(Timestamp::new(end.as_second(), 0)))
 }

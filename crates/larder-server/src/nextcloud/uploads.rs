@@ -1,200 +1,211 @@
-//! Receives large files, which clients of Nextcloud send in pieces. There are three dialects: the pieces are
-//! numbered from 0 or from 1, or by their offset, and the destination comes with the first request or with
-//! the last. All are joined in the order of their numbers, and published in one step.
+//! Nextcloud's chunked uploads, in which a large file is sent in parts. Clients use three dialects: parts are
+//! numbered from 0, from 1 or by their offset, and the destination comes with either the first or the last
+//! request. In all cases, the parts are joined in numeric order and published atomically.
 //!
 //! Sources: Nextcloud, "Chunked file upload"; observed requests of nextcloudcmd 3.7 and rclone 1.75.
 
-use super::address::{self, FilesBelow, UploadPlace};
+use super::urls::{self, FilesRoot, UploadUrl};
 use crate::connection_access::ConnectionAccess;
-use crate::dav_projects::{DavAnswerer, DavProjects};
+use crate::dav_projects::{DavHandler, DavProjects};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::response::{IntoResponse, Response};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
-use larder_api::{Api, BodyError};
+use larder_api_common::{Api, BodyError};
 use larder_core::{Error, ErrorKind, Result};
-use larder_dav::{JoinedContent, XmlWriter};
-use larder_rest::{ArrivingPiece, receive_piece};
-use larder_team::{Caller, NumberedPiece, Team, UploadStatus};
+use larder_dav::{AssembleUpload, XmlWriter};
+use larder_rest_api::{IncomingPart, receive_part};
+use larder_services::{Caller, NumberedPart, Services, UploadStatus};
 use std::sync::Arc;
 
-/// The name of the joined file in the address of its last request.
-const WHOLE: &str = ".file";
-/// The size of the whole file.
+/// The name of the assembled file in the URL of the final request.
+const ASSEMBLED_FILE: &str = ".file";
+/// The header with the size of the whole file.
 const TOTAL_LENGTH: &str = "oc-total-length";
-/// Headers of the last request that are not about the file.
-const NOT_OF_FILE: [&str; 5] =
+/// The headers of the final request that do not describe the file.
+const MOVE_ONLY_HEADERS: [&str; 5] =
     ["destination", "content-length", "transfer-encoding", "depth", "content-type"];
 
-/// The longest address of an upload whose pieces are listed. Each description of a piece repeats it.
-const LISTED_PATH_MAX_BYTES: usize = 1024;
-/// The most bytes that describe a piece, without its address.
-const LISTED_BYTES: usize = 256;
-/// The most bytes for one byte of an address in XML: `&amp;`.
-const ESCAPED_MAX_BYTES: usize = 5;
+/// The maximum length of an upload's URL path when its parts are listed. It is limited because every entry of
+/// the listing repeats the path.
+const MAX_LISTED_PATH_BYTES: usize = 1024;
+/// The maximum size of a part's listing entry, excluding its URL.
+const LISTING_ENTRY_BYTES: usize = 256;
+/// The maximum size of one URL byte after XML escaping (`&amp;`).
+const MAX_ESCAPED_BYTES: usize = 5;
 
-/// Answers requests of one caller about uploads.
-pub(crate) struct Uploads<'a> {
-    /// Starts uploads, and receives their pieces.
+/// Handles one caller's upload requests.
+pub(crate) struct ChunkedUploads<'a> {
+    /// Starts uploads and receives their parts.
     pub api: &'a Api,
     /// Publishes the files.
     pub dav: &'a DavProjects,
-    /// Joins the pieces.
-    pub team: &'a Arc<Team>,
+    /// Joins the parts.
+    pub services: &'a Arc<Services>,
     /// The sender of the requests.
     pub caller: Caller,
-    /// Notices that the caller has lost access.
+    /// Closes the connection if the caller loses access.
     pub access: &'a ConnectionAccess,
-    /// The prefix that the client sees before the paths of this server.
-    pub base: &'a str,
+    /// The path prefix under which the client reaches this server.
+    pub base_path: &'a str,
 }
 
-impl Uploads<'_> {
-    /// Answers a request about `place`.
-    pub(crate) async fn answer<B>(&self, place: UploadPlace, request: Request<B>) -> Response
+impl ChunkedUploads<'_> {
+    /// Handles a request for `url`.
+    pub(crate) async fn response<B>(&self, url: UploadUrl, request: Request<B>) -> Response
     where
         B: HttpBody<Data = Bytes> + Send + 'static,
         B::Error: Into<BodyError>,
     {
         let method = request.method().clone();
         let uri = request.uri().clone();
-        let answered = self.dispatch(place, request).await;
-        answered.unwrap_or_else(|error| larder_dav::refused(error, &method, &uri).map(Body::new))
+        let result = self.dispatch(url, request).await;
+        result.unwrap_or_else(|error| larder_dav::error_response(error, &method, &uri).map(Body::new))
     }
 
-    async fn dispatch<B>(&self, place: UploadPlace, request: Request<B>) -> Result<Response>
+    async fn dispatch<B>(&self, url: UploadUrl, request: Request<B>) -> Result<Response>
     where
         B: HttpBody<Data = Bytes> + Send + 'static,
         B::Error: Into<BodyError>,
     {
-        let UploadPlace { user, name, piece } = place;
+        let UploadUrl { user, name, part } = url;
         if user != self.caller.user {
             return Err(Error::not_found("there is no such upload"));
         }
         let (head, body) = request.into_parts();
-        match (head.method.as_str(), piece.as_deref()) {
+        match (head.method.as_str(), part.as_deref()) {
             ("MKCOL", None) => self.start(name, &head.headers).await,
-            ("PUT", Some(piece)) => self.receive(name, piece, body).await,
+            ("PUT", Some(part)) => self.receive(name, part, body).await,
             ("PROPFIND", None) => self.list(name, &head.uri).await,
-            ("MOVE", Some(WHOLE)) => self.publish(name, head).await,
+            ("MOVE", Some(ASSEMBLED_FILE)) => self.publish(name, head).await,
             ("DELETE", None) => self.cancel(name).await,
-            ("DELETE", Some(piece)) => self.forget(name, piece).await,
+            ("DELETE", Some(part)) => self.delete(name, part).await,
             _ => Ok(StatusCode::METHOD_NOT_ALLOWED.into_response()),
         }
     }
 
     async fn start(&self, name: String, headers: &HeaderMap) -> Result<Response> {
         let size_bytes = total_length(headers)?.unwrap_or_default();
-        let target = address::destination(headers);
+        let target = urls::destination(headers);
         let project = target.and_then(|(path, files)| files.names(&path)?.into_iter().next());
-        let start = move |team: &Team, by: &Caller| match team.uploads().numbered(by, &name) {
-            Ok(_) => Ok(StatusCode::METHOD_NOT_ALLOWED),
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                let started = team.uploads().start_numbered(by, project.as_deref(), &name, size_bytes);
-                started.map(|_| StatusCode::CREATED)
-            }
-            Err(error) => Err(error),
-        };
+        let start =
+            move |services: &Services, caller: &Caller| match services.uploads().find_numbered(caller, &name)
+            {
+                Ok(_) => Ok(StatusCode::METHOD_NOT_ALLOWED),
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    let started =
+                        services.uploads().start_numbered(caller, project.as_deref(), &name, size_bytes);
+                    started.map(|_| StatusCode::CREATED)
+                }
+                Err(error) => Err(error),
+            };
         Ok(self.api.run(&self.caller, start).await?.into_response())
     }
 
-    async fn receive<B>(&self, name: String, piece: &str, body: B) -> Result<Response>
+    async fn receive<B>(&self, name: String, part: &str, body: B) -> Result<Response>
     where
         B: HttpBody<Data = Bytes> + Send + 'static,
         B::Error: Into<BodyError>,
     {
-        let number = number_of(piece)?;
+        let number = part_number(part)?;
         let id = self.find(name).await?.upload.id();
-        let piece = ArrivingPiece { upload: id, number, body: larder_api::incoming(body) };
-        receive_piece(self.api, self.caller.clone(), piece).await?;
+        let part = IncomingPart { upload_id: id, number, body: larder_api_common::incoming(body) };
+        receive_part(self.api, self.caller.clone(), part).await?;
         Ok((StatusCode::CREATED, [(header::ETAG, format!("\"{number}\""))]).into_response())
     }
 
-    /// Lists the pieces that have arrived as a whole, so that a client goes on after them.
+    /// Lists the parts that have been received completely, so that a client can resume after them.
     async fn list(&self, name: String, uri: &Uri) -> Result<Response> {
-        if uri.path().len() > LISTED_PATH_MAX_BYTES {
-            let what = format!("the address of the upload: expected at most {LISTED_PATH_MAX_BYTES} bytes");
-            return Err(Error::invalid(what));
+        if uri.path().len() > MAX_LISTED_PATH_BYTES {
+            let message = format!("upload URL: expected at most {MAX_LISTED_PATH_BYTES} bytes");
+            return Err(Error::invalid(message));
         }
-        let pieces = move |team: &Team, by: &Caller| {
-            let status = team.uploads().numbered(by, &name)?;
-            team.uploads().numbered_pieces(by, &status.upload.id())
+        let parts = move |services: &Services, caller: &Caller| {
+            let status = services.uploads().find_numbered(caller, &name)?;
+            services.uploads().numbered_parts(caller, &status.upload.id())
         };
-        let pieces = self.api.run(&self.caller, pieces).await?;
-        let path = format!("{}{}", self.base, uri.path());
-        let room_bytes = listing_bytes(ESCAPED_MAX_BYTES * path.len(), pieces.len());
-        let mut room = self.api.room(&self.caller, room_bytes).await?;
-        let text = listing(&path, &pieces);
-        room.shrink(text.len());
-        // A client that does not read the answer keeps it in memory.
-        let text = Arc::new(room).hold(text);
+        let parts = self.api.run(&self.caller, parts).await?;
+        let path = format!("{}{}", self.base_path, uri.path());
+        let reserved_bytes = listing_bytes(MAX_ESCAPED_BYTES * path.len(), parts.len());
+        let mut reservation = self.api.reserve(&self.caller, reserved_bytes).await?;
+        let text = listing(&path, &parts);
+        reservation.shrink(text.len());
+        // Keep the memory reserved until the response has been sent, because a client that does not read the
+        // response keeps it in memory.
+        let text = Arc::new(reservation).attach(text);
         let media = [(header::CONTENT_TYPE, HeaderValue::from_static("application/xml; charset=utf-8"))];
         Ok((StatusCode::MULTI_STATUS, media, text).into_response())
     }
 
     async fn cancel(&self, name: String) -> Result<Response> {
-        let cancel = move |team: &Team, by: &Caller| {
-            let status = team.uploads().numbered(by, &name)?;
-            team.uploads().cancel(by, &status.upload.id())
+        let cancel = move |services: &Services, caller: &Caller| {
+            let status = services.uploads().find_numbered(caller, &name)?;
+            services.uploads().cancel(caller, &status.upload.id())
         };
         self.api.run(&self.caller, cancel).await?;
         Ok(StatusCode::NO_CONTENT.into_response())
     }
 
-    async fn forget(&self, name: String, piece: &str) -> Result<Response> {
-        let number = number_of(piece)?;
-        let forget = move |team: &Team, by: &Caller| {
-            let status = team.uploads().numbered(by, &name)?;
-            team.uploads().forget_numbered(by, &status.upload.id(), number)
+    async fn delete(&self, name: String, part: &str) -> Result<Response> {
+        let number = part_number(part)?;
+        let delete = move |services: &Services, caller: &Caller| {
+            let status = services.uploads().find_numbered(caller, &name)?;
+            services.uploads().remove_numbered_part(caller, &status.upload.id(), number)
         };
-        self.api.run(&self.caller, forget).await?;
+        self.api.run(&self.caller, delete).await?;
         Ok(StatusCode::NO_CONTENT.into_response())
     }
 
-    /// Joins the pieces, and publishes the file at the destination as if it came with a PUT.
+    /// Joins the parts and publishes the file at the destination, as if it had been sent with PUT.
     async fn publish(&self, name: String, head: Parts) -> Result<Response> {
-        let (path, files) = address::destination(&head.headers)
-            .filter(|(_, files)| files.belong_to(&self.caller.user))
-            .ok_or_else(|| Error::invalid("Destination: expected the address of a file of this user"))?;
+        let (path, files) = urls::destination(&head.headers)
+            .filter(|(_, files)| files.belongs_to(&self.caller.user))
+            .ok_or_else(|| Error::invalid("Destination: expected the URL of one of this user's files"))?;
         let size_bytes = total_length(&head.headers)?;
         let id = self.find(name).await?.upload.id();
         let names = files.names(&path).unwrap_or_default();
-        let request = Request::from_parts(put_head(head, &path)?, ());
-        let FilesBelow { prefix, .. } = &files;
-        let named = self.dav.named_below(&request, prefix);
-        let DavAnswerer { service, user, account_check } =
-            self.dav.answerer(self.caller.clone(), named).await?;
+        let request = Request::from_parts(to_put_request(head, &path)?, ());
+        let FilesRoot { prefix, .. } = &files;
+        let requested_projects = self.dav.nextcloud_projects(&request, prefix);
+        let DavHandler { service, user, account_check } =
+            self.dav.handler(self.caller.clone(), requested_projects).await?;
         self.access.depend_on(account_check.clone());
-        let service = self.dav.for_nextcloud(&service, prefix).behind(self.base);
-        let team = self.team.clone();
-        let by = self.caller.clone();
+        let service = self.dav.for_nextcloud(&service, prefix).with_base_path(self.base_path);
+        let services = self.services.clone();
+        let caller = self.caller.clone();
         let upload = id.clone();
-        let content: JoinedContent =
-            Box::new(move |drive| team.uploads().join_numbered(&by, &upload, drive, size_bytes));
+        let content: AssembleUpload = Box::new(move |drive| {
+            services.uploads().concatenate_numbered(&caller, &upload, drive, size_bytes)
+        });
         let response = service.publish(request.into_parts().0, user, account_check, content).await;
         if response.status().is_success() {
-            let ended = self
+            let finished = self
                 .api
-                .run(&self.caller, move |team, by| team.uploads().end_numbered(by, &id, &names))
+                .run(&self.caller, move |services, caller| {
+                    services.uploads().finish_numbered(caller, &id, &names)
+                })
                 .await;
-            if let Err(error) = ended {
-                // The file is published, and its pieces end by themselves later.
-                tracing::debug!(%error, "end of an upload not reported, or its pieces not removed");
+            if let Err(error) = finished {
+                // The file has been published, and its parts will expire on their own.
+                tracing::debug!(%error, "failed to report a finished upload or to remove its parts");
             }
         }
         Ok(response.map(Body::new))
     }
 
     async fn find(&self, name: String) -> Result<UploadStatus> {
-        self.api.run(&self.caller, move |team, by| team.uploads().numbered(by, &name)).await
+        self.api
+            .run(&self.caller, move |services, caller| services.uploads().find_numbered(caller, &name))
+            .await
     }
 }
 
-/// Returns the head of a PUT to `path` with the conditions, the time and the checksum of the last request.
-fn put_head(mut head: Parts, path: &str) -> Result<Parts> {
+/// Builds the head of a PUT to `path`, keeping the preconditions, modification time and checksum from the
+/// final request.
+fn to_put_request(mut head: Parts, path: &str) -> Result<Parts> {
     head.method = Method::PUT;
     head.uri = path.parse().map_err(|_| Error::invalid("Destination: expected a path"))?;
-    NOT_OF_FILE.iter().for_each(|name| drop(head.headers.remove(*name)));
+    MOVE_ONLY_HEADERS.iter().for_each(|name| drop(head.headers.remove(*name)));
     if let Some(hash) = head.headers.remove("x-content-hash") {
         let checksum = HeaderValue::from_bytes(&[b"SHA256:", hash.as_bytes()].concat());
         let checksum = checksum.map_err(|_| Error::invalid("X-Content-Hash: expected a hash"))?;
@@ -212,23 +223,24 @@ fn total_length(headers: &HeaderMap) -> Result<Option<u64>> {
     length.map(Some).ok_or_else(|| Error::invalid("OC-Total-Length: expected a number"))
 }
 
-/// Returns the number of a piece, which is all that counts of its name: a listing has `1` for `00001`, and a
-/// client may replace the piece by either name. rclone calls pieces by their first and last byte.
-fn number_of(piece: &str) -> Result<u64> {
-    let digits = piece.split('-').next().unwrap_or_default();
+/// Parses the number at the start of a part's name. rclone names parts by their first and last byte, so
+/// anything after a hyphen is ignored. Leading zeros are ignored too, because listings show `00001` as `1`,
+/// and a client may replace the part under either name.
+fn part_number(part: &str) -> Result<u64> {
+    let digits = part.split('-').next().unwrap_or_default();
     let number = digits.parse().ok().filter(|_| digits.bytes().all(|digit| digit.is_ascii_digit()));
-    number.ok_or_else(|| Error::invalid(format!("{piece}: expected the number of a piece")))
+    number.ok_or_else(|| Error::invalid(format!("{part}: expected a part number")))
 }
 
-/// Returns the most bytes of a list of `pieces` pieces if their address takes `path_bytes` in it.
-fn listing_bytes(path_bytes: usize, pieces: usize) -> usize {
+/// Returns an upper bound on the size of a listing of `parts` parts whose URL path takes `path_bytes`.
+fn listing_bytes(path_bytes: usize, parts: usize) -> usize {
     // The upload itself is listed first.
-    (pieces + 1) * (LISTED_BYTES + path_bytes)
+    (parts + 1) * (LISTING_ENTRY_BYTES + path_bytes)
 }
 
-fn listing(path: &str, pieces: &[NumberedPiece]) -> Bytes {
+fn listing(path: &str, parts: &[NumberedPart]) -> Bytes {
     let folder = path.trim_end_matches('/');
-    let mut out = XmlWriter::document(listing_bytes(path.len(), pieces.len()));
+    let mut out = XmlWriter::document(listing_bytes(path.len(), parts.len()));
     out.open_with("d:multistatus", [("d".into(), "DAV:")].into_iter());
     out.end_line();
     write_response(&mut out, &format!("{folder}/"), |out| {
@@ -236,8 +248,9 @@ fn listing(path: &str, pieces: &[NumberedPiece]) -> Bytes {
         out.empty("d:collection");
         out.close();
     });
-    for NumberedPiece { number, size_bytes } in pieces {
-        // Android clients ignore pieces with names of more than six digits, and would upload them again.
+    for NumberedPart { number, size_bytes } in parts {
+        // The number is not padded with zeros, because the Android client ignores parts whose names have more
+        // than six digits, and would upload them again.
         write_response(&mut out, &format!("{folder}/{number}"), |out| {
             out.empty("d:resourcetype");
             out.element("d:getcontentlength", &size_bytes.to_string());
@@ -248,7 +261,7 @@ fn listing(path: &str, pieces: &[NumberedPiece]) -> Bytes {
     out.finish()
 }
 
-/// Writes the description of a resource with these properties.
+/// Writes a `response` element with the given properties.
 fn write_response(out: &mut XmlWriter, href: &str, properties: impl FnOnce(&mut XmlWriter)) {
     out.open("d:response");
     out.element("d:href", href);
@@ -268,23 +281,23 @@ mod tests {
     use larder_testkit::fuzz_text;
 
     #[test]
-    fn each_dialect_has_numbered_pieces() {
-        for (piece, number) in
+    fn parses_part_numbers_in_every_dialect() {
+        for (part, number) in
             [("0000000000000003", 3), ("00001", 1), ("1", 1), ("000000010485760-000000020971519", 10_485_760)]
         {
-            assert_eq!(number_of(piece).expect(piece), number);
+            assert_eq!(part_number(part).expect(part), number);
         }
-        for piece in ["", "+1", "x", "-5"] {
-            assert!(number_of(piece).is_err(), "{piece}");
+        for part in ["", "+1", "x", "-5"] {
+            assert!(part_number(part).is_err(), "{part}");
         }
     }
 
     #[test]
-    fn the_last_request_becomes_a_put() {
+    fn final_move_becomes_a_put() {
         let request = Request::builder().method("MOVE").uri("/remote.php/dav/uploads/anna/1/.file");
         let request = request.header("Overwrite", "F").header("X-Content-Hash", "00ff").header("Depth", "0");
         let (head, ()) = request.body(()).expect("the request is valid").into_parts();
-        let head = put_head(head, "/remote.php/dav/files/anna/home/a").expect("the path is valid");
+        let head = to_put_request(head, "/remote.php/dav/files/anna/home/a").expect("the path is valid");
         assert_eq!((head.method.as_str(), head.uri.path()), ("PUT", "/remote.php/dav/files/anna/home/a"));
         assert_eq!(head.headers["oc-checksum"], "SHA256:00ff");
         assert_eq!(head.headers[header::IF_NONE_MATCH], "*");
@@ -292,8 +305,8 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_listed_with_short_names_and_sizes() {
-        let text = listing("/u/a&b/", &[NumberedPiece { number: 3, size_bytes: 7 }]);
+    fn parts_are_listed_with_short_names_and_sizes() {
+        let text = listing("/u/a&b/", &[NumberedPart { number: 3, size_bytes: 7 }]);
         let expected = "<?xml version=\"1.0\" encoding=\"utf-8\"?>\n<d:multistatus xmlns:d=\"DAV:\">\n\
             <d:response><d:href>/u/a&amp;b/</d:href><d:propstat><d:prop><d:resourcetype><d:collection/>\
             </d:resourcetype></d:prop><d:status>HTTP/1.1 200 OK</d:status></d:propstat></d:response>\n\
@@ -304,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn no_name_of_a_piece_panics() {
-        fuzz_text(&["0000000000000003", "000000010485760-000000020971519"], number_of);
+    fn parsing_part_names_never_panics() {
+        fuzz_text(&["0000000000000003", "000000010485760-000000020971519"], part_number);
     }
 }

@@ -3,13 +3,13 @@
 //! Only the claims that Larder needs are read, because some providers give others unusual types, such as a
 //! number for a phone number. Section numbers refer to OpenID Connect Core 1.0.
 
-use super::jws::{KeySet, TokenFault};
+use super::jws::{KeySet, TokenError};
 use serde_json::Value;
 
-/// The longest subject identifier (§ 2).
-const SUBJECT_MAX_BYTES: usize = 255;
+/// The maximum length of a subject identifier (§ 2).
+const MAX_SUBJECT_BYTES: usize = 255;
 
-/// Who has to issue a token, and for whom.
+/// Validates tokens against the expected issuer, keys and client.
 pub(super) struct TokenValidator<'a> {
     pub issuer: &'a str,
     pub keys: &'a KeySet,
@@ -19,7 +19,7 @@ pub(super) struct TokenValidator<'a> {
 /// What a provider says about a person (§ 5.1).
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Person {
-    /// The ID at the provider.
+    /// The person's unique ID at the provider.
     pub subject: String,
     pub email: Option<String>,
     pub is_email_verified: bool,
@@ -28,65 +28,72 @@ pub(super) struct Person {
 }
 
 impl TokenValidator<'_> {
-    /// Validates an ID token (§ 3.1.3.7) for the login that sent `nonce`. `now_s` is the Unix time.
+    /// Validates an ID token for the login that sent `nonce`. `now_s` is the Unix time. The step numbers in
+    /// this file refer to § 3.1.3.7.
     ///
     /// `iat` and `auth_time` are not checked: the nonce already ties the token to a recent login, and Larder
     /// does not request `max_age` or `acr`.
-    pub(super) fn id_token(&self, token: &str, nonce: &str, now_s: i64) -> Result<Person, TokenFault> {
+    pub(super) fn validate_id_token(
+        &self,
+        token: &str,
+        nonce: &str,
+        now_s: i64,
+    ) -> Result<Person, TokenError> {
         let claims = self.signed_claims(token)?;
         // Step 9.
         if unix_time(&claims["exp"]).is_none_or(|expiry_s| expiry_s <= now_s) {
-            return Err(TokenFault::Invalid("the token has expired"));
+            return Err(TokenError::Invalid("the token has expired"));
         }
         // Step 11.
         if claims["nonce"] != nonce {
-            return Err(TokenFault::Invalid("the token is for another login"));
+            return Err(TokenError::Invalid("the token is for another login"));
         }
         person(&claims)
     }
 
     /// Validates a UserInfo response (§ 5.3.2), which has to be about `subject`. The response is a signed
     /// token if the client was registered that way, and plain JSON otherwise.
-    pub(super) fn user_info(&self, body: &[u8], subject: &str) -> Result<Person, TokenFault> {
+    pub(super) fn validate_user_info(&self, body: &[u8], subject: &str) -> Result<Person, TokenError> {
         let claims = match serde_json::from_slice(body) {
             Ok(claims) => claims,
             Err(_) => self.signed_claims(String::from_utf8_lossy(body).trim())?,
         };
         if claims["sub"] != subject {
-            return Err(TokenFault::Invalid("the response is about another person"));
+            return Err(TokenError::Invalid("the response is about another person"));
         }
         person(&claims)
     }
 
     /// Returns the claims of a token that the provider has signed for this client.
-    fn signed_claims(&self, token: &str) -> Result<Value, TokenFault> {
+    fn signed_claims(&self, token: &str) -> Result<Value, TokenError> {
         // Steps 6 to 8.
         let payload = self.keys.verify(token)?;
         let claims: Value =
-            serde_json::from_slice(&payload).map_err(|_| TokenFault::Invalid("the claims are not JSON"))?;
+            serde_json::from_slice(&payload).map_err(|_| TokenError::Invalid("the claims are not JSON"))?;
         // Step 2.
         if claims["iss"] != self.issuer {
-            return Err(TokenFault::Invalid("the token is from another provider"));
+            return Err(TokenError::Invalid("the token is from another provider"));
         }
         // Steps 3 to 5. With several audiences, `azp` has to name the client that the token was issued to.
         let audiences = match &claims["aud"] {
-            Value::Array(all) => &all[..],
-            one => std::slice::from_ref(one),
+            Value::Array(list) => &list[..],
+            single => std::slice::from_ref(single),
         };
         let is_audience = audiences.iter().any(|audience| audience == self.client_id);
-        let is_party = claims["azp"] == self.client_id || (claims["azp"].is_null() && audiences.len() == 1);
-        if !is_audience || !is_party {
-            return Err(TokenFault::Invalid("the token is for another client"));
+        let is_authorized_party =
+            claims["azp"] == self.client_id || (claims["azp"].is_null() && audiences.len() == 1);
+        if !is_audience || !is_authorized_party {
+            return Err(TokenError::Invalid("the token is for another client"));
         }
         Ok(claims)
     }
 }
 
-fn person(claims: &Value) -> Result<Person, TokenFault> {
+fn person(claims: &Value) -> Result<Person, TokenError> {
     let text = |name: &str| claims[name].as_str().map(str::to_owned);
-    let subject = text("sub").filter(|subject| (1..=SUBJECT_MAX_BYTES).contains(&subject.len()));
+    let subject = text("sub").filter(|subject| (1..=MAX_SUBJECT_BYTES).contains(&subject.len()));
     Ok(Person {
-        subject: subject.ok_or(TokenFault::Invalid("the token has no valid subject"))?,
+        subject: subject.ok_or(TokenError::Invalid("the token has no valid subject"))?,
         email: text("email"),
         // Some providers send booleans as strings.
         is_email_verified: claims["email_verified"] == true || claims["email_verified"] == "true",
@@ -130,8 +137,8 @@ mod tests {
         sign(seed, &json!({ "alg": "EdDSA" }), &claims(changes))
     }
 
-    fn validate(changes: &Value) -> Result<Person, TokenFault> {
-        validator(&key_set(1)).id_token(&token(1, changes), "n", NOW_S)
+    fn validate(changes: &Value) -> Result<Person, TokenError> {
+        validator(&key_set(1)).validate_id_token(&token(1, changes), "n", NOW_S)
     }
 
     #[test]
@@ -153,18 +160,18 @@ mod tests {
             (json!({ "nonce": "other" }), "another login"),
             (json!({ "nonce": null }), "another login"),
             (json!({ "sub": "" }), "subject"),
-            (json!({ "sub": "7".repeat(SUBJECT_MAX_BYTES + 1) }), "subject"),
+            (json!({ "sub": "7".repeat(MAX_SUBJECT_BYTES + 1) }), "subject"),
             (json!({ "sub": null }), "subject"),
         ] {
-            let fault = validate(&changes).expect_err(&changes.to_string());
-            assert!(fault.what().contains(reason), "{changes}: {fault:?}");
+            let error = validate(&changes).expect_err(&changes.to_string());
+            assert!(error.reason().contains(reason), "{changes}: {error:?}");
         }
-        let forged = validator(&key_set(1)).id_token(&token(2, &json!({})), "n", NOW_S);
-        assert_eq!(forged, Err(TokenFault::Unsigned));
+        let forged = validator(&key_set(1)).validate_id_token(&token(2, &json!({})), "n", NOW_S);
+        assert_eq!(forged, Err(TokenError::NoMatchingKey));
     }
 
     #[test]
-    fn the_variations_of_real_providers_are_accepted() {
+    fn accepts_quirks_of_real_providers() {
         for changes in [
             json!({ "aud": ["larder"] }),
             json!({ "aud": ["other", "larder"], "azp": "larder" }),
@@ -187,7 +194,7 @@ mod tests {
     fn user_info_is_plain_or_signed_and_about_the_same_person() {
         let keys = key_set(1);
         let email = |body: &str, subject: &str| {
-            validator(&keys).user_info(body.as_bytes(), subject).ok().and_then(|person| person.email)
+            validator(&keys).validate_user_info(body.as_bytes(), subject).ok().and_then(|person| person.email)
         };
         let info = json!({ "sub": "7", "email": "ann@id.example" });
         for body in [info.to_string(), token(1, &info)] {
@@ -199,13 +206,17 @@ mod tests {
     }
 
     #[test]
-    fn no_claims_panic() {
+    fn parsing_claims_never_panics() {
         let keys = key_set(1);
         let inputs = [json!({}), json!({ "exp": "2026-01-01T00:00:01+01:00", "aud": ["larder"] })];
         fuzz(&inputs.map(|changes| claims(&changes).to_string()), |json| {
-            drop(validator(&keys).user_info(json, "7"));
+            drop(validator(&keys).validate_user_info(json, "7"));
             if let Ok(claims) = serde_json::from_slice(json) {
-                drop(validator(&keys).id_token(&sign(1, &json!({ "alg": "EdDSA" }), &claims), "n", NOW_S));
+                drop(validator(&keys).validate_id_token(
+                    &sign(1, &json!({ "alg": "EdDSA" }), &claims),
+                    "n",
+                    NOW_S,
+                ));
             }
         });
     }

@@ -12,7 +12,8 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
-/// Decodes the numbers in a key. Some providers pad them, or leave stray bits in the last character.
+/// Decodes the Base64-encoded numbers in a key. Some providers pad them, or leave stray bits in the last
+/// character.
 const LENIENT_BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::URL_SAFE,
     NO_PAD.with_decode_allow_trailing_bits(true).with_decode_padding_mode(DecodePaddingMode::Indifferent),
@@ -20,31 +21,31 @@ const LENIENT_BASE64: GeneralPurpose = GeneralPurpose::new(
 
 /// Why a token is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TokenFault {
+pub(super) enum TokenError {
     /// No known key has signed the token. The provider may have rotated its keys.
-    Unsigned,
+    NoMatchingKey,
     /// The token is malformed, or meant for something else.
     Invalid(&'static str),
 }
 
-impl TokenFault {
+impl TokenError {
     /// Returns the reason as text.
-    pub(super) fn what(self) -> &'static str {
+    pub(super) fn reason(self) -> &'static str {
         match self {
-            Self::Unsigned => "no key of the provider has signed the token",
-            Self::Invalid(why) => why,
+            Self::NoMatchingKey => "the token is not signed by any of the provider's keys",
+            Self::Invalid(reason) => reason,
         }
     }
 }
 
-/// The keys of a provider (RFC 7517 § 5). They stay JSON, so that an unknown or malformed key does not
-/// invalidate the others.
+/// The keys of a provider (RFC 7517 § 5). They are kept as raw JSON, so that an unknown or malformed key does
+/// not invalidate the others.
 #[derive(Deserialize)]
 pub(super) struct KeySet {
     keys: Vec<Value>,
 }
 
-/// The header of a token (RFC 7515 § 4.1). Keys that a token carries or links to are ignored.
+/// The header of a token (RFC 7515 § 4.1). Keys embedded in or referenced by a token are ignored.
 #[derive(Deserialize)]
 struct Header {
     alg: String,
@@ -63,31 +64,31 @@ enum Algorithm {
 
 impl KeySet {
     /// Verifies a token in the compact serialization (RFC 7515 § 5.2), and returns its payload.
-    pub(super) fn verify(&self, token: &str) -> Result<Vec<u8>, TokenFault> {
-        let malformed = TokenFault::Invalid("the token is malformed");
+    pub(super) fn verify(&self, token: &str) -> Result<Vec<u8>, TokenError> {
+        let malformed = TokenError::Invalid("the token is malformed");
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed);
         let (signed, signature) = token.rsplit_once('.').ok_or(malformed)?;
         let (header, payload) = signed.split_once('.').ok_or(malformed)?;
         let header: Header = serde_json::from_slice(&decode(header)?).map_err(|_| malformed)?;
         let algorithm = Algorithm::from_name(&header.alg);
-        let algorithm = algorithm.ok_or(TokenFault::Invalid("the token uses an unsupported algorithm"))?;
+        let algorithm = algorithm.ok_or(TokenError::Invalid("the token uses an unsupported algorithm"))?;
         // RFC 7515 § 4.1.11. Larder implements no extensions.
         if header.crit.is_some() {
-            return Err(TokenFault::Invalid("the token requires an extension"));
+            return Err(TokenError::Invalid("the token requires an extension"));
         }
         let signature = decode(signature)?;
         for key in &self.keys {
-            if header.matches(key) && algorithm.verify(key, signed.as_bytes(), &signature).is_some() {
+            if header.matches_key(key) && algorithm.verify(key, signed.as_bytes(), &signature).is_some() {
                 return decode(payload);
             }
         }
-        Err(TokenFault::Unsigned)
+        Err(TokenError::NoMatchingKey)
     }
 }
 
 impl Header {
     /// Returns true if `key` may have signed this token (RFC 7517 § 4.2, § 4.4 and § 4.5).
-    fn matches(&self, key: &Value) -> bool {
+    fn matches_key(&self, key: &Value) -> bool {
         let allows = |name: &str, value: &str| key[name].is_null() || key[name] == value;
         allows("use", "sig")
             && allows("alg", &self.alg)
@@ -96,8 +97,8 @@ impl Header {
 }
 
 impl Algorithm {
-    /// Knows only signatures that nobody but the provider can make, so neither `none` nor HMAC (RFC 7518
-    /// § 3.1).
+    /// Looks up an algorithm by name. Only asymmetric signatures are supported, so `none` and HMAC are
+    /// rejected (RFC 7518 § 3.1).
     fn from_name(name: &str) -> Option<Self> {
         Some(match name {
             "RS256" => Self::Rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
@@ -113,7 +114,8 @@ impl Algorithm {
         })
     }
 
-    /// Returns `Some` if `key` is of the right kind (RFC 7518 § 6, RFC 8037 § 2) and made `signature`.
+    /// Returns `Some` if `key` is of the right kind for this algorithm (RFC 7518 § 6, RFC 8037 § 2), and
+    /// `signature` is a valid signature of `message` under that key.
     fn verify(self, key: &Value, message: &[u8], signature: &[u8]) -> Option<()> {
         let bytes = |name: &str| LENIENT_BASE64.decode(key[name].as_str()?).ok();
         match self {
@@ -144,10 +146,10 @@ pub(super) mod tests {
     use ring::signature::{Ed25519KeyPair, KeyPair};
     use serde_json::json;
 
-    /// Keys, and a token with the payload `{}` for each algorithm. OpenSSL made them.
+    /// Keys, and a token with the payload `{}` for each algorithm, generated with OpenSSL.
     const RECORDED: &str = include_str!("recorded_tokens.json");
 
-    fn text(bytes: impl AsRef<[u8]>) -> String {
+    fn base64url(bytes: impl AsRef<[u8]>) -> String {
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
@@ -156,7 +158,7 @@ pub(super) mod tests {
     }
 
     fn public_key(seed: u8) -> Value {
-        let x = text(key_pair(seed).public_key());
+        let x = base64url(key_pair(seed).public_key());
         json!({ "kty": "OKP", "crv": "Ed25519", "kid": seed.to_string(), "x": x })
     }
 
@@ -166,8 +168,8 @@ pub(super) mod tests {
     }
 
     pub(in crate::openid) fn sign(seed: u8, header: &Value, payload: &Value) -> String {
-        let signed = format!("{}.{}", text(header.to_string()), text(payload.to_string()));
-        format!("{signed}.{}", text(key_pair(seed).sign(signed.as_bytes())))
+        let signed = format!("{}.{}", base64url(header.to_string()), base64url(payload.to_string()));
+        format!("{signed}.{}", base64url(key_pair(seed).sign(signed.as_bytes())))
     }
 
     fn recorded() -> (KeySet, Value) {
@@ -181,40 +183,40 @@ pub(super) mod tests {
         for name in ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"] {
             let token = tokens[name].as_str().expect(name);
             assert_eq!(keys.verify(token), Ok(b"{}".to_vec()), "{name}");
-            let forged = token.replace(&format!(".{}.", text("{}")), &format!(".{}.", text("[]")));
-            assert_eq!(keys.verify(&forged), Err(TokenFault::Unsigned), "{name}");
+            let forged = token.replace(&format!(".{}.", base64url("{}")), &format!(".{}.", base64url("[]")));
+            assert_eq!(keys.verify(&forged), Err(TokenError::NoMatchingKey), "{name}");
         }
         let weak = tokens["RS256 with 1024 bits"].as_str().expect("the token was recorded");
-        assert_eq!(keys.verify(weak), Err(TokenFault::Unsigned));
+        assert_eq!(keys.verify(weak), Err(TokenError::NoMatchingKey));
     }
 
     #[test]
     fn an_rsa_modulus_may_have_a_leading_zero_and_padding() {
         let (mut keys, tokens) = recorded();
         let n = URL_SAFE_NO_PAD.decode(keys.keys[0]["n"].as_str().expect("the first key is for RSA"));
-        keys.keys[0]["n"] = json!(text([vec![0], n.expect("the modulus is valid")].concat()) + "=");
+        keys.keys[0]["n"] = json!(base64url([vec![0], n.expect("the modulus is valid")].concat()) + "=");
         assert!(keys.verify(tokens["RS256"].as_str().expect("the token was recorded")).is_ok());
     }
 
     #[test]
     fn none_and_hmac_are_rejected() {
-        let unsupported = Err(TokenFault::Invalid("the token uses an unsupported algorithm"));
+        let unsupported = Err(TokenError::Invalid("the token uses an unsupported algorithm"));
         let secret = key_pair(1).public_key().as_ref().to_vec();
-        let keys = KeySet { keys: vec![public_key(1), json!({ "kty": "oct", "k": text(&secret) })] };
+        let keys = KeySet { keys: vec![public_key(1), json!({ "kty": "oct", "k": base64url(&secret) })] };
         for name in ["none", "None", "HS256"] {
-            let signed = format!("{}.{}", text(json!({ "alg": name }).to_string()), text("{}"));
+            let signed = format!("{}.{}", base64url(json!({ "alg": name }).to_string()), base64url("{}"));
             let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &secret), signed.as_bytes());
             assert_eq!(keys.verify(&format!("{signed}.")), unsupported, "{name}");
-            assert_eq!(keys.verify(&format!("{signed}.{}", text(tag))), unsupported, "{name}");
+            assert_eq!(keys.verify(&format!("{signed}.{}", base64url(tag))), unsupported, "{name}");
         }
     }
 
     #[test]
     fn a_header_cannot_require_extensions_or_supply_its_own_key() {
         let token = sign(1, &json!({ "alg": "EdDSA", "crit": ["b64"] }), &json!({}));
-        assert_eq!(key_set(1).verify(&token), Err(TokenFault::Invalid("the token requires an extension")));
+        assert_eq!(key_set(1).verify(&token), Err(TokenError::Invalid("the token requires an extension")));
         let token = sign(2, &json!({ "alg": "EdDSA", "jwk": public_key(2) }), &json!({}));
-        assert_eq!(key_set(1).verify(&token), Err(TokenFault::Unsigned));
+        assert_eq!(key_set(1).verify(&token), Err(TokenError::NoMatchingKey));
     }
 
     #[test]
@@ -231,7 +233,7 @@ pub(super) mod tests {
             keys.keys[0][name] = json!(right);
             assert!(keys.verify(&token).is_ok(), "{name}");
             keys.keys[0][name] = json!(wrong);
-            assert_eq!(keys.verify(&token), Err(TokenFault::Unsigned), "{name}");
+            assert_eq!(keys.verify(&token), Err(TokenError::NoMatchingKey), "{name}");
         }
     }
 
@@ -240,23 +242,25 @@ pub(super) mod tests {
         let rotated = KeySet { keys: vec![json!(7), json!({ "kty": "OKP" }), public_key(1), public_key(2)] };
         for header in [json!({ "alg": "EdDSA", "kid": "2" }), json!({ "alg": "EdDSA" })] {
             let token = sign(2, &header, &json!({}));
-            assert_eq!(key_set(1).verify(&token), Err(TokenFault::Unsigned));
+            assert_eq!(key_set(1).verify(&token), Err(TokenError::NoMatchingKey));
             assert!(rotated.verify(&token).is_ok());
         }
     }
 
     #[test]
-    fn no_token_header_or_key_panics() {
+    fn malformed_tokens_and_keys_never_panic() {
         let keys = key_set(1);
         let header = json!({ "alg": "EdDSA", "kid": "1", "typ": "JWT" });
         let right = sign(1, &header, &json!({}));
         fuzz_text(&[&right], |token| assert_eq!(keys.verify(token).is_ok(), token == right));
-        fuzz(&[header.to_string()], |json| assert!(keys.verify(&format!("{}.e30.AA", text(json))).is_err()));
+        fuzz(&[header.to_string()], |json| {
+            assert!(keys.verify(&format!("{}.e30.AA", base64url(json))).is_err())
+        });
 
         let sets: Vec<String> =
             recorded().0.keys.iter().map(|key| json!({ "keys": [key] }).to_string()).collect();
         let tokens =
-            ["RS256", "ES256", "EdDSA"].map(|name| text(json!({ "alg": name }).to_string()) + ".e30.AA");
+            ["RS256", "ES256", "EdDSA"].map(|name| base64url(json!({ "alg": name }).to_string()) + ".e30.AA");
         fuzz(&sets, |json| {
             if let Ok(keys) = serde_json::from_slice::<KeySet>(json) {
                 assert!(tokens.iter().all(|token| keys.verify(token).is_err()));

@@ -19,7 +19,7 @@ pub(super) struct Metadata {
 impl Metadata {
     /// Returns where the provider `issuer` publishes its metadata (§ 4.1).
     pub(super) fn url(issuer: &str) -> String {
-        format!("{}/.well-known/openid-configuration", without_slash(issuer))
+        format!("{}/.well-known/openid-configuration", without_trailing_slash(issuer))
     }
 
     /// Parses the metadata of the provider `issuer`.
@@ -29,9 +29,10 @@ impl Metadata {
     pub(super) fn parse(json: &[u8], issuer: &str) -> Result<Self> {
         let metadata: Self = serde_json::from_slice(json)
             .map_err(|error| Error::invalid("invalid metadata").with_source(error))?;
-        // § 4.3 requires identical URLs. Providers differ in whether theirs ends with a slash, though, and
-        // people often configure the other spelling. Both spellings have the same metadata URL.
-        if without_slash(&metadata.issuer) != without_slash(issuer) {
+        // § 4.3 requires the two issuer URLs to be identical. However, some providers end theirs with a slash
+        // and others do not, and people often configure the wrong variant. Both variants have the same
+        // metadata URL, so both are accepted.
+        if without_trailing_slash(&metadata.issuer) != without_trailing_slash(issuer) {
             return Err(Error::invalid(format!("the issuer is {:?} instead of {issuer:?}", metadata.issuer)));
         }
         // Browsers are redirected to this URL. The HTTP client checks the other URLs.
@@ -51,7 +52,7 @@ impl Metadata {
     }
 }
 
-fn without_slash(url: &str) -> &str {
+fn without_trailing_slash(url: &str) -> &str {
     url.strip_suffix('/').unwrap_or(url)
 }
 
@@ -107,7 +108,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn no_metadata_panics() {
+    fn parsing_never_panics() {
         let valid = document("token_endpoint_auth_methods_supported", json!(["client_secret_post"]));
         fuzz(&[valid], |json| {
             Metadata::parse(json, ISSUER).is_ok_and(|metadata| metadata.accepts_basic_auth())

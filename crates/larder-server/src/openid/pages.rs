@@ -1,18 +1,19 @@
-//! The pages of log-ins with a provider. They work without scripts.
+//! The pages for logging in through a provider. They work without scripts.
 //!
-//! A cookie binds each log-in to its browser, and each works once. Afterwards, the browser gets a new
-//! session, and goes to a path of this server. If no user is linked to the identity yet, a form asks for the
-//! password of one. [`crate::browser`] refuses that form if another site sends it.
+//! A cookie binds each login to its browser, and each login can be completed only once. The browser then gets
+//! a new session and is redirected to a path on this server. If the identity is not linked to a user yet, a
+//! form asks for an existing user's password. [`crate::request_guard`] rejects cross-site submissions of that
+//! form.
 
-use super::provider::{PendingLogIn, Provider, ProviderSettings};
+use super::provider::{PendingLogin, Provider, ProviderSettings};
 use crate::auth::basic::Auth;
-use crate::auth::pending_log_ins::{PendingLogIns, new_secret};
-use crate::auth::refusal::refused;
+use crate::auth::pending_logins::{PendingLogins, new_secret};
+use crate::auth::rejection::rejection_response;
 use crate::auth::{cookie, form};
-use crate::browser::RequestGuard;
-use crate::html::{SentForm, field, page};
+use crate::html::{SubmittedForm, field, page};
 use crate::proxy::Client;
-use crate::proxy::request_client::described;
+use crate::proxy::request_client::describe_client;
+use crate::request_guard::RequestGuard;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -20,52 +21,53 @@ use axum::{Extension, Router};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use larder_core::{Error, ErrorKind, Result};
-use larder_pages::escaped;
-use larder_rest::PROVIDER_LOG_IN;
-use larder_team::{Caller, ConfirmedIdentity, Team};
+use larder_http::pages::escape_html;
+use larder_rest_api::PROVIDER_LOGIN_PATH;
+use larder_services::{Caller, Services, VerifiedIdentity};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
-/// The path at which browsers come back from the provider.
-pub const RETURN: &str = "/oidc/callback";
-/// Calls of the provider at the same time. Each occupies a thread.
-const CALLS_AT_A_TIME: usize = 8;
-/// The most time that a log-in waits for one of them.
-const CALL_WAIT: Duration = Duration::from_secs(10);
-/// The longest path to which a browser goes after its log-in. Strangers choose it, and thousands may be kept.
-const TARGET_MAX_BYTES: usize = 2 << 10;
+/// The callback path to which the provider redirects browsers.
+pub const CALLBACK_PATH: &str = "/oidc/callback";
+/// The maximum number of concurrent calls to the provider. Each occupies a thread.
+const MAX_CONCURRENT_CALLS: usize = 8;
+/// How long a login waits for its turn to call the provider.
+const CALL_QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum length of the path to redirect to after login. It is limited because anyone can supply a path,
+/// and thousands of pending logins may be stored at once.
+const MAX_RETURN_PATH_BYTES: usize = 2 << 10;
 
-/// The service for these pages.
+/// The state for these pages.
 #[derive(Clone)]
 pub(crate) struct ProviderPages {
     auth: Arc<Auth>,
     guard: Arc<RequestGuard>,
     provider: Arc<Provider>,
-    log_ins: Arc<PendingLogIns<LogIn>>,
-    calls: Arc<Semaphore>,
+    logins: Arc<PendingLogins<BrowserLogin>>,
+    call_permits: Arc<Semaphore>,
 }
 
-/// A log-in of a browser.
-struct LogIn {
+/// A login in progress.
+struct BrowserLogin {
     /// The secret in the cookie.
     secret: String,
-    /// The path to which the browser goes at the end.
-    to: String,
+    /// The path to redirect to after the login.
+    return_to: String,
     stage: Stage,
 }
 
 enum Stage {
-    /// The browser is at the provider.
-    Away(PendingLogIn),
-    /// The provider has confirmed an identity that is linked to no user yet.
-    Unlinked(ConfirmedIdentity),
+    /// The browser has been redirected to the provider.
+    AtProvider(PendingLogin),
+    /// The provider has confirmed an identity that is not linked to a user yet.
+    Unlinked(VerifiedIdentity),
 }
 
-/// The user whose identity it becomes.
-enum Owner {
-    /// A user who has sent the password.
-    Known(Box<Caller>),
+/// The user to link the identity to.
+enum LinkTarget {
+    /// An existing user who has entered their password.
+    Existing(Box<Caller>),
     /// A new user with this name.
     New(String),
 }
@@ -73,12 +75,15 @@ enum Owner {
 /// Returns the routes of the pages.
 pub fn router(provider: Provider, auth: Arc<Auth>, guard: Arc<RequestGuard>) -> Router {
     let provider = Arc::new(provider);
-    let calls = Arc::new(Semaphore::new(CALLS_AT_A_TIME));
-    let pages = ProviderPages { auth, guard, provider, log_ins: Arc::default(), calls };
-    Router::new().route(PROVIDER_LOG_IN, get(start)).route(RETURN, get(finish).post(link)).with_state(pages)
+    let call_permits = Arc::new(Semaphore::new(MAX_CONCURRENT_CALLS));
+    let pages = ProviderPages { auth, guard, provider, logins: Arc::default(), call_permits };
+    Router::new()
+        .route(PROVIDER_LOGIN_PATH, get(start))
+        .route(CALLBACK_PATH, get(finish).post(link))
+        .with_state(pages)
 }
 
-/// Sends a browser to the provider.
+/// Redirects the browser to the provider.
 async fn start(
     State(pages): State<ProviderPages>,
     Extension(client): Extension<Client>,
@@ -86,18 +91,18 @@ async fn start(
     headers: HeaderMap,
 ) -> Response {
     let random = pages.auth.random;
-    let (address, begun) = match pages.call(move |provider, _| provider.begin(random)).await {
-        Ok(begun) => begun,
-        Err(error) => return pages.failed(&error),
+    let (url, pending) = match pages.call(move |provider, _| provider.begin(random)).await {
+        Ok(pending) => pending,
+        Err(error) => return pages.failure_page(&error),
     };
     let secret = new_secret(random);
-    let cookie = cookie::set_log_in(Some(&secret), pages.guard.is_secure(client, &headers));
-    let log_in = LogIn { secret, to: target(&uri), stage: Stage::Away(begun) };
-    pages.log_ins.add(log_in, client.address, Instant::now());
-    redirect(&address, [cookie])
+    let cookie = cookie::set_login(Some(&secret), pages.guard.is_secure(client, &headers));
+    let login = BrowserLogin { secret, return_to: return_path(&uri), stage: Stage::AtProvider(pending) };
+    pages.logins.add(login, client.address, Instant::now());
+    redirect(&url, [cookie])
 }
 
-/// Logs a browser in that comes back from the provider.
+/// Completes the login of a browser that is returning from the provider.
 async fn finish(
     State(pages): State<ProviderPages>,
     Extension(client): Extension<Client>,
@@ -106,149 +111,164 @@ async fn finish(
 ) -> Response {
     let query = uri.query().unwrap_or_default();
     let is_secure = pages.guard.is_secure(client, &headers);
-    let secret = cookie::log_in_secret(&headers, is_secure).unwrap_or_default();
+    let secret = cookie::login_secret(&headers, is_secure).unwrap_or_default();
     let state = field(query, "state").unwrap_or_default();
-    let is_own = |log_in: &LogIn| {
-        log_in.secret == secret && matches!(&log_in.stage, Stage::Away(begun) if begun.state == state)
+    let matches_request = |login: &BrowserLogin| {
+        login.secret == secret && matches!(&login.stage, Stage::AtProvider(pending) if pending.state == state)
     };
-    let taken = pages.log_ins.take(Instant::now(), is_own);
-    let Some(LogIn { secret, to, stage: Stage::Away(begun) }) = taken else { return ended() };
-    // Without a code, the user has refused the log-in there.
-    let Some(code) = field(query, "code") else { return ended() };
+    let taken = pages.logins.take(Instant::now(), matches_request);
+    let Some(BrowserLogin { secret, return_to, stage: Stage::AtProvider(pending) }) = taken else {
+        return expired_page();
+    };
+    // There is no code if the user declined the login at the provider.
+    let Some(code) = field(query, "code") else { return expired_page() };
     let links_by_email = pages.provider.settings.links_by_email;
-    let sender = described(client.address, &headers);
-    let identify = move |provider: &Provider, team: &Team| {
-        let identity = provider.identity(&code, &begun)?;
-        let identity = ConfirmedIdentity { client: Some(sender), ..identity };
-        let session = team.logins().begin_session_with(&identity, links_by_email)?;
+    let client_info = describe_client(client.address, &headers);
+    let identify = move |provider: &Provider, services: &Services| {
+        let identity = provider.identity(&code, &pending)?;
+        let identity = VerifiedIdentity { client: Some(client_info), ..identity };
+        let session = services.logins().log_in_with_identity(&identity, links_by_email)?;
         Ok((identity, session))
     };
     match pages.call(identify).await {
-        Ok((_, Some((_, session)))) => pages.enter(&to, &session, is_secure),
+        Ok((_, Some((_, session)))) => pages.complete_login(&return_to, &session, is_secure),
         Ok((identity, None)) => {
-            let shown = pages.ask_for_user(StatusCode::OK, &identity, "");
-            let log_in = LogIn { secret, to, stage: Stage::Unlinked(identity) };
-            pages.log_ins.add(log_in, client.address, Instant::now());
-            shown
+            let response = pages.link_page(StatusCode::OK, &identity, "");
+            let login = BrowserLogin { secret, return_to, stage: Stage::Unlinked(identity) };
+            pages.logins.add(login, client.address, Instant::now());
+            response
         }
-        Err(error) => pages.failed(&error),
+        Err(error) => pages.failure_page(&error),
     }
 }
 
-/// Links the identity of a browser to the user whose name and password it sends, or to a new user, and logs
-/// that user in.
+/// Links the browser's identity to the user whose name and password were submitted, or to a new user, and
+/// logs that user in.
 async fn link(
     State(pages): State<ProviderPages>,
     Extension(client): Extension<Client>,
     request: Request,
 ) -> Response {
-    let (head, body) = request.into_parts();
-    let is_secure = pages.guard.is_secure(client, &head.headers);
-    let secret = cookie::log_in_secret(&head.headers, is_secure).unwrap_or_default().to_owned();
-    let of_browser = |log_in: &mut LogIn| match &log_in.stage {
-        Stage::Unlinked(identity) if log_in.secret == secret => Some((identity.clone(), log_in.to.clone())),
+    let (parts, body) = request.into_parts();
+    let is_secure = pages.guard.is_secure(client, &parts.headers);
+    let secret = cookie::login_secret(&parts.headers, is_secure).unwrap_or_default().to_owned();
+    let matches_browser = |login: &mut BrowserLogin| match &login.stage {
+        Stage::Unlinked(identity) if login.secret == secret => {
+            Some((identity.clone(), login.return_to.clone()))
+        }
         _ => None,
     };
-    let Some((identity, to)) = pages.log_ins.find(Instant::now(), of_browser) else { return ended() };
-    let Some(sent) = SentForm::read(body).await else { return StatusCode::BAD_REQUEST.into_response() };
-    let name = sent.field("name").filter(|_| pages.provider.settings.allows_sign_up);
-    let owner = match name {
-        Some(name) => Owner::New(name),
-        None => match pages.auth.log_in(form::log_in(&sent), &head.headers, client.address).await {
-            Ok(caller) => {
-                let sender = described(client.address, &head.headers);
-                Owner::Known(Box::new(Caller { client: Some(sender), ..caller }))
-            }
-            Err(refusal) => {
-                let ask = |problem| pages.ask_for_user(StatusCode::FORBIDDEN, &identity, problem);
-                return form::problem(&refusal).map_or_else(|| refused(&refusal), ask);
-            }
-        },
+    let Some((identity, return_to)) = pages.logins.find(Instant::now(), matches_browser) else {
+        return expired_page();
     };
-    let same = identity.clone();
-    let enter = move |_: &Provider, team: &Team| {
-        match &owner {
-            Owner::Known(by) => team.logins().link_identity(by, &same)?,
-            Owner::New(name) => team.logins().sign_up_with(&same, name)?,
+    let Some(submitted) = SubmittedForm::read(body).await else {
+        return StatusCode::BAD_REQUEST.into_response();
+    };
+    let name = submitted.field("name").filter(|_| pages.provider.settings.allows_sign_up);
+    let link_target = match name {
+        Some(name) => LinkTarget::New(name),
+        None => {
+            match pages.auth.log_in(form::parse_login(&submitted), &parts.headers, client.address).await {
+                Ok(caller) => {
+                    let client_info = describe_client(client.address, &parts.headers);
+                    LinkTarget::Existing(Box::new(Caller { client: Some(client_info), ..caller }))
+                }
+                Err(rejection) => {
+                    let show_form = |problem| pages.link_page(StatusCode::FORBIDDEN, &identity, problem);
+                    return form::problem(&rejection)
+                        .map_or_else(|| rejection_response(&rejection), show_form);
+                }
+            }
         }
-        team.logins().begin_session_with(&same, false)
     };
-    match pages.call(enter).await {
+    let linked_identity = identity.clone();
+    let link_and_log_in = move |_: &Provider, services: &Services| {
+        match &link_target {
+            LinkTarget::Existing(caller) => services.logins().link_identity(caller, &linked_identity)?,
+            LinkTarget::New(name) => services.logins().sign_up_with_identity(&linked_identity, name)?,
+        }
+        services.logins().log_in_with_identity(&linked_identity, false)
+    };
+    match pages.call(link_and_log_in).await {
         Ok(Some((_, session))) => {
-            pages.log_ins.take(Instant::now(), |log_in| log_in.secret == secret);
-            pages.enter(&to, &session, is_secure)
+            pages.logins.take(Instant::now(), |login| login.secret == secret);
+            pages.complete_login(&return_to, &session, is_secure)
         }
-        Ok(None) => ended(),
-        Err(error) => pages.ask_for_user(StatusCode::CONFLICT, &identity, &escaped(error.what())),
+        Ok(None) => expired_page(),
+        Err(error) => pages.link_page(StatusCode::CONFLICT, &identity, &escape_html(error.message())),
     }
 }
 
 impl ProviderPages {
-    /// Runs a call that may ask the provider, which blocks.
+    /// Runs a blocking call that may contact the provider.
     ///
     /// # Errors
-    /// `Unavailable` if too many calls run; errors of `call`.
+    /// `Unavailable` if too many calls are in progress; errors from `call`.
     async fn call<T: Send + 'static>(
         &self,
-        call: impl FnOnce(&Provider, &Team) -> Result<T> + Send + 'static,
+        call: impl FnOnce(&Provider, &Services) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let busy = || Error::unavailable("too many people log in at this moment");
-        let turn = tokio::time::timeout(CALL_WAIT, self.calls.clone().acquire_owned()).await;
-        let turn = turn.map_err(|_| busy())?.map_err(|_| busy())?;
+        let busy = || Error::unavailable("too many people are logging in right now");
+        let permit =
+            tokio::time::timeout(CALL_QUEUE_TIMEOUT, self.call_permits.clone().acquire_owned()).await;
+        let permit = permit.map_err(|_| busy())?.map_err(|_| busy())?;
         let provider = self.provider.clone();
-        let team = self.auth.team().clone();
+        let services = self.auth.services().clone();
         let called = tokio::task::spawn_blocking(move || {
-            // The permit belongs to the call, which goes on even if the client leaves.
-            let _turn = turn;
-            call(&provider, &team)
+            // The blocking task holds the permit, because it keeps running even if the client disconnects.
+            let _permit = permit;
+            call(&provider, &services)
         });
-        called.await.unwrap_or_else(|_| Err(Error::internal("a log-in with the provider failed")))
+        called.await.unwrap_or_else(|_| Err(Error::internal("login through the provider failed")))
     }
 
-    /// Sends a browser that is logged in to a path of this server.
-    fn enter(&self, to: &str, session: &str, is_secure: bool) -> Response {
-        let cookies = [cookie::set(Some(session), is_secure), cookie::set_log_in(None, is_secure)];
-        redirect(&self.auth.team().link(to), cookies)
+    /// Sets the session cookie and redirects the browser to a path on this server.
+    fn complete_login(&self, return_to: &str, session: &str, is_secure: bool) -> Response {
+        let cookies = [cookie::set(Some(session), is_secure), cookie::set_login(None, is_secure)];
+        redirect(&self.auth.services().url_for(return_to), cookies)
     }
 
-    /// Shows the form that links an identity to a user. Text of others in `problem` must be escaped.
-    fn ask_for_user(&self, status: StatusCode, identity: &ConfirmedIdentity, problem: &str) -> Response {
+    /// Shows the form that links an identity to a user. Untrusted text in `problem` must be escaped.
+    fn link_page(&self, status: StatusCode, identity: &VerifiedIdentity, problem: &str) -> Response {
         let ProviderSettings { label, allows_sign_up, .. } = &self.provider.settings;
-        let [label, name] = [label, &identity.label].map(|text| escaped(text));
+        let [label, name] = [label, &identity.label].map(|text| escape_html(text));
         let sign_up = if *allows_sign_up { include_str!("sign_up.html") } else { "" };
         let content = format!(
-            "<h1>Link {label} to your account here</h1>\n{}<p>{label} knows you as <code>{name}</code>. No \
-             user of this server is linked to that yet. Send your name and password for this server once. \
-             From then on, you can log in with {label} alone.</p>\n{}{sign_up}",
+            "<h1>Link {label} to your account here</h1>\n{}<p>{label} knows you as <code>{name}</code>, \
+             which is not linked to a user on this server yet. Enter your name and password for this \
+             server once. After that, you can log in with just {label}.</p>\n{}{sign_up}",
             form::alert(problem),
             form::html("Link and log in"),
         );
         page(status, &content)
     }
 
-    /// Says why a log-in failed. The log has the details.
-    fn failed(&self, error: &Error) -> Response {
+    /// Shows why a login failed, and logs the details.
+    fn failure_page(&self, error: &Error) -> Response {
         let provider = &self.provider.settings.label;
-        tracing::warn!(%error, provider, "log-in failed");
+        tracing::warn!(%error, provider, "login failed");
         let is_denied = error.kind() == ErrorKind::Denied;
         let status = if is_denied { StatusCode::FORBIDDEN } else { StatusCode::SERVICE_UNAVAILABLE };
-        let problem = form::alert(&escaped(error.what()));
-        page(status, &format!("<h1>The log-in failed</h1>\n{problem}<p>Go back, and try again.</p>\n"))
+        let problem = form::alert(&escape_html(error.message()));
+        page(status, &format!("<h1>Login failed</h1>\n{problem}<p>Go back and try again.</p>\n"))
     }
 }
 
-/// Returns the path to which a browser goes after its log-in. It follows the URL of this server, so it cannot
-/// lead to another site.
-fn target(start: &Uri) -> String {
-    let to = field(start.query().unwrap_or_default(), "to");
-    let is_path = |to: &String| to.starts_with('/') && to.parse::<PathAndQuery>().is_ok();
-    to.filter(|to| to.len() <= TARGET_MAX_BYTES && is_path(to)).unwrap_or_else(|| "/".to_owned())
+/// Returns the path to redirect to after login. It is appended to this server's URL, so it cannot point to
+/// another site.
+fn return_path(start: &Uri) -> String {
+    let return_to = field(start.query().unwrap_or_default(), "to");
+    let is_path =
+        |return_to: &String| return_to.starts_with('/') && return_to.parse::<PathAndQuery>().is_ok();
+    return_to
+        .filter(|return_to| return_to.len() <= MAX_RETURN_PATH_BYTES && is_path(return_to))
+        .unwrap_or_else(|| "/".to_owned())
 }
 
-/// Returns a redirection that sets cookies.
-fn redirect<const N: usize>(address: &str, cookies: [HeaderValue; N]) -> Response {
-    let address = HeaderValue::try_from(address).unwrap_or(HeaderValue::from_static("/"));
-    let fixed = [(header::LOCATION, address), (header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
+/// Returns a redirect that sets cookies.
+fn redirect<const N: usize>(url: &str, cookies: [HeaderValue; N]) -> Response {
+    let url = HeaderValue::try_from(url).unwrap_or(HeaderValue::from_static("/"));
+    let fixed = [(header::LOCATION, url), (header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
     let mut response = (StatusCode::SEE_OTHER, fixed).into_response();
     for cookie in cookies {
         response.headers_mut().append(header::SET_COOKIE, cookie);
@@ -256,8 +276,8 @@ fn redirect<const N: usize>(address: &str, cookies: [HeaderValue; N]) -> Respons
     response
 }
 
-fn ended() -> Response {
-    let content = "<h1>This log-in has ended</h1>\n<p>Begin again on the page from which you came.</p>\n";
+fn expired_page() -> Response {
+    let content = "<h1>This login has expired</h1>\n<p>Start again from the page you came from.</p>\n";
     page(StatusCode::BAD_REQUEST, content)
 }
 
@@ -266,13 +286,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_in_ends_on_this_server() {
-        let target = |to: &str| target(&format!("/oidc/start?to={to}").parse().expect("the URL is valid"));
-        assert_eq!(target("/dav/home/a%2520b?x"), "/dav/home/a%20b?x");
-        assert_eq!(target(&"/x".repeat(TARGET_MAX_BYTES)), "/", "it takes too much memory");
+    fn login_redirects_only_to_this_server() {
+        let return_path = |return_to: &str| {
+            return_path(&format!("/oidc/start?to={return_to}").parse().expect("the URL is valid"))
+        };
+        assert_eq!(return_path("/dav/home/a%2520b?x"), "/dav/home/a%20b?x");
+        assert_eq!(return_path(&"/x".repeat(MAX_RETURN_PATH_BYTES)), "/", "an overlong target is ignored");
         for foreign in ["", "https://evil.example", "//evil.example", "/%5Cevil.example", "@evil.example"] {
             let url: Uri =
-                format!("https://drive.example{}", target(foreign)).parse().expect("the URL is valid");
+                format!("https://drive.example{}", return_path(foreign)).parse().expect("the URL is valid");
             assert_eq!(url.authority().map(|host| host.as_str()), Some("drive.example"), "{foreign}");
         }
     }

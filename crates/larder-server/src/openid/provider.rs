@@ -1,12 +1,12 @@
-//! The client of an OpenID provider: sends browsers there to log in, and asks for the identity of the person.
-//! All calls block.
+//! The OpenID Connect client. It builds the URL at which browsers log in, and asks the provider for the
+//! user's identity. All calls block.
 //!
 //! Sources: OpenID Connect Core 1.0 § 3.1 (the authorization code flow); RFC 6749; RFC 7636 (PKCE).
 
 use super::id_token::{Person, TokenValidator};
-use super::jws::{KeySet, TokenFault};
+use super::jws::{KeySet, TokenError};
 use super::metadata::Metadata;
-use crate::auth::pending_log_ins::new_secret;
+use crate::auth::pending_logins::new_secret;
 use crate::system::Random;
 use axum::body::Bytes;
 use base64::Engine;
@@ -14,8 +14,8 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use http::{HeaderValue, Request, StatusCode, header, request};
 use larder_core::{Error, Result, percent};
 use larder_drive::Clock;
-use larder_gate::client::HttpClient;
-use larder_team::ConfirmedIdentity;
+use larder_http::client::HttpClient;
+use larder_services::VerifiedIdentity;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
@@ -25,33 +25,36 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
-/// The time for which the description of the provider is cached, with its keys.
-const KNOWN_FOR: Duration = Duration::from_secs(24 * 3600);
-/// The shortest time between two requests for it, which strangers can cause.
-const PAUSE: Duration = Duration::from_secs(2);
-/// The most time for a request, with its answer. Other log-ins may have to wait for it.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+/// How long the provider's metadata and keys are cached.
+const DISCOVERY_TTL: Duration = Duration::from_secs(24 * 3600);
+/// How long stale metadata stays in use after a failed refresh.
+const REFRESH_RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// The minimum interval between discovery requests while nothing is cached. Anyone can trigger these
+/// requests.
+const MIN_DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
+/// The timeout for a request to the provider. Other logins may have to wait for it.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Settings of log-ins with a provider.
+/// The settings for logging in through an OpenID provider.
 #[derive(Clone, Debug)]
 pub struct ProviderSettings {
-    /// The URL of the provider, with or without a slash at its end.
+    /// The provider's URL, with or without a trailing slash.
     pub issuer: String,
-    /// The id that the provider has given to this server.
+    /// The client ID that the provider has assigned to this server.
     pub client_id: String,
-    /// The secret that belongs to it, if there is one.
+    /// The client secret, if there is one.
     pub client_secret: Option<ClientSecret>,
-    /// The URL at which browsers come back.
-    pub redirect: String,
-    /// The name of the provider, as people know it.
+    /// The redirect URL to which browsers return.
+    pub redirect_url: String,
+    /// The provider's display name.
     pub label: String,
-    /// True if a verified e-mail address is enough to log in as the user who has it here.
+    /// True if a verified email address is enough to log in as the local user with that address.
     pub links_by_email: bool,
-    /// True if people without a user here get one.
+    /// True if people who have no account on this server may sign up.
     pub allows_sign_up: bool,
 }
 
-/// The password of this server at the provider. Debug output hides it.
+/// This server's client secret for the provider. It is redacted in debug output.
 #[derive(Clone)]
 pub struct ClientSecret(pub String);
 
@@ -61,7 +64,7 @@ impl fmt::Debug for ClientSecret {
     }
 }
 
-/// An OpenID provider, with what is known of it.
+/// An OpenID provider, with its cached metadata and keys.
 pub struct Provider {
     pub(crate) settings: ProviderSettings,
     http: HttpClient,
@@ -71,8 +74,34 @@ pub struct Provider {
 #[derive(Default)]
 struct DiscoveryCache {
     discovered: Option<Arc<Discovered>>,
-    /// When discovery was last attempted.
-    asked: Option<Instant>,
+    /// When the next attempt at discovery is due, or `None` before the first one.
+    next_attempt: Option<Instant>,
+}
+
+impl DiscoveryCache {
+    fn is_due(&self, now: Instant) -> bool {
+        self.next_attempt.is_none_or(|next| now >= next)
+    }
+
+    /// Records the outcome of a discovery attempt. After a failure, returns the previous result if there is
+    /// one.
+    fn record(&mut self, outcome: Result<Discovered>, now: Instant) -> Result<Arc<Discovered>> {
+        match (outcome, &self.discovered) {
+            (Ok(discovered), _) => {
+                self.next_attempt = Some(now + DISCOVERY_TTL);
+                Ok(self.discovered.insert(Arc::new(discovered)).clone())
+            }
+            (Err(error), Some(old)) => {
+                tracing::warn!(%error, "using cached provider keys for login");
+                self.next_attempt = Some(now + REFRESH_RETRY_INTERVAL);
+                Ok(old.clone())
+            }
+            (Err(error), None) => {
+                self.next_attempt = Some(now + MIN_DISCOVERY_INTERVAL);
+                Err(error)
+            }
+        }
+    }
 }
 
 /// The endpoints and keys of a provider.
@@ -81,16 +110,17 @@ struct Discovered {
     keys: KeySet,
 }
 
-/// A log-in for which a browser went to the provider. It fits only one answer.
-pub(crate) struct PendingLogIn {
-    /// The state that the browser has to bring back.
+/// A login for which a browser was redirected to the provider. Its random values ensure that only the
+/// response to this login is accepted.
+pub(crate) struct PendingLogin {
+    /// The `state` value that the browser must bring back.
     pub state: String,
     nonce: String,
     /// The PKCE code verifier.
     verifier: String,
 }
 
-/// The answer of a provider after a log-in.
+/// The provider's token response.
 #[derive(Deserialize)]
 struct Tokens {
     access_token: String,
@@ -98,50 +128,57 @@ struct Tokens {
 }
 
 impl Provider {
-    /// Prepares log-ins. The provider need not be reachable yet.
+    /// Creates a client for the provider, which does not need to be reachable yet.
     ///
     /// # Errors
-    /// `Invalid` for a URL without a host.
+    /// `Invalid` if the URL has no host.
     pub fn new(settings: ProviderSettings) -> Result<Self> {
         let http = HttpClient::confined(&settings.issuer, Vec::new())?;
         Ok(Self { settings, http, cache: Mutex::default() })
     }
 
-    /// Begins a log-in. Returns the address to which the browser goes, too.
+    /// Starts a login. Returns the URL to redirect the browser to, and the state needed to complete the
+    /// login.
     ///
     /// # Errors
-    /// `Unavailable` if the provider does not describe itself, and if it names forbidden addresses.
-    pub(crate) fn begin(&self, random: Random) -> Result<(String, PendingLogIn)> {
+    /// `Unavailable` if discovery fails, including when the provider supplies a forbidden URL.
+    pub(crate) fn begin(&self, random: Random) -> Result<(String, PendingLogin)> {
         let discovered = self.discovered(false)?;
-        let begun = PendingLogIn {
+        let pending = PendingLogin {
             state: new_secret(random),
             nonce: new_secret(random),
             verifier: new_secret(random),
         };
-        Ok((self.settings.authorization_url(&discovered.metadata, &begun), begun))
+        Ok((self.settings.authorization_url(&discovered.metadata, &pending), pending))
     }
 
-    /// Returns the identity that has logged in. `code` is the code that the browser brought back with the
-    /// state of `begun`.
+    /// Completes a login and returns the confirmed identity. `code` is the authorization code that the
+    /// browser brought back together with the state in `pending`.
     ///
     /// # Errors
-    /// `Denied` if the provider does not confirm the log-in with valid tokens; `Unavailable` if it does not
-    /// describe itself.
-    pub(crate) fn identity(&self, code: &str, begun: &PendingLogIn) -> Result<ConfirmedIdentity> {
+    /// `Denied` if the provider does not confirm the login with valid tokens; `Unavailable` if discovery
+    /// fails.
+    pub(crate) fn identity(&self, code: &str, pending: &PendingLogin) -> Result<VerifiedIdentity> {
         let mut discovered = self.discovered(false)?;
-        let tokens = self.tokens(&discovered.metadata, code, &begun.verifier);
-        let tokens = tokens.map_err(|error| unconfirmed().with_source(error))?;
+        let tokens = self.exchange_code(&discovered.metadata, code, &pending.verifier);
+        let tokens = tokens.map_err(|error| unconfirmed_error().with_source(error))?;
         let validate = |discovered: &Discovered| {
-            self.validator(discovered).id_token(&tokens.id_token, &begun.nonce, Clock::system().now().secs())
+            self.validator(discovered).validate_id_token(
+                &tokens.id_token,
+                &pending.nonce,
+                Clock::system().now().secs(),
+            )
         };
         let mut validated = validate(&discovered);
-        if matches!(validated, Err(TokenFault::Unsigned)) {
+        if matches!(validated, Err(TokenError::NoMatchingKey)) {
             // The provider may have rotated its keys (Core § 10.1.1).
             discovered = self.discovered(true)?;
             validated = validate(&discovered);
         }
-        let mut person = validated.map_err(|fault| unconfirmed().with_source(fault.what()))?;
-        // Some providers leave the email address out of the token. A user who is already linked needs none.
+        let mut person = validated.map_err(|error| unconfirmed_error().with_source(error.reason()))?;
+        // Some providers leave the email address out of the ID token, so request it from the UserInfo
+        // endpoint. A failure is not fatal, because a user who is already linked does not need an address to
+        // log in.
         if person.email.is_none()
             && self.settings.links_by_email
             && let Some(endpoint) = &discovered.metadata.userinfo_endpoint
@@ -151,14 +188,14 @@ impl Provider {
             let request = Request::get(endpoint).header(header::AUTHORIZATION, bearer);
             match self.user_info(&discovered, request, &person.subject) {
                 Ok(info) => (person.email, person.is_email_verified) = (info.email, info.is_email_verified),
-                Err(error) => tracing::warn!(%error, "log-in without an address"),
+                Err(error) => tracing::warn!(%error, "logging in without an email address"),
             }
         }
         let Person { subject, email, is_email_verified, name } = person;
         let label = name.or_else(|| email.clone()).unwrap_or_else(|| subject.clone());
         let email = email.filter(|_| is_email_verified);
         let issuer = discovered.metadata.issuer.clone();
-        Ok(ConfirmedIdentity { issuer, subject, email, label, client: None })
+        Ok(VerifiedIdentity { issuer, subject, email, label, client: None })
     }
 
     fn validator<'a>(&'a self, discovered: &'a Discovered) -> TokenValidator<'a> {
@@ -167,7 +204,7 @@ impl Provider {
     }
 
     /// Exchanges an authorization code for tokens.
-    fn tokens(&self, metadata: &Metadata, code: &str, verifier: &str) -> Result<Tokens> {
+    fn exchange_code(&self, metadata: &Metadata, code: &str, verifier: &str) -> Result<Tokens> {
         let (request, body) = self.settings.token_request(metadata, code, verifier);
         // The parser's error could quote a token, so it is left out.
         serde_json::from_slice(&self.send(request, body)?)
@@ -176,37 +213,27 @@ impl Provider {
 
     fn user_info(&self, discovered: &Discovered, request: request::Builder, subject: &str) -> Result<Person> {
         let body = self.send(request, String::new())?;
-        self.validator(discovered).user_info(&body, subject).map_err(|fault| Error::invalid(fault.what()))
+        self.validator(discovered)
+            .validate_user_info(&body, subject)
+            .map_err(|error| Error::invalid(error.reason()))
     }
 
-    /// Returns the endpoints and keys of the provider. Requests them again if `needs_new`, or if they are
-    /// old, but then not too often.
-    fn discovered(&self, needs_new: bool) -> Result<Arc<Discovered>> {
-        // Held during the request, so that others wait for its result and do not send another one.
+    /// Returns the provider's endpoints and keys. They are fetched again if `force_refresh` is set or the
+    /// cache has expired. Retries after a failure are rate limited.
+    fn discovered(&self, force_refresh: bool) -> Result<Arc<Discovered>> {
+        // The lock is held during the request, so that other callers wait for its result instead of sending
+        // their own.
         let mut cache = self.cache.lock();
-        let age = cache.asked.map(|asked| asked.elapsed());
-        // Only a token of the provider itself needs new keys, so strangers do not cause that.
-        let is_pausing = !needs_new && age.is_some_and(|age| age < PAUSE);
-        let is_old = needs_new || age.is_none_or(|age| age >= KNOWN_FOR);
-        if let Some(discovered) = cache.discovered.as_ref().filter(|_| is_pausing || !is_old) {
-            return Ok(discovered.clone());
+        // `force_refresh` is set only because of a token that came from the provider itself, so anonymous
+        // clients cannot force a refresh.
+        if !force_refresh && !cache.is_due(Instant::now()) {
+            let cached = cache.discovered.clone();
+            return cached.ok_or_else(|| Error::unavailable("the provider was unreachable a moment ago"));
         }
-        if is_pausing {
-            return Err(Error::unavailable("the provider did not answer a moment ago"));
-        }
-        let found = self.discover();
-        cache.asked = Some(Instant::now());
-        let found = match found {
-            Ok(found) => Arc::new(found),
-            Err(error) => {
-                let error = Error::unavailable("the provider does not describe itself").with_source(error);
-                let Some(old) = cache.discovered.clone() else { return Err(error) };
-                tracing::warn!(%error, "old keys used for log-in");
-                old
-            }
-        };
-        cache.discovered = Some(found.clone());
-        Ok(found)
+        let outcome = self
+            .discover()
+            .map_err(|error| Error::unavailable("cannot fetch the provider's metadata").with_source(error));
+        cache.record(outcome, Instant::now())
     }
 
     fn discover(&self) -> Result<Discovered> {
@@ -224,33 +251,34 @@ impl Provider {
         let request = request.header(header::ACCEPT, "application/json").body(Bytes::from(body));
         let request = request.map_err(|error| Error::invalid("invalid endpoint").with_source(error))?;
         let url = request.uri().clone();
-        let response = Handle::current().block_on(self.http.fetch(request, ANSWER_WITHIN))?;
+        let response = Handle::current().block_on(self.http.fetch(request, REQUEST_TIMEOUT))?;
         if response.status() == StatusCode::OK {
             return Ok(response.into_body());
         }
-        // These fields tell the operator about a wrong secret, for example (RFC 6749 § 5.2).
+        // Include the `error` and `error_description` fields, which tell the operator what is wrong, such as
+        // the client secret (RFC 6749 § 5.2).
         let problem: Value = serde_json::from_slice(response.body()).unwrap_or_default();
-        let mut what = format!("{url} responded with {}", response.status());
+        let mut message = format!("{url} responded with {}", response.status());
         for name in ["error", "error_description"] {
             if let Some(text) = problem[name].as_str() {
-                what += &format!(": {text:?}");
+                message += &format!(": {text:?}");
             }
         }
-        Err(Error::unavailable(what))
+        Err(Error::unavailable(message))
     }
 }
 
 impl ProviderSettings {
     /// Returns the URL at which a browser logs in (Core § 3.1.2.1, RFC 7636 § 4.3).
-    fn authorization_url(&self, metadata: &Metadata, begun: &PendingLogIn) -> String {
-        let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(&begun.verifier));
+    fn authorization_url(&self, metadata: &Metadata, pending: &PendingLogin) -> String {
+        let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(&pending.verifier));
         let query = form(&[
             ("response_type", "code"),
             ("client_id", &self.client_id),
-            ("redirect_uri", &self.redirect),
+            ("redirect_uri", &self.redirect_url),
             ("scope", "openid email profile"),
-            ("state", &begun.state),
-            ("nonce", &begun.nonce),
+            ("state", &pending.state),
+            ("nonce", &pending.nonce),
             ("code_challenge", &challenge),
             ("code_challenge_method", "S256"),
         ]);
@@ -268,9 +296,10 @@ impl ProviderSettings {
             ("grant_type", "authorization_code"),
             ("code", code),
             ("code_verifier", verifier),
-            ("redirect_uri", &self.redirect),
+            ("redirect_uri", &self.redirect_url),
         ];
-        // RFC 6749 § 2.3.1, which encodes both parts before it joins them.
+        // RFC 6749 § 2.3.1 requires the client ID and the secret to be percent-encoded before they are
+        // joined.
         match &self.client_secret {
             Some(ClientSecret(secret)) if metadata.accepts_basic_auth() => {
                 let credentials =
@@ -295,8 +324,8 @@ fn form(fields: &[(&str, &str)]) -> String {
     fields.join("&")
 }
 
-fn unconfirmed() -> Error {
-    Error::denied("the provider did not confirm the log-in")
+fn unconfirmed_error() -> Error {
+    Error::denied("the provider did not confirm the login")
 }
 
 #[cfg(test)]
@@ -311,7 +340,7 @@ mod tests {
             issuer: "https://id.example/home".to_owned(),
             client_id: "a:b".to_owned(),
             client_secret: secret.map(|secret| ClientSecret(secret.to_owned())),
-            redirect: "https://d.example/c".to_owned(),
+            redirect_url: "https://d.example/c".to_owned(),
             label: String::new(),
             links_by_email: false,
             allows_sign_up: false,
@@ -320,12 +349,12 @@ mod tests {
 
     /// The verifier and its challenge are from RFC 7636, appendix B.
     #[test]
-    fn the_authorization_url_has_a_pkce_challenge_and_keeps_the_query_of_the_endpoint() {
+    fn authorization_url_has_a_pkce_challenge_and_keeps_the_query() {
         let metadata = metadata_with("authorization_endpoint", json!("https://id.example/a?p=1"));
         let verifier = "dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk".to_owned();
-        let begun = PendingLogIn { state: "s".to_owned(), nonce: "n".to_owned(), verifier };
+        let pending = PendingLogin { state: "s".to_owned(), nonce: "n".to_owned(), verifier };
         assert_eq!(
-            settings(None).authorization_url(&metadata.expect("the metadata is valid"), &begun),
+            settings(None).authorization_url(&metadata.expect("the metadata is valid"), &pending),
             "https://id.example/a?p=1&response_type=code&client_id=a%3Ab\
              &redirect_uri=https%3A%2F%2Fd.example%2Fc&scope=openid%20email%20profile&state=s&nonce=n\
              &code_challenge=E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM&code_challenge_method=S256"
@@ -333,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn the_client_authenticates_in_the_way_that_the_provider_supports() {
+    fn uses_the_auth_method_that_the_provider_supports() {
         let common = "grant_type=authorization_code&code=x%26y&code_verifier=v\
                       &redirect_uri=https%3A%2F%2Fd.example%2Fc";
         let basic = format!("Basic {}", STANDARD.encode("a%3Ab:s%26t"));
@@ -353,12 +382,29 @@ mod tests {
     }
 
     #[test]
+    fn a_failed_refresh_keeps_the_old_keys_and_is_retried_soon() {
+        let metadata = metadata_with("userinfo_endpoint", Value::Null).expect("the metadata is valid");
+        let keys = serde_json::from_str(r#"{"keys":[]}"#).expect("the key set is valid");
+        let mut cache = DiscoveryCache::default();
+        let start = Instant::now();
+        let first = cache.record(Ok(Discovered { metadata, keys }), start).expect("the attempt succeeded");
+        assert!(!cache.is_due(start + REFRESH_RETRY_INTERVAL));
+
+        let expired = start + DISCOVERY_TTL;
+        assert!(cache.is_due(expired));
+        let kept = cache.record(Err(Error::unavailable("down")), expired).expect("the old keys are used");
+        assert!(Arc::ptr_eq(&kept, &first));
+        assert!(!cache.is_due(expired + MIN_DISCOVERY_INTERVAL));
+        assert!(cache.is_due(expired + REFRESH_RETRY_INTERVAL));
+    }
+
+    #[test]
     fn debug_output_hides_the_secret() {
         assert!(!format!("{:?}", settings(Some("hunter2"))).contains("hunter2"));
     }
 
     #[test]
-    fn no_token_response_panics() {
+    fn parsing_token_responses_never_panics() {
         let valid = r#"{"access_token":"a","token_type":"Bearer","expires_in":"300","id_token":"a.b.c"}"#;
         assert!(serde_json::from_str::<Tokens>(valid).is_ok());
         fuzz(&[valid], |json| serde_json::from_slice::<Tokens>(json).is_ok());

@@ -1,13 +1,14 @@
-//! The path below which a reverse proxy publishes this server, such as `/drive` in
-//! `https://host/drive/dav/home/`. Only the code that checks requests or writes URLs knows it.
+//! The path prefix under which a reverse proxy exposes this server, such as `/drive` in
+//! `https://host/drive/dav/home/`. Only the code that checks requests or generates URLs needs to know about
+//! it.
 
 use http::Extensions;
 use larder_core::{Error, Result};
 use std::str::FromStr;
 
-/// The first names in the paths of this server. The base path must begin with none of these names: otherwise,
-/// it would be unclear whether the proxy has removed it.
-const OWN: [&str; 13] = [
+/// The first segments of this server's own paths. A base path must not start with any of them, because it
+/// would be ambiguous whether the proxy has stripped it.
+const RESERVED_SEGMENTS: [&str; 13] = [
     "api",
     "dav",
     "favicon.ico",
@@ -23,14 +24,15 @@ const OWN: [&str; 13] = [
     "status.php",
 ];
 
-/// A path without a slash at its end, or nothing. It has only characters that need no escape anywhere.
+/// A path without a trailing slash, which may be empty. It contains only characters that never need escaping.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BasePath(String);
 
 impl BasePath {
-    /// Returns the base path of the request with these extensions. Its URL does not contain it any more.
-    pub(crate) fn from_request(request: &Extensions) -> &str {
-        request.get::<Self>().map_or("", Self::as_str)
+    /// Returns the base path stored in a request's extensions. It has already been stripped from the request
+    /// URL.
+    pub(crate) fn from_request(extensions: &Extensions) -> &str {
+        extensions.get::<Self>().map_or("", Self::as_str)
     }
 
     /// Returns the path as text.
@@ -38,15 +40,16 @@ impl BasePath {
         &self.0
     }
 
-    /// Returns `path` without this path at its beginning, or `None` if it is elsewhere.
-    pub(crate) fn inner(&self, path: &str) -> Option<String> {
+    /// Strips the base path from `path`. Returns `None` if `path` is not under it.
+    pub(crate) fn strip_from(&self, path: &str) -> Option<String> {
         let rest = path.strip_prefix(self.as_str())?;
         if rest.starts_with('/') {
             return Some(rest.to_owned());
         }
-        // A query may follow, or the end of a URL in an If header.
-        let is_whole = rest.is_empty() || rest.starts_with(['?', '>']);
-        (is_whole && !self.0.is_empty()).then(|| format!("/{rest}"))
+        // The path may also be exactly the base path, followed by nothing, by a query, or by the `>` that
+        // ends a URL in an If header.
+        let is_exact_match = rest.is_empty() || rest.starts_with(['?', '>']);
+        (is_exact_match && !self.0.is_empty()).then(|| format!("/{rest}"))
     }
 }
 
@@ -59,21 +62,23 @@ impl FromStr for BasePath {
             return Ok(Self::default());
         }
         let is_plain = |name: &str| {
-            let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);
-            !matches!(name, "" | "." | "..") && name.bytes().all(is_letter)
+            let is_char = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);
+            !matches!(name, "" | "." | "..") && name.bytes().all(is_char)
         };
         let names = path.strip_prefix('/').filter(|names| names.split('/').all(is_plain));
         let names = names.ok_or_else(|| Error::invalid(format!("invalid path {text:?}: expected /drive")))?;
-        match names.split('/').next().filter(|first| OWN.contains(first)) {
-            Some(own) => Err(Error::invalid(format!("{text:?}: Larder itself uses paths below /{own}"))),
+        match names.split('/').next().filter(|first| RESERVED_SEGMENTS.contains(first)) {
+            Some(reserved) => {
+                Err(Error::invalid(format!("{text:?}: Larder itself uses paths under /{reserved}")))
+            }
             None => Ok(Self(path.to_owned())),
         }
     }
 }
 
-/// Returns true if `path` is `top`, or lies in it.
-pub(crate) fn is_below(path: &str, top: &str) -> bool {
-    path.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+/// Returns true if `path` is `prefix` or a path under it.
+pub(crate) fn is_under(path: &str, prefix: &str) -> bool {
+    path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 #[cfg(test)]
@@ -81,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn base_paths_are_plain_and_no_path_of_the_server() {
+    fn rejects_unusual_and_reserved_base_paths() {
         for (text, path) in [("", ""), ("/", ""), ("/drive/", "/drive"), ("/a.b/c~d", "/a.b/c~d")] {
             assert_eq!(text.parse::<BasePath>().expect(text).as_str(), path);
         }

@@ -1,9 +1,9 @@
-//! Reads the headers in which reverse proxies describe a request. Sources: RFC 7239 for Forwarded; the
-//! X-Forwarded headers by convention.
+//! Parses the headers in which reverse proxies describe the original request: Forwarded (RFC 7239) and the
+//! conventional X-Forwarded headers.
 //!
-//! A proxy adds an entry to the end of a list, or replaces the whole list. So with N trusted
-//! proxies, the N-th entry from the end describes the request of the client, or the first one of a shorter
-//! list.
+//! A proxy either appends an entry to a list or replaces the whole list. With N trusted proxies, the client's
+//! request is therefore described by the Nth entry from the end, or by the first entry if the list is
+//! shorter.
 
 use http::header::HeaderMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddrV4};
@@ -14,28 +14,29 @@ const FORWARDED: &str = "forwarded";
 const FORWARDED_FOR: &str = "x-forwarded-for";
 
 /// Returns true if a proxy has recorded the address of its client.
-pub(crate) fn names_client(headers: &HeaderMap) -> bool {
+pub(crate) fn has_client_address(headers: &HeaderMap) -> bool {
     headers.contains_key(FORWARDED_FOR) || headers.contains_key(FORWARDED)
 }
 
-/// Returns the recorded addresses from the end of the list, up to one that is not an address.
+/// Returns the recorded addresses from last to first, stopping at the first entry that is not an address.
 pub(crate) fn addresses(headers: &HeaderMap) -> impl Iterator<Item = IpAddr> {
     let mut listed = entries(headers, FORWARDED_FOR);
     if listed.is_empty() {
         let elements = entries(headers, FORWARDED);
         listed = elements.iter().map(|element| parameter(element, "for").unwrap_or_default()).collect();
     }
-    listed.into_iter().rev().map_while(|text| address(&text))
+    listed.into_iter().rev().map_while(|text| parse_address(&text))
 }
 
-/// Returns the host that the client requested from the first of `proxies` trusted proxies.
+/// Returns the host that the client requested. `proxies` is the number of trusted proxies that the request
+/// came through.
 pub(crate) fn host(headers: &HeaderMap, proxies: usize) -> Option<String> {
-    recorded(headers, "x-forwarded-host", "host", proxies)
+    client_entry(headers, "x-forwarded-host", "host", proxies)
 }
 
-/// Returns true if the client used HTTPS, or `None` if its proxy does not say that.
+/// Returns whether the client used HTTPS, or `None` if the proxy does not report it.
 pub(crate) fn is_https(headers: &HeaderMap, proxies: usize) -> Option<bool> {
-    let scheme = recorded(headers, "x-forwarded-proto", "proto", proxies)?;
+    let scheme = client_entry(headers, "x-forwarded-proto", "proto", proxies)?;
     Some(scheme.eq_ignore_ascii_case("https"))
 }
 
@@ -44,24 +45,24 @@ pub(crate) fn prefix(headers: &HeaderMap) -> Option<&str> {
     headers.get("x-forwarded-prefix")?.to_str().ok()
 }
 
-/// Returns the entry about the client in the header `name`, or else the parameter `key` in Forwarded.
-fn recorded(headers: &HeaderMap, name: &str, key: &str, proxies: usize) -> Option<String> {
-    let of_client = |entries: Vec<String>| entries.into_iter().rev().take(proxies).next_back();
+/// Returns the client's entry in the header `name`, falling back to the parameter `key` in Forwarded.
+fn client_entry(headers: &HeaderMap, name: &str, key: &str, proxies: usize) -> Option<String> {
+    let select_client = |entries: Vec<String>| entries.into_iter().rev().take(proxies).next_back();
     let listed = entries(headers, name);
     if listed.is_empty() {
-        of_client(entries(headers, FORWARDED)).and_then(|element| parameter(&element, key))
+        select_client(entries(headers, FORWARDED)).and_then(|element| parameter(&element, key))
     } else {
-        of_client(listed)
+        select_client(listed)
     }
 }
 
-/// Returns the entries of a list, which may be in several headers.
+/// Returns the entries of a comma-separated header, which may be spread over several header lines.
 fn entries(headers: &HeaderMap, name: &str) -> Vec<String> {
     let values = headers.get_all(name).into_iter().map(|value| value.to_str().unwrap_or_default());
     values.flat_map(|value| value.split(',')).map(|entry| entry.trim().to_owned()).collect()
 }
 
-/// Returns a parameter of an element of Forwarded. Source: RFC 7239 § 4.
+/// Returns the value of the parameter `key` in one element of a Forwarded header. Source: RFC 7239 § 4.
 fn parameter(element: &str, key: &str) -> Option<String> {
     let mut pairs = element.split(';').filter_map(|pair| pair.trim().split_once('='));
     let found = pairs.find(|(name, _)| name.eq_ignore_ascii_case(key));
@@ -69,7 +70,7 @@ fn parameter(element: &str, key: &str) -> Option<String> {
 }
 
 /// Parses an address as proxies write it, optionally with a port. Source: RFC 7239 § 6.
-fn address(text: &str) -> Option<IpAddr> {
+fn parse_address(text: &str) -> Option<IpAddr> {
     if let Ok(address) = text.parse::<IpAddr>() {
         return Some(address.to_canonical());
     }
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn proxies_report_the_scheme_of_the_client() {
+    fn reads_the_scheme_from_proxy_headers() {
         for (name, value, expected) in [
             ("x-forwarded-proto", "https", Some(true)),
             ("x-forwarded-proto", "http", Some(false)),
@@ -106,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_entry_of_the_first_trusted_proxy_counts() {
+    fn uses_the_entry_of_the_first_trusted_proxy() {
         let both = ["x-forwarded-host", "forwarded"];
         for (listed, proxies, expected) in [
             (["drive.example", "host=drive.example"], 1, "drive.example"),
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn no_header_of_a_proxy_panics() {
+    fn parsing_never_panics() {
         let forwarded = "for=192.0.2.60;Proto=https;host=\"h:80\", For=\"[2001:db8::17]:4711\"";
         fuzz(&[forwarded, "192.0.2.60:4711, [::1], 198.51.100.7"], |value| {
             let Ok(value) = HeaderValue::from_bytes(value) else { return };

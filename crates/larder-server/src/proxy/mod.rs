@@ -1,19 +1,19 @@
-//! Finds out which client sent a request that may have passed through trusted reverse proxies.
+//! Determines the real client of a request that may have passed through trusted reverse proxies.
 //!
-//! Clients can write the headers themselves, so they count only if the request comes from such a proxy. In a
-//! list of addresses, the last one that does not belong to a trusted proxy is the client. The client may have
-//! invented everything before it.
+//! Clients can forge forwarding headers, so the headers are honored only if the request comes from a trusted
+//! proxy. In a list of addresses, the client is the last one that is not a trusted proxy. Everything before
+//! it may have been forged by the client.
 //!
-//! - `forwarded` reads the headers of proxies.
-//! - `public_url` is the URL under which people reach the server, and `base_path` the path in it.
-//! - `inner_urls` removes that path from the URLs of requests.
-//! - `request_client` names requests and their clients, for the audit log.
+//! - `forwarded` parses the proxies' headers.
+//! - `public_url` is the URL under which users reach the server, and `base_path` is its path.
+//! - `rewrite` strips that path from the URLs in requests.
+//! - `request_client` identifies requests and their clients for the audit log.
 
 pub(crate) mod base_path;
 pub(crate) mod forwarded;
-pub(crate) mod inner_urls;
 pub mod public_url;
 pub(crate) mod request_client;
+pub(crate) mod rewrite;
 
 use http::header::{self, HeaderMap, HeaderName};
 use larder_core::{Error, Result};
@@ -21,7 +21,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// Headers that proxies add. A request with one of them does not come directly from a program on this
+/// Headers that proxies add. A request with any of them did not come directly from an application on this
 /// machine.
 const ADDED_BY_PROXIES: [HeaderName; 4] = [
     HeaderName::from_static("x-forwarded-for"),
@@ -30,21 +30,23 @@ const ADDED_BY_PROXIES: [HeaderName; 4] = [
     header::VIA,
 ];
 
-/// A network: addresses with a common prefix, such as 10.0.0.0/8.
+/// An IP network in CIDR notation, such as 10.0.0.0/8.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
     address: IpAddr,
-    bits: u32,
+    prefix_len: u32,
 }
 
 impl Network {
     fn contains(&self, address: IpAddr) -> bool {
         match (self.address, address.to_canonical()) {
-            (IpAddr::V4(own), IpAddr::V4(other)) => {
-                own.to_bits().checked_shr(32 - self.bits) == other.to_bits().checked_shr(32 - self.bits)
+            (IpAddr::V4(network), IpAddr::V4(other)) => {
+                network.to_bits().checked_shr(32 - self.prefix_len)
+                    == other.to_bits().checked_shr(32 - self.prefix_len)
             }
-            (IpAddr::V6(own), IpAddr::V6(other)) => {
-                own.to_bits().checked_shr(128 - self.bits) == other.to_bits().checked_shr(128 - self.bits)
+            (IpAddr::V6(network), IpAddr::V6(other)) => {
+                network.to_bits().checked_shr(128 - self.prefix_len)
+                    == other.to_bits().checked_shr(128 - self.prefix_len)
             }
             _ => false,
         }
@@ -55,66 +57,67 @@ impl FromStr for Network {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let wrong = || {
+        let invalid = || {
             Error::invalid(format!("invalid address or network {text:?}: expected 127.0.0.1 or 10.0.0.0/8"))
         };
-        let (address, bits) =
-            text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
-        let address = address.trim().parse::<IpAddr>().map_err(|_| wrong())?.to_canonical();
-        let most = if address.is_ipv4() { 32 } else { 128 };
-        let bits = bits.map_or(Ok(most), |bits| bits.trim().parse().map_err(|_| wrong()))?;
-        if bits > most {
-            return Err(wrong());
+        let (address, prefix_len) =
+            text.split_once('/').map_or((text, None), |(address, prefix_len)| (address, Some(prefix_len)));
+        let address = address.trim().parse::<IpAddr>().map_err(|_| invalid())?.to_canonical();
+        let max_bits = if address.is_ipv4() { 32 } else { 128 };
+        let prefix_len =
+            prefix_len.map_or(Ok(max_bits), |prefix_len| prefix_len.trim().parse().map_err(|_| invalid()))?;
+        if prefix_len > max_bits {
+            return Err(invalid());
         }
-        Ok(Self { address, bits })
+        Ok(Self { address, prefix_len })
     }
 }
 
 impl fmt::Display for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.address, self.bits)
+        write!(f, "{}/{}", self.address, self.prefix_len)
     }
 }
 
 /// The trusted proxies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Proxies(Vec<Network>);
+pub struct TrustedProxies(Vec<Network>);
 
 /// The client that sent a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Client {
-    /// Address of the client, as far as it can be trusted.
+    /// The client's address, as reported by trusted proxies, or otherwise the address of the connection.
     pub address: IpAddr,
     /// Number of trusted proxies that the request came through.
-    pub proxies: usize,
+    pub proxy_count: usize,
     /// True if the request came from this machine, and not through a proxy.
     pub is_local: bool,
 }
 
-impl Proxies {
+impl TrustedProxies {
     /// Trusts all addresses in `networks`.
     pub fn new(networks: Vec<Network>) -> Self {
         Self(networks)
     }
 
     /// Returns true if `peer` is a trusted proxy.
-    pub(crate) fn contain(&self, peer: IpAddr) -> bool {
+    pub(crate) fn contains(&self, peer: IpAddr) -> bool {
         self.0.iter().any(|network| network.contains(peer))
     }
 
     /// Returns the client of a request with these headers on a connection from `peer`.
     pub(crate) fn client(&self, peer: IpAddr, headers: &HeaderMap) -> Client {
         let peer = peer.to_canonical();
-        if !self.contain(peer) {
+        if !self.contains(peer) {
             let is_forwarded = || ADDED_BY_PROXIES.iter().any(|name| headers.contains_key(name));
             let is_local = peer.is_loopback() && !is_forwarded();
-            return Client { address: peer, proxies: 0, is_local };
+            return Client { address: peer, proxy_count: 0, is_local };
         }
         // If the list contains trusted proxies only, the first of them sent the request itself.
-        let mut client = Client { address: peer, proxies: 1, is_local: false };
+        let mut client = Client { address: peer, proxy_count: 1, is_local: false };
         for (index, address) in forwarded::addresses(headers).enumerate() {
-            client = Client { address, proxies: index + 1, is_local: false };
-            if !self.contain(address) {
+            client = Client { address, proxy_count: index + 1, is_local: false };
+            if !self.contains(address) {
                 break;
             }
         }
@@ -125,7 +128,7 @@ impl Proxies {
 impl Client {
     /// Returns true if the request came through a trusted proxy.
     pub(crate) fn is_proxied(&self) -> bool {
-        self.proxies > 0
+        self.proxy_count > 0
     }
 }
 
@@ -133,8 +136,8 @@ impl Client {
 mod tests {
     use super::*;
 
-    fn proxies(networks: &[&str]) -> Proxies {
-        Proxies::new(networks.iter().map(|text| text.parse().expect(text)).collect())
+    fn proxies(networks: &[&str]) -> TrustedProxies {
+        TrustedProxies::new(networks.iter().map(|text| text.parse().expect(text)).collect())
     }
 
     fn ip(text: &str) -> IpAddr {
@@ -153,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_hold_their_addresses() {
+    fn network_contains_its_addresses() {
         for (network, inside, outside) in [
             ("10.0.0.0/8", "10.255.0.1", "11.0.0.1"),
             ("127.0.0.1", "127.0.0.1", "127.0.0.2"),
@@ -166,7 +169,7 @@ mod tests {
             assert!(network.contains(ip(inside)) && !network.contains(ip(outside)), "{network}");
         }
         assert!(
-            proxies(&["10.0.0.0/8"]).contain(ip("::ffff:10.1.2.3")),
+            proxies(&["10.0.0.0/8"]).contains(ip("::ffff:10.1.2.3")),
             "IPv4 addresses in IPv6 form are recognized"
         );
         for wrong in ["", "proxy.example", "10.0.0.0/33", "fd00::/129", "10.0.0.0/x"] {
@@ -175,12 +178,12 @@ mod tests {
     }
 
     #[test]
-    fn headers_count_from_trusted_proxies_only() {
+    fn only_trusted_proxies_can_forward_addresses() {
         let own = proxies(&["127.0.0.1", "10.0.0.0/8"]);
         let from = |peer, all: &[(&'static str, &str)]| own.client(ip(peer), &headers(all));
-        let stranger = from("203.0.113.9", &[("x-forwarded-for", "127.0.0.1")]);
-        assert_eq!(stranger.address, ip("203.0.113.9"));
-        assert!(!stranger.is_proxied() && !stranger.is_local);
+        let untrusted = from("203.0.113.9", &[("x-forwarded-for", "127.0.0.1")]);
+        assert_eq!(untrusted.address, ip("203.0.113.9"));
+        assert!(!untrusted.is_proxied() && !untrusted.is_local);
         for (forwarded_for, client) in [
             ("198.51.100.7", "198.51.100.7"),
             ("127.0.0.1, 198.51.100.7", "198.51.100.7"),
@@ -203,7 +206,7 @@ mod tests {
 
     #[test]
     fn a_request_is_local_only_without_signs_of_a_proxy() {
-        let none = Proxies::default();
+        let none = TrustedProxies::default();
         assert!(none.client(ip("127.0.0.1"), &headers(&[])).is_local);
         assert!(none.client(ip("::1"), &headers(&[])).is_local);
         assert!(!none.client(ip("127.0.0.1"), &headers(&[("x-forwarded-for", "127.0.0.1")])).is_local);

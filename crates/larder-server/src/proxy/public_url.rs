@@ -1,4 +1,4 @@
-//! The URL under which people reach this server. Links begin with it.
+//! The URL under which users reach this server. Generated links start with it.
 
 use super::base_path::BasePath;
 use http::Uri;
@@ -11,21 +11,21 @@ use std::str::FromStr;
 /// A URL with a scheme, a host and a base path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublicUrl {
-    /// The whole URL, without a slash at its end.
+    /// The full URL, without a trailing slash.
     url: String,
     host: Authority,
-    base: BasePath,
+    base_path: BasePath,
 }
 
 impl PublicUrl {
-    /// Returns the host, with its port if that is not the usual one.
+    /// Returns the host, including the port if the URL has one.
     pub fn host(&self) -> &Authority {
         &self.host
     }
 
-    /// Returns the path below which clients find the server.
-    pub(crate) fn base(&self) -> &BasePath {
-        &self.base
+    /// Returns the path prefix under which clients reach the server.
+    pub(crate) fn base_path(&self) -> &BasePath {
+        &self.base_path
     }
 
     /// Returns true if clients use TLS.
@@ -38,17 +38,17 @@ impl FromStr for PublicUrl {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let wrong = || Error::invalid(format!("invalid URL {text:?}: expected https://drive.example"));
-        let uri: Uri = text.parse().map_err(|_| wrong())?;
+        let invalid = || Error::invalid(format!("invalid URL {text:?}: expected https://drive.example"));
+        let uri: Uri = text.parse().map_err(|_| invalid())?;
         let (Some(scheme @ ("http" | "https")), Some(host)) = (uri.scheme_str(), uri.authority()) else {
-            return Err(wrong());
+            return Err(invalid());
         };
         if text.contains(['@', '?', '#']) {
-            return Err(wrong());
+            return Err(invalid());
         }
-        let base: BasePath = uri.path().parse()?;
-        let url = format!("{scheme}://{host}{}", base.as_str());
-        Ok(Self { url, host: host.clone(), base })
+        let base_path: BasePath = uri.path().parse()?;
+        let url = format!("{scheme}://{host}{}", base_path.as_str());
+        Ok(Self { url, host: host.clone(), base_path })
     }
 }
 
@@ -58,9 +58,9 @@ impl fmt::Display for PublicUrl {
     }
 }
 
-/// Returns true if `origin`, such as `https://drive.example`, is that of `host`. The scheme is ignored,
+/// Returns true if `origin`, such as `https://drive.example`, refers to `host`. The scheme is ignored,
 /// because a proxy may terminate TLS.
-pub(crate) fn is_of_host(origin: &str, host: &Authority) -> bool {
+pub(crate) fn origin_matches_host(origin: &str, host: &Authority) -> bool {
     let authority = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://"));
     let Some(origin) = authority.and_then(|text| text.parse::<Authority>().ok()) else { return false };
     let port = |authority: &Authority| authority.port_u16().filter(|port| !matches!(port, 80 | 443));
@@ -73,12 +73,12 @@ pub fn is_this_machine(host: &str) -> bool {
     host == "localhost" || address.is_some_and(|address| address.is_loopback())
 }
 
-/// Returns a note about a URL whose host is a name without a domain.
-pub fn note_on_name(url: &str) -> Option<&'static str> {
-    let address: http::Uri = url.parse().ok()?;
-    let note = "phones and other networks may not know this host name: give the server a --public-url";
-    let is_bare = !address.host()?.contains(['.', ':']);
-    is_bare.then_some(note)
+/// Returns a warning if the URL's host is an unqualified name, which other networks may be unable to resolve.
+pub fn unqualified_name_warning(url: &str) -> Option<&'static str> {
+    let uri: http::Uri = url.parse().ok()?;
+    let warning = "phones and other networks may not know this host name: give the server a --public-url";
+    let is_bare = !uri.host()?.contains(['.', ':']);
+    is_bare.then_some(warning)
 }
 
 #[cfg(test)]
@@ -87,17 +87,17 @@ mod tests {
     use larder_testkit::fuzz_text;
 
     #[test]
-    fn a_public_url_has_a_host_and_perhaps_a_path() {
+    fn public_url_has_a_host_and_an_optional_path() {
         for (text, url, base) in [
             ("https://drive.example", "https://drive.example", ""),
             ("http://drive.example:8080/", "http://drive.example:8080", ""),
             ("https://example.org/drive/", "https://example.org/drive", "/drive"),
         ] {
             let parsed: PublicUrl = text.parse().expect(text);
-            assert_eq!((parsed.to_string().as_str(), parsed.base().as_str()), (url, base));
+            assert_eq!((parsed.to_string().as_str(), parsed.base_path().as_str()), (url, base));
             assert_eq!(parsed.is_https(), text.starts_with("https"));
         }
-        for wrong in [
+        for invalid in [
             "drive.example",
             "ftp://drive.example",
             "https://",
@@ -106,12 +106,12 @@ mod tests {
             "https://drive.example/#x",
             "https://drive.example/dav",
         ] {
-            assert!(wrong.parse::<PublicUrl>().is_err(), "{wrong}");
+            assert!(invalid.parse::<PublicUrl>().is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn no_url_panics_and_valid_ones_come_back() {
+    fn parsing_never_panics_and_round_trips() {
         fuzz_text(&["https://example.org:8443/drive/", "http://[::1]"], |text| {
             let Ok(url) = text.parse::<PublicUrl>() else { return };
             assert_eq!(url.to_string().parse::<PublicUrl>().expect("its own output is valid"), url);

@@ -1,69 +1,71 @@
-//! Share links for people without an account: finds the file or folder of a link, and answers requests about
-//! it.
+//! Share links for visitors without an account. Resolves a link to its file or folder, and handles the
+//! requests for it.
 //!
-//! - `password` asks for the password of a link, and knows browsers that have sent it.
-//! - `downloads` counts the downloads of links that allow only some.
-//! - `drop_page` receives files for a folder whose content stays hidden, and `form` reads them.
+//! - `password` prompts for a link's password, and recognizes browsers that have already entered it.
+//! - `downloads` counts downloads for links that have a download limit.
+//! - `upload_page` accepts uploads into a folder whose contents stay hidden, and `multipart` parses them.
 
 mod downloads;
-mod drop_page;
-mod form;
+mod multipart;
 mod password;
+mod upload_page;
 
 use super::auth::basic::Auth;
-use super::auth::refusal::{Refusal, refused};
-use super::browser::RequestGuard;
+use super::auth::rejection::{Rejection, rejection_response};
 use super::connection_account::ConnectionAccount;
 use super::html;
 use super::proxy::Client;
 use super::proxy::base_path::BasePath;
 use super::request_body::RequestBody;
-use crate::system::clock::day;
+use super::request_guard::RequestGuard;
+use crate::system::clock::format_day;
 use axum::body::Body;
 use axum::response::Response;
-use downloads::{DownloadKey, Downloads};
+use downloads::{DownloadCounter, DownloadKey};
 use http::{Method, Request, StatusCode};
-use larder_core::{Error, ErrorKind, Name, Result};
+use larder_core::{AccountCheck, Error, ErrorKind, Name, Result};
 use larder_dav::{DavSettings, ShareService, SharedNode};
 use larder_drive::Actor;
-use larder_gate::AccountCheck;
-use larder_team::{OpenShare, ShareLink};
-use password::{Passwords, sends_password};
+use larder_services::{ShareLink, ShareTarget};
+use password::{LinkPasswords, is_password_submission};
 use std::net::IpAddr;
 use std::sync::Arc;
 use tracing::Span;
 
 /// The prefix of the paths of share links.
 pub(crate) const PREFIX: &str = "/s";
-/// The most threads that work for share links. They have their own, so that users do not wait for strangers.
-const JOBS: usize = 32;
+/// The maximum number of threads for share links. They have their own pool, so that users never wait behind
+/// visitors.
+const MAX_THREADS: usize = 32;
 
-/// Answers requests about share links.
+/// Handles requests for share links.
 pub struct Shares {
     auth: Arc<Auth>,
     service: ShareService,
-    passwords: Passwords,
-    downloads: Arc<Downloads>,
+    passwords: LinkPasswords,
+    downloads: Arc<DownloadCounter>,
 }
 
 impl Shares {
-    /// Serves the links of the team of `auth`, with the settings of WebDAV besides the prefix.
+    /// Creates the service for the share links on the server that `auth` belongs to. It uses the WebDAV
+    /// settings `dav`, except for the prefix and the number of threads.
     pub fn new(auth: Arc<Auth>, dav: DavSettings, guard: Arc<RequestGuard>) -> Self {
-        let service = ShareService::new(DavSettings { prefix: PREFIX.to_owned(), jobs: JOBS, ..dav });
-        let passwords = Passwords::new(auth.clone(), guard);
+        let service =
+            ShareService::new(DavSettings { prefix: PREFIX.to_owned(), max_threads: MAX_THREADS, ..dav });
+        let passwords = LinkPasswords::new(auth.clone(), guard);
         Self { auth, service, passwords, downloads: Arc::default() }
     }
 
-    /// Returns the link in a path below [`PREFIX`]. Reads a few records, and never waits for a project.
+    /// Looks up the link in a path under [`PREFIX`]. This reads a few records and never waits for a project.
     ///
     /// # Errors
-    /// `NotFound` for a link that opens nothing; errors of the catalog.
+    /// `NotFound` if the link is not valid; errors from the catalog.
     pub(crate) fn link(&self, path: &str) -> Result<ShareLink> {
-        self.auth.team().shares().with_secret(secret_of(path))
+        self.auth.services().shares().find_by_secret(secret_in_path(path))
     }
 
-    /// Answers a request of `client` about `link`. Its bytes are charged to the link.
-    pub(crate) async fn answer(
+    /// Handles a request from `client` for `link`. Its traffic is charged to the link.
+    pub(crate) async fn response(
         &self,
         request: Request<RequestBody>,
         link: Result<ShareLink>,
@@ -71,24 +73,24 @@ impl Shares {
         connection: &ConnectionAccount,
     ) -> Response {
         let id = link.as_ref().ok().map(|link| link.id.clone());
-        let answered = match link {
+        let result = match link {
             Ok(link) => self.open(request, Arc::new(link), client, connection).await,
             Err(error) => Err(error),
         };
-        match answered {
+        match result {
             Ok(response) => response,
-            Err(error) if error.kind() == ErrorKind::NotFound => missing(),
+            Err(error) if error.kind() == ErrorKind::NotFound => invalid_link_page(),
             Err(error) => {
-                tracing::warn!(link = id, %error, "request of a link failed");
-                refused(&Refusal::Busy)
+                tracing::warn!(link = id, %error, "share link request failed");
+                rejection_response(&Rejection::Busy)
             }
         }
     }
 
-    /// Answers a request.
+    /// Handles a request for a valid link.
     ///
     /// # Errors
-    /// `NotFound` for a path that the link does not open; errors of the store.
+    /// `NotFound` for a path that the link does not grant access to; errors from the store.
     async fn open(
         &self,
         request: Request<RequestBody>,
@@ -96,70 +98,73 @@ impl Shares {
         client: Client,
         connection: &ConnectionAccount,
     ) -> Result<Response> {
-        let team = self.auth.team().clone();
-        let secret = secret_of(request.uri().path()).to_owned();
+        let services = self.auth.services().clone();
+        let secret = secret_in_path(request.uri().path()).to_owned();
         let account = format!("link {}", link.id);
         Span::current().record("user", account.as_str());
-        if let Err(refusal) = connection.charge_to(&account, None) {
-            return Ok(refused(&refusal));
+        if let Err(rejection) = connection.charge_to(&account, None) {
+            return Ok(rejection_response(&rejection));
         }
-        let lane = self.service.lane(&link.id);
-        let opened = {
-            let team = self.auth.team().clone();
+        let queue = self.service.queue(&link.id);
+        let share_target = {
+            let services = self.auth.services().clone();
             let link = link.clone();
-            lane.call(move || team.shares().open(&link)).await?
+            queue.call(move || services.shares().open(&link)).await?
         };
-        if link.hash.is_some() {
-            match self.passwords.is_known(&link, request.headers(), client.address).await {
-                // A browser that goes back to the form sends it again.
-                Ok(true) if !sends_password(&request) => {}
+        if link.password_hash.is_some() {
+            match self.passwords.is_admitted(&link, request.headers(), client.address).await {
+                // If the user navigates back to the password form, the browser submits it again even though
+                // it is already admitted. The arm with `prompt` handles that submission.
+                Ok(true) if !is_password_submission(&request) => {}
                 Ok(false) if link.downloads_left == Some(0) => {
-                    return Err(Error::not_found("nothing is left"));
+                    return Err(Error::not_found("no downloads are left"));
                 }
-                Ok(_) => return Ok(self.passwords.ask(request, &link, client).await),
-                Err(refusal) => return Ok(refused(&refusal)),
+                Ok(_) => return Ok(self.passwords.prompt(request, &link, client).await),
+                Err(rejection) => return Ok(rejection_response(&rejection)),
             }
         }
-        let same = link.clone();
-        let account_check = AccountCheck::new(move || team.shares().still_opens(&same));
+        let link_clone = link.clone();
+        let account_check = AccountCheck::new(move || services.shares().is_still_valid(&link_clone));
         connection.access.depend_on(account_check.clone());
         if is_visit(&request) {
-            let team = self.auth.team().clone();
+            let services = self.auth.services().clone();
             let link = link.clone();
-            let note = move || {
-                team.shares().note_visit(&link, client.address);
+            let record_visit = move || {
+                services.shares().record_visit(&link, client.address);
                 Ok::<_, Error>(())
             };
-            lane.call(note).await?;
+            queue.call(record_visit).await?;
         }
-        let OpenShare { drive, node, name, is_full } = opened;
+        let ShareTarget { drive, node, name, is_full } = share_target;
         let shared = SharedNode {
             id: link.id.clone(),
             secret: Name::new(&secret)?,
             drive,
             node,
             name,
-            base: BasePath::from_request(request.extensions()).to_owned(),
+            base_path: BasePath::from_request(request.extensions()).to_owned(),
             account_check,
-            about: about(&link),
-            takes_files: link.kind.takes_files() && !is_full,
-            // Each thumbnail would count as a download.
-            shows_pictures: link.downloads_left.is_none(),
+            description: describe_link(&link),
+            allows_upload: link.kind.allows_upload() && !is_full,
+            // Links with a download limit show no thumbnails, because each thumbnail would count as a
+            // download.
+            shows_thumbnails: link.downloads_left.is_none(),
         };
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-        if !link.kind.takes_files() || (link.kind.shows() && is_read) {
+        if !link.kind.allows_upload() || (link.kind.allows_read() && is_read) {
             return self.show(request, shared, &link, client.address).await;
         }
         if is_full {
-            return Ok(drop_page::full());
+            return Ok(upload_page::limit_reached_page());
         }
-        let team = self.auth.team().clone();
-        let add =
-            move |content, actor: &Actor, target| team.shares().add_by_link(&link, content, actor, target);
-        drop_page::answer(&self.service, request, shared, Arc::new(add)).await
+        let services = self.auth.services().clone();
+        let publish = move |content, actor: &Actor, target| {
+            services.shares().publish_upload(&link, content, actor, target)
+        };
+        upload_page::response(&self.service, request, shared, Arc::new(publish)).await
     }
 
-    /// Shows a file or folder, as long as downloads are left.
+    /// Serves a file or folder, as long as the link has downloads left.
     async fn show(
         &self,
         request: Request<RequestBody>,
@@ -168,82 +173,94 @@ impl Shares {
         address: IpAddr,
     ) -> Result<Response> {
         let is_get = request.method() == Method::GET;
-        let (head, _) = request.into_parts();
-        let mut response = self.service.show(head, shared).await.map(Body::new);
-        let part = downloads::part_of(link, address, response.headers());
-        let is_open = match link.downloads_left {
+        let (parts, _) = request.into_parts();
+        let mut response = self.service.show(parts, shared).await.map(Body::new);
+        let download_key = downloads::download_key(link, address, response.headers());
+        let is_allowed = match link.downloads_left {
             _ if response.status() == StatusCode::NOT_FOUND => false,
             None => true,
-            Some(left) => match part {
-                Some(download) if self.downloads.has_begun(&download) => true,
-                Some(download) if is_get && left > 0 => {
-                    response = self.counted(response, download, link);
+            Some(remaining) => match download_key {
+                Some(download) if self.downloads.is_counted(&download) => true,
+                Some(download) if is_get && remaining > 0 => {
+                    response = self.count_download(response, download, link);
                     true
                 }
-                _ => left > 0,
+                _ => remaining > 0,
             },
         };
-        match part {
-            _ if !is_open => Err(Error::not_found("nothing is there")),
-            // Around the count, which would fail for a parcel that has ended.
-            Some(download) if is_get && link.parcel.is_some() => Ok(self.ending(response, download, link)),
+        match download_key {
+            _ if !is_allowed => Err(Error::not_found("not found")),
+            // The expiry wraps the body that counts the download, so the download is counted first. Counting
+            // would fail once the parcel has expired.
+            Some(download) if is_get && link.parcel_version.is_some() => {
+                Ok(self.expire_after_download(response, download, link))
+            }
             _ => Ok(response),
         }
     }
 
-    /// Returns a response that ends a parcel once the client has had the whole file.
-    fn ending(&self, response: Response, download: DownloadKey, link: &Arc<ShareLink>) -> Response {
-        let team = self.auth.team().clone();
+    /// Wraps a response so that the parcel (a one-time link) expires once the client has received the whole
+    /// file.
+    fn expire_after_download(
+        &self,
+        response: Response,
+        download: DownloadKey,
+        link: &Arc<ShareLink>,
+    ) -> Response {
+        let services = self.auth.services().clone();
         let link = link.clone();
-        let lane = self.service.lane(&link.id);
-        let (head, body) = response.into_parts();
-        let body = self.downloads.clone().until_whole(body, download, &head.headers, move || {
-            let team = team.clone();
+        let queue = self.service.queue(&link.id);
+        let (parts, body) = response.into_parts();
+        let body = self.downloads.clone().notify_when_complete(body, download, &parts.headers, move || {
+            let services = services.clone();
             let link = link.clone();
-            // After an error, it ends when it expires.
-            lane.spawn_detached(move || drop(team.shares().end_parcel(&link)));
+            // If this fails, the parcel still expires at its regular time.
+            queue.spawn_detached(move || drop(services.shares().expire_parcel(&link)));
         });
-        Response::from_parts(head, body)
+        Response::from_parts(parts, body)
     }
 
     /// Returns a response that counts as a download once more than half of the file was sent.
-    fn counted(&self, response: Response, download: DownloadKey, link: &Arc<ShareLink>) -> Response {
-        let team = self.auth.team().clone();
+    fn count_download(&self, response: Response, download: DownloadKey, link: &Arc<ShareLink>) -> Response {
+        let services = self.auth.services().clone();
         let downloads = self.downloads.clone();
         let link = link.clone();
-        let lane = self.service.lane(&link.id);
+        let queue = self.service.queue(&link.id);
         let count = move || async move {
-            lane.call(move || downloads.begin(&link.id, download, || team.shares().count_download(&link)))
+            queue
+                .call(move || {
+                    downloads.count_once(&link.id, download, || services.shares().count_download(&link))
+                })
                 .await
         };
-        let size_bytes = downloads::size_of(response.headers());
+        let size_bytes = downloads::file_size(response.headers());
         let downloads = self.downloads.clone();
-        response.map(|body| downloads.counted(body, download, size_bytes, count))
+        response.map(|body| downloads.counting_body(body, download, size_bytes, count))
     }
 }
 
-/// Says who shares something, and until when.
-fn about(link: &ShareLink) -> String {
-    let end = link.expires.map(|end| format!(" until {}", day(end))).unwrap_or_default();
-    format!("{} shares this with you{end}", link.by)
+/// Returns a sentence that says who shared the link and when it expires.
+fn describe_link(link: &ShareLink) -> String {
+    let expiry = link.expires.map(|expiry| format!(" until {}", format_day(expiry))).unwrap_or_default();
+    format!("{} shares this with you{expiry}", link.creator)
 }
 
-/// Returns true for a request that shows the page of a link, and not for those about something in it.
+/// Returns true if the request is for the link's top-level page, rather than for something in it.
 fn is_visit<B>(request: &Request<B>) -> bool {
-    let is_top = request.uri().path().trim_end_matches('/').split('/').count() == 3;
-    request.method() == Method::GET && is_top && request.uri().query().is_none()
+    let is_link_root = request.uri().path().trim_end_matches('/').split('/').count() == 3;
+    request.method() == Method::GET && is_link_root && request.uri().query().is_none()
 }
 
 /// Returns the secret in the path of a link.
-fn secret_of(path: &str) -> &str {
+fn secret_in_path(path: &str) -> &str {
     path.split('/').nth(2).unwrap_or_default()
 }
 
-/// Returns the page for everything that no link opens. It is always the same, and so does not reveal which
-/// links there were.
-fn missing() -> Response {
-    let content = "<h1>This link does not work</h1>\n\
-                   <p>It may have ended, or be incomplete. Ask for a new one where you got it.</p>\n";
+/// Returns the page for any invalid link or path. It is always the same, so it does not reveal which links
+/// have existed.
+fn invalid_link_page() -> Response {
+    let content = "<h1>This link does not work</h1>\n<p>It may have expired or be incomplete. Ask the sender for a \
+         new link.</p>\n";
     html::page(StatusCode::NOT_FOUND, content)
 }
 
@@ -254,7 +271,7 @@ mod tests {
     #[test]
     fn paths_contain_the_secret_after_the_prefix() {
         for (path, secret) in [("/s/abc", "abc"), ("/s/abc/x/y", "abc"), ("/s/", ""), ("/s", "")] {
-            assert_eq!(secret_of(path), secret, "{path}");
+            assert_eq!(secret_in_path(path), secret, "{path}");
         }
     }
 }

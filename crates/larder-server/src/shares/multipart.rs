@@ -1,44 +1,46 @@
-//! Reads the files of a form while it arrives. The content of each of them is a body of its own, and so is
-//! stored like one.
+//! Streams the files out of a multipart form. Each file's content is exposed as a separate body, so it can be
+//! stored like any other upload.
 
 use crate::request_body::RequestBody;
 use hyper::body::{Body, Bytes, Frame};
 use larder_core::{Error, Result};
-use larder_rest::{FormEvent, Multipart};
+use larder_rest_api::{FormEvent, Multipart};
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-/// A form that is arriving.
-pub(crate) struct Form(Arc<Mutex<ArrivingForm>>);
+/// A multipart form that is being received.
+pub(crate) struct MultipartForm(Arc<Mutex<FormReader>>);
 
-/// The content of the present file. It has to be read, or dropped, before the next one.
-pub(crate) struct FileContent(Arc<Mutex<ArrivingForm>>);
+/// The content of the current file. It must be read or dropped before moving on to the next file.
+pub(crate) struct FileContent(Arc<Mutex<FormReader>>);
 
-/// A form whose parts are read while they arrive.
-struct ArrivingForm {
+/// The parser state shared by a form and its file bodies.
+struct FormReader {
     body: RequestBody,
     form: Multipart,
-    /// True if the next part has begun.
-    is_at_part: bool,
+    /// True if the parser has reached the start of the next part, and `poll_file` has not examined that part
+    /// yet.
+    is_at_part_start: bool,
 }
 
-impl Form {
-    /// Prepares to read a body with this Content-Type.
+impl MultipartForm {
+    /// Creates a reader for a body with the given Content-Type.
     ///
     /// # Errors
-    /// `Invalid` if that is not a form.
+    /// `Invalid` if the content type is not a multipart form.
     pub(crate) fn new(content_type: &str, body: RequestBody) -> Result<Self> {
         let form = Multipart::new(content_type)?;
-        Ok(Self(Arc::new(Mutex::new(ArrivingForm { body, form, is_at_part: false }))))
+        Ok(Self(Arc::new(Mutex::new(FormReader { body, form, is_at_part_start: false }))))
     }
 
-    /// Returns the name of the next file, or `None` at the end. It is empty if no file was chosen.
+    /// Returns the name of the next file, or `None` at the end. The name is empty if the user did not choose
+    /// a file.
     ///
     /// # Errors
-    /// `Invalid` for a damaged form, and if the connection breaks.
+    /// `Invalid` if the form is malformed or the connection fails.
     pub(crate) async fn next_file(&self) -> Result<Option<String>> {
         poll_fn(|context| self.0.lock().poll_file(context)).await
     }
@@ -49,17 +51,17 @@ impl Form {
     }
 }
 
-impl ArrivingForm {
-    /// Skips the rest of the present part, and parts without a file.
+impl FormReader {
+    /// Advances to the next file, skipping the rest of the current part and any parts that are not files.
     fn poll_file(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<String>>> {
         loop {
-            if std::mem::take(&mut self.is_at_part)
+            if std::mem::take(&mut self.is_at_part_start)
                 && let Some(name) = self.form.file_name()
             {
                 return Poll::Ready(Ok(Some(name.to_owned())));
             }
             match ready!(self.poll_event(context))? {
-                Some(FormEvent::Part(_)) => self.is_at_part = true,
+                Some(FormEvent::Part(_)) => self.is_at_part_start = true,
                 Some(FormEvent::Bytes(_)) => {}
                 None => return Poll::Ready(Ok(None)),
             }
@@ -74,14 +76,14 @@ impl ArrivingForm {
             match ready!(Pin::new(&mut self.body).poll_frame(context)) {
                 Some(Ok(frame)) => {
                     if let Some(bytes) = frame.data_ref() {
-                        self.form.add(bytes);
+                        self.form.feed(bytes);
                     }
                 }
                 Some(Err(error)) => {
-                    return Poll::Ready(Err(Error::invalid("the form did not arrive").with_source(error)));
+                    return Poll::Ready(Err(Error::invalid("failed to receive the form").with_source(error)));
                 }
                 None if self.form.is_complete() => return Poll::Ready(Ok(None)),
-                None => return Poll::Ready(Err(Error::invalid("the form ends within a part"))),
+                None => return Poll::Ready(Err(Error::invalid("the form ends in the middle of a part"))),
             }
         }
     }
@@ -95,14 +97,14 @@ impl Body for FileContent {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
-        let mut arriving = self.0.lock();
-        if arriving.is_at_part {
+        let mut reader = self.0.lock();
+        if reader.is_at_part_start {
             return Poll::Ready(None);
         }
-        Poll::Ready(match ready!(arriving.poll_event(context)) {
+        Poll::Ready(match ready!(reader.poll_event(context)) {
             Ok(Some(FormEvent::Bytes(bytes))) => Some(Ok(Frame::data(bytes))),
             Ok(Some(FormEvent::Part(_))) => {
-                arriving.is_at_part = true;
+                reader.is_at_part_start = true;
                 None
             }
             Ok(None) => None,

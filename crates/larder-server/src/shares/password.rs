@@ -1,16 +1,17 @@
-//! The password of a link. Browsers send it with a form and get a cookie for it; programs send it by Basic
-//! authentication, with any name. Attempts are limited as for log-ins.
+//! Password protection for share links. Browsers submit the password through a form and receive a cookie.
+//! Applications send it with Basic authentication, under any user name. Attempts are rate limited like
+//! logins.
 
 use crate::auth::basic::Auth;
-use crate::auth::basic_header::credentials;
+use crate::auth::basic_header::parse_credentials;
 use crate::auth::cookie;
-use crate::auth::refusal::{Refusal, refused};
-use crate::browser::RequestGuard;
-use crate::html::{SentForm, page};
+use crate::auth::rejection::{Rejection, rejection_response};
+use crate::html::{SubmittedForm, page};
 use crate::proxy::Client;
 use crate::proxy::base_path::BasePath;
-use crate::proxy::request_client::described;
+use crate::proxy::request_client::describe_client;
 use crate::request_body::RequestBody;
+use crate::request_guard::RequestGuard;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use http::header::{self, HeaderMap};
@@ -18,162 +19,172 @@ use http::request::Parts;
 use http::{Method, Request, StatusCode};
 use larder_core::Timestamp;
 use larder_drive::Clock;
-use larder_team::{ShareLink, Team};
+use larder_services::{Services, ShareLink};
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The time for which a browser need not send the password again: a day.
-const DAY_S: i64 = 24 * 3600;
+/// How long a browser stays admitted after entering the password (one day).
+const COOKIE_LIFETIME_S: i64 = 24 * 3600;
 /// The name of the cookie.
 const COOKIE: &str = "larder-share";
 /// The media type of the form.
-const FORM: &[u8] = b"application/x-www-form-urlencoded";
-/// The most passwords that are remembered. Beyond it all are checked again.
-const KNOWN_MAX: usize = 4096;
+const FORM_MEDIA_TYPE: &[u8] = b"application/x-www-form-urlencoded";
+/// The maximum number of cached passwords. The cache is cleared when it overflows.
+const MAX_CACHED_PASSWORDS: usize = 4096;
 
 /// Checks the passwords of links.
-pub(crate) struct Passwords {
+pub(crate) struct LinkPasswords {
     auth: Arc<Auth>,
-    /// Knows if a request came by HTTPS.
+    /// Determines whether a request came over HTTPS.
     guard: Arc<RequestGuard>,
-    /// The key of the hashes in `known`.
+    /// The key of the hashes in `verified`.
     key: [u8; 32],
-    /// Keyed hashes of links and their passwords. Programs send them with each request, and anyone who knows
-    /// one can send the form again and again.
-    known: Mutex<HashSet<[u8; 32]>>,
+    /// Keyed hashes of verified link passwords. They are cached because applications send the password with
+    /// every request, and anyone who knows it can submit the form repeatedly.
+    verified: Mutex<HashSet<[u8; 32]>>,
 }
 
-impl Passwords {
-    /// Checks passwords for the team of `auth`.
+impl LinkPasswords {
+    /// Creates a password checker that rate limits attempts through `auth`.
     pub(crate) fn new(auth: Arc<Auth>, guard: Arc<RequestGuard>) -> Self {
-        Self { key: auth.random.array(), auth, guard, known: Mutex::default() }
+        Self { key: auth.random.array(), auth, guard, verified: Mutex::default() }
     }
 
-    /// Returns true if the sender of a request knows the password of a link: it has the cookie, or sends the
-    /// password. False means that it tried neither.
+    /// Returns true if the request has a valid cookie or the correct password for the link, and false if it
+    /// has neither a valid cookie nor a password.
     ///
     /// # Errors
-    /// `Unknown` for a wrong password; a [`Refusal`] after too many attempts, or from a busy server.
-    pub(crate) async fn is_known(
+    /// `BadCredentials` for a wrong password; another [`Rejection`] after too many attempts or if the server
+    /// is busy.
+    pub(crate) async fn is_admitted(
         &self,
         link: &Arc<ShareLink>,
         headers: &HeaderMap,
         client: IpAddr,
-    ) -> Result<bool, Refusal> {
-        if has_cookie(self.auth.team(), link, headers) {
+    ) -> Result<bool, Rejection> {
+        if has_cookie(self.auth.services(), link, headers) {
             return Ok(true);
         }
-        let sent = headers.get(header::AUTHORIZATION).and_then(|value| credentials(value.as_bytes()));
-        let Some((_, password)) = sent else { return Ok(false) };
+        let credentials =
+            headers.get(header::AUTHORIZATION).and_then(|value| parse_credentials(value.as_bytes()));
+        let Some((_, password)) = credentials else { return Ok(false) };
         self.check(link, password, headers, client).await?;
         Ok(true)
     }
 
-    /// Answers a request without the password: with the form, or, if it is the form, with the cookie.
-    pub(crate) async fn ask(
+    /// Handles a request that has not been admitted yet. Shows the password form or, if the request is a
+    /// submission of that form, checks the password and sets the cookie.
+    pub(crate) async fn prompt(
         &self,
         request: Request<RequestBody>,
         link: &Arc<ShareLink>,
         client: Client,
     ) -> Response {
-        if !sends_password(&request) {
-            return form("");
+        if !is_password_submission(&request) {
+            return password_page("");
         }
-        let (head, body) = request.into_parts();
-        let Some(sent) = SentForm::read(Body::new(body)).await else {
+        let (parts, body) = request.into_parts();
+        let Some(form) = SubmittedForm::read(Body::new(body)).await else {
             return StatusCode::BAD_REQUEST.into_response();
         };
-        let password = sent.field("password").unwrap_or_default();
-        let checked = self.check(link, password, &head.headers, client.address).await;
-        match checked.and_then(|()| self.cookie_of(link)) {
-            Ok(value) => self.admitted(&head, client, &value),
-            Err(Refusal::Unknown) => form("<p role=\"alert\">This is not the password.</p>\n"),
-            Err(refusal) => refused(&refusal),
+        let password = form.field("password").unwrap_or_default();
+        let checked = self.check(link, password, &parts.headers, client.address).await;
+        match checked.and_then(|()| self.cookie_value(link)) {
+            Ok(value) => self.admit(&parts, client, &value),
+            Err(Rejection::BadCredentials) => password_page("<p role=\"alert\">Wrong password.</p>\n"),
+            Err(rejection) => rejection_response(&rejection),
         }
     }
 
-    /// Checks a password. It is hashed only the first time.
+    /// Checks a link's password. A correct password is cached, so that it is hashed only the first time.
     async fn check(
         &self,
         link: &Arc<ShareLink>,
         password: String,
         headers: &HeaderMap,
         client: IpAddr,
-    ) -> Result<(), Refusal> {
-        // With the hash, so that nothing is known of a link whose password was changed.
-        let link_hash = link.hash.as_deref().unwrap_or_default();
-        let known = blake3::keyed_hash(&self.key, &[link_hash.as_bytes(), password.as_bytes()].concat());
-        if self.known.lock().contains(known.as_bytes()) {
+    ) -> Result<(), Rejection> {
+        // Include the stored hash, so that changing the password invalidates the cache entry.
+        let link_hash = link.password_hash.as_deref().unwrap_or_default();
+        let cache_key = blake3::keyed_hash(&self.key, &[link_hash.as_bytes(), password.as_bytes()].concat());
+        if self.verified.lock().contains(cache_key.as_bytes()) {
             return Ok(());
         }
-        let same = link.clone();
-        let check = move |team: &Team| Ok(team.shares().is_password(&same, &password)?.then_some(()));
-        let checked = self.auth.attempt(&format!("link {}", link.id), client, check).await;
-        if matches!(checked, Err(Refusal::Unknown)) {
-            self.auth.events().refused(link, &described(client, headers));
+        let link_clone = link.clone();
+        let check = move |services: &Services| {
+            Ok(services.shares().check_password(&link_clone, &password)?.then_some(()))
+        };
+        let checked = self.auth.check_other_password(&format!("link {}", link.id), client, check).await;
+        if matches!(checked, Err(Rejection::BadCredentials)) {
+            self.auth.events().record_share_failure(link, &describe_client(client, headers));
         }
         checked?;
-        let mut all = self.known.lock();
-        if all.len() >= KNOWN_MAX {
-            all.clear();
+        let mut cache = self.verified.lock();
+        if cache.len() >= MAX_CACHED_PASSWORDS {
+            cache.clear();
         }
-        all.insert(*known.as_bytes());
+        cache.insert(*cache_key.as_bytes());
         Ok(())
     }
 
-    /// Returns the value of a cookie that stands for the password of a link.
-    fn cookie_of(&self, link: &ShareLink) -> Result<String, Refusal> {
-        let end = Clock::system().now().secs().saturating_add(DAY_S);
-        match self.auth.team().sealer() {
-            Ok(sealer) => Ok(sealer.seal(&context(link), &end.to_le_bytes())),
+    /// Returns a cookie value that proves knowledge of the link's password.
+    fn cookie_value(&self, link: &ShareLink) -> Result<String, Rejection> {
+        let expiry = Clock::system().now().secs().saturating_add(COOKIE_LIFETIME_S);
+        match self.auth.services().cipher() {
+            Ok(cipher) => Ok(cipher.encrypt(&cookie_context(link), &expiry.to_le_bytes())),
             Err(error) => {
-                tracing::error!(%error, "key not read");
-                Err(Refusal::Busy)
+                tracing::error!(%error, "cannot read the encryption key");
+                Err(Rejection::Busy)
             }
         }
     }
 
-    /// Returns the response that sets the cookie, and shows the page that was requested first.
-    fn admitted(&self, request: &Parts, client: Client, value: &str) -> Response {
+    /// Returns a response that sets the cookie and redirects to the page that was originally requested.
+    fn admit(&self, request: &Parts, client: Client, value: &str) -> Response {
         let base = BasePath::from_request(&request.extensions);
         let path = request.uri.path();
-        let link: Vec<&str> = path.split('/').take(3).collect();
-        let link = format!("{base}{}", link.join("/"));
+        let link_path: Vec<&str> = path.split('/').take(3).collect();
+        let link_path = format!("{base}{}", link_path.join("/"));
         let secure = if self.guard.is_secure(client, &request.headers) { "; Secure" } else { "" };
-        let cookie =
-            format!("{COOKIE}={value}; Path={link}; Max-Age={DAY_S}; HttpOnly; SameSite=Strict{secure}");
+        let cookie = format!(
+            "{COOKIE}={value}; Path={link_path}; Max-Age={COOKIE_LIFETIME_S}; HttpOnly; \
+                 SameSite=Strict{secure}"
+        );
         let headers = [(header::SET_COOKIE, cookie), (header::LOCATION, format!("{base}{path}"))];
         (StatusCode::SEE_OTHER, headers).into_response()
     }
 }
 
-/// Returns true if a request is the form with the password. Nothing else behind a link has its media type.
-pub(crate) fn sends_password<B>(request: &Request<B>) -> bool {
+/// Returns true if the request is a submission of the password form. No other request to a link uses this
+/// media type.
+pub(crate) fn is_password_submission<B>(request: &Request<B>) -> bool {
     let media = request.headers().get(header::CONTENT_TYPE);
-    request.method() == Method::POST && media.is_some_and(|media| media.as_bytes().starts_with(FORM))
+    request.method() == Method::POST
+        && media.is_some_and(|media| media.as_bytes().starts_with(FORM_MEDIA_TYPE))
 }
 
-/// Returns true if a request has a cookie that stands for the password of this link, and has not ended.
-fn has_cookie(team: &Team, link: &ShareLink, headers: &HeaderMap) -> bool {
+/// Returns true if the request has an unexpired cookie for this link's password.
+fn has_cookie(services: &Services, link: &ShareLink, headers: &HeaderMap) -> bool {
     let now = Clock::system().now();
     cookie::values(headers, COOKIE).any(|value| {
-        // Without the sealer, the browser has to send the password again.
-        let opened = team.sealer().ok().and_then(|sealer| sealer.open(&context(link), value));
-        let end = opened.and_then(|end| end.try_into().ok()).map(i64::from_le_bytes);
-        end.is_some_and(|end| now < Timestamp::new(end, 0))
+        // If the key is unavailable, the browser has to send the password again.
+        let decrypted =
+            services.cipher().ok().and_then(|cipher| cipher.decrypt(&cookie_context(link), value));
+        let expiry = decrypted.and_then(|expiry| expiry.try_into().ok()).map(i64::from_le_bytes);
+        expiry.is_some_and(|expiry| now < Timestamp::new(expiry, 0))
     })
 }
 
-/// Returns the context in which the cookie of a link is sealed: another password has another one. No cursor
-/// of a list has this context.
-fn context(link: &ShareLink) -> String {
-    format!("password of link {} {}", link.id, link.hash.as_deref().unwrap_or_default())
+/// Returns the context under which a link's cookie is encrypted. It changes with the password, and differs
+/// from the context of any pagination cursor.
+fn cookie_context(link: &ShareLink) -> String {
+    format!("password of link {} {}", link.id, link.password_hash.as_deref().unwrap_or_default())
 }
 
 /// Returns the form that asks for the password, below `problem`.
-fn form(problem: &str) -> Response {
+fn password_page(problem: &str) -> Response {
     let content = format!(
         "<h1>This link has a password</h1>\n{problem}<form method=\"post\">\n\
          <label>Password <input name=\"password\" type=\"password\" required autofocus></label>\n\

@@ -1,6 +1,7 @@
-//! A folder that takes files and shows none: browsers send them with a form, programs by PUT.
+//! Upload-only folders, which accept files without showing any. Browsers upload through a form, and
+//! applications with PUT.
 
-use super::form::Form;
+use super::multipart::MultipartForm;
 use crate::html::page;
 use crate::request_body::RequestBody;
 use axum::body::Body;
@@ -8,100 +9,103 @@ use axum::response::{IntoResponse, Response};
 use http::{Method, Request, StatusCode, header};
 use larder_core::{Error, Name, Result};
 use larder_dav::{DropFolder, FilePublisher, ShareService, SharedNode};
-use larder_pages::escaped;
+use larder_http::pages::escape_html;
 
-/// The methods that the address of such a folder takes.
-const ALLOWED: &str = "GET, HEAD, POST, PUT";
-/// The field of the query with the number of files that were added.
-const ADDED: &str = "added=";
+/// The methods allowed on an upload link.
+const ALLOWED_METHODS: &str = "GET, HEAD, POST, PUT";
+/// The query parameter with the number of files that were added.
+const ADDED_PARAM: &str = "added=";
 
-/// Answers a request about a link that takes files, which `publisher` adds to the folder.
+/// Handles a request for a link that accepts uploads. `publisher` adds the files to the folder.
 ///
 /// # Errors
-/// `NotFound` for everything in the folder.
-pub(crate) async fn answer(
+/// `NotFound` for any attempt to read the folder's contents.
+pub(crate) async fn response(
     service: &ShareService,
     request: Request<RequestBody>,
     shared: SharedNode,
     publisher: FilePublisher,
 ) -> Result<Response> {
     let (head, body) = request.into_parts();
-    let is_top = head.uri.path().trim_end_matches('/').split('/').count() == 3;
-    let is_file = match head.method {
-        Method::GET | Method::HEAD if is_top => {
-            let added = head.uri.query().and_then(|query| query.strip_prefix(ADDED)?.parse().ok());
-            return Ok(shown(&shared.name, added));
+    let is_link_root = head.uri.path().trim_end_matches('/').split('/').count() == 3;
+    let is_put = match head.method {
+        Method::GET | Method::HEAD if is_link_root => {
+            let added = head.uri.query().and_then(|query| query.strip_prefix(ADDED_PARAM)?.parse().ok());
+            return Ok(render(&shared.name, added));
         }
-        Method::POST if is_top => false,
+        Method::POST if is_link_root => false,
         Method::PUT => true,
-        Method::GET | Method::HEAD | Method::POST => return Err(Error::not_found("nothing is there")),
-        _ => return Ok((StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, ALLOWED)]).into_response()),
+        Method::GET | Method::HEAD | Method::POST => return Err(Error::not_found("not found")),
+        _ => return Ok((StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, ALLOWED_METHODS)]).into_response()),
     };
-    // Stored as they are, such bodies would not be the file that the client means.
+    // Reject partial and encoded bodies, because storing them as they are would not produce the file that the
+    // client intends.
     if [header::CONTENT_RANGE, header::CONTENT_ENCODING].iter().any(|name| head.headers.contains_key(name)) {
-        return Ok((StatusCode::BAD_REQUEST, "expected a whole file without an encoding\n").into_response());
+        return Ok((StatusCode::BAD_REQUEST, "expected a complete file without a content encoding\n")
+            .into_response());
     }
-    let media = head.headers.get(header::CONTENT_TYPE).and_then(|media| media.to_str().ok());
-    let media = media.unwrap_or_default().to_owned();
+    let content_type =
+        head.headers.get(header::CONTENT_TYPE).and_then(|content_type| content_type.to_str().ok());
+    let content_type = content_type.unwrap_or_default().to_owned();
     let folder = match service.drop_folder(head, shared, publisher).await {
         Ok(folder) => folder,
-        Err(refusal) => return Ok((*refusal).map(Body::new)),
+        Err(rejection) => return Ok((*rejection).map(Body::new)),
     };
-    if !is_file {
-        return Ok(receive_form(&folder, &media, body).await);
+    if !is_put {
+        return Ok(receive_form(&folder, &content_type, body).await);
     }
     let Some(name) = folder.name().cloned() else {
         return Ok(
-            (StatusCode::BAD_REQUEST, "end the link with / or with the name of the file\n").into_response()
+            (StatusCode::BAD_REQUEST, "the URL must end with / or with the file name\n").into_response()
         );
     };
     Ok(match folder.add(name, body).await {
         Ok(name) => (StatusCode::CREATED, format!("{name}\n")).into_response(),
-        Err(refusal) => (*refusal).map(Body::new),
+        Err(rejection) => (*rejection).map(Body::new),
     })
 }
 
-/// Answers a request about a link that has got all files that it takes.
-pub(crate) fn full() -> Response {
-    let content = "<h1>This link takes no more files</h1>\n\
-                   <p>It has got as many as it may. Ask for a new one where you got it.</p>\n";
+/// Returns the response for a link that has reached its upload limit.
+pub(crate) fn limit_reached_page() -> Response {
+    let content = "<h1>This link accepts no more files</h1>\n<p>It has reached its upload limit. Ask the sender for \
+         a new link.</p>\n";
     page(StatusCode::FORBIDDEN, content)
 }
 
-/// Stores the files of a form one after the other, and shows the page again.
-async fn receive_form(folder: &DropFolder, media: &str, body: RequestBody) -> Response {
-    let damaged = |error: Error| (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response();
-    let form = match Form::new(media, body) {
+/// Stores the files in a form one by one, then redirects back to the page.
+async fn receive_form(folder: &DropFolder, content_type: &str, body: RequestBody) -> Response {
+    let bad_request = |error: Error| (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response();
+    let form = match MultipartForm::new(content_type, body) {
         Ok(form) => form,
-        Err(error) => return damaged(error),
+        Err(error) => return bad_request(error),
     };
     let mut added = 0;
     loop {
         let name = match form.next_file().await {
             Ok(Some(name)) => name,
             Ok(None) => break,
-            Err(error) => return damaged(error),
+            Err(error) => return bad_request(error),
         };
         if name.is_empty() {
             continue;
         }
-        if let Err(refusal) = folder.add(stored_name(&name), form.content()).await {
-            return (*refusal).map(Body::new);
+        if let Err(rejection) = folder.add(stored_name(&name), form.content()).await {
+            return (*rejection).map(Body::new);
         }
         added += 1;
     }
-    (StatusCode::SEE_OTHER, [(header::LOCATION, format!("?{ADDED}{added}"))]).into_response()
+    (StatusCode::SEE_OTHER, [(header::LOCATION, format!("?{ADDED_PARAM}{added}"))]).into_response()
 }
 
 /// Returns the name under which a file is stored. Some browsers send the path of the file on their machine.
-fn stored_name(sent: &str) -> Name {
-    let name = Name::shortened(sent.rsplit(['/', '\\']).next().unwrap_or_default());
+fn stored_name(client_name: &str) -> Name {
+    let name = Name::truncated(client_name.rsplit(['/', '\\']).next().unwrap_or_default());
     name.unwrap_or_else(|_| Name::new("file").expect("`file` is a valid name"))
 }
 
-fn shown(name: &Name, added: Option<u32>) -> Response {
-    let name = escaped(&larder_core::name_text::visible(&name.to_string_lossy()));
-    let note = added.map(|added| format!("<p role=\"status\">Files that were added: {added}</p>\n"));
+fn render(name: &Name, added: Option<u32>) -> Response {
+    let name = escape_html(&larder_core::name_text::sanitize_for_display(&name.to_string_lossy()));
+    let note = added.map(|added| format!("<p role=\"status\">Files added: {added}</p>\n"));
     let note = note.unwrap_or_default();
     let content = format!(
         "<h1>Add files to {name}</h1>\n{note}\
@@ -118,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sent_names_lead_to_no_other_folder() {
+    fn uploaded_names_cannot_escape_the_folder() {
         let long = format!("{}.pdf", "ü".repeat(200));
         let cut = format!("{}.pdf", "ü".repeat(125));
         for (sent, stored) in [

@@ -5,15 +5,16 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
-/// Pause after accept(2) failed, for example because no file descriptors are left.
-const PAUSE: Duration = Duration::from_millis(100);
-/// The most connections that are taken from a socket while it is closed. Others may arrive all the time.
-const WAITING_MAX: usize = 1024;
+/// The delay after accept(2) has failed, for example because no file descriptors are left.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The maximum number of pending connections to accept while closing a socket. The limit is needed because
+/// new ones may keep arriving.
+const MAX_PENDING: usize = 1024;
 
-/// Returns the next connection that `accept` yields, and waits for a moment after each error.
+/// Returns the next connection from `accept`, pausing briefly after each error.
 ///
 /// # Cancel safety
-/// Dropping the future loses no connection if the futures of `accept` lose none.
+/// This function is cancel safe if the futures returned by `accept` are.
 pub async fn next_connection<T, F>(accept: impl Fn() -> F) -> T
 where
     F: Future<Output = io::Result<T>>,
@@ -23,18 +24,19 @@ where
             Ok(connection) => return connection,
             Err(error) => {
                 tracing::warn!(%error, "accept failed");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
 }
 
-/// Closes a listening socket that does not block. Returns the connections that the kernel had established and
-/// that were not accepted yet, so that their clients still get an answer. They do not block either.
+/// Closes a non-blocking listening socket. Returns the connections that the kernel had already established
+/// but that were not yet accepted, so that their clients still get a response. The returned sockets are
+/// non-blocking too.
 pub fn close<S: From<OwnedFd>>(listener: impl AsFd) -> Vec<S> {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let waiting = std::iter::from_fn(|| accept_with(&listener, flags).ok());
-    waiting.take(WAITING_MAX).map(S::from).collect()
+    waiting.take(MAX_PENDING).map(S::from).collect()
 }
 
 #[cfg(test)]
@@ -45,7 +47,7 @@ mod tests {
     use std::os::unix::net::{UnixListener, UnixStream};
 
     #[test]
-    fn accepting_goes_on_after_an_error() {
+    fn keeps_accepting_after_an_error() {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().expect("the runtime starts");
         let calls = Cell::new(0);
@@ -58,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_that_wait_when_a_socket_is_closed_are_not_lost() {
+    fn close_returns_pending_connections() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let path = folder.path().join("socket");
         let listener = UnixListener::bind(&path).expect("the socket is created");
@@ -70,9 +72,9 @@ mod tests {
             socket.write_all(b"x").expect("the client is connected");
         }
         for mut client in clients {
-            let mut answer = Vec::new();
-            client.read_to_end(&mut answer).expect("the answer is read");
-            assert_eq!(answer, b"x");
+            let mut response = Vec::new();
+            client.read_to_end(&mut response).expect("the response is read");
+            assert_eq!(response, b"x");
         }
         assert!(UnixStream::connect(&path).is_err(), "the socket is closed");
     }

@@ -1,5 +1,5 @@
-//! The clocks of the server: monotonic time as [`Tick`], the unit of larder-policy, and the local time, which
-//! bandwidth limits follow.
+//! The server's clocks: monotonic time as a [`Tick`], which larder-policy works with, and local time, which
+//! bandwidth schedules follow.
 
 use jiff::ZonedDateTime;
 use jiff::tz::TimeZone;
@@ -21,7 +21,7 @@ pub(crate) fn instant(tick: Tick) -> tokio::time::Instant {
 }
 
 /// Formats the day of `at` in the local time zone, such as 2026-11-20.
-pub fn day(at: Timestamp) -> String {
+pub fn format_day(at: Timestamp) -> String {
     let second = jiff::Timestamp::from_second(at.secs());
     second.map_or_else(
         |_| format!("@{}", at.secs()),
@@ -32,16 +32,18 @@ pub fn day(at: Timestamp) -> String {
 /// Returns the current minute of the week in the local time zone.
 pub fn week_minute() -> WeekMinute {
     let now = now();
-    let part = |number: i8| u8::try_from(number).unwrap_or(0);
-    WeekMinute::new(part(now.weekday().to_monday_zero_offset()), part(now.hour()), part(now.minute()))
+    let to_u8 = |number: i8| u8::try_from(number).unwrap_or(0);
+    WeekMinute::new(to_u8(now.weekday().to_monday_zero_offset()), to_u8(now.hour()), to_u8(now.minute()))
 }
 
-/// Returns when the local clock will show the minute that is `minutes` after the present one.
+/// Returns the instant at which the local clock will show the current minute plus `minutes`. This accounts
+/// for daylight saving changes in between.
 pub(crate) fn minutes_later(minutes: u16) -> Timestamp {
     minutes_after(&now(), minutes)
 }
 
-/// Returns when the clock in the zone of `time` will show the minute that is `minutes` after it.
+/// Returns the instant at which a clock in the time zone of `time` will show `time` plus `minutes`, rounded
+/// down to a whole minute.
 fn minutes_after(time: &ZonedDateTime, minutes: u16) -> Timestamp {
     let local = time.datetime().saturating_add(Duration::from_secs(60 * u64::from(minutes)));
     // Fails only at the end of the year 9999.
@@ -50,12 +52,12 @@ fn minutes_after(time: &ZonedDateTime, minutes: u16) -> Timestamp {
     Timestamp::new(secs - secs.rem_euclid(60), 0)
 }
 
-/// Returns how long the current minute still lasts, at least 1 ms.
+/// Returns the time until the next full minute, but at least 1 ms.
 pub(crate) fn until_next_minute() -> Duration {
     let now = now();
-    let passed =
+    let elapsed =
         Duration::new(u64::try_from(now.second()).unwrap_or(0), now.subsec_nanosecond().unsigned_abs());
-    Duration::from_secs(60).saturating_sub(passed).max(Duration::from_millis(1))
+    Duration::from_secs(60).saturating_sub(elapsed).max(Duration::from_millis(1))
 }
 
 fn now() -> ZonedDateTime {
@@ -69,11 +71,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_later_minute_is_one_of_the_local_clock() {
+    fn minutes_after_follows_the_local_clock() {
         for (time, minutes, later) in [
             ("2026-11-20T17:59:30+01:00[Europe/Berlin]", 1, "2026-11-20T17:00:00Z"),
             ("2026-11-20T08:00:59+01:00[Europe/Berlin]", 600, "2026-11-20T17:00:00Z"),
-            // Daylight saving ends in between, so it takes eleven hours.
+            // Daylight saving time ends in between, so ten hours on the clock take eleven hours.
             ("2026-10-24T20:00:00+02:00[Europe/Berlin]", 600, "2026-10-25T05:00:00Z"),
         ] {
             let time: ZonedDateTime = time.parse().expect("the time is valid");

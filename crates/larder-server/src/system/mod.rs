@@ -1,9 +1,9 @@
-//! What the server takes from the operating system: connections, time and random bytes.
+//! Operating system facilities that the server uses: sockets, clocks and random bytes.
 
 pub mod accept;
 pub mod clock;
 
-/// A source of unpredictable bytes. The program passes it in.
+/// A source of unpredictable bytes, supplied by the binary.
 #[derive(Clone, Copy)]
 pub(crate) struct Random(pub fn(&mut [u8]));
 
@@ -17,8 +17,8 @@ impl Random {
 }
 
 #[cfg(test)]
-/// Fills `bytes` with others at each call.
-pub(crate) fn counted(bytes: &mut [u8]) {
+/// Fills `bytes` with different deterministic values on each call.
+pub(crate) fn fake_random(bytes: &mut [u8]) {
     use std::sync::atomic::{AtomicU64, Ordering};
     static NEXT: AtomicU64 = AtomicU64::new(1);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);

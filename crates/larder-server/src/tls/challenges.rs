@@ -1,6 +1,6 @@
-//! Chooses the certificate for a connection. Clients get that of the server. A certificate authority connects
-//! with a protocol of its own, and gets one which proves that a name belongs to this server. Source: RFC
-//! 8737.
+//! Selects the certificate for a connection. Regular clients get the server's certificate. An ACME CA
+//! connects with a dedicated ALPN protocol, and gets a challenge certificate that proves control of the
+//! domain name. See RFC 8737.
 
 use parking_lot::Mutex;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -8,27 +8,27 @@ use rustls::sign::CertifiedKey;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The protocol of a certificate authority. Its connections carry no data.
-pub(crate) const PROTOCOL: &[u8] = b"acme-tls/1";
+/// The ALPN protocol for ACME validation. These connections carry no data.
+pub(crate) const ACME_ALPN_PROTOCOL: &[u8] = b"acme-tls/1";
 
-/// The certificates that prove names to an authority, by name in lower case.
+/// The challenge certificates, keyed by lowercase domain name.
 pub(crate) type Challenges = Mutex<HashMap<String, Arc<CertifiedKey>>>;
 
 /// All certificates of a server.
 #[derive(Debug)]
 pub(crate) struct Certificates {
-    /// The one for clients.
-    pub own: Arc<CertifiedKey>,
-    /// Those for an authority.
+    /// The certificate for regular clients.
+    pub server: Arc<CertifiedKey>,
+    /// The challenge certificates for the CA.
     pub challenges: Arc<Challenges>,
 }
 
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        if hello.alpn().is_some_and(|offered| offered.eq([PROTOCOL])) {
+        if hello.alpn().is_some_and(|offered| offered.eq([ACME_ALPN_PROTOCOL])) {
             self.challenges.lock().get(hello.server_name()?).cloned()
         } else {
-            Some(self.own.clone())
+            Some(self.server.clone())
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Makes a certificate that no authority has signed, for a first try. Clients trust it by its fingerprint.
+//! Generates a self-signed certificate for getting started. Clients trust it by its fingerprint.
 //!
-//! See `docs/decisions/0455-servers-make-certificates-and-users-confirm-them.md`.
+//! See `docs/decisions/0455-self-signed-certificates.md`.
 
 use super::TlsFiles;
 use larder_core::{Error, Result};
@@ -9,27 +9,28 @@ use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpos
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 
-/// The certificate in the data directory.
-pub const CERT: &str = "tls-cert.pem";
-/// Its private key.
-pub const KEY: &str = "tls-key.pem";
-/// Addresses outside of every local network. Sources: RFC 5737 and RFC 3849.
-pub const OUTSIDE: [IpAddr; 2] =
+/// The name of the certificate file in the data directory.
+pub const CERT_FILE: &str = "tls-cert.pem";
+/// The name of the private key file in the data directory.
+pub const KEY_FILE: &str = "tls-key.pem";
+/// Addresses that are reserved for documentation, and are therefore outside any local network. See RFC 5737
+/// and RFC 3849.
+pub const EXTERNAL_ADDRESSES: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
-/// Returns the files of the certificate in the data directory. The first call makes it, for the host names
-/// and addresses in `known`, and for those of every machine.
-pub fn files(data: &Path, known: Vec<String>) -> Result<TlsFiles> {
-    let [cert, key] = [CERT, KEY].map(|name| data.join(name));
+/// Returns the certificate files in the data directory, generating them if they do not exist. The certificate
+/// covers the host names and addresses in `extra_names`, the loopback names and this machine's own addresses.
+pub fn load_or_generate(data_dir: &Path, extra_names: Vec<String>) -> Result<TlsFiles> {
+    let [cert, key] = [CERT_FILE, KEY_FILE].map(|name| data_dir.join(name));
     if !cert.exists() {
-        let made = make(known)?;
-        let folder = Disk::new(data.to_owned(), None);
-        folder.replace(KEY, made.key.as_bytes())?;
-        // Last, so that no crash leaves it without its key.
-        folder.replace(CERT, made.cert.as_bytes())?;
+        let generated = generate(extra_names)?;
+        let folder = Disk::new(data_dir.to_owned(), None);
+        folder.replace(KEY_FILE, generated.key.as_bytes())?;
+        // Write the certificate last, so that a crash cannot leave it without its key.
+        folder.replace(CERT_FILE, generated.cert.as_bytes())?;
     }
     let origin = || "--tls-self-signed".to_owned();
-    Ok(TlsFiles { cert, key, cert_origin: origin(), key_origin: origin() })
+    Ok(TlsFiles { cert, key, cert_setting: origin(), key_setting: origin() })
 }
 
 /// A certificate and its key, in PEM.
@@ -38,17 +39,18 @@ pub(crate) struct NewCertificate {
     pub key: String,
 }
 
-/// Makes a certificate for the host names and addresses in `known`, and for those of every machine.
+/// Generates a certificate for the host names and addresses in `extra_names`, the loopback names and this
+/// machine's own addresses.
 ///
 /// # Errors
-/// `Internal` if the library for certificates fails.
-pub(crate) fn make(known: Vec<String>) -> Result<NewCertificate> {
-    sign(known).map_err(|e| Error::internal("cannot make a certificate").with_source(e))
+/// `Internal` if certificate generation fails.
+pub(crate) fn generate(extra_names: Vec<String>) -> Result<NewCertificate> {
+    sign(extra_names).map_err(|e| Error::internal("cannot generate a certificate").with_source(e))
 }
 
-fn sign(known: Vec<String>) -> std::result::Result<NewCertificate, rcgen::Error> {
+fn sign(extra_names: Vec<String>) -> std::result::Result<NewCertificate, rcgen::Error> {
     let loopback = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
-    let mut names = [known, loopback.to_vec(), own_addresses()].concat();
+    let mut names = [extra_names, loopback.to_vec(), source_addresses()].concat();
     names.retain(|name| !name.is_empty() && name.is_ascii());
     names.sort();
     names.dedup();
@@ -56,24 +58,24 @@ fn sign(known: Vec<String>) -> std::result::Result<NewCertificate, rcgen::Error>
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, "Larder");
-    // Some clients require this of the certificate of a server.
+    // Some clients require this in a server certificate.
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let cert = params.self_signed(&key)?;
     Ok(NewCertificate { cert: cert.pem(), key: key.serialize_pem() })
 }
 
-/// Returns the addresses from which this machine reaches others.
-fn own_addresses() -> Vec<String> {
-    let own = OUTSIDE.into_iter().filter_map(|outside| own_address((outside, 9).into()));
+/// Returns this machine's source addresses for outbound traffic.
+fn source_addresses() -> Vec<String> {
+    let own = EXTERNAL_ADDRESSES.into_iter().filter_map(|outside| source_address((outside, 9).into()));
     own.map(|address| address.to_string()).collect()
 }
 
-/// Returns the address from which this machine reaches `other`. That sends nothing.
-pub fn own_address(other: SocketAddr) -> Option<IpAddr> {
+/// Returns the source address that this machine would use to reach `destination`. No packets are sent.
+pub fn source_address(destination: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr =
-        if other.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        if destination.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(other).ok()?;
+    socket.connect(destination).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
 
@@ -83,16 +85,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_made_once() {
-        let data = tempfile::tempdir().expect("the temporary folder is created");
+    fn certificate_is_generated_once() {
+        let data_dir = tempfile::tempdir().expect("the temporary folder is created");
         let load = |name: &str| {
-            let files = files(data.path(), vec![name.to_owned()]).expect("the files are there");
-            Tls::load(files).expect("the certificate and the key are valid").fingerprint()
+            let tls_files =
+                load_or_generate(data_dir.path(), vec![name.to_owned()]).expect("the files are there");
+            Tls::load(tls_files).expect("the certificate and the key are valid").fingerprint()
         };
         let first = load("box");
         assert_eq!(first.len(), "sha256:".len() + 64, "{first}");
         assert_eq!(load("other"), first);
-        std::fs::remove_file(data.path().join(CERT)).expect("the certificate is removed");
+        std::fs::remove_file(data_dir.path().join(CERT_FILE)).expect("the certificate is removed");
         assert_ne!(load("box"), first);
     }
 }

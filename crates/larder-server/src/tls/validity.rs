@@ -1,61 +1,63 @@
-//! Reads when a certificate begins and ends. Source: RFC 5280 § 4.1, X.690 § 8.1.
+//! Parses a certificate's validity period. See RFC 5280 § 4.1 and X.690 § 8.1.
 
 use larder_core::Timestamp;
 use std::time::Duration;
 use yasna::models::{GeneralizedTime, UTCTime};
 
-/// The tag of values that contain others.
+/// The DER tag of a sequence.
 const SEQUENCE: u8 = 0x30;
-/// The tag of the version, which the first version of certificates does not have.
+/// The tag of the version field, which version 1 certificates omit.
 const VERSION: u8 = 0xa0;
 /// The tag of times before 2050.
 const UTC_TIME: u8 = 0x17;
 /// The tag of times from 2050 on.
 const GENERALIZED_TIME: u8 = 0x18;
-/// From here on, the first byte of a length says how many others follow.
+/// If the first length byte is at least this value, its low seven bits give the number of length bytes that
+/// follow.
 const LONG_LENGTH: u8 = 0x80;
 
-/// The time in which a certificate is valid.
+/// The period during which a certificate is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
-    /// Its first moment.
+    /// The start of the period (`notBefore`).
     pub start: Timestamp,
-    /// Its last moment.
+    /// The end of the period (`notAfter`).
     pub end: Timestamp,
 }
 
 impl Validity {
     /// Reads the validity of a certificate in DER. Returns `None` if it cannot be read.
     pub(crate) fn parse(certificate: &[u8]) -> Option<Self> {
-        let mut signed = Values(certificate).sequence()?.sequence()?;
+        let mut signed = DerValues(certificate).sequence()?.sequence()?;
         let (first, _) = signed.next()?;
         if first == VERSION {
-            // The serial number.
+            // Skip the serial number, which follows the version. Without a version, the first value was the
+            // serial number.
             signed.next()?;
         }
-        // The algorithm of the signature, and the issuer.
+        // Skip the signature algorithm and the issuer.
         signed.nth(1)?;
         let mut validity = signed.sequence()?;
         Some(Self { start: validity.time()?, end: validity.time()? })
     }
 
-    /// Returns how long the certificate need not be renewed, or `None` once less than a third of its time is
-    /// left. Source: <https://letsencrypt.org/docs/integration-guide/#when-to-renew>
+    /// Returns the time until the certificate should be renewed, or `None` once less than a third of its
+    /// lifetime remains. Source: <https://letsencrypt.org/docs/integration-guide/#when-to-renew>
     pub fn time_until_due(&self, now: Timestamp) -> Option<Duration> {
         let third = self.end.0.saturating_sub(self.start.0) / 3;
-        let rest_ns = self.end.0.saturating_sub(third).saturating_sub(now.0);
-        u64::try_from(rest_ns).ok().filter(|rest_ns| *rest_ns > 0).map(Duration::from_nanos)
+        let remaining_ns = self.end.0.saturating_sub(third).saturating_sub(now.0);
+        u64::try_from(remaining_ns).ok().filter(|remaining_ns| *remaining_ns > 0).map(Duration::from_nanos)
     }
 }
 
-/// Values in DER, one after the other.
-struct Values<'a>(&'a [u8]);
+/// An iterator over consecutive DER values.
+struct DerValues<'a>(&'a [u8]);
 
-impl<'a> Iterator for Values<'a> {
+impl<'a> Iterator for DerValues<'a> {
     /// The tag and the content of a value.
     type Item = (u8, &'a [u8]);
 
-    /// Returns the next value, or `None` if it is not whole.
+    /// Returns the next value, or `None` if it is truncated.
     fn next(&mut self) -> Option<Self::Item> {
         let (tag, rest) = self.0.split_first()?;
         let (first, rest) = rest.split_first()?;
@@ -71,15 +73,15 @@ impl<'a> Iterator for Values<'a> {
     }
 }
 
-impl<'a> Values<'a> {
-    /// Returns the values in the next one, which must be a sequence.
-    fn sequence(&mut self) -> Option<Values<'a>> {
+impl<'a> DerValues<'a> {
+    /// Reads the next value, which must be a sequence, and returns its elements.
+    fn sequence(&mut self) -> Option<DerValues<'a>> {
         let (tag, content) = self.next()?;
-        (tag == SEQUENCE).then_some(Values(content))
+        (tag == SEQUENCE).then_some(DerValues(content))
     }
 
-    /// Returns the next value, which must be a time in the one form that certificates may have. The parser
-    /// panics at some others.
+    /// Reads the next value, which must be a time in the exact format that certificates allow. The format is
+    /// checked first because the parser panics on some others.
     fn time(&mut self) -> Option<Timestamp> {
         let (tag, text) = self.next()?;
         let digits = text.strip_suffix(b"Z").filter(|digits| digits.iter().all(u8::is_ascii_digit))?;
@@ -99,11 +101,11 @@ mod tests {
     use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
     #[test]
-    fn a_certificate_says_when_it_begins_and_ends() {
+    fn parses_the_validity_period() {
         let key = KeyPair::generate().expect("the key is made");
         let mut params = CertificateParams::new(vec!["drive.example".to_owned()]).expect("the name is valid");
         params.not_before = date_time_ymd(2026, 12, 20);
-        // Years from 2050 on are written in another way.
+        // Years from 2050 on use a different encoding.
         for (year, seconds) in [(2027, 1_798_761_600), (2060, 2_840_140_800)] {
             params.not_after = date_time_ymd(year, 1, 1);
             let certificate = params.self_signed(&key).expect("the certificate is signed");
@@ -114,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_third_of_the_time_is_left_for_a_renewal() {
+    fn renewal_is_due_when_a_third_of_the_lifetime_remains() {
         let day = |days: i64| Timestamp::new(days * 86_400, 0);
         let validity = Validity { start: day(0), end: day(90) };
         assert_eq!(validity.time_until_due(day(0)), Some(Duration::from_secs(60 * 86_400)));
@@ -125,16 +127,16 @@ mod tests {
     }
 
     #[test]
-    fn no_certificate_of_an_authority_panics() {
+    fn parsing_never_panics() {
         let valid = b"\x30\x34\x30\x30\xa0\x03\x02\x01\x02\x02\x01\x07\x30\x00\x30\x00\
             \x30\x20\x17\x0d261220000000Z\x18\x0f20600101000000Z\x30\x00\x30\x00";
         assert!(Validity::parse(valid).is_some());
-        // The sum of this length and its position is beyond the highest number.
-        let endless = b"\x30\x0c\x30\x0a\x02\x88\xff\xff\xff\xff\xff\xff\xff\xf4";
-        // The parser of times fails at this one, which is after the last year in UTC.
-        let late = b"\x30\x22\x30\x20\x02\x01\x07\x30\x00\x30\x00\
+        // Adding this length to its offset overflows.
+        let overflowing_length = b"\x30\x0c\x30\x0a\x02\x88\xff\xff\xff\xff\xff\xff\xff\xf4";
+        // The time parser panics on this time, which is past the year 9999 in UTC.
+        let out_of_range_time = b"\x30\x22\x30\x20\x02\x01\x07\x30\x00\x30\x00\
             \x30\x17\x18\x1399991231235959-0100\x18\x00";
-        let inputs: [&[u8]; 3] = [valid, endless, late];
+        let inputs: [&[u8]; 3] = [valid, overflowing_length, out_of_range_time];
         fuzz(&inputs, |der| Validity::parse(der).map(|validity| validity.time_until_due(validity.start)));
     }
 }

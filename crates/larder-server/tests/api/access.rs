@@ -1,105 +1,122 @@
-//! Each call of the device protocol answers each kind of caller as listed here, and no call is missing.
+//! Checks the response of every device protocol endpoint to every kind of caller against a table, and checks
+//! that the table covers all endpoints.
 
 use crate::callers::People;
 use crate::support::{World, actor, name};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Full;
-use larder_api::{AuthError, Body};
+use larder_api_common::{AuthError, Body};
 use larder_core::{ChunkId, NodeId};
+use larder_device_proto::FileChunk;
 use larder_drive::WriteTarget;
-use larder_protocol::FileChunk;
-use larder_team::{Caller, NewToken, ProjectAction};
+use larder_services::{Caller, NewToken, ProjectAction};
 
-const PROTOCOL: &str = include_str!("../../../larder-protocol/PROTOCOL.md");
+const PROTOCOL: &str = include_str!("../../../larder-device-proto/PROTOCOL.md");
 const BYTES: &str = "application/octet-stream";
 /// The content of the only file in the project.
 const CONTENT: &[u8] = b"hello";
 
-/// The status that callers get. They are one without credentials; devices of a viewer, an editor, the owner,
-/// an admin who is not a member, and the owner of another project; tokens of the owner that have expired,
-/// were removed, may only read, and may also write; and the owner with the password.
+/// The expected status for each caller, in this order:
+///
+/// - a caller without credentials
+/// - the devices of a viewer, an editor, the owner, an admin who is not a member, and the owner of another
+///   project
+/// - the owner's tokens: expired, revoked, read-only and read-write
+/// - the owner with the password
 type Row = [u16; 11];
 
 const READ: Row = [401, 200, 200, 200, 404, 404, 401, 401, 200, 200, 401];
 const WRITE: Row = [401, 403, 200, 200, 404, 404, 401, 401, 403, 200, 401];
 
-/// What a request contains.
+/// The body of a request.
 #[derive(Clone, Copy)]
-enum Sent {
+enum RequestBody {
     Nothing,
     Json(&'static str),
-    /// The id of the chunk in the file.
+    /// The id of the file's chunk.
     ChunkId,
-    /// The same, with the file.
+    /// The id of the file's chunk, together with the file's id.
     FileChunk,
-    /// The chunk, with its length.
+    /// The chunk, prefixed with its length.
     Chunk,
 }
 
-/// The calls, as the protocol names them. The last one changes the owner's password.
-const EXPECTED: [(&str, Sent, Row); 22] = [
-    ("GET /projects/PROJECT", Sent::Nothing, READ),
-    ("GET /projects/PROJECT/nodes/ID", Sent::Nothing, READ),
-    ("GET /projects/PROJECT/nodes/ID/entries", Sent::Nothing, READ),
-    ("GET /projects/PROJECT/nodes/ID/lookup?path=letter", Sent::Nothing, READ),
-    ("POST /projects/PROJECT/nodes/ID/chunks", Sent::ChunkId, READ),
-    ("GET /projects/PROJECT/nodes/ID/chunks/HASH", Sent::Nothing, READ),
-    ("POST /projects/PROJECT/chunks/read", Sent::FileChunk, READ),
-    ("GET /projects/PROJECT/changes?after=CURSOR", Sent::Nothing, READ),
-    ("GET /projects/PROJECT/news?after=CURSOR", Sent::Nothing, READ),
-    ("POST /projects/PROJECT/chunks/missing", Sent::ChunkId, WRITE),
-    ("POST /projects/PROJECT/chunks", Sent::Chunk, WRITE),
-    ("POST /projects/PROJECT/commits", Sent::Json(r#"{"entries":[]}"#), WRITE),
-    ("POST /projects/PROJECT/ranges", Sent::Json("{}"), WRITE),
-    // Without the contents that it needs, and without the handshake of a WebSocket.
+/// The endpoints, spelled as in `PROTOCOL.md`. The last one changes the owner's password.
+const EXPECTED: [(&str, RequestBody, Row); 22] = [
+    ("GET /projects/PROJECT", RequestBody::Nothing, READ),
+    ("GET /projects/PROJECT/nodes/ID", RequestBody::Nothing, READ),
+    ("GET /projects/PROJECT/nodes/ID/entries", RequestBody::Nothing, READ),
+    ("GET /projects/PROJECT/nodes/ID/lookup?path=letter", RequestBody::Nothing, READ),
+    ("POST /projects/PROJECT/nodes/ID/chunks", RequestBody::ChunkId, READ),
+    ("GET /projects/PROJECT/nodes/ID/chunks/HASH", RequestBody::Nothing, READ),
+    ("POST /projects/PROJECT/chunks/read", RequestBody::FileChunk, READ),
+    ("GET /projects/PROJECT/changes?after=CURSOR", RequestBody::Nothing, READ),
+    ("GET /projects/PROJECT/news?after=CURSOR", RequestBody::Nothing, READ),
+    ("POST /projects/PROJECT/chunks/missing", RequestBody::ChunkId, WRITE),
+    ("POST /projects/PROJECT/chunks", RequestBody::Chunk, WRITE),
+    ("POST /projects/PROJECT/commits", RequestBody::Json(r#"{"entries":[]}"#), WRITE),
+    ("POST /projects/PROJECT/ranges", RequestBody::Json("{}"), WRITE),
+    // These requests lack the required contents or the WebSocket handshake, so even authorized callers get an
+    // error.
     (
         "POST /projects/PROJECT/held",
-        Sent::Json("{}"),
+        RequestBody::Json("{}"),
         [401, 403, 400, 400, 404, 404, 401, 401, 403, 400, 401],
     ),
-    ("GET /projects/PROJECT/holder", Sent::Nothing, [401, 403, 426, 426, 404, 404, 401, 401, 403, 426, 401]),
-    ("GET /projects/PROJECT/peers", Sent::Nothing, [401, 426, 426, 426, 404, 404, 401, 401, 426, 426, 401]),
+    (
+        "GET /projects/PROJECT/holder",
+        RequestBody::Nothing,
+        [401, 403, 426, 426, 404, 404, 401, 401, 403, 426, 401],
+    ),
+    (
+        "GET /projects/PROJECT/peers",
+        RequestBody::Nothing,
+        [401, 426, 426, 426, 404, 404, 401, 401, 426, 426, 401],
+    ),
     (
         "GET /projects/PROJECT/devices/ID/rules",
-        Sent::Nothing,
+        RequestBody::Nothing,
         [401, 200, 200, 200, 404, 404, 401, 401, 200, 200, 200],
     ),
     (
         "PUT /projects/PROJECT/devices/ID/rules",
-        Sent::Json(r#"{"text":"","version":0}"#),
+        RequestBody::Json(r#"{"text":"","version":0}"#),
         [401, 200, 200, 200, 404, 404, 401, 401, 403, 403, 200],
     ),
-    ("GET /api/devices", Sent::Nothing, [401, 200, 200, 200, 200, 200, 401, 401, 200, 200, 200]),
+    ("GET /api/devices", RequestBody::Nothing, [401, 200, 200, 200, 200, 200, 401, 401, 200, 200, 200]),
     (
         "POST /api/devices",
-        Sent::Json(r#"{"name":"laptop"}"#),
+        RequestBody::Json(r#"{"name":"laptop"}"#),
         [401, 403, 403, 403, 403, 403, 401, 401, 403, 403, 201],
     ),
-    ("DELETE /api/devices/ID", Sent::Nothing, [401, 404, 404, 404, 404, 404, 401, 401, 403, 404, 404]),
+    ("DELETE /api/devices/ID", RequestBody::Nothing, [401, 404, 404, 404, 404, 404, 401, 401, 403, 404, 404]),
     (
         "PUT /api/me/password",
-        Sent::Json(r#"{"password":"another one"}"#),
+        RequestBody::Json(r#"{"password":"another one"}"#),
         [401, 403, 403, 403, 403, 403, 401, 401, 403, 403, 200],
     ),
 ];
 
 /// A project with a file.
-struct Photos {
+struct PhotosProject {
     file: NodeId,
-    /// A cursor of its change feed.
+    /// A cursor into the project's change feed.
     cursor: String,
-    /// A device of the owner, for requests with the password.
+    /// The id of one of the owner's devices, for requests that authenticate with the password.
     device: String,
 }
 
-impl Photos {
+impl PhotosProject {
     /// Adds the file, and a device of `owner`.
     fn new(world: &World, project: &str, owner: &Caller) -> Self {
         let (device, owner) = add_device(world, owner);
-        let entered =
-            world.team.access().enter(&owner, project, ProjectAction::Write).expect("the owner may write");
-        let mut upload = entered.drive.upload();
+        let handle = world
+            .services
+            .access()
+            .open_project(&owner, project, ProjectAction::Write)
+            .expect("the owner may write");
+        let mut upload = handle.drive.upload();
         upload.write(CONTENT).expect("the file is stored");
         let target = WriteTarget {
             parent: NodeId::ROOT,
@@ -110,11 +127,11 @@ impl Photos {
         };
         let file = upload.finish(&actor(), target).expect("the file is published").id;
         let line = format!("GET /projects/{project}");
-        let found = world.answer(open(world, Ok(&owner), &line, "", Vec::new())).json();
-        Self { file, cursor: found["cursor"].as_str().expect("there is a cursor").to_owned(), device }
+        let project_info = world.response(send_unread(world, Ok(&owner), &line, "", Vec::new())).json();
+        Self { file, cursor: project_info["cursor"].as_str().expect("there is a cursor").to_owned(), device }
     }
 
-    /// Returns the line of a request of `caller` in `project`.
+    /// Fills in the placeholders of a request line for `caller` and `project`.
     fn line(&self, line: &str, caller: Result<&Caller, AuthError>, project: &str) -> String {
         let device = match caller {
             _ if line.starts_with("DELETE") => "none",
@@ -127,27 +144,28 @@ impl Photos {
         line.replace("HASH", &ChunkId::from_body(CONTENT).to_string())
     }
 
-    /// Returns the type and the bytes of a body.
-    fn body(&self, sent: Sent) -> (&'static str, Vec<u8>) {
+    /// Returns the media type and bytes of a request body.
+    fn body(&self, body_kind: RequestBody) -> (&'static str, Vec<u8>) {
         let id = ChunkId::from_body(CONTENT);
-        match sent {
-            Sent::Nothing => ("", Vec::new()),
-            Sent::Json(text) => ("application/json", text.into()),
-            Sent::ChunkId => (BYTES, id.0.to_vec()),
-            Sent::FileChunk => (BYTES, FileChunk { node: self.file, id }.encode().to_vec()),
-            Sent::Chunk => (BYTES, [&(CONTENT.len() as u32).to_le_bytes()[..], CONTENT].concat()),
+        match body_kind {
+            RequestBody::Nothing => ("", Vec::new()),
+            RequestBody::Json(text) => ("application/json", text.into()),
+            RequestBody::ChunkId => (BYTES, id.0.to_vec()),
+            RequestBody::FileChunk => (BYTES, FileChunk { node: self.file, id }.encode().to_vec()),
+            RequestBody::Chunk => (BYTES, [&(CONTENT.len() as u32).to_le_bytes()[..], CONTENT].concat()),
         }
     }
 }
 
-/// Adds a device of a user who has sent the password. Returns its id, and the caller that it is.
+/// Registers a device for a user who authenticated with the password. Returns the device's id and its caller.
 fn add_device(world: &World, user: &Caller) -> (String, Caller) {
-    let made = world.team.tokens().make(user, NewToken::device("laptop")).and_then(|made| made.commit());
-    let (token, secret) = made.expect("the device is added");
+    let created =
+        world.services.tokens().create(user, NewToken::device("laptop")).and_then(|created| created.commit());
+    let (token, secret) = created.expect("the device is added");
     (
         token.id,
         world
-            .team
+            .services
             .callers()
             .token_caller(&secret)
             .expect("the record is readable")
@@ -155,8 +173,9 @@ fn add_device(world: &World, user: &Caller) -> (String, Caller) {
     )
 }
 
-/// Sends a request as `caller`, and returns the response before its body is read: news have no end.
-fn open(
+/// Sends a request as `caller` and returns the response without reading its body, because a notification
+/// stream never ends.
+fn send_unread(
     world: &World,
     caller: Result<&Caller, AuthError>,
     line: &str,
@@ -171,36 +190,40 @@ fn open(
 }
 
 #[test]
-fn each_call_answers_each_caller_as_listed() {
+fn every_endpoint_matches_the_access_table() {
     let world = World::new();
-    let People { project, viewer, editor, owner, admin, other, tokens } = People::new(&world);
-    let photos = Photos::new(&world, &project, &owner);
-    let devices = [&viewer, &editor, &owner, &admin, &other].map(|user| add_device(&world, user).1);
-    let [viewer, editor, of_owner, admin, other] = devices.each_ref().map(Ok);
+    let People { project, viewer, editor, owner, admin, other_owner, tokens } = People::new(&world);
+    let photos = PhotosProject::new(&world, &project, &owner);
+    let devices = [&viewer, &editor, &owner, &admin, &other_owner].map(|user| add_device(&world, user).1);
+    let [viewer, editor, owner_device, admin, other] = devices.each_ref().map(Ok);
     let [reader, writer, expired, removed] =
-        tokens.each_ref().map(|caller| caller.as_ref().map_err(|refusal| *refusal));
-    let stranger = Err(AuthError::Unknown);
+        tokens.each_ref().map(|caller| caller.as_ref().map_err(|rejection| *rejection));
+    let anonymous = Err(AuthError::Unknown);
     let callers =
-        [stranger, viewer, editor, of_owner, admin, other, expired, removed, reader, writer, Ok(&owner)];
-    for (line, sent, expected) in EXPECTED {
-        let ask = |caller: Result<&Caller, AuthError>| {
+        [anonymous, viewer, editor, owner_device, admin, other, expired, removed, reader, writer, Ok(&owner)];
+    for (line, body_kind, expected) in EXPECTED {
+        let status_for = |caller: Result<&Caller, AuthError>| {
             let send = |project: &str| {
-                let (media, body) = photos.body(sent);
-                open(&world, caller, &photos.line(line, caller, project), media, body)
+                let (media, body) = photos.body(body_kind);
+                send_unread(&world, caller, &photos.line(line, caller, project), media, body)
             };
             let response = send(&project);
             let status = response.status().as_u16();
             if status == 404 {
                 let parts = |response| {
-                    let answer = world.answer(response);
+                    let answer = world.response(response);
                     (answer.status, answer.headers.clone(), answer.text())
                 };
                 let user = caller.map_or("stranger", |caller| &caller.user);
-                assert_eq!(parts(response), parts(send("nothing")), "{user} learns that it exists: {line}");
+                assert_eq!(
+                    parts(response),
+                    parts(send("nothing")),
+                    "{user} can tell that the project exists: {line}"
+                );
             }
             status
         };
-        assert_eq!(callers.map(ask), expected, "{line}");
+        assert_eq!(callers.map(status_for), expected, "{line}");
     }
 
     let is_listed = |call: &str| EXPECTED.iter().any(|(line, ..)| line.split('?').next() == Some(call));

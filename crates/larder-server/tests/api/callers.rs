@@ -1,15 +1,14 @@
-//! The people whose access is tested with tables: `access` has the one for the device protocol, and
-//! `rest::access` the one for the REST API.
+//! The callers for the access tables in `access` (device protocol) and `rest::access` (REST API).
 
 use crate::support::World;
-use larder_api::AuthError;
+use larder_api_common::AuthError;
 use larder_core::{Role, Timestamp};
-use larder_team::{Caller, NewMember, NewProject, NewToken, NewUser, Scopes, ServerRole, TokenKind};
+use larder_services::{Caller, NewMember, NewProject, NewToken, NewUser, Scopes, ServerRole, TokenKind};
 
-/// In nanoseconds.
+/// One second in nanoseconds.
 const SECOND: i64 = 1_000_000_000;
 
-/// A project, and users who have sent their passwords.
+/// A project, and users who have authenticated with their passwords.
 pub struct People {
     /// The id of the project.
     pub project: String,
@@ -19,36 +18,37 @@ pub struct People {
     /// An admin who is not a member.
     pub admin: Caller,
     /// The owner of another project, which has the same name.
-    pub other: Caller,
-    /// As whom requests with app passwords of the owner are sent: one that may only read, one that may also
-    /// write, one that has expired, and one that was removed.
+    pub other_owner: Caller,
+    /// The results of authenticating with the owner's app passwords, in this order: read-only, read-write,
+    /// expired and revoked.
     pub tokens: [Result<Caller, AuthError>; 4],
 }
 
 impl People {
-    /// Adds them to `world`. The viewer, the editor and the admin are also members of `home`.
+    /// Adds the project and the users to `world`. The viewer, the editor and the admin are also members of
+    /// `home`.
     pub fn new(world: &World) -> Self {
         let owner = add_user(world, "olga");
-        let other = add_user(world, "otto");
+        let other_owner = add_user(world, "otto");
         let project = add_project(world, &owner, "photos");
-        add_project(world, &other, "photos");
+        add_project(world, &other_owner, "photos");
         for (user, role) in [("vic", Role::Viewer), ("ed", Role::Editor)] {
             let member = NewMember { user: user.to_owned(), role };
-            let by = Caller::operator(&owner.user);
-            let set = world.team.members().set(&by, &project, member).and_then(|set| set.commit());
+            let operator = Caller::operator(&owner.user);
+            let set = world.services.members().set(&operator, &project, member).and_then(|set| set.commit());
             set.expect("the member is added");
         }
         let tokens = token_callers(world, &owner);
         let log_in = |user| {
             world
-                .team
+                .services
                 .accounts()
                 .verify(user, "secret")
                 .expect("it is readable")
                 .expect("the password is right")
         };
         let [viewer, editor, admin] = ["vic", "ed", "ann"].map(log_in);
-        Self { project, viewer, editor, owner, admin, other, tokens }
+        Self { project, viewer, editor, owner, admin, other_owner, tokens }
     }
 }
 
@@ -61,10 +61,10 @@ fn add_user(world: &World, name: &str) -> Caller {
         email: None,
         quota: None,
     };
-    let added = world.team.accounts().add(&Caller::operator(""), new);
+    let added = world.services.accounts().add(&Caller::operator(""), new);
     added.and_then(|added| added.commit()).expect("the user is added");
     world
-        .team
+        .services
         .accounts()
         .verify(name, "long enough")
         .expect("the record is readable")
@@ -73,22 +73,27 @@ fn add_user(world: &World, name: &str) -> Caller {
 
 fn add_project(world: &World, owner: &Caller, label: &str) -> String {
     let new = NewProject { name: label.to_owned(), quota: None, history_days: None };
-    let added = world.team.projects().add(owner, new).and_then(|added| added.commit());
+    let added = world.services.projects().add(owner, new).and_then(|added| added.commit());
     added.expect("the project is added").id
 }
 
-/// Makes the tokens of `owner`: see [`People::tokens`].
+/// Creates the tokens of `owner`. See [`People::tokens`].
 fn token_callers(world: &World, owner: &Caller) -> [Result<Caller, AuthError>; 4] {
     let soon = Some(Timestamp(world.clock.now().0 + SECOND));
     let tokens = [(Scopes::Read, None), (Scopes::Write, None), (Scopes::Admin, soon), (Scopes::Admin, None)];
-    let made = tokens.map(|(scopes, expires)| {
+    let created = tokens.map(|(scopes, expires)| {
         let new = NewToken { kind: TokenKind::App, scopes, expires, ..NewToken::device("program") };
-        let made = world.team.tokens().make(owner, new).and_then(|made| made.commit());
-        made.expect("the token is made")
+        let created = world.services.tokens().create(owner, new).and_then(|created| created.commit());
+        created.expect("the token is created")
     });
     world.clock.advance(SECOND);
-    world.team.tokens().remove(owner, &made[3].0.id).expect("the token is removed");
-    made.map(|(_, secret)| {
-        world.team.callers().token_caller(&secret).expect("the record is readable").ok_or(AuthError::Unknown)
+    world.services.tokens().remove(owner, &created[3].0.id).expect("the token is removed");
+    created.map(|(_, secret)| {
+        world
+            .services
+            .callers()
+            .token_caller(&secret)
+            .expect("the record is readable")
+            .ok_or(AuthError::Unknown)
     })
 }

@@ -1,22 +1,22 @@
-//! Entries from devices are applied in order, each completely or not at all, once, and never over a
-//! concurrent change.
+//! Tests that outbox entries from devices are applied in order, atomically and exactly once, and never
+//! overwrite a concurrent change.
 
-pub mod merged;
+pub mod batching;
 pub mod privileges;
 
 use crate::support::{World, actor, name};
-use larder_core::{ChunkId, Head, Manifest, Node, NodeContent, NodeId, NodeKind, OpId, Timestamp};
+use larder_core::{ChunkId, Manifest, ManifestRoot, Node, NodeContent, NodeId, NodeKind, OpId, Timestamp};
+use larder_device_proto::WireOutboxEntry;
 use larder_drive::LockRequest;
-use larder_protocol::WireOutboxEntry;
 use larder_store::Op;
 use larder_store::catalog::{Attrs, Location, NodeWithXattrs, OutboxEntry, OutboxStep, Removal, Unlink};
 use serde_json::{Value, json};
 
 const JSON: &str = "application/json";
-/// The first id of the first range.
-const FIRST: u64 = 1 << 40;
+/// The first node ID of the first range that the server grants to a device.
+const FIRST_ID: u64 = 1 << 40;
 
-/// Returns a project with one granted range, and a device of an editor.
+/// Returns a project with one granted id range, and an editor's device.
 fn world() -> (World, String) {
     let world = World::new();
     let device = world.device("ed");
@@ -24,7 +24,7 @@ fn world() -> (World, String) {
     (world, device)
 }
 
-fn spot(parent: NodeId, text: &str) -> Location {
+fn location(parent: NodeId, text: &str) -> Location {
     (parent, name(text))
 }
 
@@ -54,19 +54,19 @@ fn create(id: u64, at: Location, kind: NodeKind, content: NodeContent) -> Outbox
     OutboxStep::Create { at, node: Box::new(NodeWithXattrs::new(node(id, kind, content), xattrs)) }
 }
 
-fn file(id: u64, at: Location, head: Head) -> OutboxStep {
-    create(id, at, NodeKind::File, NodeContent::File(head))
+fn file(id: u64, at: Location, root: ManifestRoot) -> OutboxStep {
+    create(id, at, NodeKind::File, NodeContent::File(root))
 }
 
 fn folder(id: u64, at: Location) -> OutboxStep {
     create(id, at, NodeKind::Folder, NodeContent::None)
 }
 
-/// Returns a content of one chunk that the server does not have.
-fn head_of(body: &[u8]) -> Head {
+/// Returns the manifest root of a single-chunk file, without storing the chunk on the server.
+fn manifest_root(body: &[u8]) -> ManifestRoot {
     let mut manifest = Manifest::default();
     manifest.push(ChunkId::from_body(body), body.len() as u64);
-    manifest.to_head(|_, _| unreachable!("no pages")).expect("the head is built")
+    manifest.to_root(|_, _| unreachable!("no pages")).expect("the manifest root is built")
 }
 
 fn entry(op: u128, steps: Vec<OutboxStep>) -> OutboxEntry {
@@ -81,110 +81,124 @@ fn body(entries: &[OutboxEntry]) -> Vec<u8> {
 /// Sends entries and returns the response.
 #[track_caller]
 fn push(world: &World, device: &str, entries: &[OutboxEntry]) -> Value {
-    let answer = world.post(device, "/commits", JSON, &body(entries));
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    answer.json()
+    let response = world.post(device, "/commits", JSON, &body(entries));
+    assert_eq!(response.status, 200, "{}", response.text());
+    response.json()
 }
 
 /// Sends entries and checks that all were applied.
 #[track_caller]
-fn done(world: &World, device: &str, entries: &[OutboxEntry]) {
-    let said = push(world, device, entries);
-    assert_eq!((&said["done"], &said["refused"]), (&json!(entries.len()), &Value::Null), "{said}");
+fn push_ok(world: &World, device: &str, entries: &[OutboxEntry]) {
+    let response_json = push(world, device, entries);
+    assert_eq!(
+        (&response_json["done"], &response_json["refused"]),
+        (&json!(entries.len()), &Value::Null),
+        "{response_json}"
+    );
 }
 
-/// Sends one entry, checks that it was refused and changed nothing, and returns the kind of the error.
+/// Sends one entry, checks that it was rejected and changed nothing, and returns the error kind.
 #[track_caller]
-fn refused(world: &World, device: &str, steps: Vec<OutboxStep>) -> String {
+fn push_rejected(world: &World, device: &str, steps: Vec<OutboxStep>) -> String {
     let before = world.feed_end();
-    let said = push(world, device, &[entry(0xbad, steps)]);
-    assert_eq!((&said["done"], world.feed_end()), (&json!(0), before), "{said}");
-    assert!(said["refused"]["what"].is_string(), "{said}");
-    said["refused"]["kind"].as_str().expect("there is a kind").to_owned()
+    let response_json = push(world, device, &[entry(0xbad, steps)]);
+    assert_eq!((&response_json["done"], world.feed_end()), (&json!(0), before), "{response_json}");
+    assert!(response_json["refused"]["what"].is_string(), "{response_json}");
+    response_json["refused"]["kind"].as_str().expect("there is a kind").to_owned()
 }
 
-/// Stores a chunk and returns a content that consists of it.
-fn stored(world: &World, body: &[u8]) -> Head {
+/// Stores a chunk and returns the manifest root of a file that consists of that chunk.
+fn store_chunk(world: &World, body: &[u8]) -> ManifestRoot {
     let lease = world.drive.chunks().lease();
     world.drive.chunks().put(&lease, &ChunkId::from_body(body), body).expect("the content is stored");
-    head_of(body)
+    manifest_root(body)
 }
 
 #[test]
 fn entries_are_applied_in_order() {
     let (world, ed) = world();
-    let head = stored(&world, b"hello");
-    let dir = NodeId(FIRST);
-    let hello = NodeId(FIRST + 1);
-    let made = entry(1, vec![folder(dir.0, spot(NodeId::ROOT, "dir")), file(hello.0, spot(dir, "a"), head)]);
-    let moved = OutboxStep::Rename { node: hello, from: spot(dir, "a"), to: spot(dir, "b"), over: None };
+    let root = store_chunk(&world, b"hello");
+    let dir = NodeId(FIRST_ID);
+    let hello = NodeId(FIRST_ID + 1);
+    let create_entry =
+        entry(1, vec![folder(dir.0, location(NodeId::ROOT, "dir")), file(hello.0, location(dir, "a"), root)]);
+    let moved =
+        OutboxStep::Rename { node: hello, from: location(dir, "a"), to: location(dir, "b"), over: None };
     let attrs = Attrs { mode: Some(0o600), ..Attrs::default() };
     let attrs = OutboxStep::Attrs { node: hello, attrs };
-    let rest = vec![moved, attrs, OutboxStep::Link { node: hello, at: spot(dir, "c") }];
-    let said = push(&world, &ed, &[made, entry(2, rest)]);
-    assert_eq!((&said["done"], &said["refused"]), (&json!(2), &Value::Null));
+    let rest = vec![moved, attrs, OutboxStep::Link { node: hello, at: location(dir, "c") }];
+    let response_json = push(&world, &ed, &[create_entry, entry(2, rest)]);
+    assert_eq!((&response_json["done"], &response_json["refused"]), (&json!(2), &Value::Null));
     let node = world.drive.lookup(dir, &name("b")).expect("renamed to b");
     assert_eq!((node.id, node.mode, node.uid, node.gid, node.nlink), (hello, 0o600, 12, 34, 2));
     assert_eq!((node.atime, node.mtime, node.btime), (Timestamp(7), Timestamp(7), Timestamp(7)));
     assert_eq!(world.drive.catalog().xattr(hello, b"user.a").expect("the attribute was set"), [1, 255]);
-    let changes = said["changes"].as_array().expect("there is a list");
-    let named = |parent: NodeId, text: &str| {
-        let is = |change: &&Value| {
+    let changes = response_json["changes"].as_array().expect("there is a list");
+    let node_named = |parent: NodeId, text: &str| {
+        let is_match = |change: &&Value| {
             change["name"]["parent"] == parent.to_string().as_str() && change["name"]["name"] == text
         };
-        let found: Vec<&Value> = changes.iter().filter(is).collect();
-        assert_eq!(found.len(), 1, "{text} once: {said}");
+        let found: Vec<&Value> = changes.iter().filter(is_match).collect();
+        assert_eq!(found.len(), 1, "{text} once: {response_json}");
         found[0]["name"]["node"].clone()
     };
-    assert_eq!(named(NodeId::ROOT, "dir")["id"], dir.to_string());
-    assert_eq!((named(dir, "a"), named(dir, "c")), (Value::Null, named(dir, "b")));
-    assert_eq!(named(dir, "b"), world.get(&ed, &format!("/nodes/{hello}")).json());
-    assert_eq!(changes.len(), 5, "includes the root, and nothing twice: {said}");
+    assert_eq!(node_named(NodeId::ROOT, "dir")["id"], dir.to_string());
+    assert_eq!((node_named(dir, "a"), node_named(dir, "c")), (Value::Null, node_named(dir, "b")));
+    assert_eq!(node_named(dir, "b"), world.get(&ed, &format!("/nodes/{hello}")).json());
+    assert_eq!(changes.len(), 5, "includes the root, and nothing twice: {response_json}");
 }
 
 #[test]
-fn the_first_refusal_ends_the_request_and_shows_the_state() {
+fn first_rejection_stops_the_batch_and_returns_current_state() {
     let (world, ed) = world();
     world.folder(NodeId::ROOT, "taken");
-    let steps = |id: u64, text: &str| vec![folder(FIRST + id, spot(NodeId::ROOT, text))];
+    let steps = |id: u64, text: &str| vec![folder(FIRST_ID + id, location(NodeId::ROOT, text))];
     let entries = [entry(1, steps(1, "one")), entry(2, steps(2, "taken")), entry(3, steps(3, "three"))];
-    let said = push(&world, &ed, &entries);
-    assert_eq!((&said["done"], &said["refused"]["kind"]), (&json!(1), &json!("exists")), "{said}");
+    let response_json = push(&world, &ed, &entries);
+    assert_eq!(
+        (&response_json["done"], &response_json["refused"]["kind"]),
+        (&json!(1), &json!("exists")),
+        "{response_json}"
+    );
     assert!(world.drive.lookup(NodeId::ROOT, &name("three")).is_err());
     let is_taken = |change: &&Value| change["name"]["name"] == "taken";
-    let theirs = said["changes"].as_array().and_then(|all| all.iter().find(is_taken)).expect("it is listed");
+    let theirs =
+        response_json["changes"].as_array().and_then(|all| all.iter().find(is_taken)).expect("it is listed");
     assert_eq!(theirs["name"]["node"]["id"], "2");
-    assert!(!said.to_string().contains("three"), "entries after the refused one are not examined: {said}");
+    assert!(
+        !response_json.to_string().contains("three"),
+        "entries after the rejected one are not examined: {response_json}"
+    );
 }
 
 #[test]
-fn content_that_another_device_replaced_is_kept() {
+fn does_not_overwrite_content_from_another_device() {
     let (world, ed) = world();
     let ann = world.device("ann");
     let old = world.put(NodeId::ROOT, "f", b"old");
-    let was = old.head().cloned();
+    let was = old.manifest_root().cloned();
     let mtime = Timestamp(9);
-    let content = |head| vec![OutboxStep::Content { node: old.id, was: was.clone(), head, mtime }];
-    done(&world, &ann, &[entry(1, content(stored(&world, b"ann's")))]);
-    assert_eq!(refused(&world, &ed, content(stored(&world, b"ed's"))), "conflict");
-    let now = world.drive.node(old.id).expect("the file exists");
-    assert_eq!((now.head(), now.mtime), (Some(&head_of(b"ann's")), mtime));
-    let at = spot(NodeId::ROOT, "f");
+    let content = |root| vec![OutboxStep::Content { node: old.id, was: was.clone(), head: root, mtime }];
+    push_ok(&world, &ann, &[entry(1, content(store_chunk(&world, b"ann's")))]);
+    assert_eq!(push_rejected(&world, &ed, content(store_chunk(&world, b"ed's"))), "conflict");
+    let current = world.drive.node(old.id).expect("the file exists");
+    assert_eq!((current.manifest_root(), current.mtime), (Some(&manifest_root(b"ann's")), mtime));
+    let at = location(NodeId::ROOT, "f");
     let unlink = OutboxStep::Unlink { at: at.clone(), node: old.id, was: was.clone(), what: Removal::File };
-    assert_eq!(refused(&world, &ed, vec![unlink]), "conflict");
+    assert_eq!(push_rejected(&world, &ed, vec![unlink]), "conflict");
     let other = world.put(NodeId::ROOT, "g", b"g").id;
     let over = Some((old.id, was));
-    let rename = OutboxStep::Rename { node: other, from: spot(NodeId::ROOT, "g"), to: at, over };
-    assert_eq!(refused(&world, &ed, vec![rename]), "conflict");
+    let rename = OutboxStep::Rename { node: other, from: location(NodeId::ROOT, "g"), to: at, over };
+    assert_eq!(push_rejected(&world, &ed, vec![rename]), "conflict");
 }
 
 #[test]
 fn repeating_a_request_is_idempotent() {
     let (world, ed) = world();
-    let head = stored(&world, b"mine");
-    let id = NodeId(FIRST);
+    let root = store_chunk(&world, b"mine");
+    let id = NodeId(FIRST_ID);
     let entries = [
-        entry(1, vec![file(id.0, spot(NodeId::ROOT, "f"), head.clone())]),
+        entry(1, vec![file(id.0, location(NodeId::ROOT, "f"), root.clone())]),
         entry(2, vec![OutboxStep::Attrs { node: NodeId(99), attrs: Attrs::default() }]),
     ];
     let first = push(&world, &ed, &entries);
@@ -207,35 +221,35 @@ fn repeating_a_request_is_idempotent() {
 #[test]
 fn missing_chunks_are_listed_and_can_be_uploaded() {
     let (world, ed) = world();
-    let head = head_of(b"never seen");
-    let entries = [entry(1, vec![file(FIRST, spot(NodeId::ROOT, "f"), head)])];
-    let said = push(&world, &ed, &entries);
+    let root = manifest_root(b"never seen");
+    let entries = [entry(1, vec![file(FIRST_ID, location(NodeId::ROOT, "f"), root)])];
+    let response_json = push(&world, &ed, &entries);
     let id = ChunkId::from_body(b"never seen").to_string();
-    assert_eq!((&said["done"], &said["refused"]["kind"]), (&json!(0), &json!("conflict")));
-    assert_eq!(said["refused"]["lacks"], json!([id]));
+    assert_eq!((&response_json["done"], &response_json["refused"]["kind"]), (&json!(0), &json!("conflict")));
+    assert_eq!(response_json["refused"]["lacks"], json!([id]));
     assert!(world.drive.lookup(NodeId::ROOT, &name("f")).is_err());
-    stored(&world, b"never seen");
-    done(&world, &ed, &entries);
+    store_chunk(&world, b"never seen");
+    push_ok(&world, &ed, &entries);
 }
 
-/// Returns a content of `count` chunks of 10 bytes, its pages, deepest first, and its chunks.
-fn long(count: u32) -> (Head, Vec<Vec<u8>>, Vec<Vec<u8>>) {
+/// Builds a manifest of `count` 10-byte chunks. Returns its root, its pages (deepest first) and its chunks.
+fn long_manifest(count: u32) -> (ManifestRoot, Vec<Vec<u8>>, Vec<Vec<u8>>) {
     let bodies: Vec<Vec<u8>> = (0..count).map(|i| format!("{i:010}").into_bytes()).collect();
     let mut manifest = Manifest::default();
     bodies.iter().for_each(|body| manifest.push(ChunkId::from_body(body), 10));
     let mut pages = Vec::new();
-    let head = manifest.to_head(|_, page| {
+    let root = manifest.to_root(|_, page| {
         pages.push(page.to_vec());
         Ok(())
     });
-    (head.expect("the head is built"), pages, bodies)
+    (root.expect("the root is built"), pages, bodies)
 }
 
 #[test]
 fn every_level_of_pages_must_be_uploaded() {
     let (world, ed) = world();
-    let (head, pages, bodies) = long(70_000); // two levels of pages
-    assert_eq!((head.depth, pages.len()), (2, 70));
+    let (root, pages, bodies) = long_manifest(70_000); // two levels of pages
+    assert_eq!((root.depth, pages.len()), (2, 70));
     let lease = world.drive.chunks().lease();
     let put = |body: &[u8]| {
         world
@@ -245,66 +259,66 @@ fn every_level_of_pages_must_be_uploaded() {
             .map(drop)
             .expect("the content is stored")
     };
-    let entries = [entry(1, vec![file(FIRST, spot(NodeId::ROOT, "f"), head)])];
-    let lacks = || {
-        let said = push(&world, &ed, &entries);
-        said["refused"]["lacks"].as_array().map(|lacks| lacks.len())
+    let entries = [entry(1, vec![file(FIRST_ID, location(NodeId::ROOT, "f"), root)])];
+    let count_missing = || {
+        let response_json = push(&world, &ed, &entries);
+        response_json["refused"]["lacks"].as_array().map(|count_missing| count_missing.len())
     };
-    assert_eq!(lacks(), Some(1), "only the top page is known");
+    assert_eq!(count_missing(), Some(1), "only the top page is known");
     put(&pages[69]);
-    assert_eq!(lacks(), Some(69), "the pages below it");
+    assert_eq!(count_missing(), Some(69), "the pages below it");
     pages.iter().for_each(|page| put(page));
-    assert_eq!(lacks(), Some(4096), "at most this many are listed");
+    assert_eq!(count_missing(), Some(4096), "at most this many are listed");
     bodies[1..].iter().for_each(|body| put(body));
-    assert_eq!(lacks(), Some(1));
+    assert_eq!(count_missing(), Some(1));
     put(&bodies[0]);
-    done(&world, &ed, &entries);
+    push_ok(&world, &ed, &entries);
 }
 
 #[test]
-fn contents_with_contradictory_sizes_are_refused() {
+fn contents_with_contradictory_sizes_are_rejected() {
     let (world, ed) = world();
-    let (good, pages, bodies) = long(100);
+    let (good, pages, bodies) = long_manifest(100);
     let lease = world.drive.chunks().lease();
     for body in pages.iter().chain(&bodies) {
         world.drive.chunks().put(&lease, &ChunkId::from_body(body), body).expect("the content is stored");
     }
     let mut short = good.clone();
     short.allocated_bytes -= 1;
-    let mut long = good.clone();
-    (long.size_bytes, long.allocated_bytes, long.extents[0].len_bytes) = (1001, 1001, 1001);
+    let mut too_long = good.clone();
+    (too_long.size_bytes, too_long.allocated_bytes, too_long.extents[0].len_bytes) = (1001, 1001, 1001);
     let mut no_page = good.clone();
     no_page.extents[0].id = ChunkId::from_body(&bodies[0]);
     let mut hole = good.clone();
     (hole.extents[0].id, hole.allocated_bytes) = (ChunkId::HOLE, 0);
-    for head in [short, long, no_page, hole] {
-        let steps = vec![file(FIRST, spot(NodeId::ROOT, "f"), head.clone())];
-        assert_eq!(refused(&world, &ed, steps), "invalid", "{head:?}");
+    for root in [short, too_long, no_page, hole] {
+        let steps = vec![file(FIRST_ID, location(NodeId::ROOT, "f"), root.clone())];
+        assert_eq!(push_rejected(&world, &ed, steps), "invalid", "{root:?}");
     }
-    done(&world, &ed, &[entry(1, vec![file(FIRST, spot(NodeId::ROOT, "f"), good)])]);
+    push_ok(&world, &ed, &[entry(1, vec![file(FIRST_ID, location(NodeId::ROOT, "f"), good)])]);
 }
 
 #[test]
 fn new_nodes_need_an_id_from_a_granted_range() {
     let (world, ed) = world();
-    let known = world.folder(NodeId::ROOT, "known").id.0;
-    for id in [known + 1, known, FIRST - 1, FIRST * 5000, u64::MAX] {
-        let steps = vec![folder(id, spot(NodeId::ROOT, "new"))];
-        assert_eq!(refused(&world, &ed, steps), "invalid", "{id}");
+    let existing_id = world.folder(NodeId::ROOT, "known").id.0;
+    for id in [existing_id + 1, existing_id, FIRST_ID - 1, FIRST_ID * 5000, u64::MAX] {
+        let steps = vec![folder(id, location(NodeId::ROOT, "new"))];
+        assert_eq!(push_rejected(&world, &ed, steps), "invalid", "{id}");
     }
-    for (op, id) in [(1, FIRST), (2, FIRST * 2 - 1)] {
-        done(&world, &ed, &[entry(op, vec![folder(id, spot(NodeId::ROOT, &format!("new{op}")))])]);
+    for (op, id) in [(1, FIRST_ID), (2, FIRST_ID * 2 - 1)] {
+        push_ok(&world, &ed, &[entry(op, vec![folder(id, location(NodeId::ROOT, &format!("new{op}")))])]);
     }
-    let again = vec![folder(FIRST, spot(NodeId::ROOT, "again"))];
-    assert_eq!(refused(&world, &ed, again.clone()), "invalid", "the id is in use");
-    world.commit(vec![Op::Unlink { parent: NodeId::ROOT, name: name("new1"), what: Unlink::Tree }]);
-    assert_eq!(refused(&world, &ed, again), "invalid", "the id is in the history");
-    // A device may recreate nodes that the server no longer remembers.
-    world.commit(vec![Op::Unlink { parent: NodeId::ROOT, name: name("known"), what: Unlink::Tree }]);
+    let again = vec![folder(FIRST_ID, location(NodeId::ROOT, "again"))];
+    assert_eq!(push_rejected(&world, &ed, again.clone()), "invalid", "the id is in use");
+    world.commit(vec![Op::Unlink { parent: NodeId::ROOT, name: name("new1"), mode: Unlink::Tree }]);
+    assert_eq!(push_rejected(&world, &ed, again), "invalid", "the id is in the history");
+    // A device may reuse the IDs of nodes that have been purged from the history.
+    world.commit(vec![Op::Unlink { parent: NodeId::ROOT, name: name("known"), mode: Unlink::Tree }]);
     world.clock.advance(40 * 24 * 3_600_000_000_000);
     world.drive.retention().purge_history().expect("the history is purged");
-    for (op, id) in [(3, FIRST), (4, known)] {
-        done(&world, &ed, &[entry(op, vec![folder(id, spot(NodeId::ROOT, &format!("new{op}")))])]);
+    for (op, id) in [(3, FIRST_ID), (4, existing_id)] {
+        push_ok(&world, &ed, &[entry(op, vec![folder(id, location(NodeId::ROOT, &format!("new{op}")))])]);
     }
 }
 
@@ -316,40 +330,44 @@ fn drafts_and_deleted_nodes_cannot_be_changed() {
     let inside = world.put(sub, "f", b"f").id;
     let draft = world.draft(NodeId::ROOT, "draft");
     world.commit(vec![Op::Link { node: inside, parent: top, name: name("second") }]);
-    world.commit(vec![Op::Unlink { parent: NodeId::ROOT, name: name("top"), what: Unlink::Tree }]);
+    world.commit(vec![Op::Unlink { parent: NodeId::ROOT, name: name("top"), mode: Unlink::Tree }]);
     let attrs = |node| OutboxStep::Attrs { node, attrs: Attrs::default() };
-    for node in [draft, top, sub, inside, NodeId(99), NodeId(FIRST)] {
-        assert_eq!(refused(&world, &ed, vec![attrs(node)]), "conflict", "{node}");
-        let content = OutboxStep::Content { node, was: None, head: Head::default(), mtime: Timestamp(1) };
-        assert_eq!(refused(&world, &ed, vec![content]), "conflict", "{node}");
+    for node in [draft, top, sub, inside, NodeId(99), NodeId(FIRST_ID)] {
+        assert_eq!(push_rejected(&world, &ed, vec![attrs(node)]), "conflict", "{node}");
+        let content =
+            OutboxStep::Content { node, was: None, head: ManifestRoot::default(), mtime: Timestamp(1) };
+        assert_eq!(push_rejected(&world, &ed, vec![content]), "conflict", "{node}");
     }
-    assert_eq!(refused(&world, &ed, vec![folder(FIRST, spot(sub, "new"))]), "conflict");
-    let said = push(&world, &ed, &[entry(1, vec![attrs(inside), attrs(sub)])]);
+    assert_eq!(push_rejected(&world, &ed, vec![folder(FIRST_ID, location(sub, "new"))]), "conflict");
+    let response_json = push(&world, &ed, &[entry(1, vec![attrs(inside), attrs(sub)])]);
     let gone = json!([{ "gone": sub.to_string() }, { "gone": inside.to_string() }]);
-    assert_eq!(said["changes"], gone, "nodes in a deleted folder are reported as gone");
-    let said = push(&world, &ed, &[entry(1, vec![folder(FIRST, spot(NodeId::ROOT, "draft"))])]);
-    assert_eq!(said["refused"]["kind"], "exists");
-    let named = said["changes"].as_array().expect("changes exist").iter().find(|one| !one["name"].is_null());
+    assert_eq!(response_json["changes"], gone, "nodes in a deleted folder are reported as gone");
+    let response_json =
+        push(&world, &ed, &[entry(1, vec![folder(FIRST_ID, location(NodeId::ROOT, "draft"))])]);
+    assert_eq!(response_json["refused"]["kind"], "exists");
+    let named =
+        response_json["changes"].as_array().expect("changes exist").iter().find(|one| !one["name"].is_null());
     assert_eq!(named.expect("there is a change")["name"]["node"], Value::Null, "drafts are hidden");
-    let back = OutboxStep::Undelete { node: top, to: spot(NodeId::ROOT, "back") };
-    done(&world, &ed, &[entry(2, vec![back, attrs(top)]), entry(3, vec![attrs(inside)])]);
+    let back = OutboxStep::Undelete { node: top, to: location(NodeId::ROOT, "back") };
+    push_ok(&world, &ed, &[entry(2, vec![back, attrs(top)]), entry(3, vec![attrs(inside)])]);
 }
 
 #[test]
-fn a_locked_file_is_refused_as_unavailable() {
+fn a_locked_file_is_rejected_as_unavailable() {
     let (world, ed) = world();
     let node = world.put(NodeId::ROOT, "f", b"f").id;
     let request =
         LockRequest { root: node, deep: false, shared: false, owner_xml: String::new(), timeout_s: 60 };
     world.drive.locks().acquire(&actor(), request).expect("the lock is acquired");
-    let steps = vec![OutboxStep::Content { node, was: None, head: Head::default(), mtime: Timestamp(1) }];
-    assert_eq!(refused(&world, &ed, steps.clone()), "unavailable");
+    let steps =
+        vec![OutboxStep::Content { node, was: None, head: ManifestRoot::default(), mtime: Timestamp(1) }];
+    assert_eq!(push_rejected(&world, &ed, steps.clone()), "unavailable");
     world.clock.advance(61_000_000_000);
-    done(&world, &ed, &[entry(0xbad, steps)]);
+    push_ok(&world, &ed, &[entry(0xbad, steps)]);
 }
 
 #[test]
-fn a_response_that_would_be_too_long_ends_early() {
+fn batch_stops_early_if_the_response_would_be_too_large() {
     let (world, ed) = world();
     let set = |node: NodeId, at: u8| {
         let value = Some(vec![at; 60_000]);
@@ -361,42 +379,45 @@ fn a_response_that_would_be_too_long_ends_early() {
     let attrs = |node: &NodeId| vec![OutboxStep::Attrs { node: *node, attrs }];
     let mut entries: Vec<_> = (1..).zip(nodes.iter().map(attrs)).map(|(op, s)| entry(op, s)).collect();
     while !entries.is_empty() {
-        let said = push(&world, &ed, &entries);
-        let some = said["done"].as_u64().expect("there is a number") as usize;
-        assert!((1..6).contains(&some) && said.to_string().len() < 8 << 20, "{some}");
-        entries.drain(..some);
-        assert_eq!(said["refused"].is_null(), entries.is_empty());
-        assert!(entries.is_empty() || said["refused"]["kind"] == "unavailable");
+        let response_json = push(&world, &ed, &entries);
+        let applied = response_json["done"].as_u64().expect("the value is a number") as usize;
+        assert!((1..6).contains(&applied) && response_json.to_string().len() < 8 << 20, "{applied}");
+        entries.drain(..applied);
+        assert_eq!(response_json["refused"].is_null(), entries.is_empty());
+        assert!(entries.is_empty() || response_json["refused"]["kind"] == "unavailable");
     }
     assert!(nodes.iter().all(|node| world.drive.node(*node).expect("the folder exists").mode == 0o700));
 }
 
 #[test]
-fn invalid_entries_are_refused_with_the_field() {
+fn invalid_entry_errors_name_the_field() {
     let (world, ed) = world();
-    let good = entry(1, vec![folder(FIRST, spot(NodeId::ROOT, "new"))]);
-    let two = String::from_utf8(body(&[good.clone(), good.clone()])).expect("the text is UTF-8");
-    let last = |from: &str, to: &str| {
-        let at = two.rfind(from).expect("the text contains it");
-        format!("{}{to}{}", &two[..at], &two[at + from.len()..])
+    let good = entry(1, vec![folder(FIRST_ID, location(NodeId::ROOT, "new"))]);
+    let two_entries = String::from_utf8(body(&[good.clone(), good.clone()])).expect("the text is UTF-8");
+    let replace_last = |from: &str, to: &str| {
+        let at = two_entries.rfind(from).expect("the text contains it");
+        format!("{}{to}{}", &two_entries[..at], &two_entries[at + from.len()..])
     };
     for (text, field) in [
         (format!(r#"{{"deep":{}"#, "[".repeat(1 << 20)), "body: "),
         ("{}".to_owned(), "body: missing field `entries`"),
-        (last(r#""op""#, r#""ops""#), "body: missing field `op`"),
-        (last("00000000000000000000000000000001", "1"), "entries[1]: "),
-        (last("create", "crate"), "body: unknown variant `crate`"),
-        (last(r#""name":"new""#, r#""name":"..""#), "entries[1].steps[0]: an invalid name"),
+        (replace_last(r#""op""#, r#""ops""#), "body: missing field `op`"),
+        (replace_last("00000000000000000000000000000001", "1"), "entries[1]: "),
+        (replace_last("create", "crate"), "body: unknown variant `crate`"),
+        (replace_last(r#""name":"new""#, r#""name":"..""#), "entries[1].steps[0]: an invalid name"),
     ] {
-        let answer = world.post(&ed, "/commits", JSON, text.as_bytes());
-        let what = answer.is_problem(400, "invalid")["what"].as_str().expect("there is a text").to_owned();
-        assert!(what.starts_with(field), "{field} in {what}");
+        let response = world.post(&ed, "/commits", JSON, text.as_bytes());
+        let description = response.assert_problem(400, "invalid")["what"]
+            .as_str()
+            .expect("the value is a string")
+            .to_owned();
+        assert!(description.starts_with(field), "{field} in {description}");
     }
     assert!(world.drive.lookup(NodeId::ROOT, &name("new")).is_err(), "nothing was applied");
     let attrs = |op| entry(op, vec![OutboxStep::Attrs { node: NodeId::ROOT, attrs: Attrs::default() }]);
     let many: Vec<OutboxEntry> = (0..257).map(attrs).collect();
-    world.post(&ed, "/commits", JSON, &body(&many)).is_problem(400, "invalid");
-    done(&world, &ed, &many[..256]);
-    world.post(&ed, "/commits", "text/plain", &body(&[good])).is_problem(415, "invalid");
-    world.post(&ed, "/commits", JSON, &vec![b' '; (4 << 20) + 1]).is_problem(413, "invalid");
+    world.post(&ed, "/commits", JSON, &body(&many)).assert_problem(400, "invalid");
+    push_ok(&world, &ed, &many[..256]);
+    world.post(&ed, "/commits", "text/plain", &body(&[good])).assert_problem(415, "invalid");
+    world.post(&ed, "/commits", JSON, &vec![b' '; (4 << 20) + 1]).assert_problem(413, "invalid");
 }

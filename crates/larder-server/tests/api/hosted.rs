@@ -1,222 +1,240 @@
-//! Contents that stay on a device: the server requests their chunks when a client reads them.
+//! Tests device-hosted content, whose chunks the server requests from the host device when a client reads
+//! them.
 
 mod edited;
+mod host_selection;
 mod hostile;
 mod peers;
-mod rejected;
 mod transfers;
 
-use crate::support::{Answer, World, frames, name, random};
+use crate::support::{TestResponse, World, frames, name, random};
 use larder_core::{
-    ChunkId, ErrorKind, Extent, Head, KeepHeld, Node, NodeContent, NodeId, NodeKind, OpId, ProjectNumber,
-    Timestamp,
+    ChunkId, ErrorKind, Extent, KeepHosted, ManifestRoot, Node, NodeContent, NodeId, NodeKind, OpId,
+    ProjectNumber, Timestamp,
+};
+use larder_device_proto::{
+    ChunkReply, HostedFile, SendingPause, WireHostState, WireHostedFiles, WireOutboxEntry,
 };
 use larder_policy::{TransferSource, TransferState};
-use larder_protocol::{ChunkReply, HeldFile, SendingPause, WireHeld, WireHolderState, WireOutboxEntry};
+use larder_services::{Caller, RequestClient};
 use larder_store::Op;
 use larder_store::catalog::{NewNode, NewRecord, OutboxEntry, OutboxStep, RecordTable};
-use larder_store::faulty::StoreCall;
-use larder_team::{Caller, RequestClient};
+use larder_testkit::faulty::StoreCall;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 const HOME: ProjectNumber = ProjectNumber::HOME;
 
-/// A device that holds a file of one chunk.
-struct Owner {
+/// A device that hosts a single-chunk file.
+struct HostDevice {
     device: String,
     caller: Caller,
     body: Vec<u8>,
     file: Node,
 }
 
-fn head_of(body: &[u8]) -> Head {
+fn manifest_root(body: &[u8]) -> ManifestRoot {
     let len_bytes = body.len() as u64;
     let extents = vec![Extent { id: ChunkId::from_body(body), len_bytes }];
-    Head { size_bytes: len_bytes, allocated_bytes: len_bytes, depth: 0, extents }
+    ManifestRoot { size_bytes: len_bytes, allocated_bytes: len_bytes, depth: 0, extents }
 }
 
-fn hold(world: &World, device: &str, node: NodeId, head: &Head, keep: KeepHeld) -> Answer {
-    report(world, device, HeldFile { node, head: head.clone(), hash: None }, keep)
+fn announce(
+    world: &World,
+    device: &str,
+    node: NodeId,
+    root: &ManifestRoot,
+    keep: KeepHosted,
+) -> TestResponse {
+    report(world, device, HostedFile { node, root: root.clone(), hash: None }, keep)
 }
 
-/// Reports that a device has the content of a file.
-fn report(world: &World, device: &str, file: HeldFile, keep: KeepHeld) -> Answer {
-    let body = serde_json::to_vec(&WireHeld::new(&[file], keep)).expect("plain values become JSON");
+/// Reports that a device hosts the content of a file.
+fn report(world: &World, device: &str, file: HostedFile, keep: KeepHosted) -> TestResponse {
+    let body =
+        serde_json::to_vec(&WireHostedFiles::new(&[file], keep)).expect("plain values always serialize");
     world.post(device, "/held", "application/json", &body)
 }
 
-/// Creates a file of this content, without its chunks.
-fn create(world: &World, text: &str, id: NodeId, head: Head) -> Node {
-    let content = NodeContent::File(head);
+/// Creates a file with the given manifest root, without storing its chunks.
+fn create(world: &World, text: &str, id: NodeId, root: ManifestRoot) -> Node {
+    let content = NodeContent::File(root);
     let kind = NodeKind::File;
     let node = NewNode { id, kind, mode: 0o644, uid: 0, gid: 0, content, mtime: None, draft: false };
     world.commit(vec![Op::Create { parent: NodeId::ROOT, name: name(text), node: Box::new(node) }]);
     world.drive.node(id).expect("the node exists")
 }
 
-/// Returns the credentials of a new device, and who it is.
-fn registered(world: &World) -> (String, Caller) {
+/// Registers a device and returns its credentials and its caller.
+fn register_device(world: &World) -> (String, Caller) {
     let device = world.device("ann");
     let secret = device.strip_prefix("Bearer ").expect("the header has a token");
-    let caller =
-        world.team.callers().token_caller(secret).expect("the index answers").expect("the token is known");
+    let caller = world
+        .services
+        .callers()
+        .token_caller(secret)
+        .expect("the index lookup succeeds")
+        .expect("the token is known");
     (device, caller)
 }
 
-impl Owner {
-    fn new(world: &World, keep: KeepHeld) -> Self {
-        Self::of(world, "film", keep)
+impl HostDevice {
+    fn new(world: &World, keep: KeepHosted) -> Self {
+        Self::with_file(world, "film", keep)
     }
 
-    /// Returns a device that holds the new file `name`.
-    fn of(world: &World, name: &str, keep: KeepHeld) -> Self {
-        let (device, caller) = registered(world);
+    /// Returns a device that hosts a new file called `name`.
+    fn with_file(world: &World, name: &str, keep: KeepHosted) -> Self {
+        let (device, caller) = register_device(world);
         let body = random(100_000);
         let id = world.drive.catalog().new_id().expect("an id is reserved");
-        assert_eq!(hold(world, &device, id, &head_of(&body), keep).status, 204);
-        let file = create(world, name, id, head_of(&body));
+        assert_eq!(announce(world, &device, id, &manifest_root(&body), keep).status, 204);
+        let file = create(world, name, id, manifest_root(&body));
         Self { device, caller, body, file }
     }
 
-    /// Returns another device that holds the same file.
-    fn other(&self, world: &World) -> Self {
-        let (device, caller) = registered(world);
-        let status = hold(world, &device, self.file.id, &head_of(&self.body), KeepHeld::Never).status;
+    /// Returns another device that hosts the same file.
+    fn second_host(&self, world: &World) -> Self {
+        let (device, caller) = register_device(world);
+        let status =
+            announce(world, &device, self.file.id, &manifest_root(&self.body), KeepHosted::Never).status;
         assert_eq!(status, 204);
         Self { device, caller, body: self.body.clone(), file: self.file.clone() }
     }
 
-    /// Connects the device, which answers with what `answer` makes of the chunk and of the number of earlier
-    /// requests. Returns the number of requests.
+    /// Connects the device, which responds to each chunk request with the result of `response`, given the
+    /// chunk and the number of earlier requests. Returns a counter of the requests.
     fn serve(
         &self,
         world: &World,
-        answer: impl Fn(&[u8], usize) -> Vec<u8> + Send + 'static,
+        response: impl Fn(&[u8], usize) -> Vec<u8> + Send + 'static,
     ) -> Arc<AtomicUsize> {
         let (connection, mut calls) =
-            world.team.holders().connect(&self.caller, HOME).expect("the device connects");
-        let asked = Arc::new(AtomicUsize::new(0));
-        let count = asked.clone();
+            world.services.hosts().connect(&self.caller, HOME).expect("the device connects");
+        let requests = Arc::new(AtomicUsize::new(0));
+        let count = requests.clone();
         let body = self.body.clone();
         world.runtime.spawn(async move {
             while let Some(call) = calls.recv().await {
                 for index in 0..call.ids.len() as u32 {
-                    let body = answer(&body, count.fetch_add(1, Ordering::Relaxed)).into();
+                    let body = response(&body, count.fetch_add(1, Ordering::Relaxed)).into();
                     let reply = ChunkReply { number: call.number, index, body };
-                    let slot = connection.slot().await;
+                    let slot = connection.acquire_slot().await;
                     connection.receive(reply, slot).expect("the chunk was requested");
                 }
             }
         });
-        asked
+        requests
     }
 
-    fn read(&self, world: &World) -> Answer {
+    fn read(&self, world: &World) -> TestResponse {
         let reader = world.device("vic");
         world.chunks(&reader, self.file.id, &[ChunkId::from_body(&self.body)])
     }
 }
 
 #[test]
-fn readers_of_a_held_file_cost_its_owner_one_copy() {
+fn cached_file_is_fetched_from_its_host_only_once() {
     let world = World::new();
-    let owner = Owner::new(&world, KeepHeld::Cache);
-    let asked = owner.serve(&world, |body, _| body.to_vec());
+    let host = HostDevice::new(&world, KeepHosted::Cache);
+    let requests = host.serve(&world, |body, _| body.to_vec());
     for _ in 0..2 {
-        let answer = owner.read(&world);
-        assert_eq!((answer.status, frames(&answer.body)), (200, vec![Some(owner.body.clone())]));
+        let response = host.read(&world);
+        assert_eq!((response.status, frames(&response.body)), (200, vec![Some(host.body.clone())]));
     }
-    assert_eq!(asked.load(Ordering::Relaxed), 1);
+    assert_eq!(requests.load(Ordering::Relaxed), 1);
 }
 
 #[test]
-fn readers_get_what_a_device_sends_from_memory() {
+fn fetched_chunks_are_served_from_memory() {
     let world = World::new();
-    let owner = Owner::new(&world, KeepHeld::Cache);
-    owner.serve(&world, |body, _| body.to_vec());
+    let host = HostDevice::new(&world, KeepHosted::Cache);
+    host.serve(&world, |body, _| body.to_vec());
     world.faults.fail(StoreCall::Get, 0, u64::MAX, ErrorKind::Internal);
-    assert_eq!(frames(&owner.read(&world).body), [Some(owner.body.clone())]);
+    assert_eq!(frames(&host.read(&world).body), [Some(host.body.clone())]);
 }
 
 #[test]
-fn no_reader_gets_wrong_bytes_of_a_holder() {
+fn corrupt_chunks_from_a_host_never_reach_readers() {
     let world = World::new();
-    let owner = Owner::new(&world, KeepHeld::Never);
-    let wrong = |body: &[u8], asked: usize| if asked < 2 { vec![7; body.len()] } else { body.to_vec() };
-    let asked = owner.serve(&world, wrong);
-    let answer = owner.read(&world);
-    assert_eq!(frames(&answer.body), [Some(owner.body.clone())]);
-    assert_eq!(asked.load(Ordering::Relaxed), 3);
+    let host = HostDevice::new(&world, KeepHosted::Never);
+    let wrong = |body: &[u8], requests: usize| if requests < 2 { vec![7; body.len()] } else { body.to_vec() };
+    let requests = host.serve(&world, wrong);
+    let response = host.read(&world);
+    assert_eq!(frames(&response.body), [Some(host.body.clone())]);
+    assert_eq!(requests.load(Ordering::Relaxed), 3);
 }
 
 #[test]
-fn another_holder_sends_what_the_first_has_lost() {
+fn falls_back_to_another_host_for_a_lost_chunk() {
     let world = World::new();
-    let owner = Owner::new(&world, KeepHeld::Never);
-    let asked = owner.serve(&world, |body, _| body.to_vec());
-    // The last device that reported the content is asked first.
-    let asked_first = owner.other(&world).serve(&world, |_, _| Vec::new());
-    assert_eq!(frames(&owner.read(&world).body), [Some(owner.body.clone())]);
-    assert_eq!((asked_first.load(Ordering::Relaxed), asked.load(Ordering::Relaxed)), (1, 1));
+    let host = HostDevice::new(&world, KeepHosted::Never);
+    let requests = host.serve(&world, |body, _| body.to_vec());
+    // The device that reported the content last is tried first.
+    let first_requests = host.second_host(&world).serve(&world, |_, _| Vec::new());
+    assert_eq!(frames(&host.read(&world).body), [Some(host.body.clone())]);
+    assert_eq!((first_requests.load(Ordering::Relaxed), requests.load(Ordering::Relaxed)), (1, 1));
 }
 
 #[test]
-fn a_damaged_transfer_takes_no_file_from_readers() {
+fn corrupt_transfer_record_does_not_block_reads() {
     let world = World::new();
-    let owner = Owner::new(&world, KeepHeld::Never);
-    for device in [&owner, &owner.other(&world)] {
+    let host = HostDevice::new(&world, KeepHosted::Never);
+    for device in [&host, &host.second_host(&world)] {
         device.serve(&world, |body, _| body.to_vec());
     }
-    let of_state = [&HOME.0.to_be_bytes()[..], &[TransferState::InProgress as u8]].concat();
+    let state_key = [&HOME.0.to_be_bytes()[..], &[TransferState::InProgress as u8]].concat();
     world.commit(vec![Op::Put(Box::new(NewRecord {
         table: RecordTable::Transfers,
         key: vec![0; 32],
         value: b"damaged".to_vec(),
-        // The index by state.
-        indexes: vec![(1, of_state)],
+        // Index 1 lists transfers by state.
+        indexes: vec![(1, state_key)],
         expires: None,
-        head: None,
-        news: None,
+        manifest_root: None,
+        feed_project: None,
     }))]);
-    assert!(world.team.transfers().note_holder(HOME, "").is_err(), "the open transfers cannot be read");
-    assert_eq!(frames(&owner.read(&world).body), [Some(owner.body.clone())]);
+    assert!(
+        world.services.transfers().on_host_changed(HOME, "").is_err(),
+        "the open transfers cannot be read"
+    );
+    assert_eq!(frames(&host.read(&world).body), [Some(host.body.clone())]);
 }
 
 #[test]
-fn readers_learn_which_device_is_away() {
+fn error_names_the_offline_host() {
     let world = World::new();
-    let owner = Owner::new(&world, KeepHeld::Cache);
-    let problem = owner.read(&world).is_problem(503, "unavailable");
-    assert!(problem["what"].as_str().expect("there is a text").contains("test has it"), "{problem}");
+    let host = HostDevice::new(&world, KeepHosted::Cache);
+    let problem = host.read(&world).assert_problem(503, "unavailable");
+    assert!(problem["what"].as_str().expect("the value is a string").contains("test has it"), "{problem}");
     assert_eq!(problem["elsewhere"], true, "other files need not wait");
     let path = "/api/projects/home/files/film?meta";
-    let described = world.send("GET", path, &[("Authorization", &owner.device)], b"").json();
+    let described = world.send("GET", path, &[("Authorization", &host.device)], b"").json();
     assert_eq!(described["residency"], "online-only");
-    let holder = &described["held_by"][0];
-    assert_eq!((holder["name"].as_str(), holder["online"].as_bool()), (Some("test"), Some(false)));
+    let first_host = &described["held_by"][0];
+    assert_eq!((first_host["name"].as_str(), first_host["online"].as_bool()), (Some("test"), Some(false)));
 }
 
 #[test]
 fn a_published_file_has_the_hash_that_its_device_reports() {
     let world = World::new();
-    let device = registered(&world).0;
+    let device = register_device(&world).0;
     let parts = [70_000, 100_000].map(random);
-    let extents = parts.iter().flat_map(|body| head_of(body).extents).collect();
+    let extents = parts.iter().flat_map(|body| manifest_root(body).extents).collect();
     let length = parts.concat().len() as u64;
-    let head = Head { size_bytes: length, allocated_bytes: length, depth: 0, extents };
+    let root = ManifestRoot { size_bytes: length, allocated_bytes: length, depth: 0, extents };
     let hash = ChunkId::from_body(&parts.concat());
     let node = world.drive.catalog().new_id().expect("an id is reserved");
-    let film = HeldFile { node, head: head.clone(), hash: Some(hash) };
-    assert_eq!(report(&world, &device, film, KeepHeld::Never).status, 204);
-    create(&world, "film", node, head);
+    let film = HostedFile { node, root: root.clone(), hash: Some(hash) };
+    assert_eq!(report(&world, &device, film, KeepHosted::Never).status, 204);
+    create(&world, "film", node, root);
     let headers = [("Authorization", device.as_str()), ("Content-Type", "application/json")];
     let described = world.send("GET", "/api/projects/home/files/film?meta", &headers, b"").json();
     assert_eq!(described["hash"], hash.to_string());
 
-    // Requests the file, and reports that all of it has arrived.
-    let ended = |file_hash: Option<String>| {
+    // Requests the file and reports that all of it was received.
+    let finish_transfer = |file_hash: Option<String>| {
         let request = br#"{"file_path":"film"}"#;
         let requested = world.send("POST", "/api/projects/home/files/download", &headers, request).json();
         let id = requested["download_id"].as_str().expect("there is an id");
@@ -224,46 +242,52 @@ fn a_published_file_has_the_hash_that_its_device_reports() {
         let change = json!({ "action": "progress", "bytes_transferred": length, "file_hash": file_hash });
         world.send("PATCH", &path, &headers, change.to_string().as_bytes()).json()
     };
-    let failed = ended(Some("0".repeat(64)));
-    assert_eq!(failed["error_message"], "what arrived has another hash", "{failed}");
-    // To read a film at the end of each transfer would take longer than programs wait.
+    let failed = finish_transfer(Some("0".repeat(64)));
+    assert_eq!(failed["error_message"], "the received content has a different hash", "{failed}");
+    // The server must not read the file to verify the hash. For a large file, that would take longer than
+    // clients wait.
     world.faults.fail(StoreCall::Get, 0, u64::MAX, ErrorKind::Internal);
     for file_hash in [None, Some(hash.to_string())] {
-        assert_eq!(ended(file_hash)["status"], "completed");
+        assert_eq!(finish_transfer(file_hash)["status"], "completed");
     }
 }
 
 #[test]
-fn readers_learn_when_a_device_sends_again() {
+fn retry_after_reflects_the_hosts_pause() {
     let world = World::new();
-    let owner = Owner::new(&world, KeepHeld::Never);
+    let host = HostDevice::new(&world, KeepHosted::Never);
     let (connection, _calls) =
-        world.team.holders().connect(&owner.caller, HOME).expect("the device connects");
-    // Returns the time to wait, in seconds, if the pause ends `left_s` seconds from now.
-    let wait_s = |left_s: Option<i64>| {
-        let until = left_s.map(|left_s| Timestamp::new(world.clock.now().secs() + left_s, 0));
-        connection.set_state(WireHolderState::new(Some(SendingPause { until })));
-        let refused = owner.read(&world);
+        world.services.hosts().connect(&host.caller, HOME).expect("the device connects");
+    // Returns `Retry-After` in seconds for a pause that ends `remaining_s` seconds from now.
+    let wait_s = |remaining_s: Option<i64>| {
+        let until = remaining_s.map(|remaining_s| Timestamp::new(world.clock.now().secs() + remaining_s, 0));
+        connection.set_state(WireHostState::new(Some(SendingPause { until })));
+        let rejected = host.read(&world);
         let wait_s: i64 =
-            refused.header("retry-after").expect("there is a time").parse().expect("the text is a number");
-        let what = refused.is_problem(503, "unavailable")["what"].to_string();
-        assert_eq!((what.contains("paused"), what.contains("until")), (true, until.is_some()), "{what}");
+            rejected.header("retry-after").expect("there is a time").parse().expect("the text is a number");
+        let message = rejected.assert_problem(503, "unavailable")["what"].to_string();
+        assert_eq!(
+            (message.contains("paused"), message.contains("until")),
+            (true, until.is_some()),
+            "{message}"
+        );
         wait_s
     };
     assert_eq!([Some(7200), None, Some(-7200)].map(wait_s), [7200, 5, 5]);
-    assert_eq!(wait_s(Some(1 << 50)), 7 * 24 * 3600, "times of a limit repeat each week");
-    // Another device may come back at any moment.
-    let other = owner.other(&world);
+    assert_eq!(wait_s(Some(1 << 50)), 7 * 24 * 3600, "limit schedules repeat weekly");
+    // With a second host device that is offline, the wait is short, because that device may reconnect at any
+    // moment.
+    let other = host.second_host(&world);
     assert_eq!(wait_s(Some(7200)), 5);
     drop(connection);
     other.serve(&world, |body, _| body.to_vec());
-    assert_eq!(frames(&owner.read(&world).body), [Some(owner.body.clone())]);
+    assert_eq!(frames(&host.read(&world).body), [Some(host.body.clone())]);
 }
 
 #[test]
-fn a_requested_file_waits_for_the_device_that_has_it() {
+fn transfer_stays_pending_until_the_host_connects() {
     let world = World::new();
-    let owner = Owner::new(&world, KeepHeld::Never);
+    let host = HostDevice::new(&world, KeepHosted::Never);
     let reader = world.device("vic");
     let headers = [("Authorization", reader.as_str()), ("Content-Type", "application/json")];
     let send = |method: &str, path: &str, body: Value| {
@@ -280,79 +304,81 @@ fn a_requested_file_waits_for_the_device_that_has_it() {
         [seen["status"].clone(), seen["source_device"].clone()]
     };
     assert_eq!(report(), [json!("pending"), Value::Null]);
-    let mut news = world.team.transfers().follow(HOME, None);
-    let device = owner.caller.token().expect("the caller is a device").id.as_str();
-    let mut followed = || {
-        world.team.transfers().note_holder(HOME, device).expect("the catalog answers");
-        let reported = news.try_recv().expect("followers learn of it");
+    let mut notifications = world.services.transfers().subscribe(HOME, None);
+    let device = host.caller.token().expect("the caller is a device").id.as_str();
+    let mut notified_state = || {
+        world.services.transfers().on_host_changed(HOME, device).expect("the catalog is readable");
+        let reported = notifications.try_recv().expect("followers are notified");
         let file = &reported.status.transfer.file;
         (file.state(), file.source().cloned())
     };
-    let connection = world.team.holders().connect(&owner.caller, HOME).expect("the device connects");
+    let connection = world.services.hosts().connect(&host.caller, HOME).expect("the device connects");
     let source = TransferSource::Device(device.to_owned());
-    assert_eq!(followed(), (TransferState::Pending, Some(source)));
+    assert_eq!(notified_state(), (TransferState::Pending, Some(source)));
     drop(connection);
-    assert_eq!(followed(), (TransferState::Pending, None));
-    // A crash of the server leaves no record of a lost device.
-    let connection = world.team.holders().connect(&owner.caller, HOME).expect("the device connects");
+    assert_eq!(notified_state(), (TransferState::Pending, None));
+    // After a server crash, nothing records that the device was disconnected.
+    let connection = world.services.hosts().connect(&host.caller, HOME).expect("the device connects");
     assert_eq!(report(), [json!("in_progress"), json!(device)]);
     drop(connection);
     let pending = "/api/projects/home/transfers?status=pending";
     assert_eq!(world.send("GET", pending, &headers[..1], b"").json()["items"][0]["id"], json!(id));
 
-    owner.serve(&world, |body, _| body.to_vec());
+    host.serve(&world, |body, _| body.to_vec());
     assert_eq!(report(), [json!("in_progress"), json!(device)]);
     let again = request();
     let info = &again["transfer_info"];
     assert_eq!((&again["download_id"], &info["source_device_id"]), (&json!(id), &json!(device)));
     assert_eq!(info["url"], "/api/projects/home/files/film");
-    assert_eq!(frames(&owner.read(&world).body), [Some(owner.body.clone())]);
+    assert_eq!(frames(&host.read(&world).body), [Some(host.body.clone())]);
 }
 
-/// Returns the caller at an address.
-fn at(caller: &Caller, address: &str) -> Caller {
+/// Returns `caller` with the given client IP address.
+fn with_address(caller: &Caller, address: &str) -> Caller {
     let client = RequestClient::new(address.parse().expect("the address is valid"), b"", "");
     Caller { client: Some(Arc::new(client)), ..caller.clone() }
 }
 
 #[test]
-fn only_devices_of_editors_hold_contents() {
+fn only_editors_devices_can_host_content() {
     let world = World::new();
-    let head = head_of(&random(1000));
-    assert_eq!(hold(&world, &world.device("vic"), NodeId(7), &head, KeepHeld::Cache).status, 403);
+    let root = manifest_root(&random(1000));
+    assert_eq!(announce(&world, &world.device("vic"), NodeId(7), &root, KeepHosted::Cache).status, 403);
     assert!(
-        world.team.holders().connect(&Caller::operator("ann"), HOME).is_err(),
+        world.services.hosts().connect(&Caller::operator("ann"), HOME).is_err(),
         "a password is not enough"
     );
 }
 
 #[test]
-fn a_device_that_relies_on_the_server_sends_all_chunks() {
+fn commit_without_the_hosted_flag_needs_all_chunks() {
     let world = World::new();
-    let owner = Owner::new(&world, KeepHeld::Cache);
-    let head = head_of(&owner.body);
-    let steps = vec![OutboxStep::Content { node: owner.file.id, was: None, head, mtime: owner.file.mtime }];
+    let host = HostDevice::new(&world, KeepHosted::Cache);
+    let root = manifest_root(&host.body);
+    let steps =
+        vec![OutboxStep::Content { node: host.file.id, was: None, head: root, mtime: host.file.mtime }];
     let entry = WireOutboxEntry::new(&OutboxEntry { op_id: OpId(1), steps, times: Vec::new() });
-    let done = |held: bool| {
-        let body = json!({ "held": held, "entries": [&entry] }).to_string();
-        world.post(&owner.device, "/commits", "application/json", body.as_bytes()).json()["done"].clone()
+    let applied_count = |hosted: bool| {
+        let body = json!({ "held": hosted, "entries": [&entry] }).to_string();
+        world.post(&host.device, "/commits", "application/json", body.as_bytes()).json()["done"].clone()
     };
-    assert_eq!((done(false), done(true)), (json!(0), json!(1)));
+    assert_eq!((applied_count(false), applied_count(true)), (json!(0), json!(1)));
 }
 
 #[test]
-fn what_users_send_stays_at_the_server() {
+fn uploaded_content_stays_on_the_server() {
     let world = World::new();
-    let owner = Owner::new(&world, KeepHeld::Cache);
+    let host = HostDevice::new(&world, KeepHosted::Cache);
     let keep = |file: &Node| {
-        let held = world.drive.held().content(file).expect("the catalog answers").expect("the record exists");
-        assert!(held.is_committed);
-        held.keep
+        let hosted =
+            world.drive.hosted().record(file).expect("the catalog is readable").expect("the record exists");
+        assert!(hosted.is_committed);
+        hosted.keep
     };
-    assert_eq!(keep(&owner.file), KeepHeld::Cache);
+    assert_eq!(keep(&host.file), KeepHosted::Cache);
     let lease = world.drive.chunks().lease();
-    let id = ChunkId::from_body(&owner.body);
-    world.drive.chunks().put(&lease, &id, &owner.body).expect("the chunk is stored");
+    let id = ChunkId::from_body(&host.body);
+    world.drive.chunks().put(&lease, &id, &host.body).expect("the chunk is stored");
     let copy = world.drive.catalog().new_id().expect("an id is reserved");
-    assert_eq!(keep(&create(&world, "copy", copy, head_of(&owner.body))), KeepHeld::Always);
+    assert_eq!(keep(&create(&world, "copy", copy, manifest_root(&host.body))), KeepHosted::Always);
 }

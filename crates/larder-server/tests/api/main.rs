@@ -1,18 +1,18 @@
-//! Tests the device protocol and the REST API with real requests, one file for each group of calls.
+//! Tests the device protocol and the REST API with real requests. Each file covers one group of endpoints.
 
 mod access;
 mod callers;
 mod changes;
+mod chunk_uploads;
 mod chunks;
 mod commits;
 mod devices;
-mod held;
+mod hosted;
 mod projects;
 mod protocol;
 mod ranges;
-mod received;
+mod response_memory;
 mod rest;
 mod rules;
 mod support;
 mod tree;
-mod unread;

@@ -1,23 +1,24 @@
-//! The protocol with several projects: each has its own tree, feed and rules, and only its members find it.
+//! Tests the device protocol with several projects. Each project has its own tree, change feed and rules, and
+//! only its members can find it.
 
-use crate::support::{Answer, World, actor, name};
+use crate::support::{TestResponse, World, actor, name};
 use larder_core::NodeId;
-use larder_team::{Caller, NewToken, ProjectAction, TokenKind};
+use larder_services::{Caller, NewToken, ProjectAction, TokenKind};
 use serde_json::{Value, json};
 
-/// The name and the password of `ann`.
+/// The Basic credentials of `ann`.
 const ANN: &str = "Basic YW5uOnNlY3JldA==";
 
 /// Adds the project `work`, which belongs to `ann`, and returns its id.
-fn add_work(world: &World) -> String {
+fn add_work_project(world: &World) -> String {
     let headers = [("Authorization", ANN), ("Content-Type", "application/json")];
     let added = world.send("POST", "/api/projects", &headers, br#"{"name":"work"}"#);
     assert_eq!(added.status, 201, "{}", added.text());
     added.json()["id"].as_str().expect("there is an id").to_owned()
 }
 
-/// Sends a request about a project as a device.
-fn ask(world: &World, device: &str, method: &str, path: &str, body: &str) -> Answer {
+/// Sends a request for a project as a device.
+fn device_request(world: &World, device: &str, method: &str, path: &str, body: &str) -> TestResponse {
     let headers = [("Authorization", device), ("Content-Type", "application/json")];
     world.send(method, &format!("/api/v1/projects/{path}"), &headers, body.as_bytes())
 }
@@ -25,20 +26,23 @@ fn ask(world: &World, device: &str, method: &str, path: &str, body: &str) -> Ans
 #[test]
 fn a_device_follows_only_its_project() {
     let world = World::new();
-    let id = add_work(&world);
+    let id = add_work_project(&world);
     let device = world.device("ann");
-    let get = |path: &str| ask(&world, &device, "GET", path, "");
+    let get = |path: &str| device_request(&world, &device, "GET", path, "");
     let project = get("work").json();
     assert_eq!([&project["role"], &project["root"]["id"]], [&json!("owner"), &json!("1")]);
     let work = project["cursor"].as_str().expect("there is a cursor");
     let home = world.cursor(&device);
 
-    let entered = world
-        .team
+    let work_project = world
+        .services
         .access()
-        .enter(&Caller::operator("ann"), &id, ProjectAction::Read)
+        .open_project(&Caller::operator("ann"), &id, ProjectAction::Read)
         .expect("ann is a member");
-    entered.drive.make_folder(&actor(), NodeId::ROOT, name("plans"), 0o755).expect("the folder is created");
+    work_project
+        .drive
+        .make_folder(&actor(), NodeId::ROOT, name("plans"), 0o755)
+        .expect("the folder is created");
     let changed = |path: &str| -> Vec<Value> {
         let changes = get(path).json()["changes"].as_array().expect("there is a list").clone();
         changes.into_iter().map(|change| change["name"]["name"].clone()).filter(Value::is_string).collect()
@@ -46,20 +50,21 @@ fn a_device_follows_only_its_project() {
     assert_eq!(changed(&format!("work/changes?after={work}")), ["plans"]);
     assert_eq!(changed(&format!("{id}/changes?after={work}")), ["plans"]);
     assert_eq!(changed(&format!("home/changes?after={home}")), Vec::<Value>::new());
-    get(&format!("work/changes?after={home}")).is_problem(409, "conflict");
+    get(&format!("work/changes?after={home}")).assert_problem(409, "conflict");
     assert_eq!(get("work/nodes/1/lookup?path=plans").json()["complete"], true);
     assert_eq!(get("home/nodes/1/lookup?path=plans").json()["complete"], false);
 }
 
-/// Returns what a device learns about the space of a project.
+/// Returns the space usage that the server reports to a device for a project.
 fn space(world: &World, device: &str, project: &str) -> Value {
-    let found = ask(world, device, "GET", project, "").json();
-    let cursor = found["cursor"].as_str().expect("there is a cursor");
-    ask(world, device, "GET", &format!("{project}/changes?after={cursor}"), "").json()["space"].clone()
+    let response = device_request(world, device, "GET", project, "").json();
+    let cursor = response["cursor"].as_str().expect("there is a cursor");
+    device_request(world, device, "GET", &format!("{project}/changes?after={cursor}"), "").json()["space"]
+        .clone()
 }
 
 #[test]
-fn a_device_learns_how_much_space_a_quota_leaves() {
+fn device_sees_the_remaining_quota() {
     let world = World::new();
     let headers = [("Authorization", ANN), ("Content-Type", "application/json")];
     let added = world.send("POST", "/api/projects", &headers, br#"{"name":"small","quota":5000}"#);
@@ -71,9 +76,9 @@ fn a_device_learns_how_much_space_a_quota_leaves() {
 }
 
 #[test]
-fn only_devices_of_the_payer_learn_of_the_payers_quota() {
+fn only_the_payers_devices_see_the_payers_quota() {
     let world = World::new();
-    let id = add_work(&world);
+    let id = add_work_project(&world);
     let headers = [("Authorization", ANN), ("Content-Type", "application/json")];
     let limited = world.send("PATCH", "/api/users/ann", &headers, br#"{"quota":5000}"#);
     let members = format!("/api/projects/{id}/members");
@@ -84,10 +89,10 @@ fn only_devices_of_the_payer_learn_of_the_payers_quota() {
 }
 
 #[test]
-fn strangers_cannot_find_a_project() {
+fn non_members_cannot_find_a_project() {
     let world = World::new();
-    let id = add_work(&world);
-    let stranger = world.device("vic");
+    let id = add_work_project(&world);
+    let outsider = world.device("vic");
     for (method, path) in [
         ("GET", ""),
         ("GET", "/nodes/1"),
@@ -96,78 +101,84 @@ fn strangers_cannot_find_a_project() {
         ("POST", "/commits"),
         ("PUT", "/devices/current/rules"),
     ] {
-        let nothing = ask(&world, &stranger, method, &format!("nothing{path}"), "{}");
-        nothing.is_problem(404, "not-found");
+        let nothing = device_request(&world, &outsider, method, &format!("nothing{path}"), "{}");
+        nothing.assert_problem(404, "not-found");
         for project in ["work", &id] {
-            let found = ask(&world, &stranger, method, &format!("{project}{path}"), "{}");
-            assert_eq!(found.status, nothing.status, "{method} {project}{path}");
-            assert_eq!(found.headers, nothing.headers, "{method} {project}{path}");
-            assert_eq!(found.body, nothing.body, "{method} {project}{path}");
+            let response = device_request(&world, &outsider, method, &format!("{project}{path}"), "{}");
+            assert_eq!(response.status, nothing.status, "{method} {project}{path}");
+            assert_eq!(response.headers, nothing.headers, "{method} {project}{path}");
+            assert_eq!(response.body, nothing.body, "{method} {project}{path}");
         }
     }
 }
 
 #[test]
-fn ranges_follow_the_clock_whatever_the_history_is() {
+fn id_ranges_follow_the_clock_regardless_of_retention() {
     let world = World::new();
     let headers = [("Authorization", ANN), ("Content-Type", "application/json")];
     let added = world.send("POST", "/api/projects", &headers, br#"{"name":"short","history_days":1}"#);
     assert_eq!(added.status, 201, "{}", added.text());
-    // The machine was off, and the server restored from a backup.
+    // Simulates a machine that was off, and a server that was then restored from a backup.
     let seconds = 10 * 24 * 3600;
     world.clock.jump(seconds * 1_000_000_000);
-    let granted = ask(&world, &world.device("ann"), "POST", "short/ranges", "{}").json();
+    let granted = device_request(&world, &world.device("ann"), "POST", "short/ranges", "{}").json();
     let range = granted["range"].as_i64().expect("there is a range");
     assert!(range >= seconds / 64, "{range} may have been granted since the backup");
 }
 
 #[test]
-fn a_token_for_one_project_sees_and_changes_nothing_elsewhere() {
+fn project_token_has_no_access_to_other_projects() {
     let world = World::new();
-    add_work(&world);
+    add_work_project(&world);
     world.device("ann");
     let ann = Caller::operator("ann");
-    let only =
-        world.team.projects().listed(&ann, "work").expect("she sees the project").project.record.number;
-    let new = NewToken { kind: TokenKind::App, only: Some(only), ..NewToken::device("scanner") };
-    let (_, token) =
-        world.team.tokens().make(&ann, new).and_then(|made| made.commit()).expect("the token is made");
+    let project_number =
+        world.services.projects().info(&ann, "work").expect("she sees the project").project.record.number;
+    let new =
+        NewToken { kind: TokenKind::App, only_project: Some(project_number), ..NewToken::device("scanner") };
+    let (_, token) = world
+        .services
+        .tokens()
+        .create(&ann, new)
+        .and_then(|created| created.commit())
+        .expect("the token is created");
     let token = format!("Bearer {token}");
     let headers = [("Authorization", ANN), ("Content-Type", "application/json")];
     assert_eq!(world.send("PATCH", "/api/users/ann", &headers, br#"{"quota":5000}"#).status, 200);
-    let devices = world.team.tokens().devices(Some("ann"), None, 10).expect("the devices are readable").items;
+    let devices =
+        world.services.tokens().devices(Some("ann"), None, 10).expect("the devices are readable").items;
     let [other] = &devices[..] else { panic!("expected one device: {devices:?}") };
     let send = |method: &str, path: &str, body: &str| {
         let headers = [("Authorization", token.as_str()), ("Content-Type", "application/json")];
         world.send(method, &format!("/api/{path}"), &headers, body.as_bytes())
     };
     let rules = json!({ "version": 0, "text": "exclude plans\n" }).to_string();
-    send("DELETE", &format!("devices/{}", other.id), "").is_problem(403, "denied");
+    send("DELETE", &format!("devices/{}", other.id), "").assert_problem(403, "denied");
     let rules_path = format!("v1/projects/home/devices/{}/rules", other.id);
-    send("PUT", &rules_path, &rules).is_problem(403, "denied");
-    send("GET", &rules_path, "").is_problem(404, "not-found");
+    send("PUT", &rules_path, &rules).assert_problem(403, "denied");
+    send("GET", &rules_path, "").assert_problem(404, "not-found");
     assert_eq!(send("GET", "v1/projects/work", "").status, 200);
     let me = world.send("GET", "/api/me", &[("Authorization", &token)], b"").json();
     let space = [&me["used"], &me["quota"]];
-    assert_eq!(space, [&Value::Null; 2], "they would say how large the other projects are");
+    assert_eq!(space, [&Value::Null; 2], "they would reveal the size of the other projects");
     for path in ["/api/tokens", "/api/devices", "/api/sync/schedule/list"] {
-        // They name other projects, and where else their user has logged in.
-        world.send("GET", path, &[("Authorization", &token)], b"").is_problem(403, "denied");
+        // These lists would reveal other projects, and where else the user has logged in.
+        world.send("GET", path, &[("Authorization", &token)], b"").assert_problem(403, "denied");
     }
-    assert_eq!(world.team.tokens().count("ann").expect("the record is readable"), 2);
+    assert_eq!(world.services.tokens().count("ann").expect("the record is readable"), 2);
 }
 
 #[test]
 fn each_project_has_its_own_roles_and_rules() {
     let world = World::new();
-    add_work(&world);
+    add_work_project(&world);
     let manage = |method: &str, path: &str, body: &[u8]| {
         let headers = [("Authorization", ANN), ("Content-Type", "application/json")];
         world.send(method, &format!("/api/projects/work/{path}"), &headers, body).status
     };
     assert_eq!(manage("POST", "members", br#"{"user":"vic","role":"editor"}"#), 201);
     let device = world.device("vic");
-    let send = |method: &str, path: &str, body: &str| ask(&world, &device, method, path, body);
+    let send = |method: &str, path: &str, body: &str| device_request(&world, &device, method, path, body);
     assert_eq!(send("POST", "work/ranges", "{}").status, 200);
     assert_eq!(send("POST", "home/ranges", "{}").status, 403);
 
@@ -177,6 +188,6 @@ fn each_project_has_its_own_roles_and_rules() {
     assert_eq!(send("GET", "home/devices/current/rules", "").json()["version"], 0);
 
     assert_eq!(manage("DELETE", "members/vic", b""), 204);
-    send("GET", "work", "").is_problem(404, "not-found");
+    send("GET", "work", "").assert_problem(404, "not-found");
     assert_eq!(send("GET", "home", "").status, 200);
 }

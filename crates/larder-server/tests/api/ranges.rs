@@ -1,33 +1,33 @@
-//! Each range of ids is granted only once.
+//! Tests that each range of node IDs is granted only once.
 
 use crate::support::{World, name};
-use larder_core::{ErrorKind, Head, Node, NodeContent, NodeId, NodeKind, OpId};
-use larder_protocol::WireOutboxEntry;
+use larder_core::{ErrorKind, ManifestRoot, Node, NodeContent, NodeId, NodeKind, OpId};
+use larder_device_proto::WireOutboxEntry;
 use larder_store::Op;
 use larder_store::catalog::{NewNode, NodeWithXattrs, OutboxEntry, OutboxStep, RawTable};
-use larder_store::faulty::StoreCall;
+use larder_testkit::faulty::StoreCall;
 use serde_json::json;
 use std::collections::BTreeSet;
 
 const JSON: &str = "application/json";
 /// The number of concurrent callers.
 const CALLERS: usize = 8;
-/// Ranges that each caller requests.
-const EACH: usize = 8;
+/// The number of ranges that each caller requests.
+const RANGES_PER_CALLER: usize = 8;
 
-fn last_is(world: &World, last: &[u8]) {
+fn set_last_range(world: &World, last: &[u8]) {
     let key = b"ranges".to_vec();
     let value = Some(last.to_vec());
     world.commit(vec![Op::SetRecord { table: RawTable::Settings, key, value }]);
 }
 
-fn range_of(world: &World, device: &str) -> u64 {
-    world.post(device, "/ranges", JSON, b"{}").json()["range"].as_u64().expect("there is a number")
+fn request_range(world: &World, device: &str) -> u64 {
+    world.post(device, "/ranges", JSON, b"{}").json()["range"].as_u64().expect("the value is a number")
 }
 
-/// Creates a node with an id of the range.
-fn use_of(world: &World, range: u64) {
-    let content = NodeContent::File(Head::default());
+/// Creates a node with an id from `range`.
+fn use_range(world: &World, range: u64) {
+    let content = NodeContent::File(ManifestRoot::default());
     let id = NodeId(range << 40);
     let node = Box::new(NewNode {
         id,
@@ -45,21 +45,21 @@ fn use_of(world: &World, range: u64) {
 #[test]
 fn concurrent_devices_receive_different_ranges() {
     let world = World::new();
-    let ask = || -> Vec<u64> {
+    let request_all = || -> Vec<u64> {
         let device = world.device("ed");
-        let mut given = Vec::new();
-        for _ in 0..EACH {
-            given.push(range_of(&world, &device));
-            use_of(&world, *given.last().expect("there is a range"));
+        let mut granted = Vec::new();
+        for _ in 0..RANGES_PER_CALLER {
+            granted.push(request_range(&world, &device));
+            use_range(&world, *granted.last().expect("there is a range"));
         }
-        given
+        granted
     };
-    let given: Vec<u64> = std::thread::scope(|scope| {
-        let callers: Vec<_> = (0..CALLERS).map(|_| scope.spawn(ask)).collect();
-        callers.into_iter().flat_map(|caller| caller.join().expect("there is an answer")).collect()
+    let granted: Vec<u64> = std::thread::scope(|scope| {
+        let callers: Vec<_> = (0..CALLERS).map(|_| scope.spawn(request_all)).collect();
+        callers.into_iter().flat_map(|caller| caller.join().expect("the thread does not panic")).collect()
     });
-    let all: BTreeSet<u64> = given.iter().copied().collect();
-    assert_eq!((all.len(), all.last()), (given.len(), Some(&((CALLERS * EACH) as u64))));
+    let all: BTreeSet<u64> = granted.iter().copied().collect();
+    assert_eq!((all.len(), all.last()), (granted.len(), Some(&((CALLERS * RANGES_PER_CALLER) as u64))));
     assert_eq!(all.first(), Some(&1));
 }
 
@@ -68,15 +68,18 @@ fn an_unused_range_is_granted_again_only_to_its_device() {
     let world = World::new();
     let one = world.device("ed");
     let two = world.device("ed");
-    assert_eq!([range_of(&world, &one), range_of(&world, &one)], [1, 1]);
-    assert_eq!([range_of(&world, &two), range_of(&world, &one)], [2, 1]);
-    use_of(&world, 1);
-    assert_eq!([range_of(&world, &one), range_of(&world, &one), range_of(&world, &two)], [3, 3, 2]);
-    // After a while the range may contain nodes that a restored server has forgotten, so it is not granted
-    // again.
-    let behind_start = 1_767_225_600 - world.drive.now().secs() + 64 * 10;
-    world.clock.advance(behind_start * 1_000_000_000);
-    assert_eq!([range_of(&world, &one), range_of(&world, &two)], [10, 11]);
+    assert_eq!([request_range(&world, &one), request_range(&world, &one)], [1, 1]);
+    assert_eq!([request_range(&world, &two), request_range(&world, &one)], [2, 1]);
+    use_range(&world, 1);
+    assert_eq!(
+        [request_range(&world, &one), request_range(&world, &one), request_range(&world, &two)],
+        [3, 3, 2]
+    );
+    // After a while, even an unused range is not granted again, because it may contain nodes that the server
+    // has forgotten by being restored from a backup.
+    let secs_to_advance = 1_767_225_600 - world.drive.now().secs() + 64 * 10;
+    world.clock.advance(secs_to_advance * 1_000_000_000);
+    assert_eq!([request_range(&world, &one), request_range(&world, &two)], [10, 11]);
 }
 
 #[test]
@@ -84,28 +87,28 @@ fn ranges_per_user_and_hour_are_bounded() {
     let world = World::new();
     let device = world.device("ed");
     for range in 1..=64 {
-        assert_eq!(range_of(&world, &device), range);
-        use_of(&world, range);
+        assert_eq!(request_range(&world, &device), range);
+        use_range(&world, range);
     }
-    let refused = world.post(&device, "/ranges", JSON, b"{}");
-    assert!(refused.header("retry-after").is_some());
-    refused.is_problem(503, "unavailable");
-    world.post(&world.device("ed"), "/ranges", JSON, b"{}").is_problem(503, "unavailable");
-    assert_eq!(range_of(&world, &world.device("ann")), 65, "other users still receive ranges");
+    let rejected = world.post(&device, "/ranges", JSON, b"{}");
+    assert!(rejected.header("retry-after").is_some());
+    rejected.assert_problem(503, "unavailable");
+    world.post(&world.device("ed"), "/ranges", JSON, b"{}").assert_problem(503, "unavailable");
+    assert_eq!(request_range(&world, &world.device("ann")), 65, "other users still receive ranges");
     world.clock.advance(3600 * 1_000_000_000);
-    assert_eq!(range_of(&world, &device), 66);
+    assert_eq!(request_range(&world, &device), 66);
 }
 
 #[test]
-fn requests_during_a_full_disk_do_not_count() {
+fn requests_that_fail_on_a_full_disk_do_not_count() {
     let world = World::new();
     let device = world.device("ed");
     world.faults.fail(StoreCall::Commit, 0, u64::MAX, ErrorKind::NoSpace);
     for _ in 0..65 {
-        world.post(&device, "/ranges", JSON, b"{}").is_problem(507, "no-space");
+        world.post(&device, "/ranges", JSON, b"{}").assert_problem(507, "no-space");
     }
-    world.faults.heal();
-    assert_eq!(range_of(&world, &device), 1);
+    world.faults.clear();
+    assert_eq!(request_range(&world, &device), 1);
 }
 
 #[test]
@@ -113,16 +116,16 @@ fn a_clock_jump_wastes_no_ranges() {
     let world = World::new();
     let day = 24 * 3600 * 1_000_000_000;
     world.clock.advance((1_767_225_600 - world.drive.now().secs()) * 1_000_000_000);
-    assert_eq!(range_of(&world, &world.device("ed")), 1);
+    assert_eq!(request_range(&world, &world.device("ed")), 1);
     // The clock is 32 years ahead for one request.
     world.clock.jump(32 * 365 * day);
-    assert_eq!(range_of(&world, &world.device("ed")), 2);
+    assert_eq!(request_range(&world, &world.device("ed")), 2);
     world.clock.jump(-32 * 365 * day);
-    assert_eq!(range_of(&world, &world.device("ed")), 3);
+    assert_eq!(request_range(&world, &world.device("ed")), 3);
 }
 
-/// Sends a new folder with an id of the range, as a device. Returns true if the server accepts it.
-fn is_taken(world: &World, device: &str, range: u64) -> bool {
+/// Pushes a new folder with an id from `range` as a device. Returns true if the server accepts it.
+fn is_accepted(world: &World, device: &str, range: u64) -> bool {
     let folder = world.folder(NodeId::ROOT, &format!("beside {range}"));
     let node = Node { id: NodeId(range << 40), name: None, ..folder };
     let node = Box::new(NodeWithXattrs::new(node, Vec::new()));
@@ -133,77 +136,86 @@ fn is_taken(world: &World, device: &str, range: u64) -> bool {
 }
 
 #[test]
-fn a_server_restored_from_an_old_backup_repeats_no_range() {
+fn restored_server_never_grants_a_range_twice() {
     let world = World::new();
     let device = world.device("ed");
-    assert_eq!(range_of(&world, &device), 1);
-    // The backup is 40 days old, and no uptime shows that: known time does not follow the clock.
+    assert_eq!(request_range(&world, &device), 1);
+    // Simulate a restore from a backup that is 40 days old. The server's uptime does not confirm that this
+    // time has passed, so the known time does not follow the clock.
     let days = 40 * 24 * 3600;
     world.clock.jump(days * 1_000_000_000);
     assert!(world.drive.retention().known_now() < world.drive.now(), "the clock is not accepted");
-    let present = days as u64 / 64;
-    assert!(is_taken(&world, &device, present - 10), "another device got this range after the backup");
-    assert_eq!([range_of(&world, &device), range_of(&world, &world.device("ed"))], [present, present + 1]);
-    assert!(is_taken(&world, &device, present + 10), "another device may have got it ahead of time");
-    last_is(&world, (present + 9).to_string().as_bytes());
-    assert_eq!(range_of(&world, &world.device("ed")), present + 11);
-    assert!(!is_taken(&world, &device, present + 5000), "it was not granted yet");
+    let current = days as u64 / 64;
+    assert!(is_accepted(&world, &device, current - 10), "another device got this range after the backup");
+    assert_eq!(
+        [request_range(&world, &device), request_range(&world, &world.device("ed"))],
+        [current, current + 1]
+    );
+    assert!(is_accepted(&world, &device, current + 10), "another device may have received it ahead of time");
+    set_last_range(&world, (current + 9).to_string().as_bytes());
+    assert_eq!(request_range(&world, &world.device("ed")), current + 11);
+    assert!(!is_accepted(&world, &device, current + 5000), "it was not granted yet");
 }
 
 #[test]
-fn ranges_that_a_wrong_clock_skipped_are_granted_later() {
+fn ranges_skipped_by_a_wrong_clock_are_granted_later() {
     let world = World::new();
     world.clock.advance((1_767_225_600 - world.drive.now().secs()) * 1_000_000_000);
     let early = world.device("ed");
     let late = world.device("ed");
-    let first = range_of(&world, &early);
-    use_of(&world, first);
-    // The state after the clock was thirty years ahead.
-    last_is(&world, b"14784000");
-    use_of(&world, 14_783_990);
-    let mut given: Vec<u64> = Vec::new();
+    let first = request_range(&world, &early);
+    use_range(&world, first);
+    // Simulates the state after the clock was 30 years ahead.
+    set_last_range(&world, b"14784000");
+    use_range(&world, 14_783_990);
+    let mut granted: Vec<u64> = Vec::new();
     for device in [&late, &early, &late, &early] {
-        given.push(range_of(&world, device));
-        use_of(&world, *given.last().expect("there is a range"));
+        granted.push(request_range(&world, device));
+        use_range(&world, *granted.last().expect("there is a range"));
     }
     let next = first + (1 << 16);
-    assert_eq!(given, [next, next + 1, next + 2, next + 3], "skipped ranges are granted with a gap of 2^16");
+    assert_eq!(
+        granted,
+        [next, next + 1, next + 2, next + 3],
+        "skipped ranges are granted with a gap of 2^16"
+    );
     // A device may have used an older range offline, so the next one follows the clock.
     world.clock.advance(100 * 24 * 3600 * 1_000_000_000);
-    assert_eq!(range_of(&world, &late), 100 * 24 * 3600 / 64, "the range follows the clock");
-    // The stored stretch is used up. The next one must not repeat a granted range.
+    assert_eq!(request_range(&world, &late), 100 * 24 * 3600 / 64, "the range follows the clock");
+    // The stored span of skipped ranges is used up. The next span must not repeat a granted range.
     let key = b"ranges-skipped".to_vec();
     world.commit(vec![Op::SetRecord {
         table: RawTable::Settings,
         key,
         value: Some(b"14718464 14718464".to_vec()),
     }]);
-    let again = range_of(&world, &world.device("ed"));
-    assert!(again > 100 * 24 * 3600 / 64 && !given.contains(&again), "{again}");
+    let again = request_range(&world, &world.device("ed"));
+    assert!(again > 100 * 24 * 3600 / 64 && !granted.contains(&again), "{again}");
 }
 
 #[test]
 fn no_range_is_granted_after_the_last() {
     let world = World::new();
     let device = world.device("ed");
-    last_is(&world, b"16777214");
-    // Nothing was skipped: every stretch contains nodes.
-    (1..32).for_each(|i| use_of(&world, i << 19));
+    set_last_range(&world, b"16777214");
+    // Put a node into every span of ranges, so that no span can be reused as if it had been skipped.
+    (1..32).for_each(|i| use_range(&world, i << 19));
     assert_eq!(world.post(&device, "/ranges", JSON, b"{}").json(), json!({ "range": 16_777_215 }));
-    world.post(&world.device("ed"), "/ranges", JSON, b"{}").is_problem(507, "no-space");
-    last_is(&world, b"many");
-    world.post(&world.device("ed"), "/ranges", JSON, b"{}").is_problem(500, "corrupt");
+    world.post(&world.device("ed"), "/ranges", JSON, b"{}").assert_problem(507, "no-space");
+    set_last_range(&world, b"many");
+    world.post(&world.device("ed"), "/ranges", JSON, b"{}").assert_problem(500, "corrupt");
 }
 
 #[test]
-fn invalid_range_requests_are_refused() {
+fn invalid_range_requests_are_rejected() {
     let world = World::new();
     let device = world.device("ed");
     for body in ["", "[", r#"{"count":2}"#] {
-        let what =
-            world.post(&device, "/ranges", JSON, body.as_bytes()).is_problem(400, "invalid")["what"].clone();
-        assert!(what.as_str().expect("there is a text").starts_with("body: "), "{what}");
+        let message =
+            world.post(&device, "/ranges", JSON, body.as_bytes()).assert_problem(400, "invalid")["what"]
+                .clone();
+        assert!(message.as_str().expect("the value is a string").starts_with("body: "), "{message}");
     }
-    world.post(&device, "/ranges", "text/plain", b"{}").is_problem(415, "invalid");
-    world.post(&device, "/ranges", JSON, &[b' '; 8193]).is_problem(413, "invalid");
+    world.post(&device, "/ranges", "text/plain", b"{}").assert_problem(415, "invalid");
+    world.post(&device, "/ranges", JSON, &[b' '; 8193]).assert_problem(413, "invalid");
 }

@@ -1,11 +1,11 @@
-//! Answers take little memory, and it counts against their user until the client has read them. Otherwise, a
-//! few short requests could fill the memory of the server.
+//! Tests that responses use bounded memory, which counts against their user until the client has read them.
+//! Otherwise, a few small requests could exhaust the server's memory.
 
 use crate::support::World;
 use http_body::Body as _;
-use larder_api::ApiSettings;
+use larder_api_common::ApiSettings;
 use larder_core::NodeId;
-use larder_gate::MemoryBudget;
+use larder_http::MemoryBudget;
 use larder_store::Op;
 use larder_store::catalog::XattrMode;
 use serde_json::{Value, json};
@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 const ROOT: NodeId = NodeId::ROOT;
 const JSON: &str = "application/json";
 
-/// Gives a node attributes of almost 1 MiB.
-fn burden(world: &World, node: NodeId) {
+/// Gives a node almost 1 MiB of extended attributes.
+fn add_large_xattrs(world: &World, node: NodeId) {
     let set = |number: u8| {
         let value = Some(vec![number; 60_000]);
         Op::SetXattr { node, name: vec![b'u', number], value, mode: XattrMode::Any }
@@ -23,14 +23,14 @@ fn burden(world: &World, node: NodeId) {
 }
 
 #[test]
-fn an_answer_takes_memory_until_it_is_read() {
+fn response_counts_against_the_budget_until_it_is_read() {
     let budget = MemoryBudget::default();
     let shared = budget.clone();
     let world = World::with(|settings| ApiSettings { budget: shared, ..settings });
     let ann = world.device("ann");
     let headers = |media| [("Authorization", ann.as_str()), ("Content-Type", media)];
     let start = world.send("GET", "/api/projects/home/events", &headers(JSON), b"").json();
-    burden(&world, ROOT);
+    add_large_xattrs(&world, ROOT);
     for number in 0..300 {
         world.folder(ROOT, &format!("{number}{}", "x".repeat(250)));
     }
@@ -47,26 +47,30 @@ fn an_answer_takes_memory_until_it_is_read() {
         ("GET", events.as_str(), JSON, b""),
     ] {
         let free_bytes = budget.free_bytes();
-        let answer = world.open(method, path, &headers(media), body);
-        let length = answer.body().size_hint().exact().expect("the length is known") as usize;
-        assert!(answer.status() == 200 && length > 64 << 10, "{path}: {}, {length} bytes", answer.status());
+        let response = world.send_streaming(method, path, &headers(media), body);
+        let length = response.body().size_hint().exact().expect("the length is known") as usize;
+        assert!(
+            response.status() == 200 && length > 64 << 10,
+            "{path}: {}, {length} bytes",
+            response.status()
+        );
         assert!(free_bytes - budget.free_bytes() >= length, "{path}");
     }
 }
 
 #[test]
-fn an_entry_that_touches_much_gets_a_bounded_answer() {
+fn response_is_bounded_for_an_entry_that_touches_many_nodes() {
     let world = World::new();
     let ann = world.device("ann");
-    // Together, 25 MB as JSON.
+    // Together, these folders are 25 MB of JSON.
     let step = |number: u8| {
         let folder = world.folder(ROOT, &number.to_string()).id;
-        burden(&world, folder);
+        add_large_xattrs(&world, folder);
         json!({ "attrs": { "node": folder.to_string(), "mode": 448 } })
     };
     let steps: Vec<Value> = (0..20).map(step).collect();
     let entries = json!({ "entries": [{ "op": "1".repeat(32), "steps": steps }] });
-    let answer = world.post(&ann, "/commits", JSON, entries.to_string().as_bytes());
-    assert_eq!(answer.json()["done"], 1, "the entry is applied as a whole");
-    assert!(answer.body.len() < 20 << 20, "{} bytes", answer.body.len());
+    let response = world.post(&ann, "/commits", JSON, entries.to_string().as_bytes());
+    assert_eq!(response.json()["done"], 1, "the entry is applied as a whole");
+    assert!(response.body.len() < 20 << 20, "{} bytes", response.body.len());
 }

@@ -1,16 +1,16 @@
-//! The REST API: who may call what, requests that are repeated, cursors, and concurrent changes.
+//! Tests the REST API: authorization, retried requests, cursors and concurrent changes.
 
 mod access;
 mod changes;
-mod creations;
 mod devices;
 mod events;
 mod files;
 mod followers;
-mod hostile;
+mod fuzz;
+mod history;
+mod idempotency;
 mod invites;
 mod locks;
-mod past;
 mod schedules;
 mod search;
 mod sessions;
@@ -21,54 +21,54 @@ mod transfers;
 mod tus;
 mod uploads;
 
-use crate::support::{Answer, World};
+use crate::support::{TestResponse, World};
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
-use larder_api::AuthError;
+use larder_api_common::AuthError;
 use larder_core::{DAY_NS, ErrorKind};
+use larder_services::Caller;
 use larder_store::catalog::{RecordRange, RecordScan, RecordTable};
-use larder_store::faulty::StoreCall;
-use larder_team::Caller;
+use larder_testkit::faulty::StoreCall;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::mpsc;
 
 /// The password of the users of [`World`].
-const SECRET: &str = "secret";
+const USER_PASSWORD: &str = "secret";
 const KEY: (&str, &str) = ("Idempotency-Key", "8b1c8c4e-0b0f-4f3a-9c59-d1f3b7c9a001");
 
 /// Logs in with the password.
 fn caller(world: &World, user: &str) -> Caller {
     world
-        .team
+        .services
         .accounts()
-        .verify(user, SECRET)
+        .verify(user, USER_PASSWORD)
         .expect("the record is readable")
         .expect("the password is right")
 }
 
-/// Sends a request as `caller`, with a body if it is not `null`.
+/// Sends a request as `caller`, with a JSON body unless `body` is `null`.
 fn send(
     world: &World,
     caller: Result<&Caller, AuthError>,
     line: &str,
     headers: &[(&str, &str)],
     body: &Value,
-) -> Answer {
+) -> TestResponse {
     let text = if body.is_null() { String::new() } else { body.to_string() };
     let headers = [&[("Content-Type", "application/json")][..], headers].concat();
     send_bytes(world, caller, line, &headers, text)
 }
 
-/// Does the same with a body of any type.
+/// Sends a request as `caller`, with a body of any media type.
 fn send_bytes(
     world: &World,
     caller: Result<&Caller, AuthError>,
     line: &str,
     headers: &[(&str, &str)],
     body: impl Into<Bytes>,
-) -> Answer {
+) -> TestResponse {
     let (method, path) = line.split_once(' ').expect("the line has a method and a path");
     let mut request = Request::builder().method(method).uri(path);
     for (name, value) in headers {
@@ -76,20 +76,21 @@ fn send_bytes(
     }
     let body: Bytes = body.into();
     let request = request.body(Full::new(body)).expect("the request is valid");
-    world.answer(world.runtime.block_on(world.api.handle(request, caller.cloned())))
+    world.response(world.runtime.block_on(world.api.handle(request, caller.cloned())))
 }
 
 /// Sends a request that must succeed.
 #[track_caller]
-fn ok(world: &World, by: &Caller, line: &str, body: Value) -> Value {
-    let answer = send(world, Ok(by), line, &[], &body);
-    assert!((200..300).contains(&answer.status), "{line}: {} {}", answer.status, answer.text());
-    if answer.body.is_empty() { Value::Null } else { answer.json() }
+fn ok(world: &World, requester: &Caller, line: &str, body: Value) -> Value {
+    let response = send(world, Ok(requester), line, &[], &body);
+    assert!((200..300).contains(&response.status), "{line}: {} {}", response.status, response.text());
+    if response.body.is_empty() { Value::Null } else { response.json() }
 }
 
-/// Sends a POST with an Idempotency-Key, and the same one again before the next commit of the first one.
-fn send_at_once(world: &World, by: &Caller, path: &str, body: &Value) -> [Answer; 2] {
-    let (sender, answers) = mpsc::channel();
+/// Sends a POST with an `Idempotency-Key`, and sends the same request again just before the first request's
+/// next commit.
+fn send_twice_concurrently(world: &World, requester: &Caller, path: &str, body: &Value) -> [TestResponse; 2] {
+    let (sender, responses) = mpsc::channel();
     let api = world.api.clone();
     let runtime = world.runtime.handle().clone();
     let request = Request::post(path)
@@ -97,55 +98,56 @@ fn send_at_once(world: &World, by: &Caller, path: &str, body: &Value) -> [Answer
         .header(KEY.0, KEY.1)
         .body(Full::<Bytes>::from(body.to_string()))
         .expect("the request is valid");
-    let caller = by.clone();
+    let caller = requester.clone();
     world.faults.before_next_commit(Box::new(move || {
-        let answer = runtime.block_on(api.handle(request, Ok(caller)));
-        sender.send(answer).expect("the test waits");
+        let response = runtime.block_on(api.handle(request, Ok(caller)));
+        sender.send(response).expect("the test waits");
     }));
-    let first = send(world, Ok(by), &format!("POST {path}"), &[KEY], body);
-    [first, world.answer(answers.recv().expect("the server answers"))]
+    let first = send(world, Ok(requester), &format!("POST {path}"), &[KEY], body);
+    [first, world.response(responses.recv().expect("the server responds"))]
 }
 
 #[test]
-fn a_repeated_creation_gets_the_first_answer() {
+fn retried_creation_gets_the_first_response() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let new = json!({ "name": "backup", "scopes": "read" });
     let create = |key, body: &Value| send(&world, Ok(&ann), "POST /api/tokens", &[key], body);
 
-    // The first answer is lost.
-    world.faults.fail(StoreCall::CommitAnswer, 0, 1, ErrorKind::Unavailable);
-    create(KEY, &new).is_problem(503, "unavailable");
+    // The first response is lost.
+    world.faults.fail(StoreCall::CommitResponse, 0, 1, ErrorKind::Unavailable);
+    create(KEY, &new).assert_problem(503, "unavailable");
     let first = create(KEY, &new);
     let again = create(KEY, &new);
     assert_eq!((first.status, again.status, &first.body), (201, 201, &again.body));
     let token = first.json()["token"].as_str().expect("there is a token").to_owned();
     assert!(
-        world.team.callers().token_caller(&token).expect("the record is readable").is_some(),
+        world.services.callers().token_caller(&token).expect("the record is readable").is_some(),
         "the token works"
     );
-    assert_eq!(world.team.tokens().count("ann").expect("the record is readable"), 1);
+    assert_eq!(world.services.tokens().count("ann").expect("the record is readable"), 1);
 
-    create(KEY, &json!({ "name": "other", "scopes": "read" })).is_problem(422, "invalid");
+    create(KEY, &json!({ "name": "other", "scopes": "read" })).assert_problem(422, "invalid");
     assert_eq!(create(("Idempotency-Key", "another"), &new).status, 201);
-    create(("Idempotency-Key", ""), &new).is_problem(400, "invalid");
+    create(("Idempotency-Key", ""), &new).assert_problem(400, "invalid");
     let vic = caller(&world, "vic");
     let other = send(&world, Ok(&vic), "POST /api/tokens", &[KEY], &new);
     assert_ne!(other.json()["token"], first.json()["token"], "keys belong to their user");
 
-    // The answer is stored, but cannot be read without the key.
-    let scan = RecordScan { table: RecordTable::Repeats, index: None, range: RecordRange::All };
-    let stored = world.drive.catalog().stored_page(&scan, None, 10).expect("the records are readable");
+    // The response is stored, but it cannot be decrypted without the idempotency key, which is not stored.
+    let scan = RecordScan { table: RecordTable::SavedResponses, index: None, range: RecordRange::All };
+    let stored =
+        world.drive.catalog().versioned_records_page(&scan, None, 10).expect("the records are readable");
     assert_eq!(stored.len(), 3);
     let has = |part: &str| stored.iter().any(|(_, one)| String::from_utf8_lossy(&one.value).contains(part));
     assert!(!has(&token) && !has(KEY.1));
 
     world.clock.advance(DAY_NS);
-    assert_ne!(create(KEY, &new).json()["token"], token, "answers are remembered for a day");
+    assert_ne!(create(KEY, &new).json()["token"], token, "responses are remembered for a day");
 }
 
 #[test]
-fn a_repeated_request_waits_for_the_disk_of_the_first() {
+fn retry_waits_until_the_first_request_is_durable() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let photos = "/api/projects/photos";
@@ -158,26 +160,26 @@ fn a_repeated_request_waits_for_the_disk_of_the_first() {
         let request = || send(&world, Ok(&ann), &line, &[KEY], &body);
         let first = request();
         assert!((200..300).contains(&first.status), "{line}: {}", first.text());
-        // The commit of the first request is visible, but could still be lost with the power.
+        // The first request's commit is visible, but could still be lost in a power failure.
         world.faults.fail(StoreCall::Sync, 0, 1, ErrorKind::Unavailable);
-        request().is_problem(503, "unavailable");
+        request().assert_problem(503, "unavailable");
         assert_eq!(request().status, first.status, "{line}");
     }
 }
 
 #[test]
-fn concurrent_repetitions_create_once() {
+fn concurrent_retries_create_only_once() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let new = json!({ "name": "new", "password": "long enough" });
-    // The second request is answered between the first one's look and its commit.
-    let [first, second] = send_at_once(&world, &ann, "/api/users", &new);
+    // The second request completes between the first request's check and its commit.
+    let [first, second] = send_twice_concurrently(&world, &ann, "/api/users", &new);
     assert_eq!((first.status, second.status, &first.body), (201, 201, &second.body));
-    send(&world, Ok(&ann), "POST /api/users", &[], &new).is_problem(409, "exists");
+    send(&world, Ok(&ann), "POST /api/users", &[], &new).assert_problem(409, "exists");
 }
 
 #[test]
-fn an_app_password_has_the_id_of_the_project_that_it_names() {
+fn app_password_reports_its_project_by_id() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let project = ok(&world, &ann, "POST /api/projects", json!({ "name": "photos" }));
@@ -188,13 +190,15 @@ fn an_app_password_has_the_id_of_the_project_that_it_names() {
 }
 
 #[test]
-fn cursors_are_valid_for_their_question_only() {
+fn cursors_are_valid_only_for_their_query() {
     let world = World::new();
     let [ann, vic] = ["ann", "vic"].map(|user| caller(&world, user));
-    for by in [&ann, &ann, &ann, &vic] {
-        ok(&world, by, "POST /api/tokens", json!({ "name": "x", "scopes": "read" }));
+    for requester in [&ann, &ann, &ann, &vic] {
+        ok(&world, requester, "POST /api/tokens", json!({ "name": "x", "scopes": "read" }));
     }
-    let list = |by: &Caller, query: &str| ok(&world, by, &format!("GET /api/tokens?{query}"), Value::Null);
+    let list = |requester: &Caller, query: &str| {
+        ok(&world, requester, &format!("GET /api/tokens?{query}"), Value::Null)
+    };
     let ids = |page: &Value| -> Vec<String> {
         let items = page["items"].as_array().expect("there is a list").iter();
         items.map(|item| item["id"].as_str().expect("there is an id").to_owned()).collect()
@@ -209,91 +213,99 @@ fn cursors_are_valid_for_their_question_only() {
         page = list(&ann, &format!("limit=2&cursor={next}"));
     }
     assert_eq!(seen.len(), 4);
-    assert_eq!(ids(&list(&ann, "cursor=")).len(), 4, "an empty one is none");
-    // Another limit, and the same position as often as needed.
+    assert_eq!(ids(&list(&ann, "cursor=")).len(), 4, "an empty cursor is ignored");
+    // A cursor can be reused any number of times, and with a different limit.
     assert_eq!(ids(&list(&ann, &format!("cursor={second}"))).len(), 2);
 
     let first = if second.starts_with('A') { 'B' } else { 'A' };
     let damaged = format!("{first}{}", &second[1..]);
-    for (by, path) in [
+    for (requester, path) in [
         (&ann, format!("/api/tokens?user=ann&cursor={second}")),
         (&ann, format!("/api/users?cursor={second}")),
         (&vic, format!("/api/tokens?cursor={second}")),
         (&ann, format!("/api/tokens?cursor={damaged}")),
     ] {
-        let refused = send(&world, Ok(by), &format!("GET {path}"), &[], &Value::Null);
-        refused.is_problem(400, "invalid");
+        let rejected = send(&world, Ok(requester), &format!("GET {path}"), &[], &Value::Null);
+        rejected.assert_problem(400, "invalid");
     }
 }
 
 #[test]
-fn a_change_applies_to_the_version_that_was_read() {
+fn update_is_conditional_on_the_version() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let change =
         |user: &str, body: Value| send(&world, Ok(&ann), &format!("PATCH /api/users/{user}"), &[], &body);
     let version = ok(&world, &ann, "GET /api/users/vic", Value::Null)["version"].clone();
-    let given = json!({ "email": "vic@example.org", "quota": 1000, "if_version": version });
-    let changed = change("vic", given.clone()).json();
+    let update = json!({ "email": "vic@example.org", "quota": 1000, "if_version": version });
+    let changed = change("vic", update.clone()).json();
     assert_eq!((&changed["email"], &changed["quota"]), (&json!("vic@example.org"), &json!(1000)));
-    change("vic", given).is_problem(412, "conflict");
+    change("vic", update).assert_problem(412, "conflict");
     let changed = change("vic", json!({ "email": null, "disabled": true })).json();
-    assert_eq!((&changed["email"], &changed["quota"]), (&Value::Null, &json!(1000)), "null removes");
+    assert_eq!((&changed["email"], &changed["quota"]), (&Value::Null, &json!(1000)), "null clears a field");
     assert_eq!(changed["state"], "disabled");
 
-    change("ann", json!({ "server_role": "user" })).is_problem(409, "denied");
-    send(&world, Ok(&ann), "DELETE /api/users/ann", &[], &Value::Null).is_problem(409, "denied");
-    change("vic", json!({ "role": "owner" })).is_problem(400, "invalid");
-    change("nobody", json!({})).is_problem(404, "not-found");
+    change("ann", json!({ "server_role": "user" })).assert_problem(409, "denied");
+    send(&world, Ok(&ann), "DELETE /api/users/ann", &[], &Value::Null).assert_problem(409, "denied");
+    change("vic", json!({ "role": "owner" })).assert_problem(400, "invalid");
+    change("nobody", json!({})).assert_problem(404, "not-found");
     assert_eq!(ok(&world, &ann, "DELETE /api/users/vic", Value::Null)["state"], "leaving");
-    send(&world, Ok(&ann), "GET /api/users/vic", &[], &Value::Null).is_problem(404, "not-found");
+    send(&world, Ok(&ann), "GET /api/users/vic", &[], &Value::Null).assert_problem(404, "not-found");
 }
 
 #[test]
 fn projects_and_members_are_managed_by_their_owners() {
     let world = World::new();
     let [ann, ed] = ["ann", "ed"].map(|user| caller(&world, user));
-    let made = ok(&world, &ed, "POST /api/projects", json!({ "name": "photos" }));
-    let project = format!("/api/projects/{}", made["id"].as_str().expect("there is an id"));
-    assert_eq!((&made["role"], &made["payer"], &made["members"]), (&json!("owner"), &json!("ed"), &json!(1)));
-    let refused = json!({ "name": "large", "quota": 1 });
-    send(&world, Ok(&ed), "POST /api/projects", &[], &refused).is_problem(403, "denied");
+    let created = ok(&world, &ed, "POST /api/projects", json!({ "name": "photos" }));
+    let project = format!("/api/projects/{}", created["id"].as_str().expect("there is an id"));
+    assert_eq!(
+        (&created["role"], &created["payer"], &created["members"]),
+        (&json!("owner"), &json!("ed"), &json!(1))
+    );
+    let rejected = json!({ "name": "large", "quota": 1 });
+    send(&world, Ok(&ed), "POST /api/projects", &[], &rejected).assert_problem(403, "denied");
 
     let vic = json!({ "user": "vic", "role": "viewer" });
     let members = format!("{project}/members");
     assert_eq!(ok(&world, &ed, &format!("POST {members}"), vic.clone())["user"], "vic");
-    send(&world, Ok(&ed), &format!("POST {members}"), &[], &vic).is_problem(409, "exists");
+    send(&world, Ok(&ed), &format!("POST {members}"), &[], &vic).assert_problem(409, "exists");
     let eve = json!({ "user": "eve", "role": "viewer" });
-    send(&world, Ok(&ed), &format!("POST {members}"), &[], &eve).is_problem(404, "not-found");
+    send(&world, Ok(&ed), &format!("POST {members}"), &[], &eve).assert_problem(404, "not-found");
     let editor = json!({ "user": "vic", "role": "editor" });
     assert_eq!(ok(&world, &ed, &format!("PATCH {members}"), editor)["role"], "editor");
     let viewer = json!({ "role": "viewer" });
     assert_eq!(ok(&world, &ed, &format!("PATCH {members}/vic"), viewer.clone())["role"], "viewer");
-    send(&world, Ok(&ed), &format!("PATCH {members}/ed"), &[], &viewer).is_problem(409, "denied");
-    send(&world, Ok(&ed), &format!("DELETE {members}/ed"), &[], &Value::Null).is_problem(409, "denied");
-    // An admin sets the quota by the id, and the owner finds the project by its name.
+    send(&world, Ok(&ed), &format!("PATCH {members}/ed"), &[], &viewer).assert_problem(409, "denied");
+    send(&world, Ok(&ed), &format!("DELETE {members}/ed"), &[], &Value::Null).assert_problem(409, "denied");
+    // An admin sets the quota by project id, and the owner finds the project by name.
     assert_eq!(ok(&world, &ann, &format!("PATCH {project}"), json!({ "quota": 5000 }))["quota"], 5000);
     assert_eq!(ok(&world, &ed, "GET /api/projects/photos", Value::Null)["quota"], 5000);
     send(&world, Ok(&ed), &format!("PATCH {project}"), &[], &json!({ "quota": null }))
-        .is_problem(403, "denied");
+        .assert_problem(403, "denied");
 
-    // Members may leave, but no program of theirs does it with a token.
+    // Members may leave, but not through an application that uses a token.
     let device = world.device("vic");
     let headers = [("Authorization", device.as_str())];
-    world.send("DELETE", &format!("{members}/vic"), &headers, b"").is_problem(403, "denied");
+    world.send("DELETE", &format!("{members}/vic"), &headers, b"").assert_problem(403, "denied");
     let vic = caller(&world, "vic");
     ok(&world, &vic, &format!("DELETE {members}?user=vic"), Value::Null);
-    send(&world, Ok(&vic), &format!("GET {project}"), &[], &Value::Null).is_problem(404, "not-found");
+    send(&world, Ok(&vic), &format!("GET {project}"), &[], &Value::Null).assert_problem(404, "not-found");
     // Changing a role never makes a user a member.
-    send(&world, Ok(&ed), &format!("PATCH {members}/vic"), &[], &viewer).is_problem(404, "not-found");
-    let left = ok(&world, &ed, &format!("GET {members}"), Value::Null);
-    assert_eq!((left["items"].as_array().map(Vec::len), &left["next_cursor"]), (Some(1), &Value::Null));
+    send(&world, Ok(&ed), &format!("PATCH {members}/vic"), &[], &viewer).assert_problem(404, "not-found");
+    let remaining = ok(&world, &ed, &format!("GET {members}"), Value::Null);
+    assert_eq!(
+        (remaining["items"].as_array().map(Vec::len), &remaining["next_cursor"]),
+        (Some(1), &Value::Null)
+    );
 
-    let of = |by: &Caller, query: &str| ok(&world, by, &format!("GET /api/projects{query}"), Value::Null);
+    let list_projects = |requester: &Caller, query: &str| {
+        ok(&world, requester, &format!("GET /api/projects{query}"), Value::Null)
+    };
     let count = |list: &Value| list["items"].as_array().expect("there is a list").len();
     ok(&world, &ed, &format!("DELETE {project}"), Value::Null);
-    assert_eq!((count(&of(&ed, "")), count(&of(&ed, "?deleted"))), (1, 1));
+    assert_eq!((count(&list_projects(&ed, "")), count(&list_projects(&ed, "?deleted"))), (1, 1));
     let restored = ok(&world, &ed, &format!("POST {project}/restore"), Value::Null);
-    assert_eq!((&restored["purged_at"], count(&of(&ed, ""))), (&Value::Null, 2));
-    send(&world, Ok(&ann), "DELETE /api/projects/home", &[], &Value::Null).is_problem(403, "denied");
+    assert_eq!((&restored["purged_at"], count(&list_projects(&ed, ""))), (&Value::Null, 2));
+    send(&world, Ok(&ann), "DELETE /api/projects/home", &[], &Value::Null).assert_problem(403, "denied");
 }

@@ -5,7 +5,7 @@ use crate::support::{World, name};
 use larder_core::{ErrorKind, NodeId};
 use larder_store::Op;
 use larder_store::catalog::{Unlink, XattrMode};
-use larder_store::faulty::StoreCall;
+use larder_testkit::faulty::StoreCall;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -23,7 +23,9 @@ fn a_device_can_read_its_project() {
         assert!(project["root"].get("name").is_none() && project["cursor"].is_string(), "{project}");
     }
     let ann = world.device("ann");
-    world.send("GET", "/api/v1/projects/work", &[("Authorization", &ann)], b"").is_problem(404, "not-found");
+    world
+        .send("GET", "/api/v1/projects/work", &[("Authorization", &ann)], b"")
+        .assert_problem(404, "not-found");
 }
 
 #[test]
@@ -64,16 +66,16 @@ fn long_listings_are_compressed_on_request() {
             world.send("GET", &path, &headers, b"")
         };
         let plain = get("gzip, zstd;q=0");
-        let packed = get("gzip, zstd");
+        let compressed = get("gzip, zstd");
         assert_eq!((plain.status, plain.header("content-encoding")), (200, None), "{path}");
-        assert_eq!((packed.status, packed.header("content-encoding")), (200, Some("zstd")), "{path}");
-        assert!(packed.body.len() * 3 < plain.body.len(), "{path}: {} bytes", packed.body.len());
-        assert!(zstd::decode_all(&packed.body[..]).expect("the stream is valid") == plain.body, "{path}");
+        assert_eq!((compressed.status, compressed.header("content-encoding")), (200, Some("zstd")), "{path}");
+        assert!(compressed.body.len() * 3 < plain.body.len(), "{path}: {} bytes", compressed.body.len());
+        assert!(zstd::decode_all(&compressed.body[..]).expect("the stream is valid") == plain.body, "{path}");
     }
 }
 
 #[test]
-fn drafts_are_not_listed_and_end_no_page() {
+fn drafts_are_hidden_and_do_not_shorten_pages() {
     let world = World::new();
     let ann = world.device("ann");
     let drafts: Vec<NodeId> =
@@ -81,7 +83,7 @@ fn drafts_are_not_listed_and_end_no_page() {
     world.put(NodeId::ROOT, "d", b"x");
     let page = world.get(&ann, "/nodes/1/entries?limit=2").json();
     assert_eq!((names(&page), &page["more"]), (vec!["d"], &json!(false)));
-    world.get(&ann, &format!("/nodes/{}", drafts[0])).is_problem(404, "not-found");
+    world.get(&ann, &format!("/nodes/{}", drafts[0])).assert_problem(404, "not-found");
     let path = world.get(&ann, "/nodes/1/lookup?path=a").json();
     assert_eq!(path, json!({ "entries": [], "complete": false }));
     let changes = world.get(&ann, "/changes?after=").json();
@@ -95,18 +97,18 @@ fn a_lookup_returns_the_existing_part_of_a_path() {
     let a = world.folder(NodeId::ROOT, "a");
     let b = world.folder(a.id, "b 1");
     world.put(b.id, "c", b"x");
-    let look =
+    let lookup =
         |from: NodeId, path: &str| world.get(&ann, &format!("/nodes/{from}/lookup?path={path}")).json();
-    let whole = look(NodeId::ROOT, "a/b%201/c");
-    assert_eq!((names(&whole), &whole["complete"]), (vec!["a", "b 1", "c"], &json!(true)));
-    assert_eq!(whole["entries"][2]["node"]["file"]["size"], "1");
+    let full_lookup = lookup(NodeId::ROOT, "a/b%201/c");
+    assert_eq!((names(&full_lookup), &full_lookup["complete"]), (vec!["a", "b 1", "c"], &json!(true)));
+    assert_eq!(full_lookup["entries"][2]["node"]["file"]["size"], "1");
     for (path, found) in [("a/x/c", 1), ("a/b%201/x", 2), ("a/b%201/c/d", 3), ("x", 0)] {
-        let part = look(NodeId::ROOT, path);
+        let part = lookup(NodeId::ROOT, path);
         assert_eq!((names(&part).len(), &part["complete"]), (found, &json!(false)), "{path}");
     }
-    assert_eq!(look(a.id, "b%201")["complete"], true);
-    assert_eq!(look(a.id, ""), json!({ "entries": [], "complete": true }));
-    world.get(&ann, "/nodes/4/lookup?path=x").is_problem(409, "not-a-directory");
+    assert_eq!(lookup(a.id, "b%201")["complete"], true);
+    assert_eq!(lookup(a.id, ""), json!({ "entries": [], "complete": true }));
+    world.get(&ann, "/nodes/4/lookup?path=x").assert_problem(409, "not-a-directory");
 }
 
 #[test]
@@ -116,14 +118,14 @@ fn deleted_nodes_are_not_found() {
     let folder = world.folder(NodeId::ROOT, "folder");
     world.put(folder.id, "f", b"x");
     let name = name("folder");
-    world.commit(vec![Op::Unlink { parent: NodeId::ROOT, name, what: Unlink::Tree }]);
+    world.commit(vec![Op::Unlink { parent: NodeId::ROOT, name, mode: Unlink::Tree }]);
     for path in ["", "/entries", "/lookup?path=f"] {
-        world.get(&ann, &format!("/nodes/{}{path}", folder.id)).is_problem(404, "not-found");
+        world.get(&ann, &format!("/nodes/{}{path}", folder.id)).assert_problem(404, "not-found");
     }
 }
 
 #[test]
-fn invalid_requests_are_refused_with_the_field() {
+fn invalid_request_errors_name_the_field() {
     let world = World::new();
     let ann = world.device("ann");
     world.put(NodeId::ROOT, "f", b"x");
@@ -153,21 +155,24 @@ fn invalid_requests_are_refused_with_the_field() {
         ("/news?after=AAAA", "after: "),
         ("/news?after=AAAAAAAAAAAAAAAAAA==", "after: "),
     ] {
-        let problem = world.get(&ann, path).is_problem(400, "invalid");
-        assert!(problem["what"].as_str().expect("there is a text").starts_with(field), "{path}: {problem}");
+        let problem = world.get(&ann, path).assert_problem(400, "invalid");
+        assert!(
+            problem["what"].as_str().expect("the value is a string").starts_with(field),
+            "{path}: {problem}"
+        );
     }
     for path in ["/nodes/0", "/nodes/77", "/nodes/18446744073709551615", "/nodes", "/x", "/nodes/1/x"] {
-        world.get(&ann, path).is_problem(404, "not-found");
+        world.get(&ann, path).assert_problem(404, "not-found");
     }
-    world.get(&ann, "/nodes/2/entries").is_problem(409, "not-a-directory");
+    world.get(&ann, "/nodes/2/entries").assert_problem(409, "not-a-directory");
     for path in ["/api", "/api/", "/api/v2/devices", "/api/v1/project", "/api/v1/projects/home/nodes/1/../1"]
     {
-        world.send("GET", path, &[("Authorization", &ann)], b"").is_problem(404, "not-found");
+        world.send("GET", path, &[("Authorization", &ann)], b"").assert_problem(404, "not-found");
     }
 }
 
 #[test]
-fn a_damaged_attribute_is_named_and_hides_no_other() {
+fn damaged_xattr_is_reported_without_hiding_others() {
     let world = World::new();
     let ann = world.device("ann");
     let file = world.put(NodeId::ROOT, "f", b"body").id;
@@ -177,26 +182,26 @@ fn a_damaged_attribute_is_named_and_hides_no_other() {
     };
     world.commit(vec![set("user.a"), set("user.b")]);
     let mut damaged = BTreeSet::new();
-    // From now on, the device's access is in memory.
+    // This request caches the device's access rights.
     assert_eq!(world.get(&ann, &format!("/nodes/{file}")).status, 200);
-    // Each read of the catalog fails once, among them those of both values.
-    for passes in 0..10 {
-        world.faults.fail(StoreCall::Read, passes, 1, ErrorKind::Corrupt);
-        let answer = world.get(&ann, &format!("/nodes/{file}"));
-        world.faults.heal();
-        if answer.status == 200 {
-            let node = answer.json();
-            let named = node["damaged_xattrs"].as_array().cloned().unwrap_or_default();
-            let whole = node["xattrs"].as_object().map_or(0, serde_json::Map::len);
-            assert_eq!(whole + named.len(), 2, "{node}");
-            damaged.extend(named.iter().filter_map(Value::as_str).map(str::to_owned));
+    // Fail each catalog read in turn, including the reads of both attribute values.
+    for reads_before_failure in 0..10 {
+        world.faults.fail(StoreCall::Read, reads_before_failure, 1, ErrorKind::Corrupt);
+        let response = world.get(&ann, &format!("/nodes/{file}"));
+        world.faults.clear();
+        if response.status == 200 {
+            let node = response.json();
+            let reported_damaged = node["damaged_xattrs"].as_array().cloned().unwrap_or_default();
+            let intact_count = node["xattrs"].as_object().map_or(0, serde_json::Map::len);
+            assert_eq!(intact_count + reported_damaged.len(), 2, "{node}");
+            damaged.extend(reported_damaged.iter().filter_map(Value::as_str).map(str::to_owned));
         }
     }
     assert!(damaged.iter().eq(["user.a", "user.b"]), "{damaged:?}");
 }
 
 #[test]
-fn wrong_methods_are_answered_with_the_allowed_ones() {
+fn wrong_method_response_lists_the_allowed_methods() {
     let world = World::new();
     for (method, path, allow) in [
         ("PUT", "/api/devices", "GET, POST"),
@@ -206,8 +211,8 @@ fn wrong_methods_are_answered_with_the_allowed_ones() {
         ("HEAD", "/api/v1/projects/home/news", "GET"),
         ("PROPFIND", "/api/v1/projects/home/nodes/1", "GET, HEAD"),
     ] {
-        let answer = world.send(method, path, &[], b"");
-        answer.is_problem(405, "unsupported");
-        assert_eq!(answer.header("allow"), Some(allow), "{method} {path}");
+        let response = world.send(method, path, &[], b"");
+        response.assert_problem(405, "unsupported");
+        assert_eq!(response.header("allow"), Some(allow), "{method} {path}");
     }
 }

@@ -1,11 +1,11 @@
-//! Decides what a caller may do in a project, and who may give or take access. Every door asks here, and
-//! nothing else decides.
+//! Authorization: decides what a caller may do in a project, and who may grant or revoke access. Every
+//! frontend delegates these decisions to this module.
 //!
-//! See `docs/design/people.md` and `docs/decisions/0175-admins-see-projects-not-files.md`.
+//! See `docs/design/users.md` and `docs/decisions/0175-admins-see-projects-not-files.md`.
 
 mod visible_projects;
 
-pub(crate) use visible_projects::ID_LETTERS;
+pub(crate) use visible_projects::PROJECT_ID_CHARS;
 pub use visible_projects::VisibleProject;
 
 use crate::cache::Cache;
@@ -13,30 +13,30 @@ use crate::callers::{Caller, Callers};
 use crate::drives::Drives;
 use crate::records::{Records, Scopes, ServerRole, unknown_project};
 use larder_core::{Error, Name, ProjectNumber, Result, Role};
-use larder_drive::{Drive, SeenBy};
+use larder_drive::{Audience, Drive};
 use std::sync::Arc;
 use visible_projects::OwnProjects;
 
-/// The id of the first project in URLs, and its name.
+/// The name and URL ID of the first project.
 pub const HOME: &str = "home";
 
-/// The most projects of a user to which others than admins add more without asking.
-const UNASKED_MAX: usize = 100;
+/// Once a user is in this many projects, non-admins can only add them to more by invitation.
+const MAX_PROJECTS_WITHOUT_INVITE: usize = 100;
 
 /// An operation in a project that needs permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProjectAction {
-    /// See that it exists, its name, size and members.
+    /// See that the project exists, and view its name, size and members.
     Describe,
     /// Read files.
     Read,
     /// Change files.
     Write,
-    /// Give files to people who are not members.
+    /// Share files with non-members.
     Share,
-    /// Change its settings and members.
+    /// Change the project's settings and members.
     Manage,
-    /// Change its quota, or delete it for good.
+    /// Change the project's quota, or delete the project permanently.
     Administer,
 }
 
@@ -46,18 +46,18 @@ pub enum ProjectAction {
 /// # Errors
 /// `NotFound` if the caller may not even learn that the project exists; `Denied` if the role or the
 /// credentials do not allow the action.
-pub fn permit(
+pub fn authorize(
     caller: &Caller,
     project: ProjectNumber,
     role: Option<Role>,
     action: ProjectAction,
 ) -> Result<()> {
     let is_admin = caller.server_role == ServerRole::Admin;
-    let is_opened = caller.only.is_none_or(|only| only == project);
+    let is_in_scope = caller.only_project.is_none_or(|only| only == project);
     // Admins see all projects, but not their files, unless they add themselves.
     let is_about_files = matches!(action, ProjectAction::Read | ProjectAction::Write | ProjectAction::Share);
     let is_visible = role.is_some() || (is_admin && !is_about_files);
-    if !is_opened || !is_visible {
+    if !is_in_scope || !is_visible {
         return Err(unknown_project());
     }
     let scope = match action {
@@ -66,58 +66,59 @@ pub fn permit(
         ProjectAction::Share | ProjectAction::Manage | ProjectAction::Administer => Scopes::Admin,
     };
     if caller.scopes < scope {
-        return Err(Error::denied("this token may not do that").advise("use a token with another scope"));
+        return Err(Error::denied("this token does not have the required scope")
+            .with_hint("use a token with a broader scope"));
     }
-    let (is_allowed, otherwise) = match action {
+    let (is_allowed, denial) = match action {
         ProjectAction::Describe | ProjectAction::Read => (true, ""),
         ProjectAction::Write | ProjectAction::Share => {
-            (role != Some(Role::Viewer), "this user may only read")
+            (role != Some(Role::Viewer), "this user has read-only access")
         }
         ProjectAction::Manage => (is_admin || role == Some(Role::Owner), "only owners may do that"),
         ProjectAction::Administer => (is_admin, "only admins may do that"),
     };
-    if is_allowed { Ok(()) } else { Err(Error::denied(otherwise)) }
+    if is_allowed { Ok(()) } else { Err(Error::denied(denial)) }
 }
 
-/// The project that a caller has named.
+/// A project that a caller referred to by ID or name.
 pub(crate) struct ResolvedProject {
     pub(crate) number: ProjectNumber,
     pub(crate) id: String,
-    /// The name under which the caller sees it; for an admin who is not a member, its own name.
+    /// The name as the caller sees it. An admin who is not a member sees the project's own name.
     pub(crate) name: Name,
     /// `None` for an admin who is not a member.
     pub(crate) role: Option<Role>,
-    /// True if its files count against the quota of the caller's user.
+    /// True if the project's files count against the quota of the calling user.
     pub(crate) is_payer: bool,
-    /// True if it was deleted and can be restored.
+    /// True if the project was deleted and can still be restored.
     pub(crate) is_deleted: bool,
 }
 
-/// A project that a caller has entered.
+/// A project that has been opened for a caller.
 #[derive(Clone)]
 pub struct ProjectHandle {
-    /// Its number.
+    /// The project number.
     pub number: ProjectNumber,
-    /// Its id in URLs.
+    /// The project ID used in URLs.
     pub id: String,
-    /// The name under which the caller sees it.
+    /// The project name as the caller sees it.
     pub name: Name,
-    /// The effective role: that of the user, or [`Role::Viewer`] for a read-only token.
+    /// The effective role: the user's role, or [`Role::Viewer`] for a read-only token.
     pub role: Role,
-    /// Which usage figures the caller sees. Credentials for one project do not reveal the payer's other
-    /// projects.
-    pub seen_by: SeenBy,
+    /// Which usage figures the caller sees. Credentials that are restricted to one project must not reveal
+    /// the usage of the payer's other projects.
+    pub usage_audience: Audience,
     /// The unfiltered drive. All protocols except the device protocol filter it by the rules of the caller's
     /// device.
     pub drive: Arc<Drive>,
 }
 
-/// The projects that callers see, and what they may do there.
+/// Determines which projects a caller can see and what the caller may do in them.
 pub struct Access {
     records: Records,
     callers: Arc<Callers>,
     drives: Arc<Drives>,
-    /// The projects of users, by the name of the user.
+    /// Each user's projects, by user name.
     own_projects: Cache<String, OwnProjects>,
 }
 
@@ -131,75 +132,79 @@ impl Access {
         })
     }
 
-    /// Checks that the caller may make `user` a member without asking: as an admin, or as someone who is in
-    /// another project with the user. Strangers could fill the lists and the devices of the user with
-    /// projects. They send an invitation, as do others beyond 100 projects.
+    /// Checks that the caller may add `user` as a member without an invitation. The caller must be an admin
+    /// or already share a project with the user, because strangers could otherwise flood the user's project
+    /// list and devices. Non-admins also need an invitation once the user is in 100 projects.
     ///
     /// # Errors
-    /// `Denied` if the user has to agree first; `Corrupt` for a damaged record; errors of the catalog.
-    pub(crate) fn check_unasked(&self, by: &Caller, user: &str) -> Result<()> {
-        if by.is_admin() || by.user == user {
+    /// `Denied` if an invitation is required; `Corrupt` for a damaged record; catalog errors.
+    pub(crate) fn check_can_add_without_invite(&self, caller: &Caller, user: &str) -> Result<()> {
+        if caller.is_admin() || caller.user == user {
             return Ok(());
         }
-        let own = self.own_projects(&by.user)?.active;
-        let theirs = self.own_projects(user)?;
-        let is_shared = own.iter().any(|own| theirs.active.iter().any(|seen| seen.number == own.number));
-        if is_shared && theirs.all().count() < UNASKED_MAX {
+        let own = self.own_projects(&caller.user)?.active;
+        let user_projects = self.own_projects(user)?;
+        let is_shared =
+            own.iter().any(|own| user_projects.active.iter().any(|visible| visible.number == own.number));
+        if is_shared && user_projects.all().count() < MAX_PROJECTS_WITHOUT_INVITE {
             return Ok(());
         }
-        let error = Error::denied(format!("{user} has to agree first"));
-        Err(error.advise("send an invitation, which `larder invite create` makes"))
+        let error = Error::denied(format!("{user} can only be added by invitation"));
+        Err(error.with_hint("create an invitation with `larder invite create`"))
     }
 
-    /// Opens a project for a caller who may do `action` there. `project` is its id, or the name under which
-    /// the caller sees it. This may take time: see [`Access::try_enter`].
+    /// Checks that the caller may perform `action` in a project, and opens it. `project` is the ID or the
+    /// name as the caller sees it. Opening can be slow; see [`Access::try_open_project`].
     ///
     /// # Errors
-    /// Errors of [`permit`]; `NotFound` for an unknown project and for a deleted one; errors of the store.
-    pub fn enter(&self, caller: &Caller, project: &str, action: ProjectAction) -> Result<ProjectHandle> {
-        let found = self.locate(caller, project)?;
-        permit(caller, found.number, found.role, action)?;
-        let drive = self.drives.open(found.number)?;
-        Ok(entered(caller, found, drive))
+    /// Errors from [`authorize`]; `NotFound` for an unknown or deleted project; store errors.
+    pub fn open_project(
+        &self,
+        caller: &Caller,
+        project: &str,
+        action: ProjectAction,
+    ) -> Result<ProjectHandle> {
+        let resolved = self.resolve(caller, project)?;
+        authorize(caller, resolved.number, resolved.role, action)?;
+        let drive = self.drives.open(resolved.number)?;
+        Ok(project_handle(caller, resolved, drive))
     }
 
-    /// Does the same as [`Access::enter`], but never opens a drive, so it is cheap enough for each request.
-    /// Returns `None` if the drive is not open yet.
-    ///
-    /// It reads records only on a miss in the access cache.
+    /// Like [`Access::open_project`], but returns `None` instead of opening a drive that is not open yet.
+    /// This is cheap enough to call on every request, since it only reads records on an access cache miss.
     ///
     /// # Errors
-    /// `NotFound` and `Denied`, as for [`Access::enter`]; errors of the catalog.
-    pub fn try_enter(
+    /// `NotFound` and `Denied`, as for [`Access::open_project`]; catalog errors.
+    pub fn try_open_project(
         &self,
         caller: &Caller,
         project: &str,
         action: ProjectAction,
     ) -> Result<Option<ProjectHandle>> {
-        let found = self.locate(caller, project)?;
-        permit(caller, found.number, found.role, action)?;
-        Ok(self.drives.if_open(found.number).map(|drive| entered(caller, found, drive)))
+        let resolved = self.resolve(caller, project)?;
+        authorize(caller, resolved.number, resolved.role, action)?;
+        Ok(self.drives.get_if_open(resolved.number).map(|drive| project_handle(caller, resolved, drive)))
     }
 
     /// Checks the permission for `action` in an active or deleted project, without opening it.
     ///
     /// # Errors
-    /// Errors of [`permit`]; `NotFound` for an unknown project; errors of the catalog.
+    /// Errors from [`authorize`]; `NotFound` for an unknown project; catalog errors.
     pub fn check(&self, caller: &Caller, project: &str, action: ProjectAction) -> Result<()> {
-        let found = self.locate_any(caller, project)?;
-        permit(caller, found.number, found.role, action)
+        let resolved = self.resolve_including_deleted(caller, project)?;
+        authorize(caller, resolved.number, resolved.role, action)
     }
 
-    /// Repeats the permission check during a long request: returns true if the credentials of `caller` are
-    /// still valid, and still permit `action` in the project. The upload of a removed member is thus not
-    /// published. If a record cannot be read, access counts as unchanged.
+    /// Repeats the permission check during a long request, so that, for example, a removed member's upload is
+    /// not published. Returns true if the caller's credentials are still valid and still permit `action`. If
+    /// a record cannot be read, access is assumed to be unchanged.
     pub fn still_permits(&self, caller: &Caller, project: ProjectNumber, action: ProjectAction) -> bool {
-        self.callers.is_current(caller) && self.permits(caller, project, action).unwrap_or(true)
+        self.callers.is_still_valid(caller) && self.permits(caller, project, action).unwrap_or(true)
     }
 
-    /// Returns true if the role of a user permits `action` in the project. It is for work that goes on after
-    /// the user's request, and whatever becomes of its credentials.
-    pub(crate) fn lets_user(
+    /// Returns true if the user's role permits `action` in the project. Meant for work that outlives the
+    /// user's request, so the request's credentials are not considered.
+    pub(crate) fn permits_user(
         &self,
         user: &str,
         project: ProjectNumber,
@@ -208,19 +213,23 @@ impl Access {
         self.permits(&Caller::operator(user), project, action)
     }
 
-    /// Returns the token of the device with this id, if that may read a project.
+    /// Returns the token of the device with this ID, if the device may read the project.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub fn reading_device(&self, id: &str, project: ProjectNumber) -> Result<Option<crate::records::Token>> {
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub fn device_with_read_access(
+        &self,
+        id: &str,
+        project: ProjectNumber,
+    ) -> Result<Option<crate::records::Token>> {
         let Some(caller) = self.callers.device_caller(id)? else { return Ok(None) };
         Ok(self.permits(&caller, project, ProjectAction::Read)?.then(|| caller.token().cloned()).flatten())
     }
 
-    /// Returns true if the caller may do `action` in a project that is in use.
+    /// Returns true if the caller may do `action` in an active project.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn permits(
         &self,
         caller: &Caller,
@@ -230,14 +239,14 @@ impl Access {
         // A deleted project gives its members no role.
         let active = self.own_projects(&caller.user)?.active;
         let role = active.iter().find(|own| own.number == project).map(|own| own.role);
-        Ok(permit(caller, project, role, action).is_ok())
+        Ok(authorize(caller, project, role, action).is_ok())
     }
 }
 
-fn entered(caller: &Caller, found: ResolvedProject, drive: Arc<Drive>) -> ProjectHandle {
-    let ResolvedProject { number, id, name, role, is_payer, .. } = found;
+fn project_handle(caller: &Caller, resolved: ResolvedProject, drive: Arc<Drive>) -> ProjectHandle {
+    let ResolvedProject { number, id, name, role, is_payer, .. } = resolved;
     let role = role.filter(|_| caller.scopes > Scopes::Read).unwrap_or(Role::Viewer);
-    let sees_others = caller.only.is_none() && (caller.is_admin() || is_payer);
-    let seen_by = if sees_others { SeenBy::Payer } else { SeenBy::Member };
-    ProjectHandle { number, id, name, role, seen_by, drive }
+    let sees_other_projects = caller.only_project.is_none() && (caller.is_admin() || is_payer);
+    let usage_audience = if sees_other_projects { Audience::Payer } else { Audience::Member };
+    ProjectHandle { number, id, name, role, usage_audience, drive }
 }

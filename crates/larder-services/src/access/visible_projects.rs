@@ -1,50 +1,50 @@
-//! The projects that a caller can see, and the names under which requests find them. It checks no permission:
-//! `access` does that for each project that is found here. Results are cached until access rights change.
+//! Lists the projects that a caller can see, and resolves project names. Permissions are checked separately,
+//! by `access`. Results are cached until access rights change.
 //!
-//! A new project may take the name of a deleted one. The deleted one then has a number behind its name, also
-//! after a restore, as long as the other one is there.
+//! A new project may reuse the name of a deleted one. The deleted project then gets a numeric suffix, which
+//! it keeps after a restore for as long as the other project exists.
 //!
-//! See `docs/decisions/0176-members-name-projects-themselves.md`.
+//! See `docs/decisions/0176-per-member-project-names.md`.
 
 use super::Access;
 use crate::access::{HOME, ResolvedProject};
 use crate::callers::Caller;
-use crate::passwords::are_random_letters;
-use crate::records::{Member, Project, RecordPage, Versioned, unknown_project};
-use larder_core::{Error, Name, ProjectNumber, Result, Role, stop};
+use crate::passwords::matches_alphabet;
+use crate::records::{MemberRecord, ProjectRecord, RecordPage, Versioned, unknown_project};
+use larder_core::{Error, ErrorCode, ErrorParams, Name, ProjectNumber, Result, Role, stop};
 use larder_store::catalog::RecordCursor;
 use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::sync::Arc;
 use unicode_normalization::UnicodeNormalization;
 
-/// The most projects that have one user as a member. Deleted ones count if the user pays for them, so that no
-/// one can use up the [projects of the server](crate::projects) alone.
-const PROJECTS_OF_USER_MAX: usize = 1000;
-/// Random characters in the id of a project, of 5 bits each. A `p` is before them.
-pub(crate) const ID_LETTERS: usize = 15;
+/// The maximum number of projects per user. Deleted projects count if the user pays for them, so that a
+/// single user cannot exhaust the [server's project limit](crate::projects).
+const MAX_PROJECTS_PER_USER: usize = 1000;
+/// The number of random characters (5 bits each) in a project ID, after the `p` prefix.
+pub(crate) const PROJECT_ID_CHARS: usize = 15;
 
 /// A project as one of its members sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VisibleProject {
-    /// Its number.
+    /// The project number.
     pub number: ProjectNumber,
-    /// Its id in URLs.
+    /// The project ID used in URLs.
     pub id: String,
-    /// The name under which the member sees it. No other project has this name for the member.
+    /// The name as the member sees it, which is unique among the member's projects.
     pub name: Name,
     /// The role of the member.
     pub role: Role,
-    /// True if its files count against the quota of the member.
+    /// True if the project's files count against the member's quota.
     pub is_payer: bool,
 }
 
-/// The projects that have a user as a member, by name.
+/// The projects that a user is a member of, sorted by name.
 #[derive(Clone, Default)]
 pub(crate) struct OwnProjects {
-    /// Those in use.
+    /// Projects that have not been deleted.
     pub(crate) active: Arc<[VisibleProject]>,
-    /// Deleted ones that can be restored.
+    /// Deleted projects that can still be restored.
     pub(crate) deleted: Arc<[VisibleProject]>,
 }
 
@@ -56,55 +56,55 @@ impl OwnProjects {
 }
 
 impl Access {
-    /// Returns the projects that the caller's user is a member of, by name, as far as the credentials open
-    /// them. Reads records only on a miss in the access cache.
+    /// Returns the user's projects that the caller's credentials give access to, sorted by name. Only reads
+    /// records on an access cache miss.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub fn visible_projects(&self, caller: &Caller) -> Result<Arc<[VisibleProject]>> {
         let active = self.own_projects(&caller.user)?.active;
-        Ok(match caller.only {
+        Ok(match caller.only_project {
             None => active,
             Some(only) => active.iter().filter(|project| project.number == only).cloned().collect(),
         })
     }
 
-    /// Reads a list that goes through all projects of a caller, one after the other. `read` returns a page of
-    /// a project, as [`RecordPage`] describes it.
+    /// Returns a page of a listing that goes through all of the caller's projects, one after another. `read`
+    /// returns one [`RecordPage`] from a single project.
     ///
     /// # Errors
-    /// `Invalid` for a cursor of another list; errors of `read` and of the catalog.
-    pub fn in_projects<T>(
+    /// `Invalid` for a cursor from a different listing; errors from `read` and the catalog.
+    pub fn list_across_projects<T>(
         &self,
-        by: &Caller,
+        caller: &Caller,
         after: Option<&RecordCursor>,
         limit: usize,
         read: impl Fn(&VisibleProject, Option<&RecordCursor>, usize) -> Result<RecordPage<T>>,
     ) -> Result<RecordPage<(VisibleProject, T)>> {
-        let mut projects = self.visible_projects(by)?.to_vec();
+        let mut projects = self.visible_projects(caller)?.to_vec();
         projects.sort_by_key(|project| project.number);
-        let (first, mut place) = match after.map(|cursor| cursor.0.split_first_chunk()) {
+        let (first_project, mut inner_cursor) = match after.map(|cursor| cursor.0.split_first_chunk()) {
             None => (ProjectNumber(0), None),
             Some(Some((number, rest))) => {
-                let place = (!rest.is_empty()).then(|| RecordCursor(rest.to_vec()));
-                (ProjectNumber(u32::from_be_bytes(*number)), place)
+                let inner_cursor = (!rest.is_empty()).then(|| RecordCursor(rest.to_vec()));
+                (ProjectNumber(u32::from_be_bytes(*number)), inner_cursor)
             }
-            Some(None) => return Err(Error::invalid("cursor: expected one of the same list")),
+            Some(None) => return Err(Error::invalid("cursor: expected a cursor from the same list")),
         };
         let mut items = Vec::new();
-        for project in projects.into_iter().filter(|project| project.number >= first) {
-            let mut place = place.take().filter(|_| project.number == first);
+        for project in projects.into_iter().filter(|project| project.number >= first_project) {
+            let mut inner_cursor = inner_cursor.take().filter(|_| project.number == first_project);
             loop {
                 stop::check()?;
                 if items.len() >= limit {
-                    let inner = place.map_or_else(Vec::new, |place| place.0);
-                    let next = [&project.number.0.to_be_bytes()[..], &inner].concat();
+                    let cursor_bytes = inner_cursor.map_or_else(Vec::new, |inner_cursor| inner_cursor.0);
+                    let next = [&project.number.0.to_be_bytes()[..], &cursor_bytes].concat();
                     return Ok(RecordPage { items, next: Some(RecordCursor(next)) });
                 }
-                let page = read(&project, place.as_ref(), limit - items.len())?;
+                let page = read(&project, inner_cursor.as_ref(), limit - items.len())?;
                 items.extend(page.items.into_iter().map(|item| (project.clone(), item)));
-                place = page.next;
-                if place.is_none() {
+                inner_cursor = page.next;
+                if inner_cursor.is_none() {
                     break;
                 }
             }
@@ -115,43 +115,49 @@ impl Access {
     /// Returns the role of `user` in `project`, or `None` for a user who is not a member.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub fn role_in(&self, project: ProjectNumber, user: &str) -> Result<Option<Role>> {
         let own = self.own_projects(user)?;
-        Ok(own.all().find(|(seen, _)| seen.number == project).map(|(seen, _)| seen.role))
+        Ok(own.all().find(|(visible, _)| visible.number == project).map(|(visible, _)| visible.role))
     }
 
     /// Returns a project as its member `user` sees it, or `None` for a user who is not a member.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn own_project(&self, number: ProjectNumber, user: &str) -> Result<Option<VisibleProject>> {
         let own = self.own_projects(user)?;
-        Ok(own.all().find(|(seen, _)| seen.number == number).map(|(seen, _)| seen.clone()))
+        Ok(own.all().find(|(visible, _)| visible.number == number).map(|(visible, _)| visible.clone()))
     }
 
-    /// Finds a project in use by its id, or by the name under which the caller sees it. Checks no permission.
+    /// Finds an active project by its ID, or by the name under which the caller sees it. Checks no
+    /// permission.
     ///
     /// # Errors
-    /// `NotFound`; `Corrupt` for a damaged record; errors of the catalog.
-    pub(crate) fn locate(&self, caller: &Caller, project: &str) -> Result<ResolvedProject> {
-        let found = self.locate_any(caller, project)?;
+    /// `NotFound`; `Corrupt` for a damaged record; catalog errors.
+    pub(crate) fn resolve(&self, caller: &Caller, project: &str) -> Result<ResolvedProject> {
+        let found = self.resolve_including_deleted(caller, project)?;
         if found.is_deleted { Err(unknown_project()) } else { Ok(found) }
     }
 
-    /// Does the same, and also finds a deleted project that can be restored.
-    pub(crate) fn locate_any(&self, caller: &Caller, project: &str) -> Result<ResolvedProject> {
+    /// Like `resolve`, but also finds deleted projects that can still be restored.
+    pub(crate) fn resolve_including_deleted(
+        &self,
+        caller: &Caller,
+        project: &str,
+    ) -> Result<ResolvedProject> {
         let own = self.own_projects(&caller.user)?;
-        // No project is seen under a name that is the id of another one.
+        // This is unambiguous, because a visible name never equals another project's ID.
         let is_named =
-            |seen: &VisibleProject| seen.id == project || seen.name.as_bytes() == project.as_bytes();
-        if let Some((seen, is_deleted)) = own.all().find(|(seen, _)| is_named(seen)) {
-            let VisibleProject { number, id, name, role, is_payer } = seen.clone();
+            |visible: &VisibleProject| visible.id == project || visible.name.as_bytes() == project.as_bytes();
+        if let Some((visible, is_deleted)) = own.all().find(|(visible, _)| is_named(visible)) {
+            let VisibleProject { number, id, name, role, is_payer } = visible.clone();
             return Ok(ResolvedProject { number, id, name, role: Some(role), is_payer, is_deleted });
         }
         // Only admins can find projects of which they are not members.
-        let found = if caller.is_admin() { self.project_with(project)? } else { None };
-        let Project { number, id, name, purge_at, is_purged, .. } = found.ok_or_else(unknown_project)?.record;
+        let found = if caller.is_admin() { self.project_by_id(project)? } else { None };
+        let ProjectRecord { number, id, name, purge_at, is_purged, .. } =
+            found.ok_or_else(unknown_project)?.record;
         if is_purged {
             return Err(unknown_project());
         }
@@ -162,33 +168,34 @@ impl Access {
     /// Returns the projects of `user`.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn own_projects(&self, user: &str) -> Result<OwnProjects> {
         let version = self.records.access_version();
-        let found = self.own_projects.find(user, version, |user| self.read_own_projects(user))?;
+        let found = self.own_projects.get_or_read(user, version, |user| self.read_own_projects(user))?;
         Ok(found.unwrap_or_default())
     }
 
     fn read_own_projects(&self, user: &str) -> Result<Option<OwnProjects>> {
         let mut own = Vec::new();
         for Versioned { record: member, .. } in self.records.memberships(user)? {
-            let found: Option<Versioned<Project>> = self.records.find(&Project::key_of(member.project))?;
-            own.extend(found.filter(|kept| !kept.record.is_purged).map(|kept| (member, kept.record)));
+            let found: Option<Versioned<ProjectRecord>> =
+                self.records.find(&ProjectRecord::key_for(member.project))?;
+            own.extend(found.filter(|stored| !stored.record.is_purged).map(|stored| (member, stored.record)));
         }
         if own.is_empty() {
             return Ok(None);
         }
-        // Of projects with the same name, the newest one in use keeps it.
+        // If several projects have the same name, the newest active one keeps it.
         own.sort_by_key(|(member, project)| {
-            (project.purge_at.is_some(), Reverse((member.joined, project.number.0)))
+            (project.purge_at.is_some(), Reverse((member.joined_at, project.number.0)))
         });
         let mut taken = HashSet::new();
-        let (mut named, others): (Vec<_>, Vec<_>) =
-            own.into_iter().partition(|(member, _)| taken.insert(folded(&member.label)));
-        for (member, project) in others {
-            let label = free_name(&member.label, &taken);
-            taken.insert(folded(&label));
-            named.push((Member { label, ..member }, project));
+        let (mut named, duplicates): (Vec<_>, Vec<_>) =
+            own.into_iter().partition(|(member, _)| taken.insert(fold_name(&member.label)));
+        for (member, project) in duplicates {
+            let label = unique_name(&member.label, &taken);
+            taken.insert(fold_name(&label));
+            named.push((MemberRecord { label, ..member }, project));
         }
         let mut active = Vec::new();
         let mut deleted = Vec::new();
@@ -207,70 +214,76 @@ impl Access {
         Ok(Some(OwnProjects { active: active.into(), deleted: deleted.into() }))
     }
 
-    /// Returns the name of a project, under which `user` will see it, too.
+    /// Returns the project's own name, after checking that `user` can see the project under that name.
     ///
     /// # Errors
-    /// `Exists` if the user sees another project under this name; `Denied` beyond the limit; errors of the
-    /// catalog.
-    pub(crate) fn own_label(&self, user: &str, project: &Project) -> Result<String> {
-        let label = self.free_label(user, project)?;
+    /// `Exists` if the user already sees another project under this name; `Denied` if the user has too many
+    /// projects; catalog errors.
+    pub(crate) fn require_exact_label(&self, user: &str, project: &ProjectRecord) -> Result<String> {
+        let label = self.available_label(user, project)?;
         if label == project.name {
             return Ok(label);
         }
-        Err(Error::exists(format!("the name {} is taken", project.name)))
+        Err(Error::exists(format!("the name {} is taken", project.name))
+            .with_code(ErrorCode::NameTaken)
+            .with_params(ErrorParams::name(&project.name)))
     }
 
-    /// Returns the name under which `user` will see a project: its own, with a number if the user sees
-    /// another project in use under it. Names are compared without case and in Unicode normalisation form C,
-    /// because Windows and macOS clients list the projects in one folder.
+    /// Returns the name under which `user` will see a project: the project's own name, with a numeric suffix
+    /// if another of the user's active projects has that name. Names are compared case-insensitively and in
+    /// Unicode NFC, because Windows and macOS clients list the projects in one folder.
     ///
     /// # Errors
-    /// `Denied` beyond the limit; errors of the catalog.
-    pub(crate) fn free_label(&self, user: &str, project: &Project) -> Result<String> {
-        let Project { number, name, .. } = project;
+    /// `Denied` if the user has too many projects; catalog errors.
+    pub(crate) fn available_label(&self, user: &str, project: &ProjectRecord) -> Result<String> {
+        let ProjectRecord { number, name, .. } = project;
         if *number == ProjectNumber::HOME {
             return Ok(HOME.to_owned());
         }
-        // Not from the cache: the commit that depends on it expects the account, and so misses no other one.
+        // Bypass the cache. The commit that uses this result requires the account to be unchanged, so a
+        // concurrent change to the user's projects cannot go unnoticed.
         let own = self.read_own_projects(user)?.unwrap_or_default();
-        let others = || own.active.iter().filter(|seen| seen.number != *number);
-        let paid = own.deleted.iter().filter(|deleted| deleted.is_payer);
-        if others().count() + paid.count() >= PROJECTS_OF_USER_MAX {
-            let what = format!("{user} is a member of {PROJECTS_OF_USER_MAX} projects: remove one first");
-            return Err(Error::denied(what));
+        let others = || own.active.iter().filter(|visible| visible.number != *number);
+        let paid_deleted = own.deleted.iter().filter(|deleted| deleted.is_payer);
+        if others().count() + paid_deleted.count() >= MAX_PROJECTS_PER_USER {
+            let message = format!("{user} is a member of {MAX_PROJECTS_PER_USER} projects: remove one first");
+            return Err(Error::denied(message));
         }
-        let mut taken: HashSet<String> = others().map(|seen| folded(&seen.name.to_string())).collect();
-        // An id always leads to its project, also for a user who is not a member yet. This must not depend on
-        // whether there is such a project, or names would reveal it.
-        let own = folded(name);
-        if own == HOME || may_be_id(name) {
+        let mut taken: HashSet<String> =
+            others().map(|visible| fold_name(&visible.name.to_string())).collect();
+        // An ID must always resolve to its project, even for a user who is not a member yet. Reserve every
+        // name that looks like an ID, whether or not a project has that ID, so that the resulting name does
+        // not reveal which projects exist.
+        let own = fold_name(name);
+        if own == HOME || looks_like_project_id(name) {
             taken.insert(own);
         }
-        Ok(free_name(name, &taken))
+        Ok(unique_name(name, &taken))
     }
 
-    /// Returns the project with this id in any state.
+    /// Returns the project with this ID, even if it has been deleted or purged.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    fn project_with(&self, id: &str) -> Result<Option<Versioned<Project>>> {
-        self.records.find_in(Some(Project::BY_ID), id.as_bytes())
+    /// `Corrupt` for a damaged record; catalog errors.
+    fn project_by_id(&self, id: &str) -> Result<Option<Versioned<ProjectRecord>>> {
+        self.records.find_in(Some(ProjectRecord::BY_ID), id.as_bytes())
     }
 }
 
 /// Returns a key that is equal for names that collide on Windows or macOS.
-fn folded(name: &str) -> String {
+fn fold_name(name: &str) -> String {
     name.to_lowercase().nfc().collect()
 }
 
-/// Returns `name`, with a number behind it if it is taken. The names in `taken` are [`folded`].
-fn free_name(name: &str, taken: &HashSet<String>) -> String {
+/// Returns `name`, with a numeric suffix if it is taken. The names in `taken` must have been normalized with
+/// [`fold_name`].
+fn unique_name(name: &str, taken: &HashSet<String>) -> String {
     let numbered = (2..=taken.len() + 2).map(|number| format!("{name} {number}"));
-    let free = [name.to_owned()].into_iter().chain(numbered).find(|label| !taken.contains(&folded(label)));
-    free.expect("there is one candidate more than names")
+    let free = [name.to_owned()].into_iter().chain(numbered).find(|label| !taken.contains(&fold_name(label)));
+    free.expect("there are more candidates than taken names")
 }
 
-/// Returns true if `text` has the form of the id of a project, whether or not a project has this id.
-fn may_be_id(text: &str) -> bool {
-    text.strip_prefix('p').is_some_and(|letters| are_random_letters(letters, ID_LETTERS))
+/// Returns true if `text` looks like a project ID, whether or not a project has this ID.
+fn looks_like_project_id(text: &str) -> bool {
+    text.strip_prefix('p').is_some_and(|characters| matches_alphabet(characters, PROJECT_ID_CHARS))
 }

@@ -1,4 +1,4 @@
-//! Lists users: for admins, and for owners who look for a member.
+//! Lists users, for admins and for project owners who want to add a member.
 
 use super::Accounts;
 use crate::callers::Caller;
@@ -7,34 +7,36 @@ use larder_core::{Error, Result, Role};
 use larder_store::catalog::{RecordCursor, RecordRange};
 
 impl Accounts {
-    /// Returns a page of all users, by name.
+    /// Returns a page of all users, sorted by name.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub fn list(&self, after: Option<&RecordCursor>, limit: usize) -> Result<RecordPage<Account>> {
         let mut page: RecordPage<Account> = self.records.list(None, RecordRange::All, after, limit)?;
         page.items.retain(|account| account.state != AccountState::Leaving);
         Ok(page)
     }
 
-    /// Returns a page of the names that begin with `start`, for users who may invite others.
+    /// Returns a page of the names of active users that begin with `prefix`. Only admins and project owners,
+    /// who can invite others, may search.
     ///
     /// # Errors
-    /// `Denied` for a user who owns no project, and for a token that is for files only; errors of the
-    /// catalog.
-    pub fn people(
+    /// `Denied` for a non-admin who owns no project, and for a token that only gives access to files; catalog
+    /// errors.
+    pub fn search_user_names(
         &self,
-        by: &Caller,
-        start: &str,
+        caller: &Caller,
+        prefix: &str,
         after: Option<&RecordCursor>,
         limit: usize,
     ) -> Result<RecordPage<String>> {
-        by.must_manage_own()?;
-        let is_owner = self.access.visible_projects(by)?.iter().any(|project| project.role == Role::Owner);
-        if !is_owner && !by.is_admin() {
-            return Err(Error::denied("only owners of a project may look for users"));
+        caller.require_self_management()?;
+        let is_owner =
+            self.access.visible_projects(caller)?.iter().any(|project| project.role == Role::Owner);
+        if !is_owner && !caller.is_admin() {
+            return Err(Error::denied("only project owners may search for users"));
         }
-        let range = RecordRange::StartsWith(start.as_bytes().to_vec());
+        let range = RecordRange::StartsWith(prefix.as_bytes().to_vec());
         let page: RecordPage<Account> = self.records.list(None, range, after, limit)?;
         let active = page.items.into_iter().filter(|account| account.state == AccountState::Active);
         Ok(RecordPage { items: active.map(|account| account.name).collect(), next: page.next })

@@ -1,13 +1,13 @@
-//! Quotas: how many bytes the files of a project may have.
+//! Storage quotas.
 //!
-//! The drive of a project enforces the project's own quota. The quota of the payer is shared by all projects
-//! for which this user pays: a drive asks here for the remaining bytes. Deleted files do not count, so
-//! deleting files frees quota at once.
+//! Each drive enforces its project's own quota. The payer's quota is shared by all projects that the user
+//! pays for, so drives query this module for the remaining bytes. Deleted files do not count, so deleting
+//! files frees quota immediately.
 //!
-//! See `docs/decisions/0177-quotas-count-present-files.md`.
+//! See `docs/decisions/0177-quotas-count-current-files.md`.
 
 use super::Drives;
-use crate::records::{Project, Versioned, unknown_project};
+use crate::records::{ProjectRecord, Versioned, unknown_project};
 use larder_core::{ProjectNumber, Result};
 use larder_drive::{Drive, NO_QUOTA, SharedQuota};
 use larder_store::catalog::RecordRange;
@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// How long the cached size of the payer's other projects is valid.
-const RENEWAL: Duration = Duration::from_secs(1);
+/// How long a cached estimate of the payer's remaining quota is valid.
+const ESTIMATE_TTL: Duration = Duration::from_secs(1);
 
 /// The quota of the user who pays for a project, as the drive of the project sees it.
 pub(super) struct PayerQuota {
@@ -27,15 +27,15 @@ pub(super) struct PayerQuota {
 impl SharedQuota for PayerQuota {
     fn may_limit(&self) -> bool {
         let is_limited = |share: Arc<QuotaShare>| share.quota_bytes != NO_QUOTA;
-        self.drives.upgrade().is_some_and(|drives| drives.share_of(self.project).map_or(true, is_limited))
+        self.drives.upgrade().is_some_and(|drives| drives.quota_share(self.project).map_or(true, is_limited))
     }
 
-    fn bytes_at_least(&self) -> Result<u64> {
-        self.drives.upgrade().map_or(Ok(NO_QUOTA), |drives| drives.left_at_least(self.project))
+    fn limit_lower_bound(&self) -> Result<u64> {
+        self.drives.upgrade().map_or(Ok(NO_QUOTA), |drives| drives.estimate_remaining(self.project))
     }
 
-    fn bytes(&self) -> Result<u64> {
-        self.drives.upgrade().map_or(Ok(NO_QUOTA), |drives| drives.left_for(self.project))
+    fn limit(&self) -> Result<u64> {
+        self.drives.upgrade().map_or(Ok(NO_QUOTA), |drives| drives.exact_remaining(self.project))
     }
 }
 
@@ -44,115 +44,123 @@ pub(super) struct QuotaShare {
     /// The quota of the payer, or [`NO_QUOTA`].
     quota_bytes: u64,
     /// The other projects that the payer pays for.
-    others: Vec<ProjectNumber>,
+    other_projects: Vec<ProjectNumber>,
     /// The last estimate of the remaining bytes, and the uptime at which it was made.
-    known_left: Mutex<Option<(Duration, u64)>>,
+    cached_remaining: Mutex<Option<(Duration, u64)>>,
 }
 
 impl QuotaShare {
-    /// Returns the remaining bytes if the other projects have these sizes.
-    fn left(&self, size: impl Fn(ProjectNumber) -> u64) -> u64 {
-        self.others.iter().fold(self.quota_bytes, |left, other| left.saturating_sub(size(*other)))
+    /// Returns the payer's quota minus the sizes of the other projects, as reported by `size`.
+    fn remaining_bytes(&self, size: impl Fn(ProjectNumber) -> u64) -> u64 {
+        self.other_projects
+            .iter()
+            .fold(self.quota_bytes, |remaining_bytes, other| remaining_bytes.saturating_sub(size(*other)))
     }
 }
 
 impl Drives {
-    /// Returns the bytes of the files in the projects that `user` pays for, as all doors show them, or
-    /// 2^64 - 1 if there are more. Deleted projects do not count.
+    /// Returns the total size of the projects that `user` pays for, as reported by the frontends, saturating
+    /// at 2^64 - 1. Deleted projects do not count.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub fn used_by(&self, user: &str) -> Result<u64> {
-        let sizes = self.paid_by(user)?.into_iter().map(|project| self.shown_size(project));
+        let sizes = self.projects_paid_by(user)?.into_iter().map(|project| self.reported_size(project));
         Ok(sizes.fold(0, u64::saturating_add))
     }
 
-    /// Returns the bytes of the files in a project, as all doors show them.
-    pub(crate) fn shown_size(&self, number: ProjectNumber) -> u64 {
+    /// Returns the size of a project's files, as reported by the frontends.
+    pub(crate) fn reported_size(&self, number: ProjectNumber) -> u64 {
         self.size(number, |drive| Ok(drive.quota().usage()?.used_bytes))
     }
 
-    /// Returns the bytes of the files in a project, without deleted ones. This can take minutes.
-    fn used_in(&self, number: ProjectNumber) -> u64 {
+    /// Returns the total size of a project's files in bytes, excluding deleted files. This can take minutes.
+    fn used_bytes(&self, number: ProjectNumber) -> u64 {
         self.size(number, |drive| drive.catalog().used_bytes())
     }
 
-    /// Returns the size of a project. One that cannot be read counts as empty, so that it does not block the
+    /// Returns the size of a project. An unreadable project counts as empty, so that it does not block the
     /// payer's other projects.
     fn size(&self, number: ProjectNumber, read: impl Fn(&Drive) -> Result<u64>) -> u64 {
         let size = self.open(number).and_then(|drive| read(&drive));
         size.unwrap_or_else(|error| {
-            tracing::debug!(%error, project = %number, "size of a project unknown");
+            tracing::debug!(%error, project = %number, "cannot read project size");
             0
         })
     }
 
-    /// Returns true if `user`, who has this quota, can also pay for `project`. This can take minutes.
+    /// Returns true if `project` fits in the quota of `user`, on top of the projects they already pay for.
+    /// This can take minutes.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub(crate) fn can_pay(&self, user: &str, quota_bytes: u64, project: ProjectNumber) -> Result<bool> {
-        let mut projects = self.paid_by(user)?;
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub(crate) fn fits_quota(&self, user: &str, quota_bytes: u64, project: ProjectNumber) -> Result<bool> {
+        let mut projects = self.projects_paid_by(user)?;
         projects.push(project);
         let used_bytes =
-            projects.into_iter().map(|project| self.used_in(project)).fold(0, u64::saturating_add);
+            projects.into_iter().map(|project| self.used_bytes(project)).fold(0, u64::saturating_add);
         Ok(used_bytes <= quota_bytes)
     }
 
-    /// Returns an estimate of the payer's remaining quota. Deleted files in the other projects may count, and
-    /// files written there within the last second may be missing.
-    fn left_at_least(&self, number: ProjectNumber) -> Result<u64> {
-        let share = self.share_of(number)?;
+    /// Returns an estimate of the payer's remaining quota. The estimate may still count deleted files in the
+    /// payer's other projects, and may miss files written to those projects within the last second.
+    fn estimate_remaining(&self, number: ProjectNumber) -> Result<u64> {
+        let share = self.quota_share(number)?;
         if share.quota_bytes == NO_QUOTA {
             return Ok(NO_QUOTA);
         }
         let now = self.clock.monotonic();
-        let known = *share.known_left.lock();
-        if let Some((at, bytes)) = known
-            && now.saturating_sub(at) < RENEWAL
+        let cached = *share.cached_remaining.lock();
+        if let Some((cached_at, bytes)) = cached
+            && now.saturating_sub(cached_at) < ESTIMATE_TTL
         {
             return Ok(bytes);
         }
-        let bytes = share.left(|other| self.size(other, |drive| drive.quota().known_bytes()));
-        *share.known_left.lock() = Some((now, bytes));
+        let bytes =
+            share.remaining_bytes(|other| self.size(other, |drive| drive.quota().estimated_used_bytes()));
+        *share.cached_remaining.lock() = Some((now, bytes));
         Ok(bytes)
     }
 
     /// Returns the payer's remaining quota for a project. This can take minutes.
-    fn left_for(&self, number: ProjectNumber) -> Result<u64> {
-        let share = self.share_of(number)?;
+    fn exact_remaining(&self, number: ProjectNumber) -> Result<u64> {
+        let share = self.quota_share(number)?;
         if share.quota_bytes == NO_QUOTA {
             return Ok(NO_QUOTA);
         }
-        Ok(share.left(|other| self.used_in(other)))
+        Ok(share.remaining_bytes(|other| self.used_bytes(other)))
     }
 
-    fn share_of(&self, number: ProjectNumber) -> Result<Arc<QuotaShare>> {
+    fn quota_share(&self, number: ProjectNumber) -> Result<Arc<QuotaShare>> {
         let version = self.records.access_version();
-        let found = self.quota_shares.find(&number, version, |number| self.read_share(*number))?;
+        let found = self.quota_shares.get_or_read(&number, version, |number| self.read_share(*number))?;
         found.ok_or_else(unknown_project)
     }
 
     fn read_share(&self, number: ProjectNumber) -> Result<Option<Arc<QuotaShare>>> {
-        let found: Option<Versioned<Project>> = self.records.find(&Project::key_of(number))?;
-        let Some(Versioned { record: Project { payer, .. }, .. }) = found else { return Ok(None) };
-        let mut share =
-            QuotaShare { quota_bytes: NO_QUOTA, others: Vec::new(), known_left: Mutex::default() };
+        let found: Option<Versioned<ProjectRecord>> = self.records.find(&ProjectRecord::key_for(number))?;
+        let Some(Versioned { record: ProjectRecord { payer, .. }, .. }) = found else { return Ok(None) };
+        let mut share = QuotaShare {
+            quota_bytes: NO_QUOTA,
+            other_projects: Vec::new(),
+            cached_remaining: Mutex::default(),
+        };
         if let Some(payer) = payer
-            && let Some(quota_bytes) = self.records.account(&payer)?.and_then(|kept| kept.record.quota_bytes)
+            && let Some(quota_bytes) =
+                self.records.account(&payer)?.and_then(|stored| stored.record.quota_bytes)
         {
             share.quota_bytes = quota_bytes;
-            share.others = self.paid_by(&payer)?;
-            share.others.retain(|other| *other != number);
+            share.other_projects = self.projects_paid_by(&payer)?;
+            share.other_projects.retain(|other| *other != number);
         }
         Ok(Some(Arc::new(share)))
     }
 
     /// Returns the projects that `user` pays for, without deleted ones.
-    fn paid_by(&self, user: &str) -> Result<Vec<ProjectNumber>> {
-        let range = RecordRange::Is(user.as_bytes().to_vec());
-        let paid: Vec<Versioned<Project>> = self.records.all(Some(Project::BY_PAYER), &range)?;
-        let active = paid.into_iter().filter(|kept| kept.record.purge_at.is_none());
-        Ok(active.map(|kept| kept.record.number).collect())
+    fn projects_paid_by(&self, user: &str) -> Result<Vec<ProjectNumber>> {
+        let range = RecordRange::Exact(user.as_bytes().to_vec());
+        let paid: Vec<Versioned<ProjectRecord>> = self.records.all(Some(ProjectRecord::BY_PAYER), &range)?;
+        let active = paid.into_iter().filter(|stored| stored.record.purge_at.is_none());
+        Ok(active.map(|stored| stored.record.number).collect())
     }
 }

@@ -1,116 +1,118 @@
-//! Fetches chunks from the caches of a project's devices: those that the server has lost, and those of a
-//! published file whose holders are away. The summaries of the caches say whom to ask.
+//! Fetches chunks from the caches of a project's devices. This covers chunks that the server has lost, and
+//! chunks of published files whose host devices are unreachable. Each cache's Bloom filter indicates which
+//! devices to query.
 //!
-//! A summary proves nothing. Only bytes that match their hash are passed on, and only devices of the project
-//! are asked, so a project never gets a chunk that none of its members has.
+//! Bloom filters are not trusted. Only bytes that match their hash are passed on, and only the project's own
+//! devices are queried, so a project never gains a chunk that none of its members has.
 
-use super::{CacheLink, Holders};
+use super::{CacheLink, HostDevices};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, NodeId, ProjectNumber, Result};
+use larder_device_proto::ChunkCallback;
 use larder_drive::Clock;
 use larder_policy::Tick;
-use larder_policy::peers::{PartEnd, SourceId, Sources, WantedChunks};
-use larder_protocol::ChunkCallback;
+use larder_policy::peers::{PartOutcome, SourceId, Sources, WantedChunks};
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// The longest search for a lost chunk. A thread waits for it.
-const HEAL_WAIT: Duration = Duration::from_secs(10);
+/// The timeout for finding a lost chunk. A thread is blocked during the search.
+const HEAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The caches of the devices of a project.
-pub(super) struct Copies {
-    holders: Weak<Holders>,
+/// Fetches chunks from the caches of a project's devices.
+pub(super) struct CacheFetcher {
+    hosts: Weak<HostDevices>,
     project: ProjectNumber,
     clock: Clock,
     sources: Mutex<Sources>,
 }
 
-impl Copies {
-    pub(super) fn new(holders: &Arc<Holders>, project: ProjectNumber) -> Self {
-        let clock = holders.clock.clone();
-        Self { holders: Arc::downgrade(holders), project, clock, sources: Mutex::default() }
+impl CacheFetcher {
+    pub(super) fn new(hosts: &Arc<HostDevices>, project: ProjectNumber) -> Self {
+        let clock = hosts.clock.clone();
+        Self { hosts: Arc::downgrade(hosts), project, clock, sources: Mutex::default() }
     }
 
-    /// Returns true if each chunk seems to be in a cache.
+    /// Returns true if every chunk is probably in some cache.
     pub(super) fn has_all(&self, ids: &[ChunkId]) -> bool {
         let caches = if ids.is_empty() { Vec::new() } else { self.caches() };
         ids.iter().all(|id| caches.iter().any(|(_, cache)| cache.may_have(id)))
     }
 
     /// Returns a chunk that the server has lost, if a device sends it in time.
-    pub(super) fn find(&self, id: &ChunkId) -> Option<Bytes> {
-        let end = self.now().after(HEAL_WAIT);
+    pub(super) fn fetch_lost_chunk(&self, id: &ChunkId) -> Option<Bytes> {
+        let deadline = self.now().after(HEAL_TIMEOUT);
         let mut found = None;
-        let asked = self.fetch(&[*id], &|| self.now() >= end, &mut |_, body| {
+        let result = self.fetch(&[*id], &|| self.now() >= deadline, &mut |_, body| {
             found = body;
             Ok(())
         });
-        asked.ok().and(found)
+        result.ok().and(found)
     }
 
-    /// Calls `arrived` for the chunks that devices send, in any order. Returns true if that was all of them.
+    /// Calls `on_chunk` for each chunk that a device sends, in any order. Returns true if all chunks were
+    /// received.
     ///
     /// # Errors
-    /// Errors from `arrived`; `Unavailable` soon after `is_over` returns true.
+    /// Errors from `on_chunk`; `Unavailable` soon after `is_cancelled` returns true.
     pub(super) fn fetch(
         &self,
         ids: &[ChunkId],
-        is_over: &dyn Fn() -> bool,
-        arrived: ChunkCallback<'_>,
+        is_cancelled: &dyn Fn() -> bool,
+        on_chunk: ChunkCallback<'_>,
     ) -> Result<bool> {
         let caches = self.caches();
         let mut wanted = WantedChunks::without_server(ids.len());
-        caches.iter().for_each(|(source, cache)| wanted.offer(*source, &|at| cache.may_have(&ids[at])));
+        caches.iter().for_each(|(source, cache)| wanted.offer(*source, &|index| cache.may_have(&ids[index])));
         loop {
             let part = self.sources.lock().next_part(self.now(), &mut wanted);
-            let Some(part) = part else { return Ok((0..ids.len()).all(|at| !wanted.is_missing(at))) };
-            let (_, cache) = &caches[part.offer];
-            let asked: Vec<ChunkId> = part.chunks.iter().map(|at| ids[*at]).collect();
-            let due = self.now().after(part.limit.unwrap_or_default());
-            let [mut is_refused, mut has_lied] = [false; 2];
-            // A cache gives a chunk whatever its file is.
-            let sent = cache.link.fetch(
+            let Some(part) = part else { return Ok((0..ids.len()).all(|index| !wanted.is_missing(index))) };
+            let (_, cache) = &caches[part.offer_index];
+            let requested: Vec<ChunkId> = part.chunks.iter().map(|index| ids[*index]).collect();
+            let deadline = self.now().after(part.timeout.unwrap_or_default());
+            let [mut callback_failed, mut is_corrupt] = [false; 2];
+            // A cache serves chunks regardless of the file, so any node ID will do.
+            let result = cache.link.fetch(
                 NodeId::ROOT,
-                &asked,
-                &|| is_over() || self.now() >= due,
-                &mut |at, body| {
+                &requested,
+                &|| is_cancelled() || self.now() >= deadline,
+                &mut |index, body| {
                     let Some(body) = body else { return Ok(()) };
-                    if ChunkId::from_body(&body) != asked[at] {
-                        has_lied = true;
-                        return Err(Error::corrupt("the device sent another chunk"));
+                    if ChunkId::from_body(&body) != requested[index] {
+                        is_corrupt = true;
+                        return Err(Error::corrupt("the device sent the wrong chunk"));
                     }
-                    self.sources.lock().arrived(self.now(), &mut wanted, &part, part.chunks[at]);
-                    arrived(part.chunks[at], Some(body)).inspect_err(|_| is_refused = true)
+                    self.sources.lock().record_arrival(self.now(), &mut wanted, &part, part.chunks[index]);
+                    on_chunk(part.chunks[index], Some(body)).inspect_err(|_| callback_failed = true)
                 },
             );
-            let is_ended = is_refused || is_over();
-            let end = match &sent {
-                Ok(()) => PartEnd::Answered,
-                Err(_) if has_lied => {
+            let should_stop = callback_failed || is_cancelled();
+            let outcome = match &result {
+                Ok(()) => PartOutcome::Complete,
+                Err(_) if is_corrupt => {
                     tracing::warn!(device = cache.device, "a peer sent wrong content");
-                    PartEnd::Lied
+                    PartOutcome::Corrupt
                 }
-                Err(_) if is_ended || self.now() >= due => PartEnd::Abandoned,
-                // It has left or paused. Once it is back, it may be asked at once.
-                Err(_) if !cache.link.is_stalled() => PartEnd::Answered,
-                Err(_) => PartEnd::Failed,
+                Err(_) if should_stop || self.now() >= deadline => PartOutcome::Abandoned,
+                // The device disconnected or paused. Do not back off, so that it can be used as soon as it
+                // returns.
+                Err(_) if !cache.link.is_stalled() => PartOutcome::Complete,
+                Err(_) => PartOutcome::Failed,
             };
-            self.sources.lock().ended(self.now(), &mut wanted, &part, end);
-            if is_ended {
-                sent?;
+            self.sources.lock().record_outcome(self.now(), &mut wanted, &part, outcome);
+            if should_stop {
+                result?;
             }
         }
     }
 
-    /// Returns the connections that may be asked, the newest first. Those of one device are one source.
+    /// Returns the usable connections, newest first. All connections of a device count as one source.
     fn caches(&self) -> Vec<(SourceId, Arc<CacheLink>)> {
-        let all =
-            self.holders.upgrade().map(|holders| holders.caches.links(self.project)).unwrap_or_default();
+        let all = self.hosts.upgrade().map(|hosts| hosts.caches.links(self.project)).unwrap_or_default();
         let sources = self.sources.lock();
         let caches = all.into_iter().rev().filter(|cache| !cache.link.is_paused());
-        let caches = caches.map(|cache| (SourceId::of_device(&cache.device), cache));
-        caches.filter(|(source, _)| !sources.is_resting(self.now(), *source)).collect()
+        let caches = caches.map(|cache| (SourceId::for_device(&cache.device), cache));
+        caches.filter(|(source, _)| !sources.is_backing_off(self.now(), *source)).collect()
     }
 
     fn now(&self) -> Tick {

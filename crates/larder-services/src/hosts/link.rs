@@ -1,12 +1,12 @@
-//! The connection to a device that holds file contents. It forwards chunk requests and their replies.
+//! The connection to a host device. Forwards chunk requests and routes their replies.
 //!
-//! Backpressure: each reply takes a slot until it is processed. While all slots are taken, nothing more is
-//! read from the connection, so memory stays bounded.
+//! For backpressure, each reply occupies a slot until it has been processed. While all slots are in use,
+//! nothing more is read from the connection, so memory stays bounded.
 
-use super::patience::{LOOK, Patience};
+use super::deadline::{CallDeadline, POLL_INTERVAL};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, NodeId, Result};
-use larder_protocol::{ChunkCall, ChunkCallback, ChunkReply, SendingPause};
+use larder_device_proto::{ChunkCall, ChunkCallback, ChunkReply, SendingPause};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -16,8 +16,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The most chunks of one device that are in memory: 16 MiB.
-const SLOTS: usize = 16;
+/// The maximum number of chunks buffered per device, which is at most 16 MiB.
+const MAX_BUFFERED_CHUNKS: usize = 16;
 
 /// A connected device.
 pub(super) struct Link {
@@ -26,19 +26,19 @@ pub(super) struct Link {
     address: Option<IpAddr>,
     state: Mutex<LinkState>,
     slots: Arc<Semaphore>,
-    /// The number of chunks that arrived for waiting calls.
+    /// The number of chunks received for pending calls.
     received: AtomicU64,
-    /// The last call got no answer in time.
+    /// True if the last call timed out.
     is_stalled: AtomicBool,
 }
 
 #[derive(Default)]
 struct LinkState {
-    is_over: bool,
+    is_closed: bool,
     pause: Option<SendingPause>,
-    last_call: u32,
-    /// The calls that are not answered completely.
-    waiting: HashMap<u32, WaitingCall>,
+    last_call_number: u32,
+    /// The calls that have not received all of their replies.
+    pending: HashMap<u32, PendingCall>,
 }
 
 /// A call that was sent to the device.
@@ -47,14 +47,14 @@ struct SentCall {
     receiver: Receiver<ReceivedReply>,
 }
 
-struct WaitingCall {
+struct PendingCall {
     sender: Sender<ReceivedReply>,
-    /// The number of chunks that were answered, and of those that were requested.
-    count: usize,
+    /// The number of chunks received so far, out of `total` requested.
+    received: usize,
     total: usize,
 }
 
-/// An answer, which takes a slot until it is dropped.
+/// A reply, which occupies a slot until it is dropped.
 struct ReceivedReply {
     body: Bytes,
     _slot: OwnedSemaphorePermit,
@@ -62,32 +62,33 @@ struct ReceivedReply {
 
 impl Link {
     pub(super) fn new(calls: UnboundedSender<ChunkCall>, address: Option<IpAddr>) -> Self {
-        let slots = Arc::new(Semaphore::new(SLOTS));
+        let slots = Arc::new(Semaphore::new(MAX_BUFFERED_CHUNKS));
         let is_stalled = AtomicBool::new(false);
         let received = AtomicU64::new(0);
         Self { calls, address, state: Mutex::default(), slots, received, is_stalled }
     }
 
-    /// Returns true if the device sends nothing for now.
+    /// Returns true if the device has paused sending.
     pub(super) fn is_paused(&self) -> bool {
         self.pause().is_some()
     }
 
-    /// Returns the present pause of the device.
+    /// Returns the device's current pause, if any.
     pub(super) fn pause(&self) -> Option<SendingPause> {
         self.state.lock().pause
     }
 
-    /// Returns true if other devices should be asked first, because this one does not respond.
+    /// Returns true if the device is unresponsive, so other devices should be tried first.
     pub(super) fn is_stalled(&self) -> bool {
         self.is_stalled.load(Ordering::Relaxed)
     }
 
-    /// Sets the pause of the device. It ends all calls. Returns true if a pause has begun or ended.
+    /// Sets or clears the device's pause. Pausing aborts all pending calls. Returns true if the device was
+    /// paused or resumed.
     pub(super) fn set_pause(&self, pause: Option<SendingPause>) -> bool {
         let mut state = self.state.lock();
         if pause.is_some() {
-            state.waiting.clear();
+            state.pending.clear();
         }
         std::mem::replace(&mut state.pause, pause).is_some() != pause.is_some()
     }
@@ -97,115 +98,116 @@ impl Link {
         self.address
     }
 
-    /// Ends all calls, because the connection has ended.
-    pub(super) fn end(&self) {
+    /// Marks the connection as closed and aborts all pending calls.
+    pub(super) fn close(&self) {
         let mut state = self.state.lock();
-        state.is_over = true;
-        state.waiting.clear();
+        state.is_closed = true;
+        state.pending.clear();
     }
 
-    /// Waits for a slot for the next answer.
-    pub(super) async fn slot(&self) -> OwnedSemaphorePermit {
+    /// Waits for a free slot for the next reply.
+    pub(super) async fn acquire_slot(&self) -> OwnedSemaphorePermit {
         self.slots.clone().acquire_owned().await.expect("the semaphore is never closed")
     }
 
-    /// Passes an answer to its call.
+    /// Routes a reply to its call.
     ///
     /// # Errors
-    /// `Invalid` for an answer that was not requested.
-    pub(super) fn receive(&self, reply: ChunkReply, slot: OwnedSemaphorePermit) -> Result<()> {
+    /// `Invalid` for an unsolicited reply.
+    pub(super) fn receive(&self, reply: ChunkReply, permit: OwnedSemaphorePermit) -> Result<()> {
         let mut state = self.state.lock();
-        let last_call = state.last_call;
-        let Some(waiting) = state.waiting.get_mut(&reply.number) else {
-            // The call may have been cancelled while the device answered it.
-            let is_known = reply.number <= last_call;
-            return if is_known { Ok(()) } else { Err(unasked()) };
+        let last_call = state.last_call_number;
+        let Some(pending) = state.pending.get_mut(&reply.number) else {
+            // The call may have been canceled while the reply was in flight.
+            let was_issued = reply.number <= last_call;
+            return if was_issued { Ok(()) } else { Err(unsolicited_error()) };
         };
-        if reply.index as usize != waiting.count {
-            return Err(unasked());
+        if reply.index as usize != pending.received {
+            return Err(unsolicited_error());
         }
         self.received.fetch_add(1, Ordering::Relaxed);
-        waiting.count += 1;
-        // Fails only if the call has just ended.
-        drop(waiting.sender.send(ReceivedReply { body: reply.body, _slot: slot }));
-        if waiting.count == waiting.total {
-            state.waiting.remove(&reply.number);
+        pending.received += 1;
+        // This only fails if the call has just finished.
+        drop(pending.sender.send(ReceivedReply { body: reply.body, _slot: permit }));
+        if pending.received == pending.total {
+            state.pending.remove(&reply.number);
         }
         Ok(())
     }
 
-    /// Requests chunks of the device's file `node`. Calls `arrived` for each in order, with `None` if the
-    /// device does not have it any more. The bodies are not verified.
+    /// Requests chunks of the file `node` from the device. Calls `on_chunk` for each chunk in order, passing
+    /// `None` if the device no longer has it. The chunks are not verified.
     ///
     /// # Errors
-    /// `Unavailable` if the device is paused, leaves, sends nothing for 30 s or needs more than two minutes,
-    /// and soon after `is_over` returns true. If another call waits already, it fails after 5 s without an
-    /// answer, or at once. Errors from `arrived`.
+    /// `Unavailable` if the device is paused, disconnects, is silent for 30 s or takes more than two minutes,
+    /// and soon after `is_cancelled` returns true. If an earlier call is still pending, the silence timeout
+    /// is 5 s, and the call fails immediately if the device is already stalled. Errors from `on_chunk`.
     pub(super) fn fetch(
         &self,
         node: NodeId,
         ids: &[ChunkId],
-        is_over: &dyn Fn() -> bool,
-        arrived: ChunkCallback<'_>,
+        is_cancelled: &dyn Fn() -> bool,
+        on_chunk: ChunkCallback<'_>,
     ) -> Result<()> {
-        let call = self.begin(node, ids)?;
-        let outcome = self.wait_for_all(&call, ids.len(), is_over, arrived);
-        if outcome.is_err() && self.state.lock().waiting.remove(&call.number).is_some() {
-            // Fails only if the connection has ended.
+        let call = self.start_call(node, ids)?;
+        let outcome = self.wait_for_all(&call, ids.len(), is_cancelled, on_chunk);
+        if outcome.is_err() && self.state.lock().pending.remove(&call.number).is_some() {
+            // A call without chunk IDs tells the device to cancel the call with that number. Sending only
+            // fails if the connection is closed.
             drop(self.calls.send(ChunkCall { number: call.number, node, ids: Vec::new() }));
         }
         outcome
     }
 
-    fn begin(&self, node: NodeId, ids: &[ChunkId]) -> Result<SentCall> {
+    fn start_call(&self, node: NodeId, ids: &[ChunkId]) -> Result<SentCall> {
         let (sender, receiver) = channel();
         let mut state = self.state.lock();
-        if state.is_over || state.pause.is_some() {
-            return Err(gone());
+        if state.is_closed || state.pause.is_some() {
+            return Err(disconnected_error());
         }
-        if self.is_stalled() && !state.waiting.is_empty() {
-            // One call is enough to learn when it responds again.
-            return Err(silent());
+        if self.is_stalled() && !state.pending.is_empty() {
+            // One pending call is enough to detect when the device recovers.
+            return Err(unresponsive_error());
         }
-        state.last_call += 1;
-        let number = state.last_call;
-        state.waiting.insert(number, WaitingCall { sender, count: 0, total: ids.len() });
+        state.last_call_number += 1;
+        let number = state.last_call_number;
+        state.pending.insert(number, PendingCall { sender, received: 0, total: ids.len() });
         drop(state);
-        self.calls.send(ChunkCall { number, node, ids: ids.to_vec() }).map_err(|_| gone())?;
+        self.calls.send(ChunkCall { number, node, ids: ids.to_vec() }).map_err(|_| disconnected_error())?;
         Ok(SentCall { number, receiver })
     }
 
-    /// Returns true if no earlier call waits.
+    /// Returns true if no earlier call is still pending.
     fn is_first(&self, call: &SentCall) -> bool {
-        self.state.lock().waiting.keys().all(|other| *other >= call.number)
+        self.state.lock().pending.keys().all(|other| *other >= call.number)
     }
 
     fn wait_for_all(
         &self,
         call: &SentCall,
         count: usize,
-        is_over: &dyn Fn() -> bool,
-        arrived: ChunkCallback<'_>,
+        is_cancelled: &dyn Fn() -> bool,
+        on_chunk: ChunkCallback<'_>,
     ) -> Result<()> {
-        let mut at = 0;
-        let mut patience = Patience::new(self.received.load(Ordering::Relaxed));
-        while at < count {
-            // Checked before each chunk, too: the device sends all of them unless the call is cancelled.
-            if is_over() {
-                return Err(Error::unavailable("the request was cancelled"));
+        let mut index = 0;
+        let mut deadline = CallDeadline::new(self.received.load(Ordering::Relaxed));
+        while index < count {
+            // Check before each chunk too, because the device keeps sending unless the call is canceled.
+            if is_cancelled() {
+                return Err(Error::unavailable("the request was canceled"));
             }
-            match call.receiver.recv_timeout(LOOK) {
+            match call.receiver.recv_timeout(POLL_INTERVAL) {
                 Ok(ReceivedReply { body, _slot }) => {
                     self.is_stalled.store(false, Ordering::Relaxed);
-                    arrived(at, Some(body).filter(|body| !body.is_empty()))?;
-                    at += 1;
+                    on_chunk(index, Some(body).filter(|body| !body.is_empty()))?;
+                    index += 1;
                 }
-                Err(RecvTimeoutError::Disconnected) => return Err(gone()),
+                Err(RecvTimeoutError::Disconnected) => return Err(disconnected_error()),
                 Err(RecvTimeoutError::Timeout)
-                    if patience.ends(self.received.load(Ordering::Relaxed), self.is_first(call)) =>
+                    if deadline.tick(self.received.load(Ordering::Relaxed), self.is_first(call)) =>
                 {
                     self.is_stalled.store(true, Ordering::Relaxed);
-                    return Err(silent());
+                    return Err(unresponsive_error());
                 }
                 Err(RecvTimeoutError::Timeout) => {}
             }
@@ -214,15 +216,15 @@ impl Link {
     }
 }
 
-fn gone() -> Error {
-    Error::unavailable("the device that has the file is paused, or has left")
+fn disconnected_error() -> Error {
+    Error::unavailable("the device that hosts the file is paused or disconnected")
 }
 
-pub(super) fn silent() -> Error {
-    Error::unavailable("the device that has the file does not respond")
+pub(super) fn unresponsive_error() -> Error {
+    Error::unavailable("the device that hosts the file is not responding")
 }
 
-fn unasked() -> Error {
+fn unsolicited_error() -> Error {
     Error::invalid("a device sent a chunk that was not requested")
 }
 
@@ -245,40 +247,40 @@ mod tests {
     }
 
     #[test]
-    fn a_call_gets_its_chunks_and_learns_what_is_gone() {
+    fn call_receives_chunks_and_reports_missing_ones() {
         let (link, mut calls) = link();
         let ids = [ChunkId([1; 32]), ChunkId([2; 32])];
         let device = link.clone();
-        let answering = std::thread::spawn(move || {
+        let responder = std::thread::spawn(move || {
             let ChunkCall { number, ids, .. } = calls.blocking_recv().expect("the call is sent");
             for (index, body) in [&b"a"[..], b""].into_iter().enumerate() {
                 let reply = ChunkReply { number, index: index as u32, body: Bytes::from_static(body) };
-                device.receive(reply, slot(&device)).expect("the answer was requested");
+                device.receive(reply, slot(&device)).expect("the chunk was requested");
             }
             ids.len()
         });
         let mut bodies = Vec::new();
-        let mut keep = |at, body| {
-            bodies.push((at, body));
+        let mut keep = |index, body| {
+            bodies.push((index, body));
             Ok(())
         };
-        link.fetch(NODE, &ids, &|| false, &mut keep).expect("the device answers");
+        link.fetch(NODE, &ids, &|| false, &mut keep).expect("the device responds");
         assert_eq!(bodies, [(0, Some(Bytes::from_static(b"a"))), (1, None)]);
-        assert_eq!(answering.join().expect("no panic"), 2);
-        assert_eq!(link.slots.available_permits(), SLOTS, "what was used is not in memory");
+        assert_eq!(responder.join().expect("no panic"), 2);
+        assert_eq!(link.slots.available_permits(), MAX_BUFFERED_CHUNKS, "processed replies free their slots");
     }
 
     #[test]
-    fn a_cancelled_call_takes_no_more_chunks() {
+    fn canceled_call_receives_no_more_chunks() {
         let (link, mut calls) = link();
         let device = link.clone();
-        let answering = std::thread::spawn(move || {
+        let responder = std::thread::spawn(move || {
             let ChunkCall { number, .. } = calls.blocking_recv().expect("the call is sent");
             for index in 0..2 {
                 let reply = ChunkReply { number, index, body: Bytes::from_static(b"a") };
-                device.receive(reply, slot(&device)).expect("the answer was requested");
+                device.receive(reply, slot(&device)).expect("the chunk was requested");
             }
-            let cancelled = calls.blocking_recv().expect("the device learns of it");
+            let cancelled = calls.blocking_recv().expect("the device is told about the cancellation");
             (cancelled.number == number, cancelled.ids.len())
         });
         let taken = Cell::new(0);
@@ -287,58 +289,59 @@ mod tests {
             Ok(())
         };
         let ids = [1, 2, 3].map(|number| ChunkId([number; 32]));
-        let asked = link.fetch(NODE, &ids, &|| taken.get() > 0, &mut take);
-        assert_eq!(asked.expect_err("it was cancelled").kind(), ErrorKind::Unavailable);
+        let result = link.fetch(NODE, &ids, &|| taken.get() > 0, &mut take);
+        assert_eq!(result.expect_err("it was cancelled").kind(), ErrorKind::Unavailable);
         assert_eq!(taken.get(), 1);
-        assert_eq!(answering.join().expect("no panic"), (true, 0));
+        assert_eq!(responder.join().expect("no panic"), (true, 0));
     }
 
     #[test]
-    fn chunks_that_were_not_requested_are_refused() {
+    fn rejects_unsolicited_chunks() {
         let (link, _calls) = link();
-        let call = link.begin(NODE, &[ChunkId([1; 32])]).expect("the call begins");
+        let call = link.start_call(NODE, &[ChunkId([1; 32])]).expect("the call begins");
         for (number, index) in [(call.number + 1, 0), (call.number, 1)] {
             let reply = ChunkReply { number, index, body: Bytes::new() };
-            let refused = link.receive(reply, slot(&link)).expect_err("it was not requested");
-            assert_eq!(refused.kind(), ErrorKind::Invalid);
+            let rejected = link.receive(reply, slot(&link)).expect_err("it was not requested");
+            assert_eq!(rejected.kind(), ErrorKind::Invalid);
         }
     }
 
     #[test]
-    fn only_chunks_that_a_call_waits_for_are_a_sign_of_life() {
+    fn only_awaited_chunks_count_as_activity() {
         let (link, _calls) = link();
-        let call = link.begin(NODE, &[ChunkId([1; 32])]).expect("the call begins");
+        let call = link.start_call(NODE, &[ChunkId([1; 32])]).expect("the call begins");
         for _ in 0..3 {
             let reply = ChunkReply { number: call.number, index: 0, body: Bytes::new() };
-            link.receive(reply, slot(&link)).expect("the device may not know that the call has ended");
+            link.receive(reply, slot(&link)).expect("a late reply is tolerated");
         }
         assert_eq!(link.received.load(Ordering::Relaxed), 1);
     }
 
     #[test]
-    fn only_one_call_waits_for_a_device_that_does_not_respond() {
+    fn only_one_call_waits_for_a_stalled_device() {
         let (link, _calls) = link();
         let ids = [ChunkId([1; 32])];
-        let [first, second] = [(); 2].map(|()| link.begin(NODE, &ids).expect("the call begins"));
+        let [first, second] = [(); 2].map(|()| link.start_call(NODE, &ids).expect("the call begins"));
         assert_eq!([&first, &second].map(|call| link.is_first(call)), [true, false]);
         link.is_stalled.store(true, Ordering::Relaxed);
-        assert!(link.begin(NODE, &ids).is_err(), "others are refused");
+        assert!(link.start_call(NODE, &ids).is_err(), "further calls are rejected");
         for call in [first, second] {
-            link.state.lock().waiting.remove(&call.number);
+            link.state.lock().pending.remove(&call.number);
         }
-        assert!(link.begin(NODE, &ids).is_ok(), "it may respond again");
+        assert!(link.start_call(NODE, &ids).is_ok(), "the device may have recovered");
     }
 
     #[test]
-    fn a_pause_and_a_lost_connection_end_all_calls() {
-        let ends: [fn(&Link); 2] = [|link| _ = link.set_pause(Some(SendingPause { until: None })), Link::end];
+    fn pause_or_disconnect_aborts_all_calls() {
+        let ends: [fn(&Link); 2] =
+            [|link| _ = link.set_pause(Some(SendingPause { until: None })), Link::close];
         for end in ends {
             let (link, _calls) = link();
-            let call = link.begin(NODE, &[ChunkId([1; 32])]).expect("the call begins");
+            let call = link.start_call(NODE, &[ChunkId([1; 32])]).expect("the call begins");
             end(&link);
             let waited = link.wait_for_all(&call, 1, &|| false, &mut |_, _| Ok(()));
-            assert_eq!(waited.expect_err("nothing will come").kind(), ErrorKind::Unavailable);
-            assert!(link.begin(NODE, &[]).is_err(), "nor for later calls");
+            assert_eq!(waited.expect_err("the call was aborted").kind(), ErrorKind::Unavailable);
+            assert!(link.start_call(NODE, &[]).is_err(), "later calls fail too");
         }
     }
 }

@@ -1,200 +1,203 @@
-//! Devices that hold file contents of projects, connected or not.
-//!
-//! A server takes a manifest from a device without its chunks, and fetches these when a user reads the
-//! file. `link` is the connection to a device, `patience` limits how long a call waits for it, and `source`
-//! finds the right one for a chunk. `known_sources` has those that open transfers use. `peers` has the
-//! devices that share their caches, and introduces them to one another. `copies` fetches from these caches.
+//! Tracks host devices, which store file content on behalf of a project.
+//! The server accepts a manifest from a device without its chunks, and fetches the chunks when a user reads
+//! the file.
+//! - `link` is the connection to a device, and `deadline` implements its timeouts.
+//! - `source` picks the device to fetch a chunk from.
+//! - `source_index` indexes the devices that open transfers use.
+//! - `peers` tracks the devices that share their caches, and introduces them to each other.
+//! - `cache_fetcher` fetches chunks from those caches.
 
-mod copies;
-mod known_sources;
+mod cache_fetcher;
+mod deadline;
 mod link;
-mod patience;
 mod peers;
 mod source;
+mod source_index;
 
 pub use peers::{CacheLink, Caches};
 
 use crate::records::{Records, Token, Versioned};
-use crate::{Caller, TeamParts, TokenKind};
-use copies::Copies;
-use known_sources::KnownSources;
+use crate::{Caller, ServicesDeps, TokenKind};
+use cache_fetcher::CacheFetcher;
 use larder_core::{Error, Node, ProjectNumber, Result, Timestamp};
+use larder_device_proto::{ChunkCall, ChunkReply, SendingPause, WireHostState};
 use larder_drive::{Clock, Drive};
-use larder_protocol::{ChunkCall, ChunkReply, SendingPause, WireHolderState};
 use larder_store::ProjectStore;
-use larder_store::catalog::HeldContent;
+use larder_store::catalog::HostedContent;
 use link::Link;
 use parking_lot::Mutex;
-use source::HolderChunks;
+use source::HostChunkSource;
+use source_index::SourceIndex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
-/// The most connections of one device to a project: it may publish several folders there.
-const LINKS_MAX: usize = 16;
-/// The most devices whose last connection is remembered.
-const SEEN_MAX: usize = 10_000;
+/// The maximum number of connections per device and project. A device may publish several folders in one
+/// project.
+const MAX_LINKS_PER_DEVICE: usize = 16;
+/// The maximum number of devices whose last disconnect time is remembered.
+const MAX_LAST_SEEN_ENTRIES: usize = 10_000;
 
-/// Connections by project, and by the id of the device.
+/// Connections by project, and by the ID of the device.
 type Links = HashMap<(ProjectNumber, String), Vec<Arc<Link>>>;
 
-/// A device that holds a content.
+/// A device that hosts a file's content.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ListedHolder {
-    /// The id of its token.
+pub struct HostInfo {
+    /// The ID of the device's token.
     pub id: String,
-    /// Its name; empty if the device was removed.
+    /// The device name. Empty if the device was removed.
     pub name: String,
-    /// The user who owns it; empty if the device was removed.
+    /// The device's owner. Empty if the device was removed.
     pub user: String,
-    /// True if it sends chunks now.
+    /// True if the device is currently serving chunks.
     pub is_online: bool,
-    /// The pause of the device, if it is connected and sends nothing for now.
+    /// Set if the device is connected but has paused sending.
     pub pause: Option<SendingPause>,
-    /// When it was last connected, or used otherwise; `None` if that is not known.
+    /// When the device was last connected or otherwise used, or `None` if unknown.
     pub last_seen: Option<Timestamp>,
 }
 
 /// A connection over which a device sends chunks. Dropping it unregisters the connection.
-pub struct HolderConnection {
-    holders: Arc<Holders>,
+pub struct HostConnection {
+    hosts: Arc<HostDevices>,
     project: ProjectNumber,
     device: String,
     link: Arc<Link>,
-    /// `None` if the device sends the contents that it holds.
+    /// Set if this connection shares the device's cache, and `None` if it serves device-hosted content.
     cache: Option<Arc<CacheLink>>,
 }
 
-impl HolderConnection {
-    /// Returns the id of the device.
+impl HostConnection {
+    /// Returns the ID of the device.
     pub fn device(&self) -> &str {
         &self.device
     }
 
-    /// Returns the connection as one that shares a cache, if it is one.
+    /// Returns the cache link, if this connection shares a cache.
     pub fn cache(&self) -> Option<&Arc<CacheLink>> {
         self.cache.as_ref()
     }
 
-    /// Waits until there is memory for the next chunk.
+    /// Waits until there is buffer space for the next chunk.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
-    pub async fn slot(&self) -> OwnedSemaphorePermit {
-        self.link.slot().await
+    /// This method is cancel safe.
+    pub async fn acquire_slot(&self) -> OwnedSemaphorePermit {
+        self.link.acquire_slot().await
     }
 
-    /// Passes a reply of the device to the waiting call.
+    /// Routes a reply from the device to the pending call.
     ///
     /// # Errors
-    /// `Invalid` for a chunk that was not requested. The connection must then end.
-    pub fn receive(&self, reply: ChunkReply, slot: OwnedSemaphorePermit) -> Result<()> {
-        self.link.receive(reply, slot)
+    /// `Invalid` for a chunk that was not requested. The caller must then close the connection.
+    pub fn receive(&self, reply: ChunkReply, permit: OwnedSemaphorePermit) -> Result<()> {
+        self.link.receive(reply, permit)
     }
 
-    /// Sets the state of the device. Returns true if a pause has begun or ended, or if it has the first
-    /// summary of a cache.
-    pub fn set_state(&self, state: WireHolderState) -> bool {
+    /// Updates the device's state. Returns true if the device was paused or resumed, or if this is the first
+    /// Bloom filter of its cache.
+    pub fn set_state(&self, state: WireHostState) -> bool {
         let pause = state.pause();
-        let has_summary = || self.cache.as_ref().is_some_and(|cache| cache.has_summary());
-        let had_summary = has_summary();
+        let has_filter = || self.cache.as_ref().is_some_and(|cache| cache.has_filter());
+        let had_filter = has_filter();
         if let Some(cache) = &self.cache {
-            self.holders.caches.set_state(cache, state);
+            self.hosts.caches.set_state(cache, state);
         }
-        self.link.set_pause(pause) || has_summary() != had_summary
+        self.link.set_pause(pause) || has_filter() != had_filter
     }
 }
 
-impl Drop for HolderConnection {
+impl Drop for HostConnection {
     fn drop(&mut self) {
-        self.link.end();
-        let holders = &self.holders;
+        self.link.close();
+        let hosts = &self.hosts;
         if let Some(cache) = &self.cache {
-            return holders.caches.remove(cache);
+            return hosts.caches.remove(cache);
         }
         let key = (self.project, self.device.clone());
-        let mut links = holders.links.lock();
-        if let Some(own) = links.get_mut(&key) {
-            own.retain(|link| !Arc::ptr_eq(link, &self.link));
-            if own.is_empty() {
+        let mut links = hosts.links.lock();
+        if let Some(device_links) = links.get_mut(&key) {
+            device_links.retain(|link| !Arc::ptr_eq(link, &self.link));
+            if device_links.is_empty() {
                 links.remove(&key);
             }
         }
         drop(links);
-        let mut seen = holders.seen.lock();
-        if seen.len() >= SEEN_MAX {
-            seen.clear();
+        let mut disconnected_at = hosts.disconnected_at.lock();
+        if disconnected_at.len() >= MAX_LAST_SEEN_ENTRIES {
+            disconnected_at.clear();
         }
-        seen.insert(key.1, holders.clock.now());
+        disconnected_at.insert(key.1, hosts.clock.now());
     }
 }
 
-/// The devices that are connected to send chunks, of all projects.
-pub struct Holders {
+/// The registry of devices that are connected to serve chunks, across all projects.
+pub struct HostDevices {
     records: Records,
     store: Arc<dyn ProjectStore>,
     clock: Clock,
-    /// The connections by project and by the id of the device, the newest last.
+    /// The connections, by project and device ID. Each list is ordered oldest first.
     links: Mutex<Links>,
     /// The time at which each device disconnected.
-    seen: Mutex<HashMap<String, Timestamp>>,
+    disconnected_at: Mutex<HashMap<String, Timestamp>>,
     /// The devices from which open transfers get their files.
-    sources: KnownSources,
+    sources: SourceIndex,
     caches: Caches,
 }
 
-impl Holders {
-    pub(crate) fn new(parts: &TeamParts, records: &Records) -> Arc<Self> {
+impl HostDevices {
+    pub(crate) fn new(deps: &ServicesDeps, records: &Records) -> Arc<Self> {
         Arc::new(Self {
             records: records.clone(),
-            store: parts.store.clone(),
-            clock: parts.clock.clone(),
+            store: deps.store.clone(),
+            clock: deps.clock.clone(),
             links: Mutex::default(),
-            seen: Mutex::default(),
-            sources: KnownSources::default(),
+            disconnected_at: Mutex::default(),
+            sources: SourceIndex::default(),
             caches: Caches::default(),
         })
     }
 
-    /// Registers a connection of the caller's device, over which it sends chunks for a project. Returns it
-    /// with the queue of chunk requests.
+    /// Registers a connection over which the calling device serves chunks for a project. Returns the
+    /// connection and its queue of chunk requests.
     ///
     /// # Errors
-    /// `Denied` for another caller than a device, and for one with 16 connections to the project.
+    /// `Denied` if the caller is not a device, or already has 16 connections to the project.
     pub fn connect(
         self: &Arc<Self>,
-        by: &Caller,
+        caller: &Caller,
         project: ProjectNumber,
-    ) -> Result<(HolderConnection, UnboundedReceiver<ChunkCall>)> {
-        let device = device_of(by)?.to_owned();
-        let (link, calls) = link_to(by);
+    ) -> Result<(HostConnection, UnboundedReceiver<ChunkCall>)> {
+        let device = require_device_id(caller)?.to_owned();
+        let (link, calls) = new_link(caller);
         let mut links = self.links.lock();
-        let own = links.entry((project, device.clone())).or_default();
-        if own.len() >= LINKS_MAX {
-            return Err(too_many());
+        let device_links = links.entry((project, device.clone())).or_default();
+        if device_links.len() >= MAX_LINKS_PER_DEVICE {
+            return Err(too_many_links());
         }
-        own.push(link.clone());
+        device_links.push(link.clone());
         drop(links);
-        Ok((HolderConnection { holders: self.clone(), project, device, link, cache: None }, calls))
+        Ok((HostConnection { hosts: self.clone(), project, device, link, cache: None }, calls))
     }
 
-    /// Does the same for a device that shares its cache, or wants to know its peers.
+    /// Like [`HostDevices::connect`], but for a device that shares its cache or wants to discover its peers.
     ///
     /// # Errors
-    /// Same as [`Holders::connect`].
+    /// Same as [`HostDevices::connect`].
     pub fn connect_cache(
         self: &Arc<Self>,
-        by: &Caller,
+        caller: &Caller,
         project: ProjectNumber,
-    ) -> Result<(HolderConnection, UnboundedReceiver<ChunkCall>)> {
-        let device = device_of(by)?.to_owned();
-        let (link, calls) = link_to(by);
+    ) -> Result<(HostConnection, UnboundedReceiver<ChunkCall>)> {
+        let device = require_device_id(caller)?.to_owned();
+        let (link, calls) = new_link(caller);
         let cache = Arc::new(CacheLink::new(project, &device, link.clone()));
-        if !self.caches.add(&cache, LINKS_MAX) {
-            return Err(too_many());
+        if !self.caches.try_add(&cache, MAX_LINKS_PER_DEVICE) {
+            return Err(too_many_links());
         }
-        Ok((HolderConnection { holders: self.clone(), project, device, link, cache: Some(cache) }, calls))
+        Ok((HostConnection { hosts: self.clone(), project, device, link, cache: Some(cache) }, calls))
     }
 
     /// Returns the connected devices that share their caches.
@@ -206,81 +209,98 @@ impl Holders {
         self.links.lock().get(&(project, device.to_owned())).cloned().unwrap_or_default()
     }
 
-    /// Returns true if the device sends chunks of its contents now.
+    /// Returns true if the device is currently serving its hosted content.
     pub(crate) fn is_online(&self, project: ProjectNumber, device: &str) -> bool {
         self.links(project, device).iter().any(|link| !link.is_paused())
     }
 
-    /// Lets the drive of a project fetch chunks from devices: those that it has lost, and held contents.
+    /// Lets a project's drive fetch lost chunks from devices, and also device-hosted content if the project
+    /// has any.
     ///
     /// # Errors
-    /// `Corrupt` for damaged data; errors of the catalog, and from starting threads.
-    pub(crate) fn find_held(self: &Arc<Self>, project: ProjectNumber, drive: &Drive) -> Result<()> {
-        let copies = Copies::new(self, project);
-        drive.held().heal_from(Box::new(move |id| copies.find(id)));
-        if HeldContent::is_any(drive.catalog())? { self.fetch_from_holders(project, drive) } else { Ok(()) }
+    /// `Corrupt` for damaged data; errors from the catalog or from spawning threads.
+    pub(crate) fn attach_drive(self: &Arc<Self>, project: ProjectNumber, drive: &Drive) -> Result<()> {
+        let fetcher = CacheFetcher::new(self, project);
+        drive.hosted().enable_healing(Box::new(move |id| fetcher.fetch_lost_chunk(id)));
+        if HostedContent::any_exists(drive.catalog())? {
+            self.enable_hosted_fetching(project, drive)
+        } else {
+            Ok(())
+        }
     }
 
-    /// Does the same in any case.
-    pub(crate) fn fetch_from_holders(self: &Arc<Self>, project: ProjectNumber, drive: &Drive) -> Result<()> {
-        if drive.held().any() {
+    /// Lets a project's drive fetch device-hosted content, even if the project has none yet.
+    pub(crate) fn enable_hosted_fetching(
+        self: &Arc<Self>,
+        project: ProjectNumber,
+        drive: &Drive,
+    ) -> Result<()> {
+        if drive.hosted().is_enabled() {
             return Ok(());
         }
-        // This comes first: from now on, manifests may list chunks that the project does not possess.
-        self.store.check_reads(project);
-        let cache = self.store.held_cache();
+        // This must come first. From now on, manifests may list chunks that the project does not possess, so
+        // the store has to check possession on reads.
+        self.store.enable_read_checks(project);
+        let cache = self.store.hosted_cache();
         let catalog = self.store.catalog(project, self.clock.now())?;
-        let source = HolderChunks::new(self, project, catalog, cache.clone());
-        drive.held().fetch_from(Arc::new(source), &cache)
+        let source = HostChunkSource::new(self, project, catalog, cache.clone());
+        drive.hosted().enable_fetching(Arc::new(source), &cache)
     }
 
-    /// Returns the devices that hold the content of a file; none for a file that is at the server.
+    /// Returns the devices that host a file's content. The list is empty if the content is stored on the
+    /// server.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub fn of_file(&self, project: ProjectNumber, drive: &Drive, file: &Node) -> Result<Vec<ListedHolder>> {
-        match drive.held().content(file)? {
-            Some(held) => self.listed_holders(project, &held),
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub fn hosts_for_file(
+        &self,
+        project: ProjectNumber,
+        drive: &Drive,
+        file: &Node,
+    ) -> Result<Vec<HostInfo>> {
+        match drive.hosted().record(file)? {
+            Some(hosted) => self.host_infos(project, &hosted),
             None => Ok(Vec::new()),
         }
     }
 
-    fn listed_holders(&self, project: ProjectNumber, held: &HeldContent) -> Result<Vec<ListedHolder>> {
-        let devices: BTreeSet<&str> = held.holders.iter().map(|holder| holder.device.as_str()).collect();
-        devices.into_iter().map(|device| self.listed_holder(project, device)).collect()
+    fn host_infos(&self, project: ProjectNumber, hosted: &HostedContent) -> Result<Vec<HostInfo>> {
+        let devices: BTreeSet<&str> = hosted.hosts.iter().map(|host| host.device.as_str()).collect();
+        devices.into_iter().map(|device| self.host_info(project, device)).collect()
     }
 
-    fn listed_holder(&self, project: ProjectNumber, device: &str) -> Result<ListedHolder> {
+    fn host_info(&self, project: ProjectNumber, device: &str) -> Result<HostInfo> {
         let found: Option<Versioned<Token>> = self.records.find_in(Some(Token::BY_ID), device.as_bytes())?;
-        let token = found.map(|kept| kept.record);
+        let token = found.map(|stored| stored.record);
         let links = self.links(project, device);
         let pauses: Vec<Option<SendingPause>> = links.iter().map(|link| link.pause()).collect();
         let is_online = pauses.iter().any(Option::is_none);
-        // The first one to end, if the device has several connections.
+        // If the device has several connections, report the pause that expires first.
         let pause = pauses.into_iter().flatten().min_by_key(|pause| pause.until.map_or(i64::MAX, |at| at.0));
-        let left = self.seen.lock().get(device).copied();
-        let used = token.as_ref().map(|token| self.records.last_use(token)).transpose()?.flatten();
+        let disconnected = self.disconnected_at.lock().get(device).copied();
+        let last_use = token.as_ref().map(|token| self.records.last_use(token)).transpose()?.flatten();
         let connected = (!links.is_empty()).then(|| self.clock.now());
-        let last_seen = [left, used.map(|used| used.at), connected].into_iter().flatten().max();
+        let last_seen =
+            [disconnected, last_use.map(|last_use| last_use.at), connected].into_iter().flatten().max();
         let (name, user) = token.map(|token| (token.name, token.user)).unwrap_or_default();
         let pause = pause.filter(|_| !is_online);
-        Ok(ListedHolder { id: device.to_owned(), name, user, is_online, pause, last_seen })
+        Ok(HostInfo { id: device.to_owned(), name, user, is_online, pause, last_seen })
     }
 }
 
-/// Returns a new link to the device of a caller, and the queue of its calls.
-fn link_to(by: &Caller) -> (Arc<Link>, UnboundedReceiver<ChunkCall>) {
-    // The queue stays short, because each call waits for its answer.
+/// Creates a link to the calling device, along with its queue of calls.
+fn new_link(caller: &Caller) -> (Arc<Link>, UnboundedReceiver<ChunkCall>) {
+    // The queue stays short, because each caller blocks until it gets its reply.
     let (sender, calls) = unbounded_channel();
-    (Arc::new(Link::new(sender, by.address())), calls)
+    (Arc::new(Link::new(sender, caller.address())), calls)
 }
 
-fn too_many() -> Error {
-    Error::denied(format!("this device already has {LINKS_MAX} such connections"))
+fn too_many_links() -> Error {
+    Error::denied(format!("this device already has {MAX_LINKS_PER_DEVICE} such connections"))
 }
 
-/// Returns the id of the device of a caller.
-pub(crate) fn device_of(by: &Caller) -> Result<&str> {
-    let token = by.token().filter(|token| token.kind == TokenKind::Device);
-    token.map(|token| token.id.as_str()).ok_or_else(|| Error::denied("only devices hold contents"))
+/// Returns the ID of the calling device.
+pub(crate) fn require_device_id(caller: &Caller) -> Result<&str> {
+    let token = caller.token().filter(|token| token.kind == TokenKind::Device);
+    token.map(|token| token.id.as_str()).ok_or_else(|| Error::denied("only devices can host content"))
 }

@@ -1,42 +1,46 @@
-//! The devices that share their caches, and their introduction to one another.
+//! Tracks the devices that share their caches, and introduces them to each other by sending each device a
+//! list of its peers.
 //!
-//! The server stores nothing about peers. A device says whom it knows, and gets a list of those who still
-//! have access, and of the near ones that are connected. A list must never have a device without access.
+//! The server persists nothing about peers. A device reports the peers it knows, and receives a list of those
+//! that still have access, plus the connected devices on its network. The list must never include a device
+//! without access.
 //!
-//! See `docs/decisions/0324-the-server-introduces-devices.md`.
+//! See `docs/decisions/0324-server-introduces-peers.md`.
 
 use super::link::Link;
 use crate::records::Token;
 use larder_core::{ChunkId, Error, ProjectNumber, Result};
-use larder_policy::peers::Summary;
-use larder_protocol::{
-    PEERS_MAX, WireHolderState, WireListener, WireNeighbourhood, WirePeer, is_local, is_one_network,
+use larder_device_proto::{
+    MAX_PEERS, WireHostState, WireListener, WirePeer, WirePeerAnnouncement, is_local, is_same_network,
 };
+use larder_policy::peers::BloomFilter;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// The most devices that are introduced to one another. A larger network has several such groups.
-const GROUP_MAX: usize = 32;
-/// A device that has this many entries in a list gets no remembered one. Each of its certificates is an
-/// entry, so it could push out all others.
-const REMEMBERED_MAX: usize = 4;
+/// The maximum number of devices that are introduced to each other. Larger networks are split into several
+/// groups.
+const MAX_GROUP_SIZE: usize = 32;
+/// Once a device has this many entries in a peer list, no more entries for it are taken from the peers that
+/// the recipient reported as known. Each of a device's certificates is a separate entry, so one device could
+/// otherwise crowd out all others.
+const MAX_REMEMBERED_PER_DEVICE: usize = 4;
 
-/// Returns the token of the device with this id, if that may read the project.
+/// Returns the token of the device with this ID, if the device may read the project.
 type FindReader<'a> = &'a dyn Fn(&str) -> Result<Option<Token>>;
 
-/// The connection of a device that shares its cache, or wants to know its peers.
+/// The connection of a device that shares its cache or wants to discover its peers.
 pub struct CacheLink {
     pub(super) project: ProjectNumber,
     pub(super) device: String,
     pub(super) link: Arc<Link>,
     /// The address of the device, as the server sees it.
     address: Option<IpAddr>,
-    /// `None` until the device has described itself.
-    neighbourhood: Mutex<Option<WireNeighbourhood>>,
-    summary: Mutex<Option<Summary>>,
+    /// `None` until the device has reported its listener and known peers.
+    announcement: Mutex<Option<WirePeerAnnouncement>>,
+    filter: Mutex<Option<BloomFilter>>,
     /// Notified if the peers may have changed.
     changed: Notify,
 }
@@ -48,45 +52,45 @@ impl CacheLink {
             device: device.to_owned(),
             address: link.address(),
             link,
-            neighbourhood: Mutex::default(),
-            summary: Mutex::default(),
+            announcement: Mutex::default(),
+            filter: Mutex::default(),
             changed: Notify::new(),
         }
     }
 
-    /// Returns true if the summary of the cache has this chunk, or one like it.
+    /// Returns true if the cache's Bloom filter matches this chunk. False positives are possible.
     pub fn may_have(&self, id: &ChunkId) -> bool {
-        self.summary.lock().as_ref().is_some_and(|summary| summary.may_have(id))
+        self.filter.lock().as_ref().is_some_and(|filter| filter.may_contain(id))
     }
 
-    /// Returns once the peers may have changed.
+    /// Waits until the device's peers may have changed.
     ///
     /// # Cancel safety
-    /// Dropping the future loses nothing.
+    /// This method is cancel safe.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
 
-    pub(super) fn has_summary(&self) -> bool {
-        self.summary.lock().is_some()
+    pub(super) fn has_filter(&self) -> bool {
+        self.filter.lock().is_some()
     }
 
-    fn is_near(&self, address: Option<IpAddr>) -> bool {
-        self.address.zip(address).is_some_and(|(own, other)| is_one_network(own, other))
+    fn shares_network_with(&self, address: Option<IpAddr>) -> bool {
+        self.address.zip(address).is_some_and(|(own, other)| is_same_network(own, other))
     }
 
     fn listener(&self) -> Option<WireListener> {
-        self.neighbourhood.lock().as_ref()?.listener.clone()
+        self.announcement.lock().as_ref()?.listener.clone()
     }
 
-    /// Returns the device as others see it, without what the server adds.
+    /// Returns the device's peer entry, without the fields that the server fills in.
     fn as_peer(&self) -> WirePeer {
-        let [name, pass, shows] = Default::default();
-        WirePeer { device: self.device.clone(), name, listener: self.listener(), pass, shows }
+        let [name, peer_token, shows] = Default::default();
+        WirePeer { device: self.device.clone(), name, listener: self.listener(), pass: peer_token, shows }
     }
 }
 
-/// The connected devices that share their caches, by project, the newest last.
+/// The connected devices that share their caches, by project. Each list is ordered oldest first.
 #[derive(Default)]
 pub struct Caches(Mutex<HashMap<ProjectNumber, Vec<Arc<CacheLink>>>>);
 
@@ -96,108 +100,119 @@ impl Caches {
         self.0.lock().get(&project).cloned().unwrap_or_default()
     }
 
-    /// Adds a connection. Returns false if its device has `links_max` of them already.
-    pub(super) fn add(&self, new: &Arc<CacheLink>, links_max: usize) -> bool {
-        let mut all = self.0.lock();
-        let links = all.entry(new.project).or_default();
-        let has_room = links.iter().filter(|link| link.device == new.device).count() < links_max;
-        links.extend(has_room.then(|| new.clone()));
+    /// Adds a connection. Returns false if its device has `max_links` of them already.
+    pub(super) fn try_add(&self, new_link: &Arc<CacheLink>, max_links: usize) -> bool {
+        let mut projects = self.0.lock();
+        let links = projects.entry(new_link.project).or_default();
+        let has_room = links.iter().filter(|link| link.device == new_link.device).count() < max_links;
+        links.extend(has_room.then(|| new_link.clone()));
         has_room
     }
 
-    pub(super) fn remove(&self, gone: &Arc<CacheLink>) {
+    pub(super) fn remove(&self, removed: &Arc<CacheLink>) {
         self.0.lock().retain(|project, links| {
-            if *project == gone.project {
-                links.retain(|link| !Arc::ptr_eq(link, gone));
+            if *project == removed.project {
+                links.retain(|link| !Arc::ptr_eq(link, removed));
             }
             !links.is_empty()
         });
-        self.notify_near(gone);
+        self.notify_nearby(removed);
     }
 
-    /// Takes what is new in the state of a device.
-    pub(super) fn set_state(&self, own: &CacheLink, state: WireHolderState) {
-        if let Some(summary) = state.summary_bytes() {
-            *own.summary.lock() = Summary::from_bytes(&summary);
+    /// Applies a state update from a device.
+    pub(super) fn set_state(&self, own: &CacheLink, state: WireHostState) {
+        if let Some(filter_bytes) = state.bloom_filter_bytes() {
+            *own.filter.lock() = BloomFilter::from_bytes(&filter_bytes);
         }
-        let Some(WireNeighbourhood { listener, known }) = state.neighbourhood else { return };
-        // A device must not send readers to machines elsewhere.
-        let listener =
-            listener.and_then(|listener| listener.checked(&|at| is_local(at) || own.is_near(Some(at))));
-        let known = known.into_iter().take(PEERS_MAX).collect();
-        *own.neighbourhood.lock() = Some(WireNeighbourhood { listener, known });
+        let Some(WirePeerAnnouncement { listener, known }) = state.neighborhood else { return };
+        // A device must not direct readers to hosts outside its network.
+        let listener = listener.and_then(|listener| {
+            listener.validated(&|address| is_local(address) || own.shares_network_with(Some(address)))
+        });
+        let known = known.into_iter().take(MAX_PEERS).collect();
+        *own.announcement.lock() = Some(WirePeerAnnouncement { listener, known });
         own.changed.notify_one();
-        self.notify_near(own);
+        self.notify_nearby(own);
     }
 
-    fn notify_near(&self, own: &CacheLink) {
-        self.near(own.project, own.address).iter().for_each(|link| link.changed.notify_one());
+    fn notify_nearby(&self, own: &CacheLink) {
+        self.nearby(own.project, own.address).iter().for_each(|link| link.changed.notify_one());
     }
 
-    /// Returns the devices in the network of `address` that have described themselves.
-    fn near(&self, project: ProjectNumber, address: Option<IpAddr>) -> Vec<Arc<CacheLink>> {
+    /// Returns the devices on the same network as `address` that have sent their peer information.
+    fn nearby(&self, project: ProjectNumber, address: Option<IpAddr>) -> Vec<Arc<CacheLink>> {
         let mut links = self.links(project);
-        links.retain(|link| link.is_near(address) && link.neighbourhood.lock().is_some());
+        links.retain(|link| link.shares_network_with(address) && link.announcement.lock().is_some());
         links
     }
 
-    /// Returns true if a client at `address` can fetch chunks from a device without the server.
+    /// Returns true if a client at `address` can fetch chunks directly from the device.
     pub fn is_reachable(&self, project: ProjectNumber, device: &str, address: Option<IpAddr>) -> bool {
-        let near = self.near(project, address);
-        near.iter().any(|link| link.device == device && link.listener().is_some() && !link.link.is_paused())
+        let nearby = self.nearby(project, address);
+        nearby.iter().any(|link| link.device == device && link.listener().is_some() && !link.link.is_paused())
     }
 
-    /// Returns the peers of a device: the near ones that are connected, and those that it has met before.
-    /// Returns `None` until it has said which those are.
+    /// Returns a device's peers: the connected devices on its network, plus the peers it already knows.
+    /// Returns `None` until the device has reported its known peers.
     ///
     /// # Errors
-    /// `Denied` if the device itself has no access; errors from `reader`.
-    pub fn introduce(&self, own: &Arc<CacheLink>, reader: FindReader<'_>) -> Result<Option<Vec<WirePeer>>> {
-        let own_token = reader(&own.device)?;
+    /// `Denied` if the device itself has no access; errors from `find_reader`.
+    pub fn introduce(
+        &self,
+        own: &Arc<CacheLink>,
+        find_reader: FindReader<'_>,
+    ) -> Result<Option<Vec<WirePeer>>> {
+        let own_token = find_reader(&own.device)?;
         let own_token = own_token.ok_or_else(|| Error::denied("this device has lost its access"))?;
-        let Some(known) = own.neighbourhood.lock().as_ref().map(|own| own.known.clone()) else {
+        let Some(known) = own.announcement.lock().as_ref().map(|own| own.known.clone()) else {
             return Ok(None);
         };
-        let near = self.near(own.project, own.address);
-        let group = near.chunks(GROUP_MAX).find(|group| group.iter().any(|link| Arc::ptr_eq(link, own)));
+        let nearby = self.nearby(own.project, own.address);
+        let group =
+            nearby.chunks(MAX_GROUP_SIZE).find(|group| group.iter().any(|link| Arc::ptr_eq(link, own)));
         let others = group.into_iter().flatten().filter(|link| !Arc::ptr_eq(link, own));
-        // The newest first: an older connection of the same process may be dead.
-        let present = others.rev().map(|link| (link.as_peer(), PEERS_MAX));
-        let itself = own.as_peer();
+        // Newest first, because an older connection of the same process may be dead.
+        let connected = others.rev().map(|link| (link.as_peer(), MAX_PEERS));
+        let own_entry = own.as_peer();
         let mut peers: Vec<WirePeer> = Vec::new();
-        for (peer, entries_max) in present.chain(known.into_iter().map(|peer| (peer, REMEMBERED_MAX))) {
-            let is_repeated = peers.iter().any(|other| is_covered(&peer, other));
-            let is_itself = peer.listener.is_some() && is_covered(&peer, &itself);
+        for (peer, max_entries) in
+            connected.chain(known.into_iter().map(|peer| (peer, MAX_REMEMBERED_PER_DEVICE)))
+        {
+            let is_duplicate = peers.iter().any(|other| is_superseded_by(&peer, other));
+            let is_own_entry = peer.listener.is_some() && is_superseded_by(&peer, &own_entry);
             let entries = peers.iter().filter(|other| other.device == peer.device).count();
-            if is_repeated || is_itself || entries >= entries_max || peers.len() == PEERS_MAX {
+            if is_duplicate || is_own_entry || entries >= max_entries || peers.len() == MAX_PEERS {
                 continue;
             }
-            let Some(token) = reader(&peer.device)? else { continue };
-            peers.retain(|other| !is_covered(other, &peer));
+            let Some(token) = find_reader(&peer.device)? else { continue };
+            peers.retain(|other| !is_superseded_by(other, &peer));
             peers.push(WirePeer {
-                pass: pass(&own_token, &token),
-                shows: pass(&token, &own_token),
+                pass: peer_token(&own_token, &token),
+                shows: peer_token(&token, &own_token),
                 name: token.name,
-                listener: peer.listener.and_then(|listener| listener.checked(&|_| true)),
+                listener: peer.listener.and_then(|listener| listener.validated(&|_| true)),
                 device: token.id,
             });
         }
-        if let Some(own) = &mut *own.neighbourhood.lock() {
+        if let Some(own) = &mut *own.announcement.lock() {
             own.known.clone_from(&peers);
         }
         Ok(Some(peers))
     }
 }
 
-/// Returns true if `other` is the same process as `peer`, or says more about its device.
-fn is_covered(peer: &WirePeer, other: &WirePeer) -> bool {
-    let [own, others] = [peer, other].map(|peer| peer.listener.as_ref().map(|at| &at.fingerprint));
-    peer.device == other.device && (own.is_none() || own == others)
+/// Returns true if `other` makes `peer` redundant: it is the same process, or a more detailed entry for the
+/// same device.
+fn is_superseded_by(peer: &WirePeer, other: &WirePeer) -> bool {
+    let [peer_fingerprint, other_fingerprint] =
+        [peer, other].map(|peer| peer.listener.as_ref().map(|listener| &listener.fingerprint));
+    peer.device == other.device && (peer_fingerprint.is_none() || peer_fingerprint == other_fingerprint)
 }
 
-/// Returns the secret with which `reader` asks `giver`. It depends on the id of the giver, which the server
-/// vouches for, so no giver can use it at another one. It stays the same after a restart of the server.
-fn pass(reader: &Token, giver: &Token) -> String {
+/// Returns the peer token with which `reader` authenticates to `provider`. The token depends on the
+/// provider's ID, which the server vouches for, so one provider cannot replay it against another. It is
+/// stable across server restarts.
+fn peer_token(reader: &Token, provider: &Token) -> String {
     let key = blake3::derive_key("larder 2026 passes among peers", &reader.key);
-    blake3::keyed_hash(&key, giver.id.as_bytes()).to_hex().to_string()
+    blake3::keyed_hash(&key, provider.id.as_bytes()).to_hex().to_string()
 }

@@ -1,7 +1,7 @@
-//! The devices from which open transfers get their files, in memory. Each request for chunks of a published
-//! file needs those of its transfers, and a project may have thousands of others.
+//! An in-memory index of the source devices of open transfers. Every chunk request for a published file needs
+//! the sources of that file's transfers, and the project may have thousands of unrelated transfers.
 
-use super::Holders;
+use super::HostDevices;
 use crate::records::Transfer;
 use larder_core::{NodeId, ProjectNumber, Result};
 use larder_policy::transfer::{TransferSource, TransferState};
@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// The most transfers that are known: those of at least five projects, and a few MB. Beyond it, the next
-/// project takes the place of all others, whose transfers are read again when they are needed.
-const KNOWN_MAX: usize = 10_000;
+/// The maximum number of indexed transfers, which covers at least five projects and takes a few MB. Beyond
+/// this, adding a project evicts all others, whose transfers are then reloaded on demand.
+const MAX_INDEXED_TRANSFERS: usize = 10_000;
 
-/// The ids of devices that have a file, as the open transfers of the file see them.
+/// The IDs of the devices that a file's open transfers use or have rejected.
 #[derive(Default)]
 pub(super) struct SourceDevices {
     /// The devices that send the file.
@@ -23,69 +23,74 @@ pub(super) struct SourceDevices {
 }
 
 impl SourceDevices {
-    /// Returns the devices of a single transfer; `None` if it is not open, is paused, or has none.
+    /// Returns the devices of a single transfer, or `None` if the transfer is finished, paused or has no
+    /// devices.
     fn from_transfer(transfer: &Transfer) -> Option<Self> {
         let file = &transfer.file;
         let is_open = matches!(file.state(), TransferState::InProgress | TransferState::Pending);
         let used = file.source().and_then(TransferSource::device).map(str::to_owned);
-        let rejected = file.rejected().iter().filter_map(TransferSource::device).map(str::to_owned);
+        let rejected = file.rejected_sources().iter().filter_map(TransferSource::device).map(str::to_owned);
         let devices = Self { used: used.into_iter().collect(), rejected: rejected.collect() };
         let has_any = !devices.used.is_empty() || !devices.rejected.is_empty();
         (is_open && has_any).then_some(devices)
     }
 }
 
-/// The sources of open transfers, by project. Each project has its own lock, which is held while its
-/// transfers are read. So no project waits for the disk because of another one.
+/// The sources of open transfers, by project. Each project has its own lock, held while its transfers are
+/// loaded, so that disk I/O for one project does not block others.
 #[derive(Default)]
-pub(super) struct KnownSources(Mutex<HashMap<ProjectNumber, Arc<Mutex<ProjectSources>>>>);
+pub(super) struct SourceIndex(Mutex<HashMap<ProjectNumber, Arc<Mutex<ProjectSources>>>>);
 
-impl KnownSources {
-    /// Returns the sources in a project, as far as they are known.
-    fn in_project(&self, project: ProjectNumber) -> Arc<Mutex<ProjectSources>> {
+impl SourceIndex {
+    /// Returns the indexed sources of a project.
+    fn for_project(&self, project: ProjectNumber) -> Arc<Mutex<ProjectSources>> {
         let mut projects = self.0.lock();
-        if let Some(known) = projects.get(&project) {
-            return known.clone();
+        if let Some(sources) = projects.get(&project) {
+            return sources.clone();
         }
-        // Projects that are being read are counted next time.
-        let sizes = projects.values().filter_map(|known| Some(1 + known.try_lock()?.transfers.len()));
-        if sizes.sum::<usize>() > KNOWN_MAX {
+        // Skip projects whose lock is held, for example while they are loading. They are counted when the
+        // next project is added.
+        let sizes = projects.values().filter_map(|sources| Some(1 + sources.try_lock()?.transfers.len()));
+        if sizes.sum::<usize>() > MAX_INDEXED_TRANSFERS {
             projects.clear();
         }
         projects.entry(project).or_default().clone()
     }
 }
 
-impl Holders {
-    /// Returns the devices from which the open transfers of a file get its content, and those that they have
-    /// rejected. An error is only logged: readers must not lose a file because of the record of a transfer.
+impl HostDevices {
+    /// Returns the devices that a file's open transfers use as sources, and those they have rejected. Errors
+    /// are only logged, because a bad transfer record must not make the file unreadable.
     ///
-    /// Reads the open transfers of a project once, and later only transfers that have changed since the last
-    /// call.
+    /// The first call loads all open transfers of the project. Later calls only reload transfers that have
+    /// changed.
     pub(super) fn source_devices(&self, project: ProjectNumber, file: NodeId) -> SourceDevices {
-        let known = self.sources.in_project(project);
-        let mut known = known.lock();
-        if let Err(error) = self.renew_sources(&mut known, project) {
-            tracing::debug!(%error, "transfers not read");
-            // The next call reads all of them again.
-            *known = ProjectSources::default();
+        let sources = self.sources.for_project(project);
+        let mut sources = sources.lock();
+        if let Err(error) = self.refresh_sources(&mut sources, project) {
+            tracing::debug!(%error, "cannot read transfers");
+            // Force a full reload on the next call.
+            *sources = ProjectSources::default();
         }
-        known.get(file)
+        sources.get(file)
     }
 
-    fn renew_sources(&self, known: &mut ProjectSources, project: ProjectNumber) -> Result<()> {
-        // Taken before the transfers are read, so that no change is missed.
-        let (changes, changed) = self.records.changed_transfers(project, known.changes);
-        if let Some(keys) = changed {
+    fn refresh_sources(&self, sources: &mut ProjectSources, project: ProjectNumber) -> Result<()> {
+        // Read the change counter before the transfers, so that no change is missed.
+        let (change_count, changed_keys) = self.records.changed_transfers(project, sources.change_count);
+        if let Some(keys) = changed_keys {
             for key in keys {
-                let now = self.records.stored_transfer(&key)?;
-                known.update(&key, now.as_ref().map(|kept| &kept.record));
+                let current = self.records.stored_transfer(&key)?;
+                sources.update(&key, current.as_ref().map(|stored| &stored.record));
             }
         } else {
-            *known = ProjectSources::default();
-            self.records.open_transfers(project)?.iter().for_each(|open| known.update(&open.key, Some(open)));
+            *sources = ProjectSources::default();
+            self.records
+                .open_transfers(project)?
+                .iter()
+                .for_each(|open| sources.update(&open.key, Some(open)));
         }
-        known.changes = Some(changes);
+        sources.change_count = Some(change_count);
         Ok(())
     }
 }
@@ -93,34 +98,34 @@ impl Holders {
 /// The sources of the open transfers in a project.
 #[derive(Default)]
 struct ProjectSources {
-    /// The number of changes of transfers that are taken into account; `None` before the transfers were read.
-    changes: Option<u64>,
+    /// The transfer change counter that this index reflects, or `None` before the first load.
+    change_count: Option<u64>,
     /// The devices by file, and by the key of the transfer.
     files: HashMap<NodeId, HashMap<Vec<u8>, SourceDevices>>,
-    /// The file of each of these transfers.
+    /// The file of each indexed transfer, by transfer key.
     transfers: HashMap<Vec<u8>, NodeId>,
 }
 
 impl ProjectSources {
-    /// Replaces what is known of a transfer; `now` is `None` if it was removed.
-    fn update(&mut self, key: &[u8], now: Option<&Transfer>) {
+    /// Updates the entry for a transfer. `current` is `None` if the transfer was removed.
+    fn update(&mut self, key: &[u8], current: Option<&Transfer>) {
         if let Some(file) = self.transfers.remove(key)
-            && let Some(others) = self.files.get_mut(&file)
+            && let Some(file_transfers) = self.files.get_mut(&file)
         {
-            others.remove(key);
-            if others.is_empty() {
+            file_transfers.remove(key);
+            if file_transfers.is_empty() {
                 self.files.remove(&file);
             }
         }
-        let Some(transfer) = now else { return };
+        let Some(transfer) = current else { return };
         let Some(devices) = SourceDevices::from_transfer(transfer) else { return };
-        if self.transfers.len() < KNOWN_MAX {
+        if self.transfers.len() < MAX_INDEXED_TRANSFERS {
             self.transfers.insert(key.to_vec(), transfer.node);
             self.files.entry(transfer.node).or_default().insert(key.to_vec(), devices);
         }
     }
 
-    /// Returns the devices of all known transfers of a file together.
+    /// Returns the union of the devices of all indexed transfers of a file.
     fn get(&self, file: NodeId) -> SourceDevices {
         let mut all = SourceDevices::default();
         for devices in self.files.get(&file).into_iter().flat_map(HashMap::values) {
@@ -148,55 +153,55 @@ mod tests {
             etag: String::new(),
             path: "film".to_owned(),
             device: None,
-            holders: Vec::new(),
+            host_devices: Vec::new(),
             hash: None,
             priority: None,
-            ends: None,
-            requested: Timestamp(0),
-            started: None,
-            ended: None,
-            until: Timestamp(0),
-            events: 0,
+            deadline: None,
+            requested_at: Timestamp(0),
+            started_at: None,
+            finished_at: None,
+            expires_at: Timestamp(0),
+            event_count: 0,
             file: FileTransfer::new(9, vec![TransferSource::Device("desk".to_owned())]),
-            other: UnknownFields::new(),
+            unknown_fields: UnknownFields::new(),
         }
     }
 
-    fn is_known(sources: &Mutex<ProjectSources>) -> bool {
+    fn is_indexed(sources: &Mutex<ProjectSources>) -> bool {
         sources.lock().get(NodeId(7)).used.contains("desk")
     }
 
     #[test]
-    fn too_many_transfers_are_forgotten_and_read_again() {
-        let known = KnownSources::default();
-        let home = known.in_project(ProjectNumber::HOME);
+    fn full_index_is_evicted_and_reloaded() {
+        let index = SourceIndex::default();
+        let home = index.for_project(ProjectNumber::HOME);
         let add = |transfer: Transfer| home.lock().update(&transfer.key, Some(&transfer));
         add(transfer(0));
-        known.in_project(ProjectNumber(1));
-        assert!(is_known(&known.in_project(ProjectNumber::HOME)));
-        (1..=KNOWN_MAX as u64).map(transfer).for_each(add);
-        assert_eq!(home.lock().transfers.len(), KNOWN_MAX);
-        known.in_project(ProjectNumber(2));
-        let home = known.in_project(ProjectNumber::HOME);
-        assert!(!is_known(&home) && home.lock().changes.is_none());
+        index.for_project(ProjectNumber(1));
+        assert!(is_indexed(&index.for_project(ProjectNumber::HOME)));
+        (1..=MAX_INDEXED_TRANSFERS as u64).map(transfer).for_each(add);
+        assert_eq!(home.lock().transfers.len(), MAX_INDEXED_TRANSFERS);
+        index.for_project(ProjectNumber(2));
+        let home = index.for_project(ProjectNumber::HOME);
+        assert!(!is_indexed(&home) && home.lock().change_count.is_none());
     }
 
     #[test]
-    fn nothing_is_left_of_a_transfer_that_was_removed() {
-        let mut known = ProjectSources::default();
+    fn removed_transfer_leaves_no_entries() {
+        let mut sources = ProjectSources::default();
         let transfer = transfer(1);
-        known.update(&transfer.key, Some(&transfer));
-        known.update(&transfer.key, None);
-        assert!(known.files.is_empty() && known.transfers.is_empty());
+        sources.update(&transfer.key, Some(&transfer));
+        sources.update(&transfer.key, None);
+        assert!(sources.files.is_empty() && sources.transfers.is_empty());
     }
 
     #[test]
-    fn no_project_waits_while_another_one_is_read() {
-        let known = KnownSources::default();
-        let [home, _] = [0, 1].map(|number| known.in_project(ProjectNumber(number)));
+    fn loading_one_project_does_not_block_others() {
+        let index = SourceIndex::default();
+        let [home, _] = [0, 1].map(|number| index.for_project(ProjectNumber(number)));
         let _reading = home.lock();
         for number in [1, 2] {
-            assert!(known.in_project(ProjectNumber(number)).try_lock().is_some(), "project {number}");
+            assert!(index.for_project(ProjectNumber(number)).try_lock().is_some(), "project {number}");
         }
     }
 }

@@ -1,38 +1,39 @@
-//! Invitations to a project, also for people without an account: makes, lists and removes them. `accepted`
-//! lets users join.
+//! Creates, lists and revokes project invitations, which also work for people without an account.
+//! `acceptance` handles joining.
 //!
-//! An invitation is valid only while its maker may still invite, so that a former owner cannot rejoin with
-//! one. The record of the project guards the number of invitations: each commit that adds one also writes it.
+//! An invitation is only valid while its creator may still invite, so that a former owner cannot use one to
+//! rejoin. Every commit that adds an invitation also writes the project record, so that concurrent commits
+//! conflict and cannot exceed the limit on invitations per project.
 
-mod accepted;
+mod acceptance;
 
-pub use accepted::{Joined, SignUp};
+pub use acceptance::{AcceptedInvite, SignUp};
 
-use crate::access::{Access, ProjectAction, permit};
+use crate::access::{Access, ProjectAction, authorize};
 use crate::accounts::Accounts;
-use crate::callers::{Caller, Callers, Proof};
+use crate::callers::{Caller, Callers, Credentials};
 use crate::members::Members;
 use crate::records::{
-    Account, AuditEvent, Invite, Precondition, Prepared, Project, REMOVED_AT_ONCE, RecordChanges, RecordPage,
-    Records, Token, UnknownFields, Versioned, of_project, unknown_project,
+    Account, AuditEvent, InviteRecord, Precondition, Prepared, ProjectRecord, REMOVAL_BATCH_SIZE,
+    RecordChanges, RecordPage, Records, Token, UnknownFields, Versioned, project_range, unknown_project,
 };
-use crate::{ServiceParts, retry};
+use crate::{SharedDeps, retry};
 use larder_core::{DAY_NS, Error, ProjectNumber, Result, Role, Timestamp};
 use larder_drive::{Clock, Drive};
-use larder_messages::{NewInvite, time};
+use larder_rest_proto::{NewInvite, time};
 use larder_store::catalog::{RecordCursor, RecordRange};
 use std::sync::Arc;
 
-/// The most invitations of a project.
-const INVITES_MAX: usize = 100;
-/// The most users who can join with one invitation.
-const USES_MAX: u32 = 1000;
+/// The maximum number of invitations per project.
+const MAX_INVITES_PER_PROJECT: usize = 100;
+/// The maximum number of users who can join with one invitation.
+const MAX_USES: u32 = 1000;
 /// How long an invitation lasts by default: 7 days.
-const USUAL_NS: i64 = 7 * DAY_NS;
-/// The longest time that an invitation can last: a year, which may have a leap day.
-const LONGEST_NS: i64 = 366 * DAY_NS;
+const DEFAULT_LIFETIME_NS: i64 = 7 * DAY_NS;
+/// The maximum lifetime of an invitation: one year, allowing for a leap day.
+const MAX_LIFETIME_NS: i64 = 366 * DAY_NS;
 
-/// The invitations to all projects.
+/// Manages the invitations of all projects.
 pub struct Invites {
     records: Records,
     home: Arc<Drive>,
@@ -45,41 +46,47 @@ pub struct Invites {
 }
 
 impl Invites {
-    pub(crate) fn new(parts: &ServiceParts, members: &Arc<Members>, accounts: &Arc<Accounts>) -> Arc<Self> {
+    pub(crate) fn new(deps: &SharedDeps, members: &Arc<Members>, accounts: &Arc<Accounts>) -> Arc<Self> {
         Arc::new(Self {
-            records: parts.records.clone(),
-            home: parts.home.clone(),
-            clock: parts.clock.clone(),
-            random: parts.random,
-            callers: parts.callers.clone(),
-            access: parts.access.clone(),
+            records: deps.records.clone(),
+            home: deps.home.clone(),
+            clock: deps.clock.clone(),
+            random: deps.random,
+            callers: deps.callers.clone(),
+            access: deps.access.clone(),
             members: members.clone(),
             accounts: accounts.clone(),
         })
     }
 
-    /// Prepares an invitation to a project. Returns it with its secret, which is not stored.
+    /// Prepares an invitation to a project. Returns the invitation and its secret, which is not stored.
     ///
     /// # Errors
-    /// Errors of [`permit`]; `NotFound` for an unknown project; `Denied` for a user who is not there, and if
-    /// the project has 100 invitations; `Invalid` for an end or a number of uses out of bounds; errors of the
-    /// catalog.
-    pub fn make(&self, by: &Caller, project: &str, new: &NewInvite) -> Result<Prepared<(Invite, String)>> {
-        let found = self.access.locate(by, project)?;
-        permit(by, found.number, found.role, ProjectAction::Manage)?;
-        // A thief could sign up with it, and keep that account.
-        self.callers.check_presence(by)?;
-        let expires = self.end_of(time::parse_given("expires", new.expires.as_deref())?)?;
-        let uses = new.uses.unwrap_or(1);
-        if !(1..=USES_MAX).contains(&uses) {
-            return Err(Error::invalid(format!("uses: expected a number from 1 to {USES_MAX}")));
+    /// Errors from [`authorize`]; `NotFound` for an unknown project; `Denied` if the user has not
+    /// authenticated recently, or the project has 100 invitations; `Invalid` if the expiry or number of uses
+    /// is out of range; catalog errors.
+    pub fn create(
+        &self,
+        caller: &Caller,
+        project: &str,
+        request: &NewInvite,
+    ) -> Result<Prepared<(InviteRecord, String)>> {
+        let found = self.access.resolve(caller, project)?;
+        authorize(caller, found.number, found.role, ProjectAction::Manage)?;
+        // Otherwise someone with stolen credentials could invite themselves and keep the new account.
+        self.callers.require_recent_login(caller)?;
+        let expires = self.validate_expiry(time::parse_optional("expires", request.expires.as_deref())?)?;
+        let uses = request.uses.unwrap_or(1);
+        if !(1..=MAX_USES).contains(&uses) {
+            return Err(Error::invalid(format!("uses: expected a number from 1 to {MAX_USES}")));
         }
         let mut changes = RecordChanges::default();
-        if by.proof != Proof::Operator {
+        if caller.credentials != Credentials::Operator {
             // A user who is being removed must not leave an invitation behind.
-            changes.expect(&self.records.user(&by.user)?);
+            changes.require_unchanged(&self.records.user(&caller.user)?);
         }
-        // Read before the invitations, so that a concurrent new one causes a conflict.
+        // Read the project before counting its invitations, so that an invitation created concurrently causes
+        // a conflict.
         let Versioned { version, record: project } = self.records.project(found.number)?;
         if project.purge_at.is_some() {
             return Err(unknown_project());
@@ -87,67 +94,72 @@ impl Invites {
         self.make_room(&mut changes, &project)?;
         changes.put(&project, Precondition::Version(version));
         let id = Token::new_id(self.random);
-        let event = AuditEvent { project: Some(project.number), ..by.event("invite-made", &id) };
-        let (secret, key) = Token::secret(self.random);
-        let invite = Invite {
+        let event = AuditEvent { project: Some(project.number), ..caller.audit_event("invite-made", &id) };
+        let (secret, key) = Token::generate_secret(self.random);
+        let invite = InviteRecord {
             key,
             id,
             project: project.number,
-            role: new.role.unwrap_or(Role::Editor),
-            by: event.actor.clone(),
-            is_from_admin: by.is_admin(),
-            made: self.clock.now(),
+            role: request.role.unwrap_or(Role::Editor),
+            creator: event.actor.clone(),
+            is_from_admin: caller.is_admin(),
+            created_at: self.clock.now(),
             expires,
             uses_left: uses,
-            other: UnknownFields::new(),
+            unknown_fields: UnknownFields::new(),
         };
         changes.put(&invite, Precondition::Absent);
-        changes.note(event);
+        changes.audit(event);
         Ok(Prepared { value: (invite, secret), changes, records: self.records.clone() })
     }
 
-    /// Returns when a new invitation ends.
-    fn end_of(&self, asked: Option<Timestamp>) -> Result<Timestamp> {
+    /// Returns the validated expiry time of a new invitation.
+    fn validate_expiry(&self, requested: Option<Timestamp>) -> Result<Timestamp> {
         let now = self.records.latest_now();
         let after = |length_ns: i64| Timestamp(now.0.saturating_add(length_ns));
-        let end = asked.unwrap_or_else(|| after(USUAL_NS));
-        if end <= now || end > after(LONGEST_NS) {
+        let expiry = requested.unwrap_or_else(|| after(DEFAULT_LIFETIME_NS));
+        if expiry <= now || expiry > after(MAX_LIFETIME_NS) {
             return Err(Error::invalid("expires: expected a time within the next year"));
         }
-        Ok(end)
+        Ok(expiry)
     }
 
     /// Makes room for another invitation: at the limit, `changes` removes one that is used up or has expired.
-    fn make_room(&self, changes: &mut RecordChanges, project: &Project) -> Result<()> {
-        let range = of_project(project.number);
-        let all: Vec<Versioned<Invite>> = self.records.all(Some(Invite::BY_PROJECT), &range)?;
-        if all.len() < INVITES_MAX {
+    fn make_room(&self, changes: &mut RecordChanges, project: &ProjectRecord) -> Result<()> {
+        let range = project_range(project.number);
+        let invites: Vec<Versioned<InviteRecord>> =
+            self.records.all(Some(InviteRecord::BY_PROJECT), &range)?;
+        if invites.len() < MAX_INVITES_PER_PROJECT {
             return Ok(());
         }
         let now = self.home.retention().accepted_now();
-        let spent = all.iter().find(|invite| invite.record.is_spent(now));
-        let full =
-            || Error::denied(format!("{} has {INVITES_MAX} invitations: remove one first", project.name));
-        changes.remove(spent.ok_or_else(full)?);
+        let spent = invites.iter().find(|invite| invite.record.is_spent(now));
+        let limit_error = || {
+            Error::denied(format!(
+                "{} has {MAX_INVITES_PER_PROJECT} invitations: remove one first",
+                project.name
+            ))
+        };
+        changes.remove(spent.ok_or_else(limit_error)?);
         Ok(())
     }
 
-    /// Returns a page of the invitations to a project with which users can still join, in no useful order.
+    /// Returns a page of a project's usable invitations, in no particular order.
     ///
     /// # Errors
-    /// Errors of [`permit`]; `NotFound` for an unknown project; errors of the catalog.
+    /// Errors from [`authorize`]; `NotFound` for an unknown project; catalog errors.
     pub fn list(
         &self,
-        by: &Caller,
+        caller: &Caller,
         project: &str,
         after: Option<&RecordCursor>,
         limit: usize,
-    ) -> Result<RecordPage<Invite>> {
-        let found = self.access.locate(by, project)?;
-        permit(by, found.number, found.role, ProjectAction::Manage)?;
-        let range = of_project(found.number);
-        let mut page: RecordPage<Invite> =
-            self.records.list(Some(Invite::BY_PROJECT), range, after, limit)?;
+    ) -> Result<RecordPage<InviteRecord>> {
+        let found = self.access.resolve(caller, project)?;
+        authorize(caller, found.number, found.role, ProjectAction::Manage)?;
+        let range = project_range(found.number);
+        let mut page: RecordPage<InviteRecord> =
+            self.records.list(Some(InviteRecord::BY_PROJECT), range, after, limit)?;
         let now = self.records.latest_now();
         page.items.retain(|invite| !invite.is_spent(now));
         Ok(page)
@@ -156,17 +168,21 @@ impl Invites {
     /// Removes an invitation. No further user can join with it.
     ///
     /// # Errors
-    /// Errors of [`permit`]; `NotFound` for an unknown project or invitation; errors of the catalog.
-    pub fn remove(&self, by: &Caller, project: &str, id: &str) -> Result<()> {
-        let found = self.access.locate(by, project)?;
-        permit(by, found.number, found.role, ProjectAction::Manage)?;
+    /// Errors from [`authorize`]; `NotFound` for an unknown project or invitation; catalog errors.
+    pub fn remove(&self, caller: &Caller, project: &str, id: &str) -> Result<()> {
+        let found = self.access.resolve(caller, project)?;
+        authorize(caller, found.number, found.role, ProjectAction::Manage)?;
         retry(|| {
-            let place = Invite::place_of(found.number, id);
-            let seen: Option<Versioned<Invite>> = self.records.find_in(Some(Invite::BY_PROJECT), &place)?;
+            let index_key = InviteRecord::index_key(found.number, id);
+            let invite: Option<Versioned<InviteRecord>> =
+                self.records.find_in(Some(InviteRecord::BY_PROJECT), &index_key)?;
             let unknown = || Error::not_found(format!("there is no invitation {id}"));
             let mut changes = RecordChanges::default();
-            changes.remove(&seen.ok_or_else(unknown)?);
-            changes.note(AuditEvent { project: Some(found.number), ..by.event("invite-removed", id) });
+            changes.remove(&invite.ok_or_else(unknown)?);
+            changes.audit(AuditEvent {
+                project: Some(found.number),
+                ..caller.audit_event("invite-removed", id)
+            });
             self.records.commit(changes)
         })
     }
@@ -174,31 +190,37 @@ impl Invites {
     /// Removes all invitations to a project that is being purged.
     ///
     /// # Errors
-    /// `Conflict` if one of them changed meanwhile; errors of the catalog.
-    pub(crate) fn end_invites_to(&self, project: ProjectNumber) -> Result<()> {
-        self.end_invites(Invite::BY_PROJECT, &of_project(project), None)
+    /// `Conflict` if one of them changed concurrently; catalog errors.
+    pub(crate) fn remove_for_project(&self, project: ProjectNumber) -> Result<()> {
+        self.remove_matching(InviteRecord::BY_PROJECT, &project_range(project), None)
     }
 
     /// Removes all invitations made by a user who is being removed.
     ///
     /// # Errors
-    /// `Conflict` if one of them or the account changed meanwhile; errors of the catalog.
-    pub(crate) fn end_invites_by(&self, maker: &Versioned<Account>) -> Result<()> {
-        let range = RecordRange::Is(maker.record.name.clone().into_bytes());
-        self.end_invites(Invite::BY_MAKER, &range, Some(maker))
+    /// `Conflict` if one of them or the account changed concurrently; catalog errors.
+    pub(crate) fn remove_created_by(&self, creator: &Versioned<Account>) -> Result<()> {
+        let range = RecordRange::Exact(creator.record.name.clone().into_bytes());
+        self.remove_matching(InviteRecord::BY_CREATOR, &range, Some(creator))
     }
 
-    fn end_invites(&self, index: u8, range: &RecordRange, maker: Option<&Versioned<Account>>) -> Result<()> {
+    fn remove_matching(
+        &self,
+        index: u8,
+        range: &RecordRange,
+        creator: Option<&Versioned<Account>>,
+    ) -> Result<()> {
         loop {
             let (found, _) =
-                self.records.page::<Invite>(Some(index), range.clone(), None, REMOVED_AT_ONCE)?;
+                self.records.page::<InviteRecord>(Some(index), range.clone(), None, REMOVAL_BATCH_SIZE)?;
             if found.is_empty() {
                 return Ok(());
             }
             let mut changes = RecordChanges::default();
-            if let Some(maker) = maker {
-                // Once the account is gone, another user may have its name.
-                changes.expect(maker);
+            if let Some(creator) = creator {
+                // Fail if the account has changed: once it is gone, a new user may have taken its name, and
+                // that user's invitations must not be removed.
+                changes.require_unchanged(creator);
             }
             found.iter().for_each(|invite| changes.remove(invite));
             self.records.commit(changes)?;

@@ -1,16 +1,16 @@
-//! Log-ins with an identity at an OpenID provider: links identities to users, and finds the user of one.
+//! OpenID logins: links provider identities to users, and finds the user for an identity.
 //!
 //! An identity replaces both the password and the second factor, because the provider authenticates the
-//! person. Users link their identities with the password. If the operator allows it, an equal e-mail address
-//! is enough.
+//! person. Linking an identity requires the password or, if the operator allows it, just a matching email
+//! address.
 //!
-//! See `docs/decisions/0270-a-provider-can-stand-for-the-password.md`.
+//! See `docs/decisions/0270-openid-connect-login.md`.
 
-use super::LogIns;
-use super::sessions::SessionStart;
-use crate::accounts::{about_home, new_account};
-use crate::callers::{AccountStamp, Caller, Proof};
-use crate::passwords::hash_of_none;
+use super::Logins;
+use super::sessions::SessionOrigin;
+use crate::accounts::{home_event, new_account};
+use crate::callers::{AccountFingerprint, Caller, Credentials};
+use crate::passwords::unmatchable_hash;
 use crate::records::{
     Account, AccountState, BrowserSession, LinkedIdentity, Precondition, RecordChanges, RequestClient,
     ServerRole, Token, Versioned,
@@ -19,19 +19,20 @@ use crate::retry;
 use larder_core::{Error, Result};
 use std::sync::Arc;
 
-/// The most identities of a user: an account has four keys in indexes at most, and one is the e-mail address.
-const IDENTITIES_MAX: usize = 3;
-/// The longest name of a person at a provider that is kept, in characters.
-const LABEL_LETTERS_MAX: usize = 100;
+/// The maximum number of identities per user. A record can have at most four index keys, and the email
+/// address takes one.
+const MAX_IDENTITIES: usize = 3;
+/// The maximum stored length of a person's display name at the provider, in characters.
+const MAX_LABEL_CHARS: usize = 100;
 
-/// An identity that a provider has confirmed just now.
+/// An identity that a provider has just authenticated.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConfirmedIdentity {
+pub struct VerifiedIdentity {
     /// The URL of the provider.
     pub issuer: String,
     /// The subject identifier (`sub`) of the person: stable, and unique at the provider.
     pub subject: String,
-    /// The e-mail address, if the provider has verified it.
+    /// The email address, if the provider has verified it.
     pub email: Option<String>,
     /// The display name of the person at the provider.
     pub label: String,
@@ -39,169 +40,173 @@ pub struct ConfirmedIdentity {
     pub client: Option<Arc<RequestClient>>,
 }
 
-impl ConfirmedIdentity {
+impl VerifiedIdentity {
     /// Returns the link to this identity in `account`.
-    fn link_in<'a>(&self, account: &'a Account) -> Option<&'a LinkedIdentity> {
-        let mut of_provider = account.identities.iter().filter(|linked| linked.issuer == self.issuer);
-        of_provider.find(|linked| linked.subject == self.subject)
+    fn find_link<'a>(&self, account: &'a Account) -> Option<&'a LinkedIdentity> {
+        let mut same_provider = account.identities.iter().filter(|linked| linked.issuer == self.issuer);
+        same_provider.find(|linked| linked.subject == self.subject)
     }
 
-    /// Returns the user of `account`, who has logged in with this identity.
+    /// Returns the caller for a login to `account` with this identity.
     fn caller(&self, account: &Account) -> Caller {
-        let proof = Proof::Password(AccountStamp::from_account(account));
-        Caller { proof, client: self.client.clone(), ..Caller::with_password(account) }
+        let credentials = Credentials::Password(AccountFingerprint::from_account(account));
+        Caller { credentials, client: self.client.clone(), ..Caller::with_password(account) }
     }
 }
 
-impl LogIns {
-    /// Begins a session of the user to whom an identity is linked. Returns it with the secret of its cookie,
-    /// which is not stored, or `None` if the identity has no user.
+impl Logins {
+    /// Creates a session for the user that an identity is linked to. Returns the session and its cookie
+    /// secret, which is not stored, or `None` if the identity is not linked.
     ///
-    /// With `links_by_email`, an identity without a user is linked to the one with the same verified address
-    /// first.
+    /// With `link_by_email`, an unlinked identity is first linked to the user who has the same verified
+    /// email address.
     ///
     /// # Errors
-    /// `Denied` if the user cannot log in; errors of the catalog.
-    pub fn begin_session_with(
+    /// `Denied` if the user cannot log in; catalog errors.
+    pub fn log_in_with_identity(
         &self,
-        identity: &ConfirmedIdentity,
-        links_by_email: bool,
+        identity: &VerifiedIdentity,
+        link_by_email: bool,
     ) -> Result<Option<(BrowserSession, String)>> {
-        let mut found = self.user_with(identity)?;
-        if found.is_none() && links_by_email {
+        let mut found = self.linked_account(identity)?;
+        if found.is_none() && link_by_email {
             self.link_by_email(identity)?;
-            found = self.user_with(identity)?;
+            found = self.linked_account(identity)?;
         }
         let Some(Versioned { record: account, .. }) = found else { return Ok(None) };
-        let Some(linked) = identity.link_in(&account) else { return Ok(None) };
+        let Some(linked) = identity.find_link(&account) else { return Ok(None) };
         if account.state != AccountState::Active {
             return Err(Error::denied("this user cannot log in"));
         }
-        let start = SessionStart { identity: Some(linked.id.clone()), ..SessionStart::default() };
-        self.open_session(&identity.caller(&account), &start).map(Some)
+        let origin = SessionOrigin { identity_id: Some(linked.id.clone()), ..SessionOrigin::default() };
+        self.create_session(&identity.caller(&account), &origin).map(Some)
     }
 
-    /// Links an identity to the user of a caller who sent the password. Does nothing if it is linked to that
-    /// user already.
+    /// Links an identity to the caller's user. The request must include the password. Does nothing if the
+    /// identity is already linked to that user.
     ///
     /// # Errors
-    /// `Denied` for any other proof, if the account has changed since the caller was authenticated, and for a
-    /// user with three identities; `Exists` if it is linked to another user; errors of the catalog.
-    pub fn link_identity(&self, by: &Caller, identity: &ConfirmedIdentity) -> Result<()> {
-        by.must_send_password()?;
+    /// `Denied` for other credentials, if the account has changed since the caller was authenticated, or if
+    /// the user already has three identities; `Exists` if the identity is linked to another user; catalog
+    /// errors.
+    pub fn link_identity(&self, caller: &Caller, identity: &VerifiedIdentity) -> Result<()> {
+        caller.require_password_in_request()?;
         retry(|| {
-            let account = self.records.user(&by.user)?;
-            by.check_account(&account.record)?;
-            match self.user_with(identity)? {
-                None => self.add_identity(by, account, identity),
-                Some(other) if other.record.name == by.user => self.records.wait_durable(),
-                Some(_) => Err(is_taken()),
+            let account = self.records.user(&caller.user)?;
+            caller.check_account(&account.record)?;
+            match self.linked_account(identity)? {
+                None => self.add_identity(caller, account, identity),
+                Some(other) if other.record.name == caller.user => self.records.wait_durable(),
+                Some(_) => Err(already_linked_error()),
             }
         })
     }
 
-    /// Removes the link to an identity, which ends the sessions that began with it.
+    /// Unlinks an identity, which revokes the sessions that were created with it.
     ///
     /// # Errors
-    /// `Denied` for a caller who did not send the password; `NotFound` if the user has no link with this id;
-    /// errors of the catalog.
-    pub fn unlink_identity(&self, by: &Caller, id: &str) -> Result<()> {
-        by.must_send_password()?;
+    /// `Denied` if the caller did not send the password; `NotFound` if the user has no link with this ID;
+    /// catalog errors.
+    pub fn unlink_identity(&self, caller: &Caller, id: &str) -> Result<()> {
+        caller.require_password_in_request()?;
         retry(|| {
-            let Versioned { version, record: mut account } = self.records.user(&by.user)?;
-            by.check_account(&account)?;
+            let Versioned { version, record: mut account } = self.records.user(&caller.user)?;
+            caller.check_account(&account)?;
             if account.identities.iter().all(|linked| linked.id != id) {
-                return Err(Error::not_found(format!("there is no linked log-in {id}")));
+                return Err(Error::not_found(format!("there is no linked login {id}")));
             }
-            account.unlink(|linked| linked.id == id);
+            account.unlink_identities(|linked| linked.id == id);
             let mut changes = RecordChanges::default();
             changes.put(&account, Precondition::Version(version));
-            changes.note(by.event("identity-unlinked", &account.name));
+            changes.audit(caller.audit_event("identity-unlinked", &account.name));
             self.records.commit(changes)
         })
     }
 
-    /// Adds a user for an identity that has none. The user has no password, and can fill only projects for
-    /// which others pay, so that strangers cannot fill the disk.
+    /// Creates a user for an unlinked identity. The user has no password and a quota of 0, so they can only
+    /// store files in projects that others pay for. This keeps strangers from filling the disk.
     ///
     /// # Errors
-    /// `Exists` if the name is taken, or if the identity has a user; `Invalid` for a bad name; errors of the
-    /// catalog.
-    pub fn sign_up_with(&self, identity: &ConfirmedIdentity, name: &str) -> Result<()> {
+    /// `Exists` if the name is taken or the identity is already linked; `Invalid` for a bad name; catalog
+    /// errors.
+    pub fn sign_up_with_identity(&self, identity: &VerifiedIdentity, name: &str) -> Result<()> {
         retry(|| {
-            self.accounts.check_chosen_name(name)?;
-            if self.user_with(identity)?.is_some() {
-                return Err(is_taken());
+            self.accounts.check_signup_name(name)?;
+            if self.linked_account(identity)?.is_some() {
+                return Err(already_linked_error());
             }
             let account = Account {
                 quota_bytes: Some(0),
                 identities: vec![self.new_link(identity)],
-                ..new_account(name, ServerRole::User, hash_of_none(self.random))
+                ..new_account(name, ServerRole::User, unmatchable_hash(self.random))
             };
             let mut changes = RecordChanges::default();
-            self.accounts.admit(&mut changes, &account, None)?;
-            changes.note(about_home(&identity.caller(&account), "user-added", name));
+            self.accounts.insert_account(&mut changes, &account, None)?;
+            changes.audit(home_event(&identity.caller(&account), "user-added", name));
             self.records.commit(changes)
         })
     }
 
-    /// Returns the account to which an identity is linked, in any state.
-    fn user_with(&self, identity: &ConfirmedIdentity) -> Result<Option<Versioned<Account>>> {
+    /// Returns the account to which an identity is linked, even if it is disabled or being removed.
+    fn linked_account(&self, identity: &VerifiedIdentity) -> Result<Option<Versioned<Account>>> {
         let key = Account::identity_key(&identity.issuer, &identity.subject);
         self.records.find_in(Some(Account::BY_IDENTITY), &key)
     }
 
-    /// Links an identity to the user with the same e-mail address, if there is one. That user must have no
-    /// other identity at the same provider: the address may have passed to another person there. An identity
-    /// that the user has unlinked must not be linked again automatically.
-    fn link_by_email(&self, identity: &ConfirmedIdentity) -> Result<()> {
+    /// Links an identity to the user with the same email address, if any. That user must have no other
+    /// identity at the same provider, because the address may have been reassigned to another person. Nothing
+    /// is linked automatically to an account from which an identity has been unlinked.
+    fn link_by_email(&self, identity: &VerifiedIdentity) -> Result<()> {
         let Some(email) = &identity.email else { return Ok(()) };
         retry(|| {
             let found = self.records.find_in(Some(Account::BY_EMAIL), &Account::email_key(email))?;
-            let fits = |kept: &Versioned<Account>| {
-                let is_first = kept.record.identities.iter().all(|linked| linked.issuer != identity.issuer);
-                is_first && !kept.record.was_unlinked && kept.record.state == AccountState::Active
+            let is_linkable = |stored: &Versioned<Account>| {
+                let is_first_at_provider =
+                    stored.record.identities.iter().all(|linked| linked.issuer != identity.issuer);
+                is_first_at_provider
+                    && !stored.record.has_unlinked_identity
+                    && stored.record.state == AccountState::Active
             };
-            match found.filter(fits) {
-                Some(seen) => self.add_identity(&identity.caller(&seen.record), seen, identity),
+            match found.filter(is_linkable) {
+                Some(current) => self.add_identity(&identity.caller(&current.record), current, identity),
                 None => Ok(()),
             }
         })
     }
 
-    /// Links an identity to an account, unless this has changed since it was read.
+    /// Links an identity to an account, unless the account has changed since it was read.
     fn add_identity(
         &self,
-        by: &Caller,
-        seen: Versioned<Account>,
-        identity: &ConfirmedIdentity,
+        caller: &Caller,
+        current: Versioned<Account>,
+        identity: &VerifiedIdentity,
     ) -> Result<()> {
-        let Versioned { version, record: mut account } = seen;
-        if account.identities.len() >= IDENTITIES_MAX {
-            let what = format!("{} has {IDENTITIES_MAX} linked log-ins: unlink one first", account.name);
-            return Err(Error::denied(what));
+        let Versioned { version, record: mut account } = current;
+        if account.identities.len() >= MAX_IDENTITIES {
+            let message = format!("{} has {MAX_IDENTITIES} linked logins: unlink one first", account.name);
+            return Err(Error::denied(message));
         }
         account.identities.push(self.new_link(identity));
-        account.was_unlinked = false;
+        account.has_unlinked_identity = false;
         let mut changes = RecordChanges::default();
         changes.put(&account, Precondition::Version(version));
-        changes.note(by.event("identity-linked", &account.name));
+        changes.audit(caller.audit_event("identity-linked", &account.name));
         self.records.commit(changes)
     }
 
-    fn new_link(&self, identity: &ConfirmedIdentity) -> LinkedIdentity {
-        let ConfirmedIdentity { issuer, subject, label, .. } = identity;
-        let letters = label.chars().filter(|letter| !letter.is_control());
+    fn new_link(&self, identity: &VerifiedIdentity) -> LinkedIdentity {
+        let VerifiedIdentity { issuer, subject, label, .. } = identity;
+        let characters = label.chars().filter(|character| !character.is_control());
         LinkedIdentity {
             id: Token::new_id(self.random),
             issuer: issuer.clone(),
             subject: subject.clone(),
-            label: letters.take(LABEL_LETTERS_MAX).collect(),
-            made: self.clock.now(),
+            label: characters.take(MAX_LABEL_CHARS).collect(),
+            linked_at: self.clock.now(),
         }
     }
 }
 
-fn is_taken() -> Error {
-    Error::exists("this log-in is linked to another user")
+fn already_linked_error() -> Error {
+    Error::exists("this login is linked to another user")
 }

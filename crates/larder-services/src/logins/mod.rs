@@ -1,16 +1,20 @@
-//! Log-ins: `sessions` of browsers, the `second_factor` beside the password, and `identities` at an OpenID
-//! provider in place of both. `passkeys` replace both, too, by their `signatures`. `links` pass a log-in on
-//! to another browser, and `preferences` are what the browsers of a user share.
+//! Logins and browser sessions.
 //!
-//! `webauthn` verifies the responses of browsers, and `cose` reads the public keys in them.
+//! - `sessions` manages browser sessions.
+//! - `second_factor` verifies authenticator app codes, which are required in addition to the password.
+//! - `identities` (OpenID) and `passkeys` each replace both the password and the second factor.
+//! - `signatures` issues and checks passkey challenges, `webauthn` verifies browser responses, and `cose`
+//!   parses the public keys in them.
+//! - `links` creates one-time links that log in another browser.
+//! - `preferences` stores the settings that a user's browsers share.
 
-use crate::ServiceParts;
+use crate::SharedDeps;
 use crate::accounts::Accounts;
 use crate::callers::Callers;
 use crate::records::Records;
-use crate::seal_key::SealKey;
+use crate::secrets_key::SecretsKey;
 use larder_drive::Clock;
-use links::LogInLinks;
+use links::LoginLinks;
 use std::sync::Arc;
 
 mod cose;
@@ -23,37 +27,37 @@ mod sessions;
 mod signatures;
 mod webauthn;
 
-pub use identities::ConfirmedIdentity;
-pub use links::LogInLink;
-pub use preferences::PREFERENCES_MAX_BYTES;
-pub(crate) use preferences::forget_preferences;
+pub use identities::VerifiedIdentity;
+pub use links::LoginLink;
+pub use preferences::MAX_PREFERENCES_BYTES;
+pub(crate) use preferences::remove_preferences;
 pub use second_factor::TotpSecret;
-pub(crate) use second_factor::last_code_of;
-pub use sessions::ListedSession;
+pub(crate) use second_factor::last_code_guard;
+pub use sessions::SessionInfo;
 pub use signatures::NewPasskey;
 
-/// The sessions of browsers, and the ways to begin one.
-pub struct LogIns {
+/// Manages browser sessions and the login methods that create them.
+pub struct Logins {
     records: Records,
     clock: Clock,
     random: fn(&mut [u8]),
-    seal_key: Arc<SealKey>,
+    secrets_key: Arc<SecretsKey>,
     callers: Arc<Callers>,
     accounts: Arc<Accounts>,
-    /// The links with which other browsers can log in.
-    links: LogInLinks,
+    /// The login links that other browsers can use.
+    links: LoginLinks,
 }
 
-impl LogIns {
-    pub(crate) fn new(parts: &ServiceParts, accounts: &Arc<Accounts>) -> Arc<Self> {
+impl Logins {
+    pub(crate) fn new(deps: &SharedDeps, accounts: &Arc<Accounts>) -> Arc<Self> {
         Arc::new(Self {
-            records: parts.records.clone(),
-            clock: parts.clock.clone(),
-            random: parts.random,
-            seal_key: parts.seal_key.clone(),
-            callers: parts.callers.clone(),
+            records: deps.records.clone(),
+            clock: deps.clock.clone(),
+            random: deps.random,
+            secrets_key: deps.secrets_key.clone(),
+            callers: deps.callers.clone(),
             accounts: accounts.clone(),
-            links: LogInLinks::default(),
+            links: LoginLinks::default(),
         })
     }
 }

@@ -1,12 +1,13 @@
-//! Passkeys: adds, lists and removes them, and logs their users in. `signatures` checks what they sign.
+//! Adds, lists and removes passkeys, and handles passkey logins. `signatures` verifies their signatures.
 //!
-//! An authenticator verifies its user, by a finger, a face or a PIN, so a passkey replaces both the password
-//! and the code. It also replaces the code alone, wherever one is sent beside the password.
+//! The authenticator verifies the user by fingerprint, face or PIN, so a passkey replaces both the password
+//! and the second-factor code. A passkey can also serve as just the second factor, wherever a code is sent
+//! with the password.
 
-use super::LogIns;
-use super::sessions::SessionStart;
+use super::Logins;
+use super::sessions::SessionOrigin;
 use super::signatures::NewPasskey;
-use crate::callers::{AccountStamp, Caller, Proof};
+use crate::callers::{AccountFingerprint, Caller, Credentials};
 use crate::records::{
     Account, AccountState, BrowserSession, Passkey, Precondition, Prepared, RecordChanges, RequestClient,
     Stored, Versioned,
@@ -18,146 +19,151 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use larder_core::{Error, Result};
 use std::sync::Arc;
 
-/// The most passkeys of a user.
-const PASSKEYS_MAX: usize = 20;
+/// The maximum number of passkeys per user.
+const MAX_PASSKEYS: usize = 20;
 
-impl LogIns {
-    /// Returns the id under which authenticators keep the caller's user, in base64url. It does not reveal the
-    /// name, because they give it out without a PIN. Source: W3C Web Authentication Level 3, § 14.6.1.
+impl Logins {
+    /// Returns the WebAuthn user handle of the caller's user, in base64url. The handle does not reveal the
+    /// user name, because authenticators disclose it without a PIN. See W3C Web Authentication Level 3,
+    /// § 14.6.1.
     ///
     /// # Errors
-    /// Errors of [`crate::Team::sealer`].
-    pub fn passkey_handle(&self, by: &Caller) -> Result<String> {
-        let sealed = self.seal_key.sealer()?.seal_bytes("user of a passkey", by.user.as_bytes());
-        Ok(URL_SAFE_NO_PAD.encode(blake3::hash(&sealed).as_bytes()))
+    /// Errors from [`crate::Services::cipher`].
+    pub fn passkey_handle(&self, caller: &Caller) -> Result<String> {
+        let encrypted = self.secrets_key.cipher()?.encrypt_bytes("user of a passkey", caller.user.as_bytes());
+        Ok(URL_SAFE_NO_PAD.encode(blake3::hash(&encrypted).as_bytes()))
     }
 
-    /// Prepares a passkey for the caller's user.
+    /// Prepares adding a passkey for the caller's user.
     ///
     /// # Errors
-    /// `Denied` unless the user is there, and for a user with 20 passkeys; `Invalid` for a bad name or
-    /// passkey; `Exists` if it was added before; errors of the catalog.
-    pub fn add_passkey(&self, by: &Caller, new: &NewPasskey) -> Result<Prepared<Passkey>> {
-        self.callers.check_presence(by)?;
-        check_name(&new.name)?;
-        let Versioned { version, record: mut account } = self.records.user(&by.user)?;
-        by.check_account(&account)?;
-        if account.passkeys.len() >= PASSKEYS_MAX {
-            return Err(Error::denied(format!("{} has {PASSKEYS_MAX} passkeys: remove one first", by.user)));
+    /// `Denied` unless the user has authenticated recently, or if the user already has 20 passkeys; `Invalid`
+    /// for a bad name or passkey; `Exists` if the passkey is already registered; catalog errors.
+    pub fn add_passkey(&self, caller: &Caller, new_passkey: &NewPasskey) -> Result<Prepared<Passkey>> {
+        self.callers.require_recent_login(caller)?;
+        check_name(&new_passkey.name)?;
+        let Versioned { version, record: mut account } = self.records.user(&caller.user)?;
+        caller.check_account(&account)?;
+        if account.passkeys.len() >= MAX_PASSKEYS {
+            return Err(Error::denied(format!(
+                "{} has {MAX_PASSKEYS} passkeys: remove one first",
+                caller.user
+            )));
         }
-        let passkey = self.verified_passkey(&by.user, new)?;
+        let passkey = self.verify_new_passkey(&caller.user, new_passkey)?;
         if self.records.find::<Passkey>(&passkey.key())?.is_some() {
-            return Err(Error::exists("this passkey was added before"));
+            return Err(Error::exists("this passkey is already registered"));
         }
         account.passkeys.push(passkey.id.clone());
         let mut changes = RecordChanges::default();
         changes.put(&passkey, Precondition::Absent);
         changes.put(&account, Precondition::Version(version));
-        changes.note(by.event("passkey-added", &by.user));
+        changes.audit(caller.audit_event("passkey-added", &caller.user));
         Ok(Prepared { value: passkey, changes, records: self.records.clone() })
     }
 
     /// Returns the passkeys of the caller's user, the oldest first.
     ///
     /// # Errors
-    /// `NotFound` for an unknown user; `Corrupt` for a damaged record; errors of the catalog.
-    pub fn passkeys(&self, by: &Caller) -> Result<Vec<Passkey>> {
-        let ids = self.records.user(&by.user)?.record.passkeys;
+    /// `NotFound` for an unknown user; `Corrupt` for a damaged record; catalog errors.
+    pub fn passkeys(&self, caller: &Caller) -> Result<Vec<Passkey>> {
+        let ids = self.records.user(&caller.user)?.record.passkeys;
         let found = ids.iter().filter_map(|id| self.records.find(id.as_bytes()).transpose());
-        found.map(|kept| Ok(kept?.record)).collect()
+        found.map(|stored| Ok(stored?.record)).collect()
     }
 
     /// Renames a passkey of the caller's user.
     ///
     /// # Errors
-    /// `Invalid` for a bad name; `NotFound` if the user has none with this id; errors of the catalog.
-    pub fn rename_passkey(&self, by: &Caller, id: &str, name: &str) -> Result<Passkey> {
+    /// `Invalid` for a bad name; `NotFound` if the user has none with this ID; catalog errors.
+    pub fn rename_passkey(&self, caller: &Caller, id: &str, name: &str) -> Result<Passkey> {
         check_name(name)?;
         retry(|| {
-            let Versioned { version, record } = self.own_passkey(&self.records.user(&by.user)?.record, id)?;
+            let Versioned { version, record } =
+                self.own_passkey(&self.records.user(&caller.user)?.record, id)?;
             let passkey = Passkey { name: name.to_owned(), ..record };
             let mut changes = RecordChanges::default();
             changes.put(&passkey, Precondition::Version(version));
-            changes.note(by.event("passkey-renamed", &by.user));
+            changes.audit(caller.audit_event("passkey-renamed", &caller.user));
             self.records.commit(changes).map(|()| passkey)
         })
     }
 
-    /// Removes a passkey of the caller's user, which ends the sessions that began with it.
+    /// Removes one of the user's passkeys, which revokes the sessions that were created with it.
     ///
     /// # Errors
-    /// `Denied` unless the user is there, and for the last one while the password needs a passkey; `NotFound`
-    /// if the user has none with this id; errors of the catalog.
-    pub fn remove_passkey(&self, by: &Caller, id: &str) -> Result<()> {
-        self.callers.check_presence(by)?;
+    /// `Denied` unless the user has authenticated recently, or for the last passkey while password logins
+    /// require one; `NotFound` if the user has no passkey with this ID; catalog errors.
+    pub fn remove_passkey(&self, caller: &Caller, id: &str) -> Result<()> {
+        self.callers.require_recent_login(caller)?;
         retry(|| {
-            let Versioned { version, record: mut account } = self.records.user(&by.user)?;
-            by.check_account(&account)?;
+            let Versioned { version, record: mut account } = self.records.user(&caller.user)?;
+            caller.check_account(&account)?;
             let passkey = self.own_passkey(&account, id)?;
-            account.passkeys.retain(|own| own != id);
+            account.passkeys.retain(|passkey_id| passkey_id != id);
             if account.needs_passkey && account.passkeys.is_empty() {
-                let error = Error::denied("this is the last passkey, and the password needs one");
-                return Err(error.advise("add another one first, or let the password be enough"));
+                let error = Error::denied("this is the last passkey, and password logins require one");
+                return Err(error.with_hint("add another one first, or stop requiring a passkey"));
             }
             let mut changes = RecordChanges::default();
             changes.remove(&passkey);
             changes.put(&account, Precondition::Version(version));
-            changes.note(by.event("passkey-removed", &by.user));
+            changes.audit(caller.audit_event("passkey-removed", &caller.user));
             self.records.commit(changes)
         })
     }
 
-    /// Sets whether the password of the caller's user needs a passkey beside it.
+    /// Sets whether the user's password logins also require a passkey.
     ///
     /// # Errors
-    /// `Denied` for a caller who did not send the password, and if the user has no passkey; errors of the
-    /// catalog.
-    pub fn set_passkey_need(&self, by: &Caller, is_needed: bool) -> Result<()> {
-        by.must_send_password()?;
+    /// `Denied` if the caller did not send the password, or the user has no passkey; catalog errors.
+    pub fn set_passkey_required(&self, caller: &Caller, is_required: bool) -> Result<()> {
+        caller.require_password_in_request()?;
         retry(|| {
-            let Versioned { version, record: account } = self.records.user(&by.user)?;
-            by.check_account(&account)?;
-            if account.needs_passkey == is_needed {
+            let Versioned { version, record: account } = self.records.user(&caller.user)?;
+            caller.check_account(&account)?;
+            if account.needs_passkey == is_required {
                 return self.records.wait_durable();
             }
-            if is_needed && account.passkeys.is_empty() {
+            if is_required && account.passkeys.is_empty() {
                 return Err(Error::denied("there is no passkey: add one first"));
             }
             let mut changes = RecordChanges::default();
-            changes.put(&Account { needs_passkey: is_needed, ..account }, Precondition::Version(version));
-            let event = if is_needed { "passkey-required" } else { "passkey-optional" };
-            changes.note(by.event(event, &by.user));
+            changes.put(&Account { needs_passkey: is_required, ..account }, Precondition::Version(version));
+            let event = if is_required { "passkey-required" } else { "passkey-optional" };
+            changes.audit(caller.audit_event(event, &caller.user));
             self.records.commit(changes)
         })
     }
 
-    /// Begins a session for `client`, as the user whose passkey has made `signature`. Returns it with the
-    /// secret of its cookie. A refusal stores nothing.
+    /// Creates a session for `client`, as the user whose passkey produced `signature`. Returns the session
+    /// and its cookie secret. A rejected attempt writes nothing.
     ///
     /// # Errors
-    /// `Denied` for a wrong or repeated signature, and if the user cannot log in; errors of the catalog.
-    pub fn begin_session_by_passkey(
+    /// `Denied` for an invalid or replayed signature, or if the user cannot log in; catalog errors.
+    pub fn log_in_with_passkey(
         &self,
         signature: &str,
         client: Option<Arc<RequestClient>>,
     ) -> Result<(BrowserSession, String)> {
-        let refused = || Error::denied("this passkey does not log in here").advise("use the password");
+        let rejected =
+            || Error::denied("this passkey is not valid on this server").with_hint("use the password");
         let (account, id) = retry(|| {
             let mut changes = RecordChanges::default();
-            let passkey = self.take_signature(&mut changes, signature)?.ok_or_else(refused)?;
-            let account = self.records.account(&passkey.user)?.ok_or_else(refused)?.record;
+            let passkey = self.consume_signature(&mut changes, signature)?.ok_or_else(rejected)?;
+            let account = self.records.account(&passkey.user)?.ok_or_else(rejected)?.record;
             if account.state != AccountState::Active || !account.passkeys.contains(&passkey.id) {
-                return Err(refused());
+                return Err(rejected());
             }
             self.records.commit(changes).map(|()| (account, passkey.id))
         })?;
-        let proof = Proof::Password(AccountStamp::from_account(&account));
-        let by = Caller { proof, client, ..Caller::with_password(&account) };
-        self.open_session(&by, &SessionStart { passkey: Some(id), ..SessionStart::default() })
+        let credentials = Credentials::Password(AccountFingerprint::from_account(&account));
+        let caller = Caller { credentials, client, ..Caller::with_password(&account) };
+        self.create_session(&caller, &SessionOrigin { passkey_id: Some(id), ..SessionOrigin::default() })
     }
 
     fn own_passkey(&self, account: &Account, id: &str) -> Result<Versioned<Passkey>> {
-        let is_own = account.passkeys.iter().any(|own| own == id);
+        let is_own = account.passkeys.iter().any(|passkey_id| passkey_id == id);
         let found = if is_own { self.records.find(id.as_bytes())? } else { None };
         found.ok_or_else(|| Error::not_found(format!("there is no passkey {id}")))
     }

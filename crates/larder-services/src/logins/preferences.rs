@@ -1,23 +1,23 @@
-//! The preferences of a user, such as the language: values that pages store, so that they are the same in
+//! User preferences, such as the language. The web UI stores them on the server so that they are the same in
 //! all browsers. The server does not interpret them.
 
-use super::LogIns;
+use super::Logins;
 use crate::callers::Caller;
 use crate::records::{Precondition, RecordChanges, Stored, Versioned};
 use crate::retry;
 use larder_core::{Error, ErrorKind, Result};
-use larder_store::catalog::{RECORD_MAX_BYTES, RecordTable};
+use larder_store::catalog::{MAX_RECORD_BYTES, RecordTable};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// The most bytes of all preferences of a user, as JSON: 64 KiB.
-pub const PREFERENCES_MAX_BYTES: usize = RECORD_MAX_BYTES;
+/// The maximum total size of a user's preferences as JSON: 64 KiB.
+pub const MAX_PREFERENCES_BYTES: usize = MAX_RECORD_BYTES;
 
 /// The record of a user's preferences.
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
 struct Preferences {
-    /// The key of the record.
+    /// The user name, which is the key of the record.
     #[serde(skip)]
     user: Vec<u8>,
     values: Map<String, Value>,
@@ -35,47 +35,49 @@ impl Stored for Preferences {
     }
 }
 
-impl LogIns {
-    /// Returns the preferences of the caller's user by their names.
+impl Logins {
+    /// Returns the preferences of the caller's user, as a map from name to value.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub fn preferences(&self, by: &Caller) -> Result<Map<String, Value>> {
-        let found: Option<Versioned<Preferences>> = self.records.find(by.user.as_bytes())?;
-        Ok(found.map(|kept| kept.record.values).unwrap_or_default())
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub fn preferences(&self, caller: &Caller) -> Result<Map<String, Value>> {
+        let found: Option<Versioned<Preferences>> = self.records.find(caller.user.as_bytes())?;
+        Ok(found.map(|stored| stored.record.values).unwrap_or_default())
     }
 
-    /// Sets the preferences that `changed` names, removes those that are `null` there, and returns all.
+    /// Merges `patch` into the user's preferences, where `null` removes a preference. Returns all
+    /// preferences.
     ///
     /// # Errors
-    /// `TooLarge` beyond [`PREFERENCES_MAX_BYTES`]; `NotFound` for an unknown user; errors of the catalog.
-    pub fn change_preferences(
+    /// `TooLarge` if the result exceeds [`MAX_PREFERENCES_BYTES`]; `NotFound` for an unknown user; catalog
+    /// errors.
+    pub fn update_preferences(
         &self,
-        by: &Caller,
-        changed: &Map<String, Value>,
+        caller: &Caller,
+        patch: &Map<String, Value>,
     ) -> Result<Map<String, Value>> {
         retry(|| {
             let mut changes = RecordChanges::default();
-            // A later user with the same name must not inherit them.
-            changes.expect(&self.records.user(&by.user)?);
-            let found: Option<Versioned<Preferences>> = self.records.find(by.user.as_bytes())?;
-            let over =
-                found.as_ref().map_or(Precondition::Absent, |kept| Precondition::Version(kept.version));
-            let mut values = found.map(|kept| kept.record.values).unwrap_or_default();
-            values.extend(changed.clone());
+            // A later user with the same name must not inherit these preferences.
+            changes.require_unchanged(&self.records.user(&caller.user)?);
+            let found: Option<Versioned<Preferences>> = self.records.find(caller.user.as_bytes())?;
+            let precondition =
+                found.as_ref().map_or(Precondition::Absent, |stored| Precondition::Version(stored.version));
+            let mut values = found.map(|stored| stored.record.values).unwrap_or_default();
+            values.extend(patch.clone());
             values.retain(|_, value| !value.is_null());
-            let record = Preferences { user: by.user.clone().into_bytes(), values };
-            if !serde_json::to_vec(&record).is_ok_and(|text| text.len() <= PREFERENCES_MAX_BYTES) {
-                let what = format!("all settings together may have {PREFERENCES_MAX_BYTES} bytes");
-                return Err(Error::new(ErrorKind::TooLarge, what));
+            let record = Preferences { user: caller.user.clone().into_bytes(), values };
+            if !serde_json::to_vec(&record).is_ok_and(|text| text.len() <= MAX_PREFERENCES_BYTES) {
+                let message = format!("settings may not exceed {MAX_PREFERENCES_BYTES} bytes in total");
+                return Err(Error::new(ErrorKind::TooLarge, message));
             }
-            changes.put(&record, over);
+            changes.put(&record, precondition);
             self.records.commit(changes).map(|()| record.values)
         })
     }
 }
 
-/// Removes the preferences of `user` with `changes`.
-pub(crate) fn forget_preferences(changes: &mut RecordChanges, user: &str) {
-    changes.forget(Preferences::TABLE, user.as_bytes().to_vec());
+/// Adds the removal of the user's preferences to `changes`.
+pub(crate) fn remove_preferences(changes: &mut RecordChanges, user: &str) {
+    changes.remove_unchecked(Preferences::TABLE, user.as_bytes().to_vec());
 }

@@ -1,181 +1,191 @@
-//! The second factor of a log-in: codes of an authenticator app, and recovery codes for the time without it.
+//! Two-factor authentication with authenticator app codes (TOTP, RFC 6238), plus recovery codes for when the
+//! app is unavailable.
 //!
-//! The app and the server share a secret, so the server has to store it as it is. Each code is accepted once.
-//! Source: RFC 6238.
+//! The app and the server share a secret, so the server has to store it unhashed. Each code is accepted only
+//! once.
 
-use super::LogIns;
-use crate::callers::{AccountStamp, Caller, Proof};
+use super::Logins;
+use crate::callers::{AccountFingerprint, Caller, Credentials};
 use crate::passwords::random_groups;
 use crate::records::{Account, Precondition, Prepared, RecordChanges, SecondFactor, Versioned};
 use crate::retry;
-use larder_core::{Error, Result, Timestamp, percent};
+use larder_core::{Error, ErrorCode, Result, Timestamp, percent};
 use totp_rs::{Builder, Secret, Totp};
 
-/// Bytes of the shared secret. Source: RFC 4226 § 4, R6.
+/// The length of the shared secret. Source: RFC 4226 § 4, R6.
 const SECRET_BYTES: usize = 20;
 /// The time step of the codes, in seconds. Source: RFC 6238 § 5.2.
-const STEP_S: u64 = 30;
-/// Recovery codes that a user gets.
+const STEP_SECS: u64 = 30;
+/// The number of recovery codes that a user gets.
 const RECOVERY_CODES: usize = 10;
-/// Groups of four characters in a recovery code: 80 random bits.
+/// The number of four-character groups in a recovery code, which gives 80 random bits.
 const RECOVERY_GROUPS: usize = 4;
 
 /// The secret that an authenticator app needs. It is shown once.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TotpSecret {
-    /// The secret in Base32, for people who type it.
+    /// The secret in Base32, for manual entry.
     pub secret: String,
-    /// The address that an app opens, or reads from a picture. Source: Google Authenticator, Key Uri Format.
+    /// The URI that an app opens or scans as a QR code. Source: Google Authenticator, Key Uri Format.
     pub uri: String,
 }
 
-impl LogIns {
-    /// Returns true if the caller, who sent the right password, must send a code, too.
+impl Logins {
+    /// Returns true if the caller, who sent the correct password, must also send a second-factor code.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub fn needs_code(&self, caller: &Caller) -> Result<bool> {
         let account = self.records.account(&caller.user)?;
-        Ok(account.is_some_and(|kept| kept.record.has_second_factor()))
+        Ok(account.is_some_and(|stored| stored.record.has_second_factor()))
     }
 
-    /// Verifies the code of a caller who sent the right password, and returns the fully authenticated caller.
-    /// Returns `None` for a wrong code, and for one that was accepted before. The signature of a passkey
-    /// counts as a code.
+    /// Verifies the code of a caller who has sent the correct password, and returns the fully authenticated
+    /// caller. Returns `None` for a wrong or already used code. A passkey signature is also accepted as a
+    /// code.
     ///
     /// # Errors
-    /// `NotFound` for an unknown user; `Corrupt` for a damaged record; errors of the catalog.
-    pub fn with_code(&self, caller: &Caller, code: &str) -> Result<Option<Caller>> {
-        let letters = plain(code);
+    /// `NotFound` for an unknown user; `Corrupt` for a damaged record; catalog errors.
+    pub fn verify_code(&self, caller: &Caller, code: &str) -> Result<Option<Caller>> {
+        let normalized = normalize_code(code);
         retry(|| {
-            let seen = self.records.user(&caller.user)?;
-            let account = &seen.record;
-            if caller.proof != Proof::Password(AccountStamp::of_password(account)) {
+            let current = self.records.user(&caller.user)?;
+            let account = &current.record;
+            if caller.credentials != Credentials::Password(AccountFingerprint::password_only(account)) {
                 return Ok(None);
             }
             if !account.has_second_factor() {
                 return Ok(Some(caller.clone()));
             }
             let mut changes = RecordChanges::default();
-            let is_right = match self.take_signature(&mut changes, code)? {
+            let is_valid = match self.consume_signature(&mut changes, code)? {
                 Some(passkey) => account.passkeys.contains(&passkey.id),
                 // A secret that was never confirmed is not a factor.
                 None if !account.has_totp() => false,
                 None => {
-                    self.take_app_code(&mut changes, account, &letters)?
-                        || take_recovery_code(&mut changes, &seen, &letters)
+                    self.consume_totp_code(&mut changes, account, &normalized)?
+                        || consume_recovery_code(&mut changes, &current, &normalized)
                 }
             };
-            if !is_right {
+            if !is_valid {
                 return Ok(None);
             }
             self.records.commit(changes)?;
-            Ok(Some(Caller { proof: Proof::Password(AccountStamp::from_account(account)), ..caller.clone() }))
+            Ok(Some(Caller {
+                credentials: Credentials::Password(AccountFingerprint::from_account(account)),
+                ..caller.clone()
+            }))
         })
     }
 
-    /// Makes a secret for the authenticator app of the caller's user. It is active only after the first code:
-    /// see [`LogIns::confirm_second_factor`].
+    /// Generates a secret for the user's authenticator app. It only becomes active once a code has been
+    /// confirmed with [`Logins::confirm_second_factor`].
     ///
     /// # Errors
-    /// `Denied` for a caller who did not send the password, and for one who has a second factor already;
-    /// errors of the catalog.
-    pub fn begin_second_factor(&self, by: &Caller) -> Result<TotpSecret> {
-        by.must_send_password()?;
+    /// `Denied` if the caller did not send the password, or already has a second factor; catalog errors.
+    pub fn begin_second_factor(&self, caller: &Caller) -> Result<TotpSecret> {
+        caller.require_password_in_request()?;
         let mut bytes = [0; SECRET_BYTES];
         (self.random)(&mut bytes);
         let secret = Secret::from(bytes).to_base32();
-        let factor = SecondFactor { secret: secret.clone(), recovery: Vec::new(), is_on: false };
+        let factor =
+            SecondFactor { secret: secret.clone(), recovery_hashes: Vec::new(), is_confirmed: false };
         retry(|| {
-            let Versioned { version, record: account } = self.records.user(&by.user)?;
-            by.check_account(&account)?;
+            let Versioned { version, record: account } = self.records.user(&caller.user)?;
+            caller.check_account(&account)?;
             if account.has_totp() {
-                return Err(Error::denied("there is a second factor already: remove it first"));
+                return Err(Error::denied("a second factor is already set up: remove it first"));
             }
             let mut changes = RecordChanges::default();
             let account = Account { second_factor: Some(factor.clone()), ..account };
             changes.put(&account, Precondition::Version(version));
             self.records.commit(changes)
         })?;
-        let name = percent::encoded(&by.user);
+        let name = percent::encoded(&caller.user);
         let uri = format!("otpauth://totp/Larder:{name}?secret={secret}&issuer=Larder");
         Ok(TotpSecret { secret, uri })
     }
 
-    /// Prepares to turn the second factor on, if `code` shows that the app has the secret. Returns the
-    /// recovery codes, which are not stored.
+    /// Prepares enabling the second factor, if `code` proves that the app has the secret. Returns the
+    /// recovery codes, of which only hashes are stored.
     ///
     /// # Errors
-    /// `Invalid` for a wrong code, and if no secret was made before; `Denied` for a token; errors of the
-    /// catalog.
-    pub fn confirm_second_factor(&self, by: &Caller, code: &str) -> Result<Prepared<Vec<String>>> {
-        let Versioned { version, record: account } = self.records.user(&by.user)?;
-        by.check_account(&account)?;
-        let factor = account.second_factor.as_ref().filter(|factor| !factor.is_on);
-        let factor = factor.ok_or_else(|| Error::invalid("there is no new secret: make one first"))?;
+    /// `Invalid` for a wrong code, or if no secret has been generated; `Denied` for a token; catalog errors.
+    pub fn confirm_second_factor(&self, caller: &Caller, code: &str) -> Result<Prepared<Vec<String>>> {
+        let Versioned { version, record: account } = self.records.user(&caller.user)?;
+        caller.check_account(&account)?;
+        let factor = account.second_factor.as_ref().filter(|factor| !factor.is_confirmed);
+        let factor =
+            factor.ok_or_else(|| Error::invalid("there is no secret to confirm: generate one first"))?;
         let mut changes = RecordChanges::default();
-        if !self.take_app_code(&mut changes, &account, &plain(code))? {
-            let hint = "send the one that the app shows now, and check the clocks of both devices";
-            return Err(Error::invalid("code: it is wrong or too old").advise(hint));
+        if !self.consume_totp_code(&mut changes, &account, &normalize_code(code))? {
+            let hint = "enter the code that the app shows now, and check the clocks of both devices";
+            return Err(Error::invalid("code: wrong or expired")
+                .with_code(ErrorCode::SecondFactorWrong)
+                .with_hint(hint));
         }
         let codes: Vec<String> =
             (0..RECOVERY_CODES).map(|_| random_groups(self.random, RECOVERY_GROUPS, 4)).collect();
-        let recovery = codes.iter().map(|code| hash(&plain(code))).collect();
-        let factor = SecondFactor { recovery, is_on: true, secret: factor.secret.clone() };
+        let recovery_hashes = codes.iter().map(|code| hash_recovery_code(&normalize_code(code))).collect();
+        let factor = SecondFactor { recovery_hashes, is_confirmed: true, secret: factor.secret.clone() };
         let account = Account { second_factor: Some(factor), ..account };
         changes.put(&account, Precondition::Version(version));
-        changes.note(by.event("second-factor-added", &by.user));
+        changes.audit(caller.audit_event("second-factor-added", &caller.user));
         Ok(Prepared { value: codes, changes, records: self.records.clone() })
     }
 
     /// Removes the second factor of the caller's user. Does nothing if there is none.
     ///
     /// # Errors
-    /// `Denied` for a caller who did not send the password, with a code; errors of the catalog.
-    pub fn end_second_factor(&self, by: &Caller) -> Result<()> {
-        by.must_send_password()?;
+    /// `Denied` unless the caller sent both the password and a code; catalog errors.
+    pub fn remove_second_factor(&self, caller: &Caller) -> Result<()> {
+        caller.require_password_in_request()?;
         retry(|| {
-            let Versioned { version, record: account } = self.records.user(&by.user)?;
-            by.check_account(&account)?;
+            let Versioned { version, record: account } = self.records.user(&caller.user)?;
+            caller.check_account(&account)?;
             if account.second_factor.is_none() {
                 return self.records.wait_durable();
             }
             let mut changes = RecordChanges::default();
             changes.put(&Account { second_factor: None, ..account }, Precondition::Version(version));
-            changes.note(by.event("second-factor-removed", &by.user));
+            changes.audit(caller.audit_event("second-factor-removed", &caller.user));
             self.records.commit(changes)
         })
     }
 
     /// Returns true if `code` is valid now, and was not accepted before. The commit of `changes` marks it as
     /// used.
-    fn take_app_code(&self, changes: &mut RecordChanges, account: &Account, code: &str) -> Result<bool> {
-        let now_s = seconds(self.clock.now());
+    fn consume_totp_code(&self, changes: &mut RecordChanges, account: &Account, code: &str) -> Result<bool> {
+        let now_secs = unix_secs(self.clock.now());
         let totp = account.second_factor.as_ref().and_then(totp);
-        let Some(step) = totp.and_then(|totp| totp.check(code, now_s)) else { return Ok(false) };
-        // The guard has the time step of the last accepted code, which prevents replay. A step in the future
-        // is from a wrong clock, and is ignored.
-        let last = self.records.guard(&last_code_of(&account.name))?;
-        if (step..=now_s / STEP_S + 1).contains(&last.record.count) {
+        let Some(step) = totp.and_then(|totp| totp.check(code, now_secs)) else { return Ok(false) };
+        // To prevent replay, the guard record stores the time step of the last accepted code. If that step is
+        // in the future, it was stored while the clock was wrong, and is ignored.
+        let last_step = self.records.guard(&last_code_guard(&account.name))?;
+        if (step..=now_secs / STEP_SECS + 1).contains(&last_step.record.count) {
             return Ok(false);
         }
-        changes.count(&last, step);
+        changes.set_count(&last_step, step);
         Ok(true)
     }
 }
 
-/// Returns the name of the guard that has the time step of the last code of `user`.
-pub(crate) fn last_code_of(user: &str) -> String {
+/// Returns the name of the guard record that stores the time step of the user's last accepted code.
+pub(crate) fn last_code_guard(user: &str) -> String {
     format!("codes/{user}")
 }
 
 /// Returns true if `code` is an unused recovery code. The commit of `changes` removes it.
-fn take_recovery_code(changes: &mut RecordChanges, seen: &Versioned<Account>, code: &str) -> bool {
-    let Some(mut factor) = seen.record.second_factor.clone() else { return false };
-    let Some(index) = factor.recovery.iter().position(|own| *own == hash(code)) else { return false };
-    factor.recovery.remove(index);
-    let account = Account { second_factor: Some(factor), ..seen.record.clone() };
-    changes.put(&account, Precondition::Version(seen.version));
+fn consume_recovery_code(changes: &mut RecordChanges, current: &Versioned<Account>, code: &str) -> bool {
+    let Some(mut factor) = current.record.second_factor.clone() else { return false };
+    let Some(index) =
+        factor.recovery_hashes.iter().position(|stored_hash| *stored_hash == hash_recovery_code(code))
+    else {
+        return false;
+    };
+    factor.recovery_hashes.remove(index);
+    let account = Account { second_factor: Some(factor), ..current.record.clone() };
+    changes.put(&account, Precondition::Version(current.version));
     true
 }
 
@@ -185,16 +195,19 @@ fn totp(factor: &SecondFactor) -> Option<Totp> {
     Builder::new().with_secret(secret).build().ok()
 }
 
-fn seconds(at: Timestamp) -> u64 {
+fn unix_secs(at: Timestamp) -> u64 {
     u64::try_from(at.secs()).unwrap_or(0)
 }
 
 /// Returns a code in lower case, without spaces and dashes.
-fn plain(code: &str) -> String {
-    code.chars().filter(|letter| letter.is_ascii_alphanumeric()).collect::<String>().to_ascii_lowercase()
+fn normalize_code(code: &str) -> String {
+    code.chars()
+        .filter(|character| character.is_ascii_alphanumeric())
+        .collect::<String>()
+        .to_ascii_lowercase()
 }
 
-/// Returns the hash of a recovery code. It reveals nothing, because a code has enough random bits.
-fn hash(code: &str) -> String {
+/// Hashes a recovery code. A fast hash is safe here, because the code has enough entropy.
+fn hash_recovery_code(code: &str) -> String {
     blake3::hash(code.as_bytes()).to_string()
 }

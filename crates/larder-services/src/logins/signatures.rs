@@ -1,25 +1,25 @@
-//! The challenges that passkeys sign, and the checks of their answers. Source: W3C Web Authentication Level
-//! 3, § 7.
+//! Issues passkey challenges and verifies the responses, as specified in W3C Web Authentication Level 3, § 7.
 //!
-//! Strangers can request challenges, so none is stored: a challenge is the sealed time at which it was
-//! issued. A passkey remembers that of the last one that it has answered, and so answers none twice.
+//! Unauthenticated clients can request challenges, so challenges are not stored. Instead, each challenge
+//! contains its own issue time in encrypted form. To prevent replay, each passkey records the issue time of
+//! the last challenge it signed.
 //!
 //! See `docs/decisions/0511-passkeys-are-verified-with-ring.md`.
 
-use super::LogIns;
+use super::Logins;
 use super::webauthn::ClientData;
 use crate::records::{Passkey, Precondition, RecordChanges, UnknownFields, Versioned};
 use larder_core::{Error, MINUTE_NS, Result, Timestamp, hex};
 
-/// How long a challenge can be answered. Source: § 15.1, which recommends 5 to 10 minutes.
-const CHALLENGE_NS: i64 = 5 * MINUTE_NS;
-/// The context of sealed challenges.
-const CHALLENGE: &str = "challenge of a passkey";
+/// How long a challenge is valid. § 15.1 recommends 5 to 10 minutes.
+const CHALLENGE_LIFETIME_NS: i64 = 5 * MINUTE_NS;
+/// The encryption context for challenges.
+const CHALLENGE_CONTEXT: &str = "challenge of a passkey";
 
-/// What a browser returns when it has made a passkey. The parts are in base64url.
+/// A browser's response after creating a passkey. The binary fields are in base64url.
 #[derive(Clone, Debug)]
 pub struct NewPasskey {
-    /// The name that the user gives it.
+    /// The name that the user chose for the passkey.
     pub name: String,
     /// `rawId`.
     pub credential: String,
@@ -29,53 +29,55 @@ pub struct NewPasskey {
     pub attestation: String,
 }
 
-impl LogIns {
+impl Logins {
     /// Returns a challenge for a passkey, in base64url. It is valid for five minutes.
     ///
     /// # Errors
-    /// Errors of [`crate::Team::sealer`].
+    /// Errors from [`crate::Services::cipher`].
     pub fn passkey_challenge(&self) -> Result<String> {
         let mut plain = [0; 24];
         (self.random)(&mut plain);
         plain[..8].copy_from_slice(&self.clock.now().0.to_be_bytes());
-        Ok(self.seal_key.sealer()?.seal(CHALLENGE, &plain))
+        Ok(self.secrets_key.cipher()?.encrypt(CHALLENGE_CONTEXT, &plain))
     }
 
-    /// Checks a new passkey of `user`, and returns its record. Its origin is that of the user's page.
+    /// Verifies a new passkey of `user`, and returns its record. The passkey is bound to the origin of the
+    /// page that created it.
     ///
     /// # Errors
-    /// `Invalid` if it does not answer a present challenge, or if the user was not verified.
-    pub(super) fn verified_passkey(&self, user: &str, new: &NewPasskey) -> Result<Passkey> {
-        let wrong = |why: &str| Error::invalid(format!("this passkey is refused: {why}"));
-        let client = ClientData::parse(&new.client_data).map_err(wrong)?;
+    /// `Invalid` if it does not respond to a valid challenge, or the authenticator did not verify the user.
+    pub(super) fn verify_new_passkey(&self, user: &str, new_passkey: &NewPasskey) -> Result<Passkey> {
+        let reject = |reason: &str| Error::invalid(format!("this passkey was rejected: {reason}"));
+        let client = ClientData::parse(&new_passkey.client_data).map_err(reject)?;
         if self.challenge_time(&client.challenge)?.is_none() {
-            return Err(wrong("it took too long"));
+            return Err(reject("the challenge has expired"));
         }
-        let made = client.verify_registration(&new.credential, &new.attestation).map_err(wrong)?;
+        let registration =
+            client.verify_registration(&new_passkey.credential, &new_passkey.attestation).map_err(reject)?;
         Ok(Passkey {
-            id: id_of(&new.credential),
+            id: passkey_id(&new_passkey.credential),
             user: user.to_owned(),
-            name: new.name.clone(),
+            name: new_passkey.name.clone(),
             origin: client.origin,
-            credential: new.credential.clone(),
-            public_key: made.public_key,
-            algorithm: made.algorithm,
-            counter: made.counter,
-            made: self.clock.now(),
-            used: None,
-            other: UnknownFields::new(),
+            credential: new_passkey.credential.clone(),
+            public_key: registration.public_key,
+            algorithm: registration.algorithm,
+            counter: registration.counter,
+            created_at: self.clock.now(),
+            last_challenge_at: None,
+            unknown_fields: UnknownFields::new(),
         })
     }
 
-    /// Returns the passkey that has made `signature`, if it answers a present challenge for the first time.
-    /// The commit of `changes` marks the challenge as used.
+    /// Returns the passkey that produced `signature`, if the signature responds to a valid challenge and is
+    /// not a replay. Committing `changes` marks the challenge as used.
     ///
-    /// A signature is `rawId`, `clientDataJSON`, `authenticatorData` and `signature` in base64url, with dots
-    /// between them.
+    /// A signature consists of `rawId`, `clientDataJSON`, `authenticatorData` and `signature` in base64url,
+    /// separated by dots.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub(super) fn take_signature(
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub(super) fn consume_signature(
         &self,
         changes: &mut RecordChanges,
         signature: &str,
@@ -83,33 +85,37 @@ impl LogIns {
         let Ok(parts) = <[&str; 4]>::try_from(signature.splitn(4, '.').collect::<Vec<_>>()) else {
             return Ok(None);
         };
-        let [credential, client_data, data, signature] = parts;
+        let [credential, client_data, authenticator_data, signature] = parts;
         let Ok(client) = ClientData::parse(client_data) else { return Ok(None) };
         let Some(issued) = self.challenge_time(&client.challenge)? else { return Ok(None) };
-        let found: Option<Versioned<Passkey>> = self.records.find(id_of(credential).as_bytes())?;
+        let found: Option<Versioned<Passkey>> = self.records.find(passkey_id(credential).as_bytes())?;
         let Some(Versioned { version, record: passkey }) = found else { return Ok(None) };
-        // A use in the future is from a wrong clock, and is ignored.
-        let latest = Timestamp(self.clock.now().0.saturating_add(CHALLENGE_NS));
-        if passkey.used.is_some_and(|used| (issued..=latest).contains(&used)) {
+        // To prevent replay, reject a challenge that is not newer than the last one signed. If the recorded
+        // time is in the future, it was stored while the clock was wrong, and is ignored.
+        let latest = Timestamp(self.clock.now().0.saturating_add(CHALLENGE_LIFETIME_NS));
+        if passkey.last_challenge_at.is_some_and(|used| (issued..=latest).contains(&used)) {
             return Ok(None);
         }
-        let Ok(counter) = client.verify_assertion(&passkey, data, signature) else { return Ok(None) };
-        let passkey = Passkey { counter, used: Some(issued), ..passkey };
+        let Ok(counter) = client.verify_assertion(&passkey, authenticator_data, signature) else {
+            return Ok(None);
+        };
+        let passkey = Passkey { counter, last_challenge_at: Some(issued), ..passkey };
         changes.put(&passkey, Precondition::Version(version));
         Ok(Some(passkey))
     }
 
-    /// Returns when a challenge was issued, unless it is too old or not of this server.
+    /// Returns when a challenge was issued, or `None` if it has expired or was not issued by this server.
     fn challenge_time(&self, text: &str) -> Result<Option<Timestamp>> {
-        let plain = self.seal_key.sealer()?.open(CHALLENGE, text);
+        let plain = self.secrets_key.cipher()?.decrypt(CHALLENGE_CONTEXT, text);
         let issued = plain.and_then(|plain| plain.first_chunk().copied()).map(i64::from_be_bytes);
         let now = self.clock.now().0;
-        let issued = issued.filter(|issued| (0..CHALLENGE_NS).contains(&now.saturating_sub(*issued)));
+        let issued =
+            issued.filter(|issued| (0..CHALLENGE_LIFETIME_NS).contains(&now.saturating_sub(*issued)));
         Ok(issued.map(Timestamp))
     }
 }
 
-/// Returns the id of the passkey to which its authenticator gave the id `credential`.
-fn id_of(credential: &str) -> String {
-    hex::digits(&blake3::hash(credential.as_bytes()).as_bytes()[..16])
+/// Derives Larder's passkey ID from the authenticator's credential ID.
+fn passkey_id(credential: &str) -> String {
+    hex::encode(&blake3::hash(credential.as_bytes()).as_bytes()[..16])
 }

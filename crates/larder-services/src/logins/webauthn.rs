@@ -22,12 +22,12 @@ const HAS_EXTENSIONS: u8 = 0x80;
 
 /// The length of the AAGUID, which identifies the model of an authenticator (§ 6.5.1).
 const AAGUID_BYTES: usize = 16;
-/// The longest credential ID, in bytes (§ 7.1).
-const CREDENTIAL_MAX_BYTES: usize = 1023;
-/// The longest public key, in bytes: an RSA key with 4,096 bits.
-const KEY_MAX_BYTES: usize = 600;
-/// The longest origin, in bytes: a scheme, a domain and a port.
-const ORIGIN_MAX_BYTES: usize = 270;
+/// The maximum length of a credential ID, in bytes (§ 7.1).
+const MAX_CREDENTIAL_BYTES: usize = 1023;
+/// The maximum length of a public key in bytes, enough for 4,096-bit RSA.
+const MAX_KEY_BYTES: usize = 600;
+/// The maximum length of an origin (scheme, domain and port), in bytes.
+const MAX_ORIGIN_BYTES: usize = 270;
 
 /// Why a passkey or a signature is rejected.
 pub(super) type Rejection = &'static str;
@@ -50,7 +50,7 @@ pub(super) struct ClientData {
     hash: [u8; 32],
 }
 
-/// What has to be stored of a new passkey.
+/// The data to store for a new passkey.
 pub(super) struct Registration {
     /// The COSE key, in base64url.
     pub(super) public_key: String,
@@ -84,7 +84,7 @@ impl ClientData {
         self.check_ceremony("webauthn.create")?;
         // Larder requests no attestation and trusts no particular manufacturer, so the attestation statement
         // could prove nothing. Every format is treated like "none" (§ 8.7).
-        let (attestation, _) = CborMap::split_off(&decode(attestation)?).ok_or(MALFORMED)?;
+        let (attestation, _) = CborMap::decode_prefix(&decode(attestation)?).ok_or(MALFORMED)?;
         let data = attestation.bytes(&Value::Text("authData".to_owned())).ok_or(MALFORMED)?;
         let data = self.check_authenticator_data(data)?;
         if data.flags & HAS_CREDENTIAL == 0 {
@@ -95,11 +95,11 @@ impl ClientData {
         let rest = data.rest.get(AAGUID_BYTES..).ok_or(MALFORMED)?;
         let (length, rest) = rest.split_first_chunk().ok_or(MALFORMED)?;
         let (id, rest) = rest.split_at_checked(u16::from_be_bytes(*length).into()).ok_or(MALFORMED)?;
-        let (key, extensions) = CoseKey::split_off(rest).ok_or("its key is not supported")?;
+        let (key, extensions) = CoseKey::decode_prefix(rest).ok_or("its key is not supported")?;
         let public_key = &rest[..rest.len() - extensions.len()];
         let trailing = match data.flags & HAS_EXTENSIONS {
             0 => extensions,
-            _ => CborMap::split_off(extensions).ok_or(MALFORMED)?.1,
+            _ => CborMap::decode_prefix(extensions).ok_or(MALFORMED)?.1,
         };
         if !trailing.is_empty() {
             return Err(MALFORMED);
@@ -107,15 +107,15 @@ impl ClientData {
         if URL_SAFE_NO_PAD.encode(id) != credential {
             return Err("it is for another credential");
         }
-        if id.len() > CREDENTIAL_MAX_BYTES || public_key.len() > KEY_MAX_BYTES {
+        if id.len() > MAX_CREDENTIAL_BYTES || public_key.len() > MAX_KEY_BYTES {
             return Err("it is too long");
         }
         let public_key = URL_SAFE_NO_PAD.encode(public_key);
         Ok(Registration { public_key, algorithm: key.algorithm, counter: data.counter })
     }
 
-    /// Verifies a signature of `passkey` (§ 7.2), and returns the new signature counter. `data` is
-    /// `authenticatorData`. It and `signature` are in base64url.
+    /// Verifies a signature made with `passkey` (§ 7.2), and returns the new signature counter. `data` is
+    /// `authenticatorData`. Both `data` and `signature` are in base64url.
     pub(super) fn verify_assertion(
         &self,
         passkey: &Passkey,
@@ -128,8 +128,8 @@ impl ClientData {
         }
         let data = decode(data)?;
         let counter = self.check_authenticator_data(&data)?.counter;
-        let (key, _) = CoseKey::split_off(&decode(&passkey.public_key)?).ok_or(MALFORMED)?;
-        if !key.has_signed(&[&data[..], &self.hash[..]].concat(), &decode(signature)?) {
+        let (key, _) = CoseKey::decode_prefix(&decode(&passkey.public_key)?).ok_or(MALFORMED)?;
+        if !key.verify(&[&data[..], &self.hash[..]].concat(), &decode(signature)?) {
             return Err("the signature is wrong");
         }
         // Authenticators without a counter always send 0. Otherwise, a counter that does not grow is a sign
@@ -175,7 +175,7 @@ impl ClientData {
 
 /// Returns the relying party ID that browsers use by default for `origin`: its domain (§ 5.1.3).
 fn rp_id(origin: &str) -> Option<&str> {
-    let (_, authority) = origin.split_once("://").filter(|_| origin.len() <= ORIGIN_MAX_BYTES)?;
+    let (_, authority) = origin.split_once("://").filter(|_| origin.len() <= MAX_ORIGIN_BYTES)?;
     authority.split(':').next()
 }
 

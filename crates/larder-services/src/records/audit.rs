@@ -1,61 +1,64 @@
-//! The records of the audit log, newest first. `RecordChanges::note` adds an event to the commit that makes
-//! the change. Only a later event of the same kind may replace it: see `audit_budget`. A record that events
-//! share lies at the end of its hour. A sweep removes records that have expired.
+//! Audit log records, ordered newest first.
+//!
+//! `RecordChanges::audit` adds an event to the commit that makes the change. A record is only ever replaced
+//! when a later event of the same kind is aggregated into it; see `audit_budget`. The key of such an
+//! aggregated record contains the end of its hour rather than the time of the event. Expired records are
+//! removed by the periodic sweep.
 
-use super::{Stored, UnknownFields, ordered};
+use super::{Stored, UnknownFields, sortable_time};
 use larder_core::{ProjectNumber, Timestamp};
-use larder_messages::RunOutcome;
+use larder_rest_proto::RunOutcome;
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The longest name of a client that is recorded, in bytes. A page of the audit log has up to 1,000 events,
-/// and must fit into 2 MiB.
-const NAME_MAX_BYTES: usize = 100;
-/// The length of the time at the beginning of a key.
+/// The maximum recorded length of a client name, in bytes. An audit log page has up to 1,000 events and must
+/// fit in 2 MiB.
+const MAX_CLIENT_NAME_BYTES: usize = 100;
+/// The length of the timestamp at the start of a key, in bytes.
 const TIME_BYTES: usize = 8;
-/// The events about something that has failed.
-const FAILURES: [&str; 3] = ["log-in-failed", "share-refused", "schedule-failed"];
+/// The events that represent failures.
+const FAILURE_EVENTS: [&str; 3] = ["log-in-failed", "share-refused", "schedule-failed"];
 
-/// The client that has sent a request, as the records of a server name it.
+/// The client that sent a request, as stored in the server's records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestClient {
-    /// The address of the client.
+    /// The client's IP address.
     pub address: IpAddr,
-    /// The name of the client, as it introduced itself. Only printable ASCII is kept, without `"` and `\`.
+    /// The client's self-reported name. Only printable ASCII is kept, excluding `"` and `\`.
     pub name: String,
-    /// The id of the request. It is also in the answer and in the log of the server.
-    pub request: String,
+    /// The request ID, which also appears in the response and in the server log.
+    pub request_id: String,
 }
 
 impl RequestClient {
-    /// Describes the client at `address` that has sent `request` and calls itself `name`.
-    pub fn new(address: IpAddr, name: &[u8], request: &str) -> Self {
-        // JSON does not escape these characters.
+    /// Describes the client at `address` with the self-reported `name`, for the request with ID `request_id`.
+    pub fn new(address: IpAddr, name: &[u8], request_id: &str) -> Self {
+        // Keep only characters that JSON does not need to escape.
         let is_plain = |byte: &&u8| (b' '..=b'~').contains(*byte) && !b"\"\\".contains(*byte);
-        let name = name.iter().filter(is_plain).take(NAME_MAX_BYTES).map(|byte| char::from(*byte));
-        Self { address, name: name.collect(), request: request.to_owned() }
+        let name = name.iter().filter(is_plain).take(MAX_CLIENT_NAME_BYTES).map(|byte| char::from(*byte));
+        Self { address, name: name.collect(), request_id: request_id.to_owned() }
     }
 }
 
-/// An event to record with the changes that it is about.
+/// An event to record together with the changes that it describes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuditEvent {
     /// The user who did it, or [`OPERATOR`](crate::OPERATOR), [`SERVER`](crate::SERVER) or
-    /// [`STRANGER`](crate::STRANGER).
+    /// [`ANONYMOUS`](crate::ANONYMOUS).
     pub actor: String,
-    /// The id of the device, the app password or the session with which the user was logged in.
-    pub token: Option<String>,
-    /// The client, and its request; `None` for a command on the server.
+    /// The ID of the device, the app password or the session with which the user was logged in.
+    pub token_id: Option<String>,
+    /// The client and its request, or `None` for a command run on the server's machine.
     pub client: Option<Arc<RequestClient>>,
-    /// The name of the event, such as `token-made`.
+    /// The name of the event, such as `token_id-made`.
     pub event: &'static str,
-    /// Why a log-in has failed, such as `wrong-password`.
+    /// Why a login failed, such as `wrong-password`.
     pub reason: Option<&'static str>,
-    /// The project that it is about.
+    /// The affected project.
     pub project: Option<ProjectNumber>,
-    /// The user, or the id of the token, that it is about.
+    /// The affected user, or the ID of the affected token.
     pub object: String,
     /// The names of the settings that were changed, never their values.
     pub settings: Vec<&'static str>,
@@ -63,38 +66,40 @@ pub struct AuditEvent {
     pub purge_at: Option<Timestamp>,
     /// The result of a scheduled run.
     pub outcome: Option<RunOutcome>,
-    /// True for a user who gets only some records in an hour: not an admin.
-    pub is_limited: bool,
+    /// True if the actor is subject to the hourly limit on audit records, which applies to non-admins.
+    pub is_rate_limited: bool,
 }
 
-/// An event, as it was recorded.
+/// A stored audit log event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditEntry {
     /// When it happened.
     pub at: Timestamp,
     /// The user who did it, or another actor: see [`AuditEvent::actor`].
     pub actor: String,
-    /// The id of the device, the app password or the session with which the user was logged in.
+    /// The ID of the device, the app password or the session with which the user was logged in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub token: Option<String>,
+    #[serde(rename = "token")]
+    pub token_id: Option<String>,
     /// The address of the client; `None` for a command on the server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
     /// The name of the client: see [`RequestClient::name`]. Early releases did not record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
-    /// The id of the request: see [`RequestClient::request`]. Early releases did not record it.
+    /// The ID of the request: see [`RequestClient::request_id`]. Early releases did not record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub request: Option<String>,
-    /// The name of the event. Later releases record more events than this one.
+    #[serde(rename = "request")]
+    pub request_id: Option<String>,
+    /// The event name. Newer releases may record events that this release does not know.
     pub event: String,
-    /// Why a log-in has failed.
+    /// Why a login failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// The project that it is about.
+    /// The affected project.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<ProjectNumber>,
-    /// The user, or the id of the token, that it is about.
+    /// The affected user, or the ID of the affected token.
     pub object: String,
     /// The names of the settings that were changed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -105,13 +110,14 @@ pub struct AuditEntry {
     /// The result of a scheduled run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<RunOutcome>,
-    /// How many earlier events of the same kind and actor the record stands for, too.
+    /// The number of earlier events of the same kind and actor that this record also represents.
     #[serde(default, skip_serializing_if = "is_zero")]
-    pub others: u64,
+    #[serde(rename = "others")]
+    pub earlier_events: u64,
     /// Fields that this release does not know.
     #[serde(flatten)]
-    pub other: UnknownFields,
-    /// The inverted time, or that of the end of its hour, and a random number.
+    pub unknown_fields: UnknownFields,
+    /// The inverted timestamp (the end of the hour, for an aggregated record), followed by a random number.
     #[serde(skip)]
     key: Vec<u8>,
     /// The expiry of the record. It is set only while the record is written.
@@ -125,11 +131,11 @@ impl AuditEntry {
     /// The index by actor and inverted time.
     pub(crate) const BY_ACTOR: u8 = 1;
 
-    /// Creates the record of an event. `random` distinguishes events of the same time.
+    /// Creates the record of an event. `random` distinguishes events with the same timestamp.
     pub(super) fn new(event: AuditEvent, at: Timestamp, random: [u8; 8], expires: Timestamp) -> Self {
         let AuditEvent {
             actor,
-            token,
+            token_id,
             client,
             event,
             reason,
@@ -138,16 +144,16 @@ impl AuditEntry {
             settings,
             purge_at,
             outcome,
-            is_limited: _,
+            is_rate_limited: _,
         } = event;
         let client = client.as_deref();
         Self {
             at,
             actor,
-            token,
+            token_id,
             address: client.map(|client| client.address),
             client: client.map(|client| client.name.clone()),
-            request: client.map(|client| client.request.clone()),
+            request_id: client.map(|client| client.request_id.clone()),
             event: event.to_owned(),
             reason: reason.map(str::to_owned),
             project,
@@ -155,41 +161,41 @@ impl AuditEntry {
             settings: settings.into_iter().map(str::to_owned).collect(),
             purge_at,
             outcome,
-            others: 0,
-            other: UnknownFields::new(),
-            key: [inverted(at), random].concat(),
+            earlier_events: 0,
+            unknown_fields: UnknownFields::new(),
+            key: [inverted_time(at), random].concat(),
             expires: Some(expires),
         }
     }
 
     /// Returns the key that the record would have at another time.
     pub(super) fn key_at(&self, time: Timestamp) -> Vec<u8> {
-        [&inverted(time), &self.key[TIME_BYTES..]].concat()
+        [&inverted_time(time), &self.key[TIME_BYTES..]].concat()
     }
 
-    /// Returns the record that stands for `others`, too, under their common key.
-    pub(super) fn shared(self, key: Vec<u8>, others: u64) -> Self {
-        Self { key, others, ..self }
+    /// Turns this into an aggregated record under `key` that also represents `earlier_events` earlier events.
+    pub(super) fn into_aggregate(self, key: Vec<u8>, earlier_events: u64) -> Self {
+        Self { key, earlier_events, ..self }
     }
 
-    /// Returns true if this event and all that a list has after it are older than `since`.
-    pub(crate) fn is_past(&self, since: Timestamp) -> bool {
-        self.key.get(..TIME_BYTES).is_some_and(|time| *time > inverted(since)[..])
+    /// Returns true if this event and all events listed after it are older than `since`.
+    pub(crate) fn is_before(&self, since: Timestamp) -> bool {
+        self.key.get(..TIME_BYTES).is_some_and(|time| *time > inverted_time(since)[..])
     }
 
-    /// Returns true if the event is about something that has failed.
-    pub fn has_failed(&self) -> bool {
-        FAILURES.contains(&self.event.as_str())
+    /// Returns true if the event represents a failure.
+    pub fn is_failure(&self) -> bool {
+        FAILURE_EVENTS.contains(&self.event.as_str())
     }
 
     /// Returns the key prefix of a project's events in the index.
-    pub(crate) fn of_project(project: ProjectNumber) -> Vec<u8> {
+    pub(crate) fn project_prefix(project: ProjectNumber) -> Vec<u8> {
         project.0.to_be_bytes().to_vec()
     }
 
-    /// Returns the key prefix of an actor's events in the index. Names contain no NUL, so it does not match a
-    /// longer name.
-    pub(crate) fn of_actor(actor: &str) -> Vec<u8> {
+    /// Returns the key prefix of an actor's events in the index. The prefix ends in NUL, which names cannot
+    /// contain, so it does not match a longer name.
+    pub(crate) fn actor_prefix(actor: &str) -> Vec<u8> {
         [actor.as_bytes(), &[0]].concat()
     }
 }
@@ -199,14 +205,14 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// Returns the names of the settings that a change contains, from all that it can contain.
-pub(crate) fn names_of_changed(settings: &[(bool, &'static str)]) -> Vec<&'static str> {
+/// Returns the names whose flag is true, that is, the settings that a change touches.
+pub(crate) fn changed_names(settings: &[(bool, &'static str)]) -> Vec<&'static str> {
     settings.iter().filter(|(is_changed, _)| *is_changed).map(|(_, name)| *name).collect()
 }
 
-/// Returns the bytes of a time so that later times sort first.
-pub(super) fn inverted(at: Timestamp) -> [u8; TIME_BYTES] {
-    ordered(at).map(|byte| !byte)
+/// Encodes a timestamp so that later times sort first.
+pub(super) fn inverted_time(at: Timestamp) -> [u8; TIME_BYTES] {
+    sortable_time(at).map(|byte| !byte)
 }
 
 impl Stored for AuditEntry {
@@ -221,10 +227,11 @@ impl Stored for AuditEntry {
     }
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
-        let time = inverted(self.at);
-        let of_actor = (Self::BY_ACTOR, [Self::of_actor(&self.actor), time.to_vec()].concat());
-        let of_project = |project| (Self::BY_PROJECT, [Self::of_project(project), time.to_vec()].concat());
-        self.project.map(of_project).into_iter().chain([of_actor]).collect()
+        let time = inverted_time(self.at);
+        let by_actor = (Self::BY_ACTOR, [Self::actor_prefix(&self.actor), time.to_vec()].concat());
+        let by_project =
+            |project| (Self::BY_PROJECT, [Self::project_prefix(project), time.to_vec()].concat());
+        self.project.map(by_project).into_iter().chain([by_actor]).collect()
     }
 
     fn expires(&self) -> Option<Timestamp> {
@@ -238,7 +245,7 @@ mod tests {
 
     #[test]
     fn later_times_sort_first() {
-        let times = [i64::MAX, 1, 0, -1, i64::MIN].map(|at| inverted(Timestamp(at)));
+        let times = [i64::MAX, 1, 0, -1, i64::MIN].map(|at| inverted_time(Timestamp(at)));
         assert!(times.is_sorted_by(|later, earlier| later < earlier), "{times:?}");
     }
 }

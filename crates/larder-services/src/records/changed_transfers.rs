@@ -1,4 +1,4 @@
-//! Notes which transfers have changed, so that what is known of them in memory can follow.
+//! Tracks which transfers have changed, so that in-memory indexes can be updated incrementally.
 
 use super::{Records, Stored, Transfer};
 use larder_core::ProjectNumber;
@@ -6,73 +6,73 @@ use larder_store::Op;
 use parking_lot::Mutex;
 use std::collections::{HashSet, VecDeque};
 
-/// The most changes that are noted: about a MB. If more were made since the transfers of a project were last
-/// looked at, all of them count as changed, because reading them again costs little more.
-const NOTED_MAX: usize = 10_000;
+/// The maximum number of tracked changes, about 1 MB. If a project falls further behind, all of its transfers
+/// count as changed, since reloading them costs little more.
+const MAX_TRACKED_CHANGES: usize = 10_000;
 
-/// The last changes of transfers. Each project follows them at its own pace.
+/// The recent transfer changes. Each project consumes them at its own pace.
 #[derive(Default)]
-pub(super) struct ChangedTransfers(Mutex<NotedChanges>);
+pub(super) struct ChangedTransfers(Mutex<ChangeLog>);
 
 #[derive(Default)]
-struct NotedChanges {
-    /// The last of them, oldest first.
-    last: VecDeque<TransferChange>,
-    /// The number of all of them since the start.
+struct ChangeLog {
+    /// The most recent changes, oldest first.
+    recent: VecDeque<ChangedTransfer>,
+    /// The total number of changes since startup.
     count: u64,
 }
 
 /// A change of a transfer.
-pub(super) struct TransferChange {
+pub(super) struct ChangedTransfer {
     key: Vec<u8>,
     /// The project of the transfer; `None` if the transfer was removed.
     project: Option<ProjectNumber>,
 }
 
 impl ChangedTransfers {
-    /// Notes these changes.
-    pub(super) fn note(&self, changes: Vec<TransferChange>) {
+    /// Appends changes to the log.
+    pub(super) fn record(&self, changes: Vec<ChangedTransfer>) {
         if changes.is_empty() {
             return;
         }
-        let mut noted = self.0.lock();
-        noted.count += changes.len() as u64;
-        noted.last.extend(changes);
-        let excess = noted.last.len().saturating_sub(NOTED_MAX);
-        noted.last.drain(..excess);
+        let mut log = self.0.lock();
+        log.count += changes.len() as u64;
+        log.recent.extend(changes);
+        let excess = log.recent.len().saturating_sub(MAX_TRACKED_CHANGES);
+        log.recent.drain(..excess);
     }
 }
 
 impl Records {
-    /// Returns the number of changes of transfers by now, for the next call, and the keys of the transfers in
-    /// a project that were created, changed or removed since an earlier call returned `since`. The keys are
-    /// `None` if any transfer may have changed, as before the first call. A change is noted before it is
-    /// acknowledged.
+    /// Returns the current change counter, and the keys of the project's transfers that were created, updated
+    /// or removed since the counter was `since`. The keys are `None` if any transfer may have changed, as on
+    /// the first call. A change is visible here before its commit returns to the caller.
     pub(crate) fn changed_transfers(
         &self,
         project: ProjectNumber,
         since: Option<u64>,
     ) -> (u64, Option<HashSet<Vec<u8>>>) {
-        let noted = self.transfers.0.lock();
-        let new = since.and_then(|since| usize::try_from(noted.count - since).ok());
-        let first = new.and_then(|new| noted.last.len().checked_sub(new));
-        let keys = first.map(|first| {
-            let new = noted.last.range(first..);
-            let own = new.filter(|change| change.project.is_none_or(|changed| changed == project));
-            own.map(|change| change.key.clone()).collect()
+        let log = self.changed_transfers_log.0.lock();
+        let unseen = since.and_then(|since| usize::try_from(log.count - since).ok());
+        let first_unseen = unseen.and_then(|unseen| log.recent.len().checked_sub(unseen));
+        let keys = first_unseen.map(|first_unseen| {
+            let unseen = log.recent.range(first_unseen..);
+            let relevant = unseen.filter(|change| change.project.is_none_or(|changed| changed == project));
+            relevant.map(|change| change.key.clone()).collect()
         });
-        (noted.count, keys)
+        (log.count, keys)
     }
 }
 
-/// Returns the changes of transfers that `ops` make.
-pub(super) fn transfers_in(ops: &[Op]) -> Vec<TransferChange> {
+/// Returns the changes that `ops` make to transfers.
+pub(super) fn transfer_changes(ops: &[Op]) -> Vec<ChangedTransfer> {
     let changes = ops.iter().filter_map(|op| match op {
-        Op::Put(record) if record.table == Transfer::TABLE => {
-            Some(TransferChange { key: record.key.clone(), project: Transfer::project_in(&record.indexes) })
-        }
+        Op::Put(record) if record.table == Transfer::TABLE => Some(ChangedTransfer {
+            key: record.key.clone(),
+            project: Transfer::project_from_indexes(&record.indexes),
+        }),
         Op::Remove { table, key } if *table == Transfer::TABLE => {
-            Some(TransferChange { key: key.clone(), project: None })
+            Some(ChangedTransfer { key: key.clone(), project: None })
         }
         _ => None,
     });

@@ -1,121 +1,134 @@
-//! Collects changes of records for one atomic commit. A table whose records decide about access belongs in
-//! `is_about_access`: otherwise, caches keep the old permissions.
+//! Collects record changes for one atomic commit. Any table that affects access rights must be listed in
+//! `affects_access`, or caches will keep stale permissions.
 
-use super::{AuditEntry, AuditEvent, BY_END, GuardRecord, Stored, Versioned, ordered};
+use super::{AuditEntry, AuditEvent, BY_EXPIRY, GuardRecord, Stored, Versioned, sortable_time};
 use larder_store::catalog::{NewRecord, RawTable, RecordTable, RecordVersion};
 use larder_store::{Expect, Op};
 
 /// The precondition of a write: what the new record may replace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precondition {
-    /// Nothing: there must be no record with this key.
+    /// No record with this key may exist.
     Absent,
-    /// The record with this version, or nothing for version 0.
+    /// The record must have this version. Version 0 means that it must not exist.
     Version(RecordVersion),
-    /// Any record, or nothing.
+    /// No precondition.
     Any,
 }
 
 /// Changes of records, to be committed together.
 #[derive(Default)]
 pub struct RecordChanges {
-    expect: Vec<Expect>,
+    require_unchanged: Vec<Expect>,
     ops: Vec<Op>,
     events: Vec<AuditEvent>,
 }
 
 impl RecordChanges {
-    /// Stores `record`. The commit fails with a `Conflict` unless the precondition `over` holds.
-    pub fn put<T: Stored>(&mut self, record: &T, over: Precondition) {
+    /// Stores `record`. The commit fails with a `Conflict` unless `precondition` holds.
+    pub fn put<T: Stored>(&mut self, record: &T, precondition: Precondition) {
         let key = record.key();
-        let version = match over {
+        let version = match precondition {
             Precondition::Any => None,
             Precondition::Absent | Precondition::Version(RecordVersion(0)) => Some(None),
             Precondition::Version(version) => Some(Some(version)),
         };
-        self.expect.extend(version.map(|version| Expect::Stored {
+        self.require_unchanged.extend(version.map(|version| Expect::RecordVersion {
             table: T::TABLE,
             key: key.clone(),
             version,
         }));
         let mut indexes = record.indexes();
-        indexes.extend(record.expires().map(|end| (BY_END, ordered(end).to_vec())));
+        indexes.extend(record.expires().map(|expires_at| (BY_EXPIRY, sortable_time(expires_at).to_vec())));
         self.ops.push(Op::Put(Box::new(NewRecord {
             table: T::TABLE,
             key,
-            value: serde_json::to_vec(record).expect("records have text as keys and become JSON"),
+            value: serde_json::to_vec(record)
+                .expect("records only have string keys, so they serialize to JSON"),
             indexes,
             expires: record.expires(),
-            head: record.head().cloned(),
-            news: record.news(),
+            manifest_root: record.manifest_root().cloned(),
+            feed_project: record.notified_project(),
         })));
     }
 
     /// Removes a record. The commit fails with a `Conflict` if the record has changed since it was read.
-    pub fn remove<T: Stored>(&mut self, seen: &Versioned<T>) {
-        self.expect(seen);
-        self.forget(T::TABLE, seen.record.key());
+    pub fn remove<T: Stored>(&mut self, current: &Versioned<T>) {
+        self.require_unchanged(current);
+        self.remove_unchecked(T::TABLE, current.record.key());
     }
 
     /// Records `event` in the audit log, with the same commit.
-    pub fn note(&mut self, event: AuditEvent) {
+    pub fn audit(&mut self, event: AuditEvent) {
         self.events.push(event);
     }
 
-    /// Sets the count of a guard. At 0, the guard is removed.
-    pub(crate) fn count(&mut self, seen: &Versioned<GuardRecord>, count: u64) {
+    /// Sets the count of a guard record (a shared counter). If the count is 0, the record is removed.
+    pub(crate) fn set_count(&mut self, current: &Versioned<GuardRecord>, count: u64) {
         if count > 0 {
-            self.put(&GuardRecord { count, ..seen.record.clone() }, Precondition::Version(seen.version));
-        } else if seen.version != RecordVersion(0) {
-            self.remove(seen);
+            self.put(
+                &GuardRecord { count, ..current.record.clone() },
+                Precondition::Version(current.version),
+            );
+        } else if current.version != RecordVersion(0) {
+            self.remove(current);
         }
     }
 
     /// Adds a precondition: the commit fails with a `Conflict` if a record has changed since it was read.
-    pub(crate) fn expect<T: Stored>(&mut self, seen: &Versioned<T>) {
-        let version = Some(seen.version);
-        self.expect.push(Expect::Stored { table: T::TABLE, key: seen.record.key(), version });
+    pub(crate) fn require_unchanged<T: Stored>(&mut self, current: &Versioned<T>) {
+        let version = Some(current.version);
+        self.require_unchanged.push(Expect::RecordVersion {
+            table: T::TABLE,
+            key: current.record.key(),
+            version,
+        });
     }
 
-    /// Removes a record without a precondition. Another record of this commit must guard it.
-    pub(crate) fn forget(&mut self, table: RecordTable, key: Vec<u8>) {
+    /// Removes a record without a precondition. The caller must guard against concurrent changes with a
+    /// precondition on another record in the same commit.
+    pub(crate) fn remove_unchecked(&mut self, table: RecordTable, key: Vec<u8>) {
         self.ops.push(Op::Remove { table, key });
     }
 
     /// Removes a record of one of the tables that are not versioned.
-    pub(crate) fn forget_raw(&mut self, table: RawTable, key: Vec<u8>) {
+    pub(crate) fn remove_raw(&mut self, table: RawTable, key: Vec<u8>) {
         self.ops.push(Op::SetRecord { table, key, value: None });
     }
 
-    /// Returns the preconditions and operations of the commit. `entry` creates the record of an event.
-    pub(super) fn into_parts(mut self, entry: impl Fn(AuditEvent) -> AuditEntry) -> (Vec<Expect>, Vec<Op>) {
+    /// Returns the preconditions and operations of the commit. `make_entry` turns each audit event into its
+    /// record.
+    pub(super) fn into_parts(
+        mut self,
+        make_entry: impl Fn(AuditEvent) -> AuditEntry,
+    ) -> (Vec<Expect>, Vec<Op>) {
         for event in std::mem::take(&mut self.events) {
-            self.put(&entry(event), Precondition::Any);
+            self.put(&make_entry(event), Precondition::Any);
         }
-        self.report_to_one_project();
-        (self.expect, self.ops)
+        self.notify_one_project();
+        (self.require_unchanged, self.ops)
     }
 
-    /// Reports changes to one project only, because a commit writes to a single change feed. If a new user
-    /// joins both `home` and another project, the other project gets the report.
-    fn report_to_one_project(&mut self) {
-        let news = |op: &Op| match op {
-            Op::Put(record) => record.news,
+    /// Restricts change notifications to one project, because a commit writes to a single change feed. If a
+    /// new user joins both `home` and another project, the other project is notified.
+    fn notify_one_project(&mut self) {
+        let notified_project = |op: &Op| match op {
+            Op::Put(record) => record.feed_project,
             _ => None,
         };
-        let project = self.ops.iter().filter_map(news).max();
+        let project = self.ops.iter().filter_map(notified_project).max();
         for op in &mut self.ops {
             if let Op::Put(record) = op
-                && record.news != project
+                && record.feed_project != project
             {
-                record.news = None;
+                record.feed_project = None;
             }
         }
     }
 }
 
 /// Returns true if an operation may change access rights.
-pub(super) fn is_about_access(op: &Op) -> bool {
+pub(super) fn affects_access(op: &Op) -> bool {
     let table = match op {
         Op::Put(record) => record.table,
         Op::Remove { table, .. } => *table,

@@ -1,16 +1,16 @@
-//! The records of numbers that several other records share.
+//! Guard records: counters that several other records depend on.
 
 use super::Stored;
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
 
-/// A guard record: a shared number, mostly the size of a set with a limit. Each change of the set expects and
-/// writes it.
+/// A shared counter, usually the size of a bounded set. Every change to the set checks the guard's version
+/// and rewrites it, so concurrent changes conflict.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GuardRecord {
-    /// The name of the number.
+    /// The name of the counter.
     pub name: String,
-    /// The number.
+    /// The value of the counter.
     pub count: u64,
 }
 

@@ -1,70 +1,74 @@
-//! Finds single records that several services need. It checks no permission.
+//! Record lookups shared by several services. They do not check permissions.
 
-use super::{Account, LastUse, Member, Project, Records, Token, Transfer, Versioned};
+use super::{Account, LastUse, MemberRecord, ProjectRecord, Records, Token, Transfer, Versioned};
 use larder_core::{Error, ProjectNumber, Result};
-use larder_messages::AccountState;
 use larder_policy::transfer::TransferState;
-use larder_store::catalog::{RECORDS_PAGE_MAX, RecordRange};
+use larder_rest_proto::AccountState;
+use larder_store::catalog::{MAX_RECORDS_PER_PAGE, RecordRange};
 
-/// Maximum length of a name, in bytes.
-pub(crate) const USER_NAME_MAX_BYTES: usize = 64;
+/// Maximum length of a user name, in bytes.
+pub(crate) const MAX_USER_NAME_BYTES: usize = 64;
 
 impl Records {
     /// Returns the account of a user.
     ///
     /// # Errors
-    /// `NotFound` for an unknown user, and for one who is being removed; errors of the catalog.
+    /// `NotFound` for an unknown user, and for one who is being removed; catalog errors.
     pub fn user(&self, name: &str) -> Result<Versioned<Account>> {
-        let there = self.account(name)?.filter(|kept| kept.record.state != AccountState::Leaving);
-        there.ok_or_else(|| unknown_user(name))
+        let account = self.account(name)?.filter(|stored| stored.record.state != AccountState::Leaving);
+        account.ok_or_else(|| unknown_user(name))
     }
 
-    /// Returns the account with this name in any state.
+    /// Returns the account with this name, even if it is disabled or being removed.
     pub(crate) fn account(&self, name: &str) -> Result<Option<Versioned<Account>>> {
-        if name.is_empty() || name.len() > USER_NAME_MAX_BYTES {
+        if name.is_empty() || name.len() > MAX_USER_NAME_BYTES {
             return Ok(None);
         }
         self.find(name.as_bytes())
     }
 
-    /// Returns the account of a user who is being removed. Returns `None` once the removal has ended, even if
-    /// a later user has the name.
+    /// Returns the account of a user who is being removed. Returns `None` once the removal has finished, even
+    /// if a new user has taken the name.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub(crate) fn leaving(&self, name: &str) -> Result<Option<Versioned<Account>>> {
-        Ok(self.account(name)?.filter(|kept| kept.record.state == AccountState::Leaving))
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub(crate) fn account_being_removed(&self, name: &str) -> Result<Option<Versioned<Account>>> {
+        Ok(self.account(name)?.filter(|stored| stored.record.state == AccountState::Leaving))
     }
 
-    /// Returns the record of a project in any state.
+    /// Returns the record of a project, even if the project has been deleted or purged.
     ///
     /// # Errors
-    /// `NotFound`; `Corrupt` for a damaged record; errors of the catalog.
-    pub(crate) fn project(&self, number: ProjectNumber) -> Result<Versioned<Project>> {
-        self.find(&Project::key_of(number))?.ok_or_else(unknown_project)
+    /// `NotFound`; `Corrupt` for a damaged record; catalog errors.
+    pub(crate) fn project(&self, number: ProjectNumber) -> Result<Versioned<ProjectRecord>> {
+        self.find(&ProjectRecord::key_for(number))?.ok_or_else(unknown_project)
     }
 
     /// Returns the record of a member.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub(crate) fn member(&self, project: ProjectNumber, user: &str) -> Result<Option<Versioned<Member>>> {
-        self.find(&Member::key_of(project, user))
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub(crate) fn member(
+        &self,
+        project: ProjectNumber,
+        user: &str,
+    ) -> Result<Option<Versioned<MemberRecord>>> {
+        self.find(&MemberRecord::key_for(project, user))
     }
 
-    /// Returns the memberships of `user` from the catalog, and not from the cache. A commit that depends on
-    /// them must expect the version of the user's account, which each new membership changes.
+    /// Returns the memberships of `user`, bypassing the cache. A commit that depends on them must check the
+    /// version of the user's account, which changes with every new membership.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub(crate) fn memberships(&self, user: &str) -> Result<Vec<Versioned<Member>>> {
-        self.all(Some(Member::BY_USER), &RecordRange::Is(user.as_bytes().to_vec()))
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub(crate) fn memberships(&self, user: &str) -> Result<Vec<Versioned<MemberRecord>>> {
+        self.all(Some(MemberRecord::BY_USER), &RecordRange::Exact(user.as_bytes().to_vec()))
     }
 
-    /// Returns true if there is a token with this id.
+    /// Returns true if there is a token with this ID.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn has_token(&self, id: &[u8]) -> Result<bool> {
         Ok(self.find_in::<Token>(Some(Token::BY_ID), id)?.is_some())
     }
@@ -72,26 +76,27 @@ impl Records {
     /// Returns the last use of a token, or `None` if it was never used.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub fn last_use(&self, token: &Token) -> Result<Option<LastUse>> {
-        Ok(self.find(&token.key)?.map(|kept| kept.record))
+        Ok(self.find(&token.key)?.map(|stored| stored.record))
     }
 
-    /// Returns a transfer, also after its expiry, when the next sweep will remove it or let it fail.
+    /// Returns a transfer, even if it has expired and is waiting for the next sweep to remove or fail it.
     pub(crate) fn stored_transfer(&self, key: &[u8]) -> Result<Option<Versioned<Transfer>>> {
         self.find_in(None, key)
     }
 
-    /// Returns the open transfers of a project that are not paused: up to [`RECORDS_PAGE_MAX`] that move, and
-    /// as many that wait.
+    /// Returns a project's open, unpaused transfers: up to [`MAX_RECORDS_PER_PAGE`] that are in progress, and
+    /// up to the same number that are pending.
     pub(crate) fn open_transfers(&self, project: ProjectNumber) -> Result<Vec<Transfer>> {
         let mut open = Vec::new();
         for state in [TransferState::InProgress, TransferState::Pending] {
-            let range = RecordRange::StartsWith(Transfer::of_project(project, Some(state)));
+            let range = RecordRange::StartsWith(Transfer::project_prefix(project, Some(state)));
             let index = Some(Transfer::BY_STATE);
-            // Includes expired transfers: a report of progress before the next sweep renews them.
-            let (found, _) = self.page::<Transfer>(index, range, None, RECORDS_PAGE_MAX)?;
-            open.extend(found.into_iter().map(|kept| kept.record));
+            // Include expired transfers, because a progress report that arrives before the next sweep still
+            // renews them.
+            let (found, _) = self.page::<Transfer>(index, range, None, MAX_RECORDS_PER_PAGE)?;
+            open.extend(found.into_iter().map(|stored| stored.record));
         }
         Ok(open)
     }
@@ -102,13 +107,13 @@ pub(crate) fn unknown_user(name: &str) -> Error {
     Error::not_found(format!("there is no user {name}"))
 }
 
-/// Returns the error for an unknown project. Hidden projects get the same one, so that callers cannot probe
-/// for them.
+/// Returns the error for an unknown project. A project that the caller may not see gets the same error, so
+/// that callers cannot probe for its existence.
 pub(crate) fn unknown_project() -> Error {
-    Error::not_found("the project does not exist").advise("`larder project list` lists yours")
+    Error::not_found("the project does not exist").with_hint("run `larder project list` to see your projects")
 }
 
-/// Returns the range of the members of a project.
-pub(crate) fn of_project(project: ProjectNumber) -> RecordRange {
-    RecordRange::StartsWith(Project::key_of(project))
+/// Returns the range of keys that start with a project's number, such as the keys of its members.
+pub(crate) fn project_range(project: ProjectNumber) -> RecordRange {
+    RecordRange::StartsWith(ProjectRecord::key_for(project))
 }

@@ -1,11 +1,12 @@
-//! Typed records of the server, over the versioned records of a catalog.
+//! A typed layer over the catalog's versioned records.
 //!
-//! Values are JSON. Fields that this release does not know are kept in the field `other` and survive a
-//! rewrite. Optimistic locking: commits that share a limit expect and write the same guard record.
+//! Values are JSON. Each record keeps the fields that this release does not know in an `UnknownFields` map,
+//! so they survive a rewrite. Limits are enforced by optimistic locking: all commits that are subject to the
+//! same limit check and rewrite one guard record (a shared counter), so concurrent commits conflict.
 //!
-//! Who may change a record, and what else changes with it, is decided by the callers.
+//! Callers decide who may change a record, and what else must change with it.
 //!
-//! See `docs/decisions/0171-people-are-records-of-the-server.md`.
+//! See `docs/decisions/0171-users-are-versioned-records.md`.
 
 mod account;
 mod audit;
@@ -26,34 +27,34 @@ mod transfer;
 mod upload;
 
 pub use account::{Account, LinkedIdentity, SecondFactor};
-pub(crate) use audit::names_of_changed;
+pub(crate) use audit::changed_names;
 pub use audit::{AuditEntry, AuditEvent, RequestClient};
 pub use changes::{Precondition, RecordChanges};
 pub use guard::GuardRecord;
-pub use invite::Invite;
-pub(crate) use larder_messages::{
+pub use invite::InviteRecord;
+pub(crate) use larder_rest_proto::{
     AccountState, RunOutcome, Scopes, ServerRole, ServerTask, ShareKind, TokenKind,
 };
-pub(crate) use lookups::{USER_NAME_MAX_BYTES, of_project, unknown_project, unknown_user};
+pub(crate) use lookups::{MAX_USER_NAME_BYTES, project_range, unknown_project, unknown_user};
 pub use passkey::Passkey;
-pub use project::{FormerHistory, Member, Project};
-pub(crate) use schedule::shortened_outcome;
+pub use project::{FormerRetention, MemberRecord, ProjectRecord};
+pub(crate) use schedule::truncate_outcome;
 pub use schedule::{FolderPair, LastRun, Schedule, ScheduledRun, ScheduledTask};
 pub use session::BrowserSession;
 pub use share::{LinkVisits, ShareLink};
-pub use token::{LastUse, Token, is_token};
+pub use token::{LastUse, Token, looks_like_token};
 pub use transfer::{LoggedTransferEvent, Transfer};
-pub(crate) use upload::{Piece, Receipt};
+pub(crate) use upload::{Receipt, UploadPart};
 pub use upload::{Upload, UploadState, UploadedFile};
 
-use crate::TeamParts;
+use crate::ServicesDeps;
 use audit_budget::AuditBudget;
 use changed_transfers::ChangedTransfers;
-use larder_core::{Error, Head, ProjectNumber, Result, Timestamp, hex};
+use larder_core::{Error, ManifestRoot, ProjectNumber, Result, Timestamp, hex};
 use larder_drive::{Clock, Drive};
 use larder_store::catalog::{
-    RECORD_EXPECTS_MAX, RECORDS_PAGE_MAX, RecordCursor, RecordRange, RecordScan, RecordTable, RecordVersion,
-    VersionedRecord, paged,
+    MAX_RECORD_EXPECTS, MAX_RECORDS_PER_PAGE, RecordCursor, RecordRange, RecordScan, RecordTable,
+    RecordVersion, VersionedRecord, paginate,
 };
 use larder_store::{Catalog, Commit, Durability, Expect, Op};
 use serde::Serialize;
@@ -62,16 +63,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
-/// Records that one commit removes, beside those that guard them. Each takes one of the
-/// [`RECORD_EXPECTS_MAX`] preconditions.
-pub(crate) const REMOVED_AT_ONCE: usize = 50;
-/// The index of all records that expire, by their expiry. It exists in every table.
-pub(crate) const BY_END: u8 = u8::MAX;
+/// The maximum number of records that one commit removes. Each removal uses one of the [`MAX_RECORD_EXPECTS`]
+/// preconditions, and the remainder are available for other records that the commit depends on.
+pub(crate) const REMOVAL_BATCH_SIZE: usize = 50;
+/// The index by expiry time, which exists in every table.
+pub(crate) const BY_EXPIRY: u8 = u8::MAX;
 
 /// Fields of a record that this release does not know.
 pub type UnknownFields = serde_json::Map<String, serde_json::Value>;
 
-/// A kind of record.
+/// A type that is stored as a versioned record.
 pub trait Stored: Serialize + DeserializeOwned {
     /// The table of these records.
     const TABLE: RecordTable;
@@ -79,41 +80,41 @@ pub trait Stored: Serialize + DeserializeOwned {
     /// Returns the key of the record: at most 255 bytes.
     fn key(&self) -> Vec<u8>;
 
-    /// Returns the record with the fields that only its key contains.
+    /// Fills in the fields that are only stored in the key.
     fn with_key(self, _key: Vec<u8>) -> Self {
         self
     }
 
-    /// Returns the keys in the indexes of the table: at most four, or three if the record ends.
+    /// Returns the record's secondary index keys: at most four, or three if the record expires.
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
         Vec::new()
     }
 
-    /// Returns the expiry of the record. [`crate::Team::sweep`] removes it some time later.
+    /// Returns the expiry of the record. [`crate::Services::sweep`] removes it some time later.
     fn expires(&self) -> Option<Timestamp> {
         None
     }
 
     /// Returns content that garbage collection must keep because of this record.
-    fn head(&self) -> Option<&Head> {
+    fn manifest_root(&self) -> Option<&ManifestRoot> {
         None
     }
 
-    /// Returns the record with this content, which is stored beside the JSON value.
-    fn with_head(self, _head: Head) -> Self {
+    /// Attaches the manifest root, which is stored separately from the JSON value.
+    fn with_manifest_root(self, _root: ManifestRoot) -> Self {
         self
     }
 
     /// Returns the project whose change feed reports changes of this record.
-    fn news(&self) -> Option<ProjectNumber> {
+    fn notified_project(&self) -> Option<ProjectNumber> {
         None
     }
 }
 
-/// A record as it was read.
+/// A record together with the version at which it was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Versioned<T> {
-    /// Its version, which a later change can expect. 0 means that the record does not exist yet.
+    /// The version, for use as a precondition. 0 means that the record does not exist yet.
     pub version: RecordVersion,
     /// The record.
     pub record: T,
@@ -122,38 +123,38 @@ pub struct Versioned<T> {
 /// A page of a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordPage<T> {
-    /// The records. There may be fewer than were requested, even none, also before the end.
+    /// The records. Any page may have fewer than requested, or none, even if more pages follow.
     pub items: Vec<T>,
     /// The cursor of the next page; `None` at the end.
     pub next: Option<RecordCursor>,
 }
 
-/// The records of a catalog. Clones share their state.
+/// Typed access to the records of a catalog. Clones share their state.
 #[derive(Clone)]
 pub struct Records {
     catalog: Arc<dyn Catalog>,
-    /// The source of the time.
+    /// The drive of the `home` project, which provides the known time.
     home: Arc<Drive>,
     clock: Clock,
     random: fn(&mut [u8]),
     /// How long events of the audit log are kept, in nanoseconds.
-    audit_ns: i64,
+    audit_retention_ns: i64,
     audit_budget: Arc<AuditBudget>,
     /// The number of commits that may have changed access rights.
-    access: Arc<AtomicU64>,
-    /// Notifies subscribers of such a commit.
-    access_news: watch::Sender<()>,
-    transfers: Arc<ChangedTransfers>,
+    access_version: Arc<AtomicU64>,
+    /// Notifies subscribers after each commit that may have changed access rights.
+    access_notifications: watch::Sender<()>,
+    changed_transfers_log: Arc<ChangedTransfers>,
 }
 
-/// A value with the changes that create it, which are not committed yet.
+/// A value together with the uncommitted changes that will create it.
 #[must_use = "nothing changes before `commit`"]
 pub struct Prepared<T> {
     /// The value that the commit creates.
     pub value: T,
     /// The changes. A caller may add more.
     pub changes: RecordChanges,
-    /// The records that they belong to.
+    /// The record store to commit to.
     pub records: Records,
 }
 
@@ -161,7 +162,7 @@ impl<T> Prepared<T> {
     /// Commits the changes, and returns what they created.
     ///
     /// # Errors
-    /// `Conflict` and `Exists`, as for [`Records::commit`]; errors of the catalog.
+    /// `Conflict` and `Exists`, as for [`Records::commit`]; catalog errors.
     pub fn commit(self) -> Result<T> {
         self.records.commit(self.changes)?;
         Ok(self.value)
@@ -169,46 +170,57 @@ impl<T> Prepared<T> {
 }
 
 impl Records {
-    pub(crate) fn new(catalog: Arc<dyn Catalog>, parts: &TeamParts, audit_ns: i64) -> Self {
-        let TeamParts { home, clock, random, .. } = parts.clone();
-        let access_news = watch::Sender::default();
+    pub(crate) fn new(catalog: Arc<dyn Catalog>, deps: &ServicesDeps, audit_retention_ns: i64) -> Self {
+        let ServicesDeps { home, clock, random, .. } = deps.clone();
+        let access_notifications = watch::Sender::default();
         let audit_budget = Arc::default();
-        let transfers = Arc::default();
-        let access = Arc::default();
-        Self { catalog, home, clock, random, audit_ns, audit_budget, access, access_news, transfers }
+        let changed_transfers_log = Arc::default();
+        let access_version = Arc::default();
+        Self {
+            catalog,
+            home,
+            clock,
+            random,
+            audit_retention_ns,
+            audit_budget,
+            access_version,
+            access_notifications,
+            changed_transfers_log,
+        }
     }
 
-    /// Returns the records in the catalog of a project. Access must not depend on them.
-    pub(crate) fn of_project(&self, catalog: Arc<dyn Catalog>) -> Self {
+    /// Returns a view of the records in a project's catalog. Access rights must not depend on those records.
+    pub(crate) fn with_catalog(&self, catalog: Arc<dyn Catalog>) -> Self {
         Self { catalog, ..self.clone() }
     }
 
-    /// Returns the record with this key. One that has expired counts as absent.
+    /// Returns the record with this key. An expired record counts as absent.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub fn find<T: Stored>(&self, key: &[u8]) -> Result<Option<Versioned<T>>> {
-        let found = self.catalog.stored(T::TABLE, key)?;
-        found.filter(|record| !self.has_expired(record.expires)).map(parsed).transpose()
+        let found = self.catalog.versioned_record(T::TABLE, key)?;
+        found.filter(|record| !self.has_expired(record.expires)).map(decode_record).transpose()
     }
 
     /// Returns true once a record with this expiry counts as absent.
     pub(crate) fn has_expired(&self, expires: Option<Timestamp>) -> bool {
-        expires.is_some_and(|end| end <= self.home.retention().accepted_now())
+        expires.is_some_and(|expires_at| expires_at <= self.home.retention().accepted_now())
     }
 
-    /// Returns the first record with this key in an index, or with this key itself, also if it has expired.
+    /// Returns the first record with this key in `index`, or the record with this primary key if `index` is
+    /// `None`. Includes expired records.
     pub(crate) fn find_in<T: Stored>(&self, index: Option<u8>, key: &[u8]) -> Result<Option<Versioned<T>>> {
-        let (found, _) = self.page(index, RecordRange::Is(key.to_vec()), None, 1)?;
+        let (found, _) = self.page(index, RecordRange::Exact(key.to_vec()), None, 1)?;
         Ok(found.into_iter().next())
     }
 
-    /// Returns up to `limit` records after a cursor, by key or by an index, and the cursor after the last of
-    /// them. Only an empty page has none, and is the end. Records that have expired are returned, too, until
-    /// they are removed.
+    /// Returns up to `limit` records after a cursor, ordered by key or by an index, along with the next
+    /// cursor. Only an empty page has no cursor, which marks the end. Expired records are included until they
+    /// are removed.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub fn page<T: Stored>(
         &self,
         index: Option<u8>,
@@ -217,14 +229,14 @@ impl Records {
         limit: usize,
     ) -> Result<(Vec<Versioned<T>>, Option<RecordCursor>)> {
         let scan = RecordScan { table: T::TABLE, index, range };
-        let found = self.catalog.stored_page(&scan, after, limit)?;
+        let found = self.catalog.versioned_records_page(&scan, after, limit)?;
         let next = found.last().map(|(cursor, _)| cursor.clone());
-        let records = found.into_iter().map(|(_, record)| parsed(record)).collect::<Result<_>>()?;
+        let records = found.into_iter().map(|(_, record)| decode_record(record)).collect::<Result<_>>()?;
         Ok((records, next))
     }
 
-    /// Does the same as [`Records::page`], without versions and without records that have expired. So a page
-    /// may be empty before the end.
+    /// Like [`Records::page`], but omits versions and expired records. A page may therefore be empty even if
+    /// more pages follow.
     pub(crate) fn list<T: Stored>(
         &self,
         index: Option<u8>,
@@ -232,40 +244,43 @@ impl Records {
         after: Option<&RecordCursor>,
         limit: usize,
     ) -> Result<RecordPage<T>> {
-        let (kept, next) = self.page::<T>(index, range, after, limit)?;
-        let records = kept.into_iter().map(|kept| kept.record);
+        let (stored, next) = self.page::<T>(index, range, after, limit)?;
+        let records = stored.into_iter().map(|stored| stored.record);
         Ok(RecordPage { items: records.filter(|record| !self.has_expired(record.expires())).collect(), next })
     }
 
-    /// Iterates over the records of a range, which are read `at_once` at a time. The errors are those of
+    /// Iterates over the records of a range, which are read `batch_size` at a time. The errors are those of
     /// [`Records::page`].
     pub(crate) fn scan<T: Stored>(
         &self,
         index: Option<u8>,
         range: RecordRange,
-        at_once: usize,
+        batch_size: usize,
     ) -> impl Iterator<Item = Result<Versioned<T>>> {
         let scan = RecordScan { table: T::TABLE, index, range };
-        let found = paged(move |last: Option<&(RecordCursor, VersionedRecord)>| {
-            self.catalog.stored_page(&scan, last.map(|(cursor, _)| cursor), at_once)
+        let found = paginate(move |last: Option<&(RecordCursor, VersionedRecord)>| {
+            self.catalog.versioned_records_page(&scan, last.map(|(cursor, _)| cursor), batch_size)
         });
-        found.map(|found| parsed(found?.1))
+        found.map(|found| decode_record(found?.1))
     }
 
-    /// Returns all records of a range. Only for ranges whose size has a limit.
+    /// Returns all records in a range. Only use this for ranges of bounded size.
     pub(crate) fn all<T: Stored>(&self, index: Option<u8>, range: &RecordRange) -> Result<Vec<Versioned<T>>> {
-        self.scan(index, range.clone(), RECORDS_PAGE_MAX).collect()
+        self.scan(index, range.clone(), MAX_RECORDS_PER_PAGE).collect()
     }
 
     /// Passes all records of a kind to `visit`, in the order of their keys.
-    pub(crate) fn each<T: Stored>(&self, mut visit: impl FnMut(Versioned<T>) -> Result<()>) -> Result<()> {
-        self.scan(None, RecordRange::All, RECORDS_PAGE_MAX).try_for_each(|kept| visit(kept?))
+    pub(crate) fn for_each<T: Stored>(
+        &self,
+        mut visit: impl FnMut(Versioned<T>) -> Result<()>,
+    ) -> Result<()> {
+        self.scan(None, RecordRange::All, MAX_RECORDS_PER_PAGE).try_for_each(|stored| visit(stored?))
     }
 
-    /// Returns the guard with this name. If it does not exist, its count is 0 and its version too.
+    /// Returns the guard with this name. A missing guard has count 0 and version 0.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub fn guard(&self, name: &str) -> Result<Versioned<GuardRecord>> {
         let found = self.find(name.as_bytes())?;
         let absent = || Versioned {
@@ -275,38 +290,41 @@ impl Records {
         Ok(found.unwrap_or_else(absent))
     }
 
-    /// Commits `changes` durably, all or none.
+    /// Commits `changes` atomically and durably.
     ///
     /// # Errors
-    /// `Conflict` if a record is no longer as it was read: read it again, as [`retry`](crate::retry) does.
-    /// `Exists` if another record has a value that must be unique; errors of the catalog.
+    /// `Conflict` if a record has changed since it was read, in which case the caller should read it again,
+    /// as with [`retry`](crate::retry). `Exists` if a uniqueness constraint is violated; catalog errors.
     pub fn commit(&self, changes: RecordChanges) -> Result<()> {
-        self.apply(changes, Durability::Power)
+        self.commit_with(changes, Durability::Power)
     }
 
-    /// Does the same as [`Records::commit`], with the given durability.
-    pub(crate) fn apply(&self, changes: RecordChanges, durability: Durability) -> Result<()> {
+    /// Like [`Records::commit`], but with the given durability.
+    pub(crate) fn commit_with(&self, changes: RecordChanges, durability: Durability) -> Result<()> {
         let at = self.home.now();
-        let (expect, ops) = changes.into_parts(|event| self.entry(event, at));
-        let is_about_access = ops.iter().any(changes::is_about_access);
-        let transfers = changed_transfers::transfers_in(&ops);
-        let outcome = self.catalog.commit(Commit { at, op_id: None, expect, ops, durability });
-        self.transfers.note(transfers);
-        if is_about_access {
-            // Also after an error: the change may be visible, and only its durability unknown.
-            self.access.fetch_add(1, Ordering::Release);
-            self.access_news.send_replace(());
+        let (preconditions, ops) = changes.into_parts(|event| self.audit_entry(event, at));
+        let affects_access = ops.iter().any(changes::affects_access);
+        let transfers = changed_transfers::transfer_changes(&ops);
+        let outcome = self.catalog.commit(Commit { at, op_id: None, preconditions, ops, durability });
+        self.changed_transfers_log.record(transfers);
+        if affects_access {
+            // Invalidate the caches even after an error, because a commit that failed to become durable may
+            // still be visible.
+            self.access_version.fetch_add(1, Ordering::Release);
+            self.access_notifications.send_replace(());
         }
         if outcome.as_ref().is_ok_and(|committed| !committed.changes.is_empty()) {
-            // Followers of a project's feed wait for notifications of its drive, or of this one.
+            // Followers of a project's change feed wait for notifications from that project's drive or from
+            // `home`.
             self.home.subscribers().notify_records();
         }
         outcome.map(drop)
     }
 
-    /// Returns the preconditions and operations of `changes`, for a commit that changes files, too.
-    pub(crate) fn parts(&self, changes: RecordChanges) -> (Vec<Expect>, Vec<Op>) {
-        changes.into_parts(|event| self.entry(event, self.home.now()))
+    /// Returns the preconditions and operations of `changes` without committing them, so that the caller can
+    /// combine them with other operations, such as changes to files.
+    pub(crate) fn commit_parts(&self, changes: RecordChanges) -> (Vec<Expect>, Vec<Op>) {
+        changes.into_parts(|event| self.audit_entry(event, self.home.now()))
     }
 
     /// Returns the catalog, for the tables that are not versioned.
@@ -314,86 +332,85 @@ impl Records {
         &*self.catalog
     }
 
-    fn entry(&self, event: AuditEvent, at: Timestamp) -> AuditEntry {
+    fn audit_entry(&self, event: AuditEvent, at: Timestamp) -> AuditEntry {
         let mut random = [0; 8];
         (self.random)(&mut random);
-        let expires = Timestamp(self.home.retention().known_now().0.saturating_add(self.audit_ns));
-        let is_limited = event.is_limited;
+        let expires = Timestamp(self.home.retention().known_now().0.saturating_add(self.audit_retention_ns));
+        let is_limited = event.is_rate_limited;
         let entry = AuditEntry::new(event, at, random, expires);
-        if is_limited { self.audit_budget.counted(entry) } else { entry }
+        if is_limited { self.audit_budget.admit(entry) } else { entry }
     }
 
-    /// Returns up to `limit` records that have ended, the oldest first.
+    /// Returns up to `limit` expired records, oldest first.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub(crate) fn ended<T: Stored>(&self, limit: usize) -> Result<Vec<Versioned<T>>> {
-        Ok(self.page(Some(BY_END), self.until_now(), None, limit)?.0)
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub(crate) fn expired<T: Stored>(&self, limit: usize) -> Result<Vec<Versioned<T>>> {
+        Ok(self.page(Some(BY_EXPIRY), self.before_now(), None, limit)?.0)
     }
 
-    /// Removes records of `table` that have ended, on which no other record depends. Returns false if some
-    /// may be left.
+    /// Removes a batch of expired records from `table`, which must be a table that no other records depend
+    /// on. Returns false if more may remain.
     ///
     /// # Errors
-    /// `Conflict` if one of them was replaced meanwhile; errors of the catalog.
-    pub(crate) fn remove_ended(&self, table: RecordTable) -> Result<bool> {
-        let scan = RecordScan { table, index: Some(BY_END), range: self.until_now() };
-        let found = self.catalog.stored_page(&scan, None, RECORD_EXPECTS_MAX)?;
-        let is_last = found.len() < RECORD_EXPECTS_MAX;
-        let mut expect = Vec::new();
+    /// `Conflict` if a record was replaced concurrently; catalog errors.
+    pub(crate) fn remove_expired(&self, table: RecordTable) -> Result<bool> {
+        let scan = RecordScan { table, index: Some(BY_EXPIRY), range: self.before_now() };
+        let found = self.catalog.versioned_records_page(&scan, None, MAX_RECORD_EXPECTS)?;
+        let is_last = found.len() < MAX_RECORD_EXPECTS;
+        let mut preconditions = Vec::new();
         let mut ops = Vec::new();
         for (_, VersionedRecord { key, version, .. }) in found {
-            expect.push(Expect::Stored { table, key: key.clone(), version: Some(version) });
+            preconditions.push(Expect::RecordVersion { table, key: key.clone(), version: Some(version) });
             ops.push(Op::Remove { table, key });
         }
         if !ops.is_empty() {
             let at = self.home.now();
             let durability = Durability::Process;
-            self.catalog.commit(Commit { at, op_id: None, expect, ops, durability })?;
+            self.catalog.commit(Commit { at, op_id: None, preconditions, ops, durability })?;
         }
         Ok(is_last)
     }
 
-    /// Returns the range of the times until now, in an index by time.
-    pub(crate) fn until_now(&self) -> RecordRange {
-        RecordRange::Below(ordered(self.home.retention().accepted_now()).to_vec())
+    /// Returns the range of all times before now, for an index by time.
+    pub(crate) fn before_now(&self) -> RecordRange {
+        RecordRange::Below(sortable_time(self.home.retention().accepted_now()).to_vec())
     }
 
-    /// Returns a version for cache invalidation. It grows with each change of accounts, tokens, sessions,
-    /// projects, members and shares, before the change is acknowledged. A value that was read after this call
-    /// is current while the version stays the same.
+    /// Returns a version for cache invalidation. It increases with every change to accounts, tokens,
+    /// sessions, projects, members or share links, before the change is acknowledged. A value read after this
+    /// call remains current for as long as the version is unchanged.
     ///
-    /// It counts the changes of this process, which is the only one that has the data directory open.
+    /// Only this process's changes are counted, since no other process has the data directory open.
     pub fn access_version(&self) -> u64 {
-        self.access.load(Ordering::Acquire)
+        self.access_version.load(Ordering::Acquire)
     }
 
-    /// Returns a receiver that is notified of each such change from now on, once
-    /// [`Records::access_version`] counts it.
+    /// Returns a receiver that is notified after each increase of [`Records::access_version`].
     pub fn access_changes(&self) -> watch::Receiver<()> {
-        self.access_news.subscribe()
+        self.access_notifications.subscribe()
     }
 }
 
 /// Returns random bytes as hexadecimal digits.
-pub(crate) fn random_digits(random: fn(&mut [u8]), bytes: usize) -> String {
+pub(crate) fn random_hex(random: fn(&mut [u8]), bytes: usize) -> String {
     let mut filled = vec![0; bytes];
     random(&mut filled);
-    hex::digits(&filled)
+    hex::encode(&filled)
 }
 
-/// Returns the bytes of a time, which sort as times do.
-fn ordered(at: Timestamp) -> [u8; 8] {
+/// Encodes a timestamp so that byte order matches chronological order.
+fn sortable_time(at: Timestamp) -> [u8; 8] {
     // The sign bit is flipped, so that times before 1970 sort below the others.
     (at.0 as u64 ^ (1 << 63)).to_be_bytes()
 }
 
-fn parsed<T: Stored>(record: VersionedRecord) -> Result<Versioned<T>> {
+fn decode_record<T: Stored>(record: VersionedRecord) -> Result<Versioned<T>> {
     let value: T = serde_json::from_slice(&record.value)
         .map_err(|error| Error::corrupt(format!("damaged record in {:?}", T::TABLE)).with_source(error))?;
     let value = value.with_key(record.key);
-    let value = match record.head {
-        Some(head) => value.with_head(head),
+    let value = match record.manifest_root {
+        Some(root) => value.with_manifest_root(root),
         None => value,
     };
     Ok(Versioned { version: record.version, record: value })

@@ -6,39 +6,44 @@ use larder_core::Timestamp;
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
 
-/// A passkey of a user. It counts while the account lists its id.
+/// A user's passkey. It is only valid while the account lists its ID.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Passkey {
-    /// The id in URLs, which is the key of the record: 32 hexadecimal digits of the hash of `credential`.
+    /// The ID in URLs, which is the key of the record: 32 hexadecimal digits of the hash of `credential`.
     pub id: String,
-    /// The user whom it logs in.
+    /// The user that the passkey belongs to.
     pub user: String,
     /// The name that the user gave it.
     pub name: String,
-    /// The origin of the page on which it was made, such as `https://drive.example`. It works there only.
+    /// The origin of the page that created the passkey, such as `https://drive.example`. The passkey only
+    /// works there.
     pub origin: String,
-    /// The id that its authenticator gave it, in base64url.
+    /// The credential ID assigned by the authenticator, in base64url.
     pub credential: String,
     /// The public key as a COSE key, in base64url.
     pub(crate) public_key: String,
-    /// The COSE number of its algorithm.
+    /// The COSE algorithm identifier.
     pub(crate) algorithm: i32,
-    /// The signature counter of the authenticator at the last use. Many have none, and send 0.
+    /// The signature counter of the authenticator at the last use. Many authenticators have no counter, and
+    /// always send 0.
     pub(crate) counter: u32,
     /// When it was added.
-    pub made: Timestamp,
-    /// When the server issued the last challenge that it has answered; `None` if it was never used.
-    pub used: Option<Timestamp>,
+    #[serde(rename = "made")]
+    pub created_at: Timestamp,
+    /// The issue time of the last challenge that the passkey signed, or `None` if it has never been used.
+    #[serde(rename = "used")]
+    pub last_challenge_at: Option<Timestamp>,
     /// Fields that this release does not know.
     #[serde(flatten)]
-    pub other: UnknownFields,
+    pub unknown_fields: UnknownFields,
 }
 
 impl Account {
-    /// Removes all passkeys of this account with `changes`, which must write or remove the account, too.
-    pub(crate) fn forget_passkeys(&mut self, changes: &mut RecordChanges) {
+    /// Adds the removal of all of this account's passkeys to `changes`, which must also write or remove the
+    /// account.
+    pub(crate) fn remove_passkeys(&mut self, changes: &mut RecordChanges) {
         self.needs_passkey = false;
-        self.passkeys.drain(..).for_each(|id| changes.forget(Passkey::TABLE, id.into_bytes()));
+        self.passkeys.drain(..).for_each(|id| changes.remove_unchecked(Passkey::TABLE, id.into_bytes()));
     }
 }
 

@@ -1,34 +1,34 @@
-//! The records of a project and of its members. `projects` and `members` change them. The files of a project
-//! are in a catalog of its own.
+//! Project and member records, which `projects` and `members` maintain. Each project's files live in a
+//! separate catalog.
 
-use super::{Stored, UnknownFields, ordered};
+use super::{Stored, UnknownFields, sortable_time};
 use larder_core::{ProjectNumber, Role, Timestamp};
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
 
-/// A project. This record also guards its members: each change of them expects and writes it, so that an
-/// owner always remains.
+/// A project. This record also guards the membership: every member change checks and rewrites it, so that the
+/// project always keeps an owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Project {
-    /// Its number, which is the key of the record.
+pub struct ProjectRecord {
+    /// The project number, which is the record's key.
     pub number: ProjectNumber,
-    /// Its id in URLs.
+    /// The project ID used in URLs.
     pub id: String,
-    /// Its name.
+    /// The project name.
     pub name: String,
-    /// The owner against whose quota its files count. `home` has none, nor has a project whose payer was
-    /// removed, until another owner takes it over.
+    /// The owner whose quota the project's files count against. `None` for `home`. Also `None` if the payer
+    /// was removed and no other owner has taken over yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payer: Option<String>,
-    /// Its quota in bytes.
+    /// The project's quota in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota_bytes: Option<u64>,
-    /// How many days its history is kept; `None` for as long as that of `home`.
+    /// How many days of history are kept. `None` means the same as for `home`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history_days: Option<u32>,
     /// The longer retention that still applies after `history_days` was lowered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub former_history: Option<FormerHistory>,
+    pub former_history: Option<FormerRetention>,
     /// The number of members who are owners.
     pub owners: u64,
     /// The number of members.
@@ -41,21 +41,23 @@ pub struct Project {
     pub is_purged: bool,
     /// Fields that this release does not know.
     #[serde(flatten)]
-    pub other: UnknownFields,
+    pub unknown_fields: UnknownFields,
 }
 
 /// The former retention of a project's history, which applies until a shorter one takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FormerHistory {
+pub struct FormerRetention {
     /// How long replaced and deleted versions are kept, in nanoseconds.
-    pub length_ns: i64,
-    /// When the new length applies.
-    pub until: Timestamp,
+    #[serde(rename = "length_ns")]
+    pub retention_ns: i64,
+    /// When the shorter retention takes effect.
+    #[serde(rename = "until")]
+    pub applies_until: Timestamp,
 }
 
 /// A user in a project.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
+pub struct MemberRecord {
     /// The project.
     pub project: ProjectNumber,
     /// The user's name.
@@ -65,17 +67,19 @@ pub struct Member {
     /// The name under which the user sees the project.
     pub label: String,
     /// When the user joined.
-    pub joined: Timestamp,
-    /// True once the user got another role than the first one.
+    #[serde(rename = "joined")]
+    pub joined_at: Timestamp,
+    /// True if the member's role has changed since they joined.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_changed: bool,
+    #[serde(rename = "is_changed")]
+    pub has_changed_role: bool,
     /// Fields that this release does not know.
     #[serde(flatten)]
-    pub other: UnknownFields,
+    pub unknown_fields: UnknownFields,
 }
 
-impl Project {
-    /// The index of projects by id.
+impl ProjectRecord {
+    /// The index of projects by ID.
     pub(crate) const BY_ID: u8 = 0;
     /// The index of projects by payer.
     pub(crate) const BY_PAYER: u8 = 1;
@@ -96,17 +100,18 @@ impl Project {
             members: 0,
             purge_at: None,
             is_purged: false,
-            other: UnknownFields::new(),
+            unknown_fields: UnknownFields::new(),
         }
     }
 
     /// Returns the key of the record of a project.
-    pub(crate) fn key_of(number: ProjectNumber) -> Vec<u8> {
+    pub(crate) fn key_for(number: ProjectNumber) -> Vec<u8> {
         number.0.to_be_bytes().to_vec()
     }
 
-    /// Updates the numbers of members and owners after a change of a role. `None` stands for no membership.
-    pub(crate) fn count(&mut self, before: Option<Role>, after: Option<Role>) {
+    /// Updates the member and owner counts after a user's role changes. A role of `None` means that the user
+    /// is not a member.
+    pub(crate) fn update_counts(&mut self, before: Option<Role>, after: Option<Role>) {
         let is_owner = |role: Option<Role>| u64::from(role == Some(Role::Owner));
         self.owners = (self.owners + is_owner(after)).saturating_sub(is_owner(before));
         let is_member = |role: Option<Role>| u64::from(role.is_some());
@@ -114,43 +119,43 @@ impl Project {
     }
 }
 
-impl Member {
+impl MemberRecord {
     /// The index of members by user.
     pub(crate) const BY_USER: u8 = 0;
 
     /// Returns the key of the record of a member.
-    pub(crate) fn key_of(project: ProjectNumber, user: &str) -> Vec<u8> {
-        [&Project::key_of(project)[..], user.as_bytes()].concat()
+    pub(crate) fn key_for(project: ProjectNumber, user: &str) -> Vec<u8> {
+        [&ProjectRecord::key_for(project)[..], user.as_bytes()].concat()
     }
 }
 
-impl Stored for Project {
+impl Stored for ProjectRecord {
     const TABLE: RecordTable = RecordTable::Projects;
 
     fn key(&self) -> Vec<u8> {
-        Self::key_of(self.number)
+        Self::key_for(self.number)
     }
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
         let id = (Self::BY_ID, self.id.clone().into_bytes());
         let payer = self.payer.iter().map(|payer| (Self::BY_PAYER, payer.clone().into_bytes()));
-        let purge = self.purge_at.map(|at| (Self::BY_PURGE, ordered(at).to_vec()));
+        let purge = self.purge_at.map(|at| (Self::BY_PURGE, sortable_time(at).to_vec()));
         [id].into_iter().chain(payer).chain(purge).collect()
     }
 }
 
-impl Stored for Member {
+impl Stored for MemberRecord {
     const TABLE: RecordTable = RecordTable::Members;
 
     fn key(&self) -> Vec<u8> {
-        Self::key_of(self.project, &self.user)
+        Self::key_for(self.project, &self.user)
     }
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
         vec![(Self::BY_USER, self.user.clone().into_bytes())]
     }
 
-    fn news(&self) -> Option<ProjectNumber> {
+    fn notified_project(&self) -> Option<ProjectNumber> {
         Some(self.project)
     }
 }

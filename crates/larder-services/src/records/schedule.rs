@@ -1,43 +1,43 @@
-//! The record of a schedule, with its present and its last run. `schedules::runs` begins and ends the runs,
+//! The schedule record, including its current and last run. The `schedules` module starts and finishes runs,
 //! and computes when the next one is due.
 
-use super::{Stored, UnknownFields, ordered};
+use super::{Stored, UnknownFields, sortable_time};
 use jiff::tz::TimeZone;
 use larder_core::Timestamp;
-use larder_messages::{Resolution, RunOutcome, ServerTask};
 use larder_policy::schedule::Timing;
+use larder_rest_proto::{Resolution, RunOutcome, ServerTask};
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
 
-/// The longest error of a run that is recorded, in bytes of JSON. A page of the audit log has up to 1,000
-/// runs, and must fit into 2 MiB.
-const ERROR_MAX_BYTES: usize = 512;
-/// The longest statistics of a run that are recorded, in bytes of JSON. A report about all kinds of events in
-/// the audit log takes 900.
-const COUNTS_MAX_BYTES: usize = 1024;
+/// The maximum recorded length of a run's error, in bytes of JSON. An audit log page has up to 1,000 runs and
+/// must fit in 2 MiB.
+const MAX_ERROR_BYTES: usize = 512;
+/// The maximum recorded size of a run's statistics, in bytes of JSON. An audit report that covers every kind
+/// of event takes 900.
+const MAX_COUNTS_BYTES: usize = 1024;
 
 /// The task of a schedule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ScheduledTask {
-    /// A device synchronises one of its folders.
+    /// A device syncs one of its folders.
     Sync(FolderPair),
-    /// The server does something itself.
+    /// The server runs a maintenance task.
     Server(ServerTask),
 }
 
-/// A folder of a device, and the folder of a project with which it is synchronised.
+/// A folder on a device, and the project folder that it is synced with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FolderPair {
-    /// The id of the device.
+    /// The ID of the device.
     pub device: String,
-    /// The path on the device. One that begins with `~/` is in the home directory of its user.
+    /// The path on the device. A leading `~/` refers to the home directory of its user.
     pub local_path: String,
-    /// The name or the id of the project, and the path in it: `photos/2026`.
+    /// The name or the ID of the project, and the path in it: `photos/2026`.
     pub remote_path: String,
-    /// True if files that were deleted on one side are deleted on the other one, too.
+    /// True if deleting a file on one side also deletes it on the other.
     pub sync_deletions: bool,
-    /// The resolution of conflicts; `None` for the default of the device.
+    /// How conflicts are resolved, or `None` for the device's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolution: Option<Resolution>,
 }
@@ -45,93 +45,102 @@ pub struct FolderPair {
 /// A schedule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
-    /// 16 hexadecimal digits, which are the key of the record.
+    /// The ID, which is the key of the record: 16 hexadecimal digits.
     pub id: String,
     /// The user to whom it belongs, or [`SERVER`](crate::SERVER).
     pub user: String,
-    /// Its task.
+    /// The task to run.
     pub task: ScheduledTask,
-    /// When it runs; `None` if the device watches its folder, and runs on each change.
+    /// When the schedule runs, or `None` if the device watches its folder and syncs on every change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timing: Option<Timing>,
     /// The name of the time zone, such as `Europe/Berlin`.
     pub time_zone: String,
-    /// The time of its creation.
-    pub made: Timestamp,
-    /// False while it does not run.
+    /// When the schedule was created.
+    #[serde(rename = "made")]
+    pub created_at: Timestamp,
+    /// False if the schedule is disabled.
     pub is_enabled: bool,
-    /// The next run. For a device that watches its folder, when it has to start; `None` while it does.
+    /// The time of the next run. For a watched folder, this is when the device should start watching, or
+    /// `None` while it is watching.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_run: Option<Timestamp>,
-    /// All runs that were due up to this time have begun.
-    pub(crate) begun_until: Timestamp,
-    /// The run that has begun and is not over.
+    /// All runs due up to this time have been started.
+    #[serde(rename = "begun_until")]
+    pub(crate) started_up_to: Timestamp,
+    /// The current run, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub run: Option<ScheduledRun>,
-    /// The last run that is over, or the last attempt that has failed.
+    #[serde(rename = "run")]
+    pub current_run: Option<ScheduledRun>,
+    /// The last finished run or failed attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last: Option<LastRun>,
+    #[serde(rename = "last")]
+    pub last_run: Option<LastRun>,
     /// Fields that this release does not know.
     #[serde(flatten)]
-    pub other: UnknownFields,
+    pub unknown_fields: UnknownFields,
 }
 
-/// A run that has begun and is not over.
+/// A run that has started and not yet finished.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduledRun {
-    /// The id of the lease, which the runner sends with each report; `None` while the run waits for another
-    /// attempt.
+    /// The ID of the lease, which the runner (the device or server that executes the run) sends with each
+    /// report. `None` while the run waits for another attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lease: Option<String>,
-    /// When the present attempt began.
-    pub began: Timestamp,
+    #[serde(rename = "lease")]
+    pub lease_id: Option<String>,
+    /// When the current attempt started.
+    #[serde(rename = "began")]
+    pub started_at: Timestamp,
     /// How many attempts have failed.
     pub failures: u32,
-    /// When the lease ends unless it is renewed, or when the next attempt begins.
-    pub until: Timestamp,
+    /// When the lease expires unless renewed, or when the next attempt starts.
+    #[serde(rename = "until")]
+    pub due_at: Timestamp,
 }
 
-/// A run that is over.
+/// A finished run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastRun {
     /// When it began.
-    pub began: Timestamp,
-    /// Its result.
+    #[serde(rename = "began")]
+    pub started_at: Timestamp,
+    /// The result of the run.
     pub outcome: RunOutcome,
 }
 
-/// Returns the outcome, shortened to the limits of a record. Devices may send more.
-pub(crate) fn shortened_outcome(outcome: &RunOutcome) -> RunOutcome {
+/// Returns the outcome, truncated to the size limits of a record, because devices may send larger outcomes.
+pub(crate) fn truncate_outcome(outcome: &RunOutcome) -> RunOutcome {
     let mut bytes = 0;
     let counts = outcome.counts.iter().take_while(|count| {
-        bytes += json_bytes(count);
-        bytes <= COUNTS_MAX_BYTES
+        bytes += json_len(count);
+        bytes <= MAX_COUNTS_BYTES
     });
     let counts = counts.map(|(name, amount)| (name.clone(), *amount)).collect();
-    RunOutcome { counts, error: outcome.error.as_deref().map(shortened) }
+    RunOutcome { counts, error: outcome.error.as_deref().map(truncate_error) }
 }
 
-/// Returns an error as it is recorded: a long one ends with an ellipsis.
-fn shortened(error: &str) -> String {
-    if json_bytes(error) <= ERROR_MAX_BYTES {
+/// Truncates a long error message for storage, ending it with an ellipsis.
+fn truncate_error(error: &str) -> String {
+    if json_len(error) <= MAX_ERROR_BYTES {
         return error.to_owned();
     }
-    let mut bytes = json_bytes('…');
-    let start = error.chars().take_while(|letter| {
-        // Without the quotation marks.
-        bytes += json_bytes(letter) - 2;
-        bytes <= ERROR_MAX_BYTES
+    let mut bytes = json_len('…');
+    let start = error.chars().take_while(|character| {
+        // Subtract the two quotation marks that JSON puts around a character.
+        bytes += json_len(character) - 2;
+        bytes <= MAX_ERROR_BYTES
     });
     start.chain(['…']).collect()
 }
 
 /// Returns the length of a value in JSON.
-fn json_bytes(value: impl Serialize) -> usize {
-    serde_json::to_string(&value).expect("text and numbers become JSON").len()
+fn json_len(value: impl Serialize) -> usize {
+    serde_json::to_string(&value).expect("text and numbers serialize to JSON").len()
 }
 
 impl ScheduledTask {
-    /// Returns the id of the device that runs it, or `None` for the server.
+    /// Returns the ID of the device that runs it, or `None` for the server.
     pub fn device(&self) -> Option<&str> {
         match self {
             ScheduledTask::Sync(folders) => Some(&folders.device),
@@ -148,29 +157,30 @@ impl Schedule {
 
     /// Returns the key prefix in [`Schedule::BY_RUNNER`] for a device, or for the server. Ids of devices
     /// contain no NUL.
-    pub(crate) fn of_runner(device: Option<&str>) -> Vec<u8> {
+    pub(crate) fn runner_prefix(device: Option<&str>) -> Vec<u8> {
         [device.unwrap_or_default().as_bytes(), &[0]].concat()
     }
 
-    /// Returns the due time: the next run or attempt, or the end of the present lease, after which the runner
-    /// counts as lost. `None` for a disabled schedule, and for one without further runs.
-    pub(crate) fn due(&self) -> Option<Timestamp> {
-        let run = self.run.as_ref().map(|run| run.until);
-        run.or(self.next_run).filter(|_| self.is_enabled)
+    /// Returns when the schedule next needs attention: the time of the next run or attempt, or the end of the
+    /// current lease, after which the runner is considered lost. Returns `None` for a disabled schedule, and
+    /// for one without further runs.
+    pub(crate) fn due_at(&self) -> Option<Timestamp> {
+        let current_run = self.current_run.as_ref().map(|current_run| current_run.due_at);
+        current_run.or(self.next_run).filter(|_| self.is_enabled)
     }
 
-    /// Returns the rules of its time zone. One that this machine does not know any more counts as UTC, so
-    /// that it still runs.
+    /// Returns the schedule's time zone. Falls back to UTC if this machine no longer knows the zone, so that
+    /// the schedule still runs.
     pub(crate) fn zone(&self) -> TimeZone {
         TimeZone::get(&self.time_zone).unwrap_or(TimeZone::UTC)
     }
 
-    /// Returns the next `count` runs. There are none while it is disabled, and if the device watches its
-    /// folder.
+    /// Returns the times of the next `count` runs. The list is empty if the schedule is disabled, or if the
+    /// device watches its folder instead.
     pub fn next_runs(&self, count: usize) -> Vec<Timestamp> {
         let Some(timing) = self.timing.as_ref().filter(|_| self.is_enabled) else { return Vec::new() };
         let zone = self.zone();
-        let all = std::iter::successors(self.next_run, |last| timing.next_after(*last, &zone));
+        let all = std::iter::successors(self.next_run, |last_run| timing.next_after(*last_run, &zone));
         all.take(count).collect()
     }
 }
@@ -184,9 +194,9 @@ impl Stored for Schedule {
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
         let by_user = (Self::BY_USER, self.user.clone().into_bytes());
-        let runner = Self::of_runner(self.task.device());
-        let due = self.due().map(|at| (Self::BY_RUNNER, [runner, ordered(at).to_vec()].concat()));
-        [by_user].into_iter().chain(due).collect()
+        let runner = Self::runner_prefix(self.task.device());
+        let due_at = self.due_at().map(|at| (Self::BY_RUNNER, [runner, sortable_time(at).to_vec()].concat()));
+        [by_user].into_iter().chain(due_at).collect()
     }
 }
 
@@ -197,24 +207,24 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn an_answer_becomes_its_numbers_and_the_lengths_of_its_lists() {
-        let answer = json!({ "sent": 3, "damaged": ["a", "b"], "path": "x", "recounted": null });
+    fn outcome_keeps_numbers_and_list_lengths() {
+        let response = json!({ "sent": 3, "damaged": ["a", "b"], "path": "x", "recounted": null });
         let expected = [("damaged", 2), ("sent", 3)].map(|(name, amount)| (name.to_owned(), amount));
-        assert_eq!(RunOutcome::from_answer(&answer).counts, BTreeMap::from(expected));
-        assert_eq!(RunOutcome::from_answer(&json!([1, 2])), RunOutcome::default());
+        assert_eq!(RunOutcome::from_response(&response).counts, BTreeMap::from(expected));
+        assert_eq!(RunOutcome::from_response(&json!([1, 2])), RunOutcome::default());
     }
 
     #[test]
-    fn a_thousand_recorded_runs_fit_into_a_page() {
+    fn a_thousand_runs_fit_in_one_page() {
         for text in ["x", "ü", "\"", "\0", "🙂"] {
             let counts = (0..1000).map(|number| (format!("{number:03}{text}"), u64::MAX)).collect();
-            let recorded = shortened_outcome(&RunOutcome { counts, error: Some(text.repeat(1000)) });
+            let recorded = truncate_outcome(&RunOutcome { counts, error: Some(text.repeat(1000)) });
             let error = recorded.error.as_deref().expect("there is an error");
             assert!(error.starts_with(text) && error.ends_with('…') && !recorded.counts.is_empty());
-            // The rest of an event takes up to 510 bytes: a client has a name of 100.
-            assert!(1000 * (json_bytes(&recorded) + 510) < 2 << 20, "{recorded:?}");
+            // The rest of an event takes up to 510 bytes, including a client name of 100 bytes.
+            assert!(1000 * (json_len(&recorded) + 510) < 2 << 20, "{recorded:?}");
         }
         let short = RunOutcome { counts: BTreeMap::new(), error: Some("x".repeat(510)) };
-        assert_eq!(shortened_outcome(&short), short);
+        assert_eq!(truncate_outcome(&short), short);
     }
 }

@@ -1,64 +1,71 @@
-//! The record of a share link. `shares` decides what it opens. How many files it has received is in the
-//! catalog of the project.
+//! The share link record. `shares` decides what a link gives access to. The number of files uploaded through
+//! a link is stored in the project's catalog.
 
-use super::{Member, Stored, Token, UnknownFields};
+use super::{MemberRecord, Stored, Token, UnknownFields};
 use larder_core::{NodeId, ProjectNumber, Timestamp};
-use larder_messages::ShareKind;
+use larder_rest_proto::ShareKind;
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
 
-/// A share link. It has no debug output, so that no log contains the hash.
+/// A share link. It does not implement `Debug`, to keep the password hash out of logs.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShareLink {
     /// The BLAKE3 hash of the secret, which is the key of the record.
     #[serde(skip)]
     pub key: Vec<u8>,
-    /// The id in commands and URLs: 16 hexadecimal digits.
+    /// The ID in commands and URLs: 16 hexadecimal digits.
     pub id: String,
     /// The project.
     pub project: ProjectNumber,
-    /// The file or folder that it opens, wherever that is in the project.
+    /// The shared file or folder. The link follows it when it moves within the project.
     pub node: NodeId,
     /// The kind of access.
     pub kind: ShareKind,
-    /// The member who made it. It opens nothing while this user may not share files of the project.
-    pub by: String,
-    /// The secret, sealed for this link, so that its maker can copy it again; `None` for a link of an earlier
-    /// release.
+    /// The member who created the link. The link only works while this user may share the project's files.
+    #[serde(rename = "by")]
+    pub creator: String,
+    /// The secret, encrypted for this link, so that its creator can copy it again. `None` for links created
+    /// by an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) sealed: Option<String>,
-    /// The time of its creation.
-    pub made: Timestamp,
-    /// When it ends; `None` if it lasts until it is removed.
+    #[serde(rename = "sealed")]
+    pub(crate) encrypted_secret: Option<String>,
+    /// When the link was created.
+    #[serde(rename = "made")]
+    pub created_at: Timestamp,
+    /// When the link expires, or `None` if it is valid until removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<Timestamp>,
     /// The argon2 hash of the password, in the PHC format; `None` for a link without one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub hash: Option<String>,
-    /// The downloads that are left; `None` without a limit.
+    #[serde(rename = "hash")]
+    pub password_hash: Option<String>,
+    /// The number of downloads left, or `None` if there is no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub downloads_left: Option<u64>,
-    /// How many files a link that takes files takes in all; `None` for 10,000.
+    /// The total number of files that can be uploaded through the link. `None` means 10,000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub files: Option<u64>,
-    /// For a parcel, whose file is deleted when the link ends: the version that the file must still have.
+    #[serde(rename = "files")]
+    pub max_uploads: Option<u64>,
+    /// Set for a parcel: a one-time link whose file is deleted when the link expires. Holds the file's
+    /// version, and the file is only deleted if it still has that version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub parcel: Option<u64>,
+    #[serde(rename = "parcel")]
+    pub parcel_version: Option<u64>,
     /// Fields that this release does not know.
     #[serde(flatten)]
-    pub other: UnknownFields,
+    pub unknown_fields: UnknownFields,
 }
 
 impl ShareLink {
-    /// The index of share links by project and maker.
-    pub(crate) const BY_MAKER: u8 = 0;
-    /// The index of share links by id.
+    /// The index of share links by project and creator.
+    pub(crate) const BY_CREATOR: u8 = 0;
+    /// The index of share links by ID.
     pub(crate) const BY_ID: u8 = 1;
 
-    /// Returns the key of the link with this secret, or `None` if no link can have it. Secrets have the form
-    /// of those of tokens.
-    pub(crate) fn key_of(secret: &str) -> Option<Vec<u8>> {
-        Token::key_of(secret)
+    /// Returns the key of the link with this secret, or `None` if the secret is malformed. Secrets have the
+    /// same format as tokens.
+    pub(crate) fn key_for_secret(secret: &str) -> Option<Vec<u8>> {
+        Token::key_for_secret(secret)
     }
 }
 
@@ -74,8 +81,8 @@ impl Stored for ShareLink {
     }
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
-        let maker = Member::key_of(self.project, &self.by);
-        vec![(Self::BY_MAKER, maker), (Self::BY_ID, self.id.clone().into_bytes())]
+        let creator = MemberRecord::key_for(self.project, &self.creator);
+        vec![(Self::BY_CREATOR, creator), (Self::BY_ID, self.id.clone().into_bytes())]
     }
 
     fn expires(&self) -> Option<Timestamp> {
@@ -92,12 +99,13 @@ pub struct LinkVisits {
     pub key: Vec<u8>,
     /// The number of visits.
     pub count: u64,
-    /// The time of the last one.
-    pub last: Timestamp,
+    /// The time of the last visit.
+    #[serde(rename = "last")]
+    pub last_visit_at: Timestamp,
 }
 
 impl Stored for LinkVisits {
-    const TABLE: RecordTable = RecordTable::Uses;
+    const TABLE: RecordTable = RecordTable::LastUses;
 
     fn key(&self) -> Vec<u8> {
         self.key.clone()

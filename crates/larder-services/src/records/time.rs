@@ -1,24 +1,26 @@
-//! The times by which records end, and the wait until they are durable.
+//! Expiry times for records, and waiting for durability.
 
 use super::Records;
 use larder_core::{Result, Timestamp};
 
 impl Records {
-    /// Waits until all earlier commits are durable. An answer that relies on the commit of another request
-    /// needs that: the other one may still wait for the disk, after its client has lost the connection.
+    /// Waits until all earlier commits are durable. Call this before a response that relies on another
+    /// request's commit, because that commit may still be waiting for the disk after its client has
+    /// disconnected.
     pub(crate) fn wait_durable(&self) -> Result<()> {
         self.home.chunks().sync()
     }
 
-    /// Returns the time by which tokens, sessions, invitations and links end. After a server was off for
-    /// weeks, its clock is too far ahead to be accepted. What has ended by this clock is refused, but not
-    /// removed.
+    /// Returns the time against which tokens, sessions, invitations and links expire: the later of the wall
+    /// clock and the known time. After a server has been off for weeks, its wall clock is too far ahead of
+    /// the known time to be trusted. Anything that has expired according to the wall clock is then rejected,
+    /// but not yet removed.
     pub(crate) fn latest_now(&self) -> Timestamp {
         self.clock.now().max(self.home.retention().known_now())
     }
 
-    /// Returns the time that is `length_ns` nanoseconds from now.
-    pub(crate) fn end_after(&self, length_ns: i64) -> Timestamp {
-        Timestamp(self.home.retention().known_now().0.saturating_add(length_ns))
+    /// Returns the time that is `lifetime_ns` nanoseconds after the current known time.
+    pub(crate) fn expiry_after(&self, lifetime_ns: i64) -> Timestamp {
+        Timestamp(self.home.retention().known_now().0.saturating_add(lifetime_ns))
     }
 }

@@ -1,92 +1,95 @@
-//! The records of tokens: of devices, and of app passwords.
+//! Token records, for devices and app passwords.
 
-use super::{Stored, UnknownFields, random_digits};
+use super::{Stored, UnknownFields, random_hex};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use larder_core::{ProjectNumber, Timestamp};
-use larder_messages::{Scopes, TokenKind, TokenUse, time};
+use larder_rest_proto::{Scopes, TokenKind, TokenUse, time};
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
-/// Bytes of an id, before they become digits.
+/// The length of an ID before hex encoding.
 const ID_BYTES: usize = 8;
-/// Bytes of the secret of a token.
+/// The length of a token's secret.
 const SECRET_BYTES: usize = 32;
-/// Characters of a secret: these bytes in base64url.
-const SECRET_LETTERS: usize = 43;
+/// The length of a secret in base64url.
+const SECRET_CHARS: usize = 43;
 
-/// A token, without the secret. A device is a token, too.
+/// A token, without its secret. Each device and each app password is represented by a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
     /// The BLAKE3 hash of the secret, which is the key of the record.
     #[serde(skip)]
     pub key: Vec<u8>,
-    /// The id in commands and URLs: 16 hexadecimal digits.
+    /// The ID in commands and URLs: 16 hexadecimal digits.
     pub id: String,
     /// The name that the user chose.
     pub name: String,
-    /// The user for whom it acts.
+    /// The user that the token belongs to.
     pub user: String,
     /// The kind of client that uses it.
     pub kind: TokenKind,
-    /// Its scope.
+    /// The token's scope.
     pub scopes: Scopes,
-    /// The only project that it opens; `None` opens all of its user's.
+    /// The project that the token is restricted to, or `None` for all of the user's projects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub only: Option<ProjectNumber>,
-    /// The time of its creation.
-    pub made: Timestamp,
-    /// When it ends; `None` if it lasts until it is removed.
+    #[serde(rename = "only")]
+    pub only_project: Option<ProjectNumber>,
+    /// When the token was created.
+    #[serde(rename = "made")]
+    pub created_at: Timestamp,
+    /// When the token expires, or `None` if it is valid until revoked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<Timestamp>,
     /// Fields that this release does not know.
     #[serde(flatten)]
-    pub other: UnknownFields,
+    pub unknown_fields: UnknownFields,
 }
 
 impl Token {
     /// The index of tokens by user.
     pub(crate) const BY_USER: u8 = 0;
-    /// The index of tokens by id.
+    /// The index of tokens by ID.
     pub(crate) const BY_ID: u8 = 1;
 
-    /// Makes an id: 16 hexadecimal digits.
+    /// Makes an ID: 16 hexadecimal digits.
     pub(crate) fn new_id(random: fn(&mut [u8])) -> String {
-        random_digits(random, ID_BYTES)
+        random_hex(random, ID_BYTES)
     }
 
-    /// Returns true for text that may be the id of a token.
+    /// Returns true for text that may be the ID of a token.
     pub(crate) fn is_id(text: &str) -> bool {
         text.len() == 2 * ID_BYTES && text.bytes().all(|digit| digit.is_ascii_hexdigit())
     }
 
-    /// Makes a secret. Returns it with the key of its token.
-    pub(crate) fn secret(random: fn(&mut [u8])) -> (String, Vec<u8>) {
+    /// Generates a secret. Returns the secret and the corresponding record key.
+    pub(crate) fn generate_secret(random: fn(&mut [u8])) -> (String, Vec<u8>) {
         let mut secret = [0; SECRET_BYTES];
         random(&mut secret);
         (URL_SAFE_NO_PAD.encode(secret), key(&secret))
     }
 
-    /// Returns the key of the token with this secret, or `None` if no token can have it.
-    pub(crate) fn key_of(secret: &str) -> Option<Vec<u8>> {
-        bytes_of(secret).map(|secret| key(&secret))
+    /// Returns the key of the token with this secret, or `None` if the secret is malformed.
+    pub(crate) fn key_for_secret(secret: &str) -> Option<Vec<u8>> {
+        decode_secret(secret).map(|secret| key(&secret))
     }
 }
 
 /// Returns true if `text` has the form of the secret of a token.
-pub fn is_token(text: &str) -> bool {
-    bytes_of(text).is_some()
+pub fn looks_like_token(text: &str) -> bool {
+    decode_secret(text).is_some()
 }
 
-fn bytes_of(secret: &str) -> Option<Vec<u8>> {
-    if secret.len() != SECRET_LETTERS {
+fn decode_secret(secret: &str) -> Option<Vec<u8>> {
+    if secret.len() != SECRET_CHARS {
         return None;
     }
     URL_SAFE_NO_PAD.decode(secret).ok().filter(|bytes| bytes.len() == SECRET_BYTES)
 }
 
-/// Lookups by this key need not take constant time, because an attacker cannot choose the hash of a guess.
+/// Returns the record key for a secret. Lookups by this key need not take constant time, because an attacker
+/// cannot choose the hash of a guess.
 fn key(secret: &[u8]) -> Vec<u8> {
     blake3::hash(secret).as_bytes().to_vec()
 }
@@ -118,17 +121,17 @@ pub struct LastUse {
     /// The key of the token.
     #[serde(skip)]
     pub key: Vec<u8>,
-    /// When it was used, to a minute.
+    /// When the token was used, accurate to a minute.
     pub at: Timestamp,
-    /// The address of the client.
+    /// The client's IP address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
-    /// The name of the client, as it introduced itself.
+    /// The client's self-reported name.
     pub client: String,
 }
 
 impl Stored for LastUse {
-    const TABLE: RecordTable = RecordTable::Uses;
+    const TABLE: RecordTable = RecordTable::LastUses;
 
     fn key(&self) -> Vec<u8> {
         self.key.clone()

@@ -1,14 +1,14 @@
-//! The records of transfers, and their event logs. `larder_policy::FileTransfer` decides how a state changes,
-//! and `transfers` commits the record together with its log.
+//! Transfer records and their event logs. `larder_policy::FileTransfer` implements the state machine, and
+//! `transfers` commits each record together with its log.
 
-use super::audit::inverted;
-use super::{Stored, UnknownFields, Upload, ordered};
+use super::audit::inverted_time;
+use super::{Stored, UnknownFields, Upload, sortable_time};
 use larder_core::{NodeId, ProjectNumber, Timestamp, hex};
 use larder_policy::transfer::{FileTransfer, TransferEvent, TransferSource, TransferState};
 use larder_store::catalog::{IndexKey, RecordTable};
 use serde::{Deserialize, Serialize};
 
-/// A file on its way to a user or a device. The latest progress may be in memory only.
+/// A file download by a user or device. The latest progress may exist only in memory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transfer {
     /// 16 random bytes, which are the key of the record.
@@ -20,42 +20,49 @@ pub struct Transfer {
     pub project: ProjectNumber,
     /// The file.
     pub node: NodeId,
-    /// [`Head::etag`](larder_core::Head::etag) of the requested content.
+    /// [`ManifestRoot::etag`](larder_core::ManifestRoot::etag) of the requested content.
     pub etag: String,
-    /// The path that the file had in the project, without a slash at its start.
+    /// The path that the file had in the project, without a leading slash.
     pub path: String,
-    /// The id of the device that receives the file, if it is known.
+    /// The ID of the device that receives the file, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub device: Option<String>,
-    /// The ids of the devices that have the content, best first; none if all of it is at the server.
+    /// The IDs of the devices that host the content, best first. Empty if the server has all of it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub holders: Vec<String>,
+    #[serde(rename = "holders")]
+    pub host_devices: Vec<String>,
     /// The BLAKE3 hash of the file in hexadecimal digits, if the server or the client knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash: Option<String>,
-    /// How urgent it is: 1 to 10, the most urgent.
+    /// The priority from 1 to 10, where 10 is the most urgent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u8>,
-    /// When it fails even if it moves; `None` if the requester has set no time.
+    /// The deadline after which the transfer fails even if it is making progress, if the requester set one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ends: Option<Timestamp>,
+    #[serde(rename = "ends")]
+    pub deadline: Option<Timestamp>,
     /// When it was requested.
-    pub requested: Timestamp,
-    /// When the first bytes moved.
+    #[serde(rename = "requested")]
+    pub requested_at: Timestamp,
+    /// When the first bytes were transferred.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub started: Option<Timestamp>,
-    /// When it ended.
+    #[serde(rename = "started")]
+    pub started_at: Option<Timestamp>,
+    /// When the transfer finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ended: Option<Timestamp>,
-    /// The end of the record: an open transfer expires then, and one that has ended is forgotten.
-    pub until: Timestamp,
+    #[serde(rename = "ended")]
+    pub finished_at: Option<Timestamp>,
+    /// When the record expires. An open transfer then fails, and a finished one is removed.
+    #[serde(rename = "until")]
+    pub expires_at: Timestamp,
     /// How many events were logged.
-    pub events: u64,
-    /// Its state and progress.
+    #[serde(rename = "events")]
+    pub event_count: u64,
+    /// The transfer's state and progress.
     pub file: FileTransfer,
     /// Fields that this release does not know.
     #[serde(flatten)]
-    pub other: UnknownFields,
+    pub unknown_fields: UnknownFields,
 }
 
 impl Transfer {
@@ -66,32 +73,33 @@ impl Transfer {
     /// The index of transfers by user, oldest first.
     pub(crate) const BY_USER: u8 = 2;
 
-    /// Returns the id in URLs: 32 hexadecimal digits.
+    /// Returns the ID in URLs: 32 hexadecimal digits.
     pub fn id(&self) -> String {
-        hex::digits(&self.key)
+        hex::encode(&self.key)
     }
 
-    /// Returns the key of the transfer with this id, or `None` if no transfer can have it. Ids have the form
-    /// of those of uploads.
-    pub(crate) fn key_of(id: &str) -> Option<Vec<u8>> {
-        Upload::key_of(id)
+    /// Returns the key of the transfer with this ID, or `None` if the ID is malformed. The format is the same
+    /// as for uploads.
+    pub(crate) fn key_for_id(id: &str) -> Option<Vec<u8>> {
+        Upload::key_for_id(id)
     }
 
     /// Returns the key prefix of a project's transfers in the index by project, or, with a state, in the
     /// index by state.
-    pub(crate) fn of_project(project: ProjectNumber, state: Option<TransferState>) -> Vec<u8> {
+    pub(crate) fn project_prefix(project: ProjectNumber, state: Option<TransferState>) -> Vec<u8> {
         project.0.to_be_bytes().into_iter().chain(state.map(|state| state as u8)).collect()
     }
 
-    /// Returns the project of the transfer with these keys in indexes.
-    pub(super) fn project_in(indexes: &[IndexKey]) -> Option<ProjectNumber> {
+    /// Extracts a transfer's project from its index keys.
+    pub(super) fn project_from_indexes(indexes: &[IndexKey]) -> Option<ProjectNumber> {
         let (_, key) = indexes.iter().find(|(index, _)| *index == Self::BY_PROJECT)?;
         key.first_chunk().map(|number| ProjectNumber(u32::from_be_bytes(*number)))
     }
 
-    /// Returns the key prefix of a user's transfers in the index by user. It has the form of that of uploads.
-    pub(crate) fn of_user(user: &str) -> Vec<u8> {
-        Upload::of_user(user)
+    /// Returns the key prefix of a user's transfers in the by-user index. The format is the same as for
+    /// uploads.
+    pub(crate) fn user_prefix(user: &str) -> Vec<u8> {
+        Upload::user_prefix(user)
     }
 }
 
@@ -107,25 +115,28 @@ impl Stored for Transfer {
     }
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
-        let newest_first = inverted(self.requested).to_vec();
-        let of_project = Self::of_project(self.project, None);
-        let of_state = Self::of_project(self.project, Some(self.file.state()));
+        let newest_first = inverted_time(self.requested_at).to_vec();
+        let by_project = Self::project_prefix(self.project, None);
+        let by_state = Self::project_prefix(self.project, Some(self.file.state()));
         vec![
-            (Self::BY_PROJECT, [of_project, newest_first.clone()].concat()),
-            (Self::BY_STATE, [of_state, newest_first].concat()),
-            (Self::BY_USER, [Self::of_user(&self.user), ordered(self.requested).to_vec()].concat()),
+            (Self::BY_PROJECT, [by_project, newest_first.clone()].concat()),
+            (Self::BY_STATE, [by_state, newest_first].concat()),
+            (
+                Self::BY_USER,
+                [Self::user_prefix(&self.user), sortable_time(self.requested_at).to_vec()].concat(),
+            ),
         ]
     }
 
     fn expires(&self) -> Option<Timestamp> {
-        Some(self.until)
+        Some(self.expires_at)
     }
 }
 
 /// An entry in the event log of a transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoggedTransferEvent {
-    /// The key of the transfer, and the number of the event: 8 bytes, big endian.
+    /// The key of the transfer, followed by the number of the event (8 bytes, big endian).
     #[serde(skip)]
     key: Vec<u8>,
     /// When it happened.
@@ -134,7 +145,7 @@ pub struct LoggedTransferEvent {
     pub event: TransferEvent,
     /// How much of the file had arrived.
     pub done_bytes: u64,
-    /// The source at this time.
+    /// The transfer's source at the time of the event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<TransferSource>,
     /// Why the transfer failed.
@@ -143,11 +154,11 @@ pub struct LoggedTransferEvent {
 }
 
 impl LoggedTransferEvent {
-    /// Creates the next entry in the log of `transfer`, which is as it was after the event.
+    /// Creates the next log entry for `transfer`, which must already reflect the event.
     pub(crate) fn new(transfer: &Transfer, event: TransferEvent, at: Timestamp) -> Self {
         let file = &transfer.file;
         Self {
-            key: Self::key_of(&transfer.key, transfer.events),
+            key: Self::key_for(&transfer.key, transfer.event_count),
             at,
             event,
             done_bytes: file.done_bytes(),
@@ -157,8 +168,8 @@ impl LoggedTransferEvent {
     }
 
     /// Returns the key of an entry.
-    pub(crate) fn key_of(transfer: &[u8], number: u64) -> Vec<u8> {
-        [transfer, &number.to_be_bytes()].concat()
+    pub(crate) fn key_for(transfer_key: &[u8], number: u64) -> Vec<u8> {
+        [transfer_key, &number.to_be_bytes()].concat()
     }
 }
 

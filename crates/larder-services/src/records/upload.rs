@@ -1,19 +1,20 @@
-//! The records of uploads that can be resumed.
+//! Records for resumable uploads.
 //!
-//! An [`Upload`] is in the catalog of the server, like all other records. Its [`Receipt`], and a [`Piece`]
-//! for each range that has arrived, are in the catalog of its project. So one commit can publish the file and
-//! record that in the receipt, and garbage collection finds which project has the chunks.
+//! An [`Upload`] is stored in the server's catalog, like all other records. Its [`Receipt`], which tracks how
+//! much has been received, and an [`UploadPart`] for each part are stored in the project's catalog. This lets
+//! one commit both publish the file and update the receipt, and tells garbage collection which project the
+//! chunks belong to.
 
-use super::{Stored, UnknownFields, ordered};
-use larder_core::{Head, NodeId, ProjectNumber, Timestamp, hex};
+use super::{Stored, UnknownFields, sortable_time};
+use larder_core::{ManifestRoot, NodeId, ProjectNumber, Timestamp, hex};
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Bytes of the key of an upload.
+/// The length of an upload's key.
 const KEY_BYTES: usize = 16;
 /// The key prefix of receipts in the table of guards.
-const RECEIPTS: &[u8] = b"upload/";
+const RECEIPT_PREFIX: &[u8] = b"upload/";
 
 /// The file that an upload has published.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,30 +22,34 @@ pub struct UploadedFile {
     /// The file.
     pub node: NodeId,
     /// The version of the file with the uploaded content, for optimistic locking. If the file was changed
-    /// right after the upload, this is a lower number, so that the client cannot overwrite the change.
+    /// right after the upload, this is lower than the file's current version, so that the client cannot
+    /// overwrite the change.
     pub version: u64,
-    /// [`Head::etag`] of the uploaded content.
+    /// [`ManifestRoot::etag`] of the uploaded content.
     pub etag: String,
     /// True if the file did not exist before.
     pub is_new: bool,
-    /// True for a part that was joined with others to this file. Only the joined upload is reported.
+    /// True for a partial upload that was concatenated into this file. Only the concatenated upload is
+    /// reported in the change feed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_joined: bool,
+    #[serde(rename = "is_joined")]
+    pub is_concatenated: bool,
 }
 
 /// The state of an upload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum UploadState {
-    /// It accepts pieces.
+    /// The upload accepts parts.
     Open,
-    /// The file is published. A part ends with the file that it belongs to.
+    /// The file has been published. A partial upload reaches this state when the file that it is concatenated
+    /// into is published.
     Published(UploadedFile),
-    /// It is being removed, and callers do not see it any more.
+    /// The upload is being removed, and is no longer visible to callers.
     Cancelled,
 }
 
-/// An upload that can be resumed.
+/// A resumable upload.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upload {
     /// 16 random bytes, which are the key of the record.
@@ -54,76 +59,85 @@ pub struct Upload {
     pub user: String,
     /// The project of the file.
     pub project: ProjectNumber,
-    /// The path of the file in the project: names with `/` between them.
+    /// The file's path in the project, with `/` as the separator.
     pub path: String,
-    /// The device that uploads, as it calls itself.
+    /// The self-reported name of the uploading device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub device: Option<String>,
     /// The size of the file.
     pub size_bytes: u64,
-    /// The size of each piece but the last, which arrive in any order. 0 for pieces of any size, one after
-    /// the other.
-    pub piece_bytes: u64,
+    /// The size of every part except the last, for parts that may arrive in any order. 0 means that parts may
+    /// have any size but must arrive sequentially.
+    #[serde(rename = "piece_bytes")]
+    pub part_bytes: u64,
     /// The SHA-256 or BLAKE3 hash of the file, in 64 lower-case hexadecimal digits, if the client knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash: Option<String>,
-    /// The version that the upload replaces, or 0 if the file must not exist; `None` replaces any.
+    /// The file version that the upload replaces, or 0 if the file must not exist. `None` replaces any
+    /// version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_version: Option<u64>,
-    /// The modification time of the file; `None` for the time of the publication.
+    /// The modification time of the file, or `None` to use the time at which it is published.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mtime: Option<Timestamp>,
-    /// Text that a door has stored with the upload.
+    /// Opaque text that a frontend has stored with the upload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<String>,
-    /// The random text that the client gets to resume the upload.
-    pub secret: String,
-    /// When it was last started, resumed or continued, to a minute. Uploads of earlier versions have none.
+    /// The random token with which the client resumes the upload.
+    #[serde(rename = "secret")]
+    pub resume_token: String,
+    /// When the upload was last started, resumed or written to, accurate to a minute. Missing in uploads from
+    /// older releases.
     #[serde(default)]
-    pub used: Timestamp,
-    /// The end of the upload. A sweep removes it some time later, and it can be resumed until then.
-    pub until: Timestamp,
-    /// Its state.
+    #[serde(rename = "used")]
+    pub last_used_at: Timestamp,
+    /// When the upload expires. It can still be resumed until a sweep removes it.
+    #[serde(rename = "until")]
+    pub expires_at: Timestamp,
+    /// The state of the upload.
     pub state: UploadState,
-    /// True if its pieces have numbers and may have any size, as clients of Nextcloud send them. `metadata`
-    /// is then the name by which the user finds the upload.
+    /// True if the parts are numbered and may have any size, as sent by Nextcloud clients. `metadata` then
+    /// holds the name under which the user looks up the upload.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_numbered: bool,
-    /// True for a part of a later file. It is never published by itself.
+    /// True for a partial upload, which will be concatenated with others and is never published on its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_part: bool,
-    /// The ids of the parts that make up the file, in order; none if it has pieces of its own.
+    #[serde(rename = "is_part")]
+    pub is_partial: bool,
+    /// The IDs of the partial uploads that make up the file, in order. Empty if the upload receives its own
+    /// parts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub parts: Vec<String>,
+    #[serde(rename = "parts")]
+    pub partial_ids: Vec<String>,
     /// Fields that this release does not know.
     #[serde(flatten)]
-    pub other: UnknownFields,
+    pub unknown_fields: UnknownFields,
 }
 
 impl Upload {
     /// The index of uploads by user.
     pub(crate) const BY_USER: u8 = 0;
-    /// The index of uploads by their end.
-    pub(crate) const BY_UNTIL: u8 = 1;
-    /// The index of uploads by [`Upload::purpose`].
-    pub(crate) const BY_PURPOSE: u8 = 2;
+    /// The index of uploads by expiry time.
+    pub(crate) const BY_EXPIRY: u8 = 1;
+    /// The index of uploads by [`Upload::resume_key`].
+    pub(crate) const BY_RESUME_KEY: u8 = 2;
     /// The index of open uploads by user, the least recently used first.
-    pub(crate) const BY_USE: u8 = 3;
+    pub(crate) const BY_LAST_USE: u8 = 3;
 
-    /// Returns the id in URLs: 32 hexadecimal digits.
+    /// Returns the ID in URLs: 32 hexadecimal digits.
     pub fn id(&self) -> String {
-        hex::digits(&self.key)
+        hex::encode(&self.key)
     }
 
-    /// Returns the key of the upload with this id, or `None` if no upload can have it.
-    pub(crate) fn key_of(id: &str) -> Option<Vec<u8>> {
-        // Digits in upper case would be a second id.
-        hex::bytes(id).filter(|key| key.len() == KEY_BYTES && hex::digits(key) == id)
+    /// Returns the key of the upload with this ID, or `None` if the ID is malformed.
+    pub(crate) fn key_for_id(id: &str) -> Option<Vec<u8>> {
+        // Reject uppercase digits, so that each upload has only one ID.
+        hex::decode(id).filter(|key| key.len() == KEY_BYTES && hex::encode(key) == id)
     }
 
-    /// Returns the key prefix of a user's uploads in the index by use. Names contain no NUL, so it does not
-    /// match a longer name.
-    pub(crate) fn of_user(user: &str) -> Vec<u8> {
+    /// Returns the key prefix of a user's uploads in the `BY_LAST_USE` index. The prefix ends in NUL, which
+    /// names cannot contain, so it does not match a longer name.
+    pub(crate) fn user_prefix(user: &str) -> Vec<u8> {
         [user.as_bytes(), &[0]].concat()
     }
 
@@ -138,44 +152,46 @@ impl Upload {
         self.state == UploadState::Open
     }
 
-    /// Returns the bytes that are reserved in the quota until the file is published. The bytes of a joined
-    /// file are reserved by its parts.
+    /// Returns the quota reserved until the file is published. For a concatenated file, the partial uploads
+    /// hold the reservation.
     pub(crate) fn reserved_bytes(&self) -> u64 {
-        if self.parts.is_empty() { self.size_bytes } else { 0 }
+        if self.partial_ids.is_empty() { self.size_bytes } else { 0 }
     }
 
-    /// Returns the purpose of an upload with numbered pieces that `user` has called `name`.
-    pub(crate) fn purpose_of_numbered(user: &str, name: &str) -> Vec<u8> {
-        let text = serde_json::to_vec(&("numbered", user, name)).expect("text becomes JSON");
+    /// Returns the lookup key of the numbered upload that `user` has named `name`.
+    pub(crate) fn numbered_resume_key(user: &str, name: &str) -> Vec<u8> {
+        let text = serde_json::to_vec(&("numbered", user, name)).expect("text serializes to JSON");
         blake3::hash(&text).as_bytes().to_vec()
     }
 
-    /// Returns a hash that identifies the file and its destination. A client that starts the same upload
-    /// again finds the earlier one by it. Returns `None` if neither the hash nor the time of the file is
-    /// known, because the file may have changed since, and for pieces that come in order. A joined file is
-    /// also found after its publication.
-    pub(crate) fn purpose(&self) -> Option<Vec<u8>> {
+    /// Returns a hash that identifies the file and its destination, so that a client that restarts an upload
+    /// finds the earlier one. A concatenated file can be found even after it is published.
+    ///
+    /// Returns `None` for sequential uploads, and if neither the file's hash nor its modification time is
+    /// known, because the file may have changed in between.
+    pub(crate) fn resume_key(&self) -> Option<Vec<u8>> {
         if self.is_numbered {
             let name = self.metadata.as_deref().unwrap_or_default();
-            return self.is_open().then(|| Self::purpose_of_numbered(&self.user, name));
+            return self.is_open().then(|| Self::numbered_resume_key(&self.user, name));
         }
-        let Self { user, project, path, device, size_bytes, piece_bytes, hash, mtime, parts, .. } = self;
-        let is_joined = !parts.is_empty() && self.state != UploadState::Cancelled;
-        let is_known = *piece_bytes > 0 && (hash.is_some() || mtime.is_some());
-        if !(is_joined || is_known && self.is_open()) {
+        let Self { user, project, path, device, size_bytes, part_bytes, hash, mtime, partial_ids, .. } = self;
+        let is_concatenated = !partial_ids.is_empty() && self.state != UploadState::Cancelled;
+        let is_identifiable = *part_bytes > 0 && (hash.is_some() || mtime.is_some());
+        if !(is_concatenated || is_identifiable && self.is_open()) {
             return None;
         }
-        // The parts of a published file are gone, and with them their sizes.
-        let size_bytes = if is_joined { 0 } else { *size_bytes };
-        let what = (user, project, path, device, size_bytes, piece_bytes, hash, mtime, parts);
-        // A part never becomes a file by itself.
-        let text = if self.is_part { serde_json::to_vec(&("part", what)) } else { serde_json::to_vec(&what) };
-        let text = text.expect("text and numbers become JSON");
+        // Ignore the size, because the partial uploads that determine it are gone once the file is published.
+        let size_bytes = if is_concatenated { 0 } else { *size_bytes };
+        let fields = (user, project, path, device, size_bytes, part_bytes, hash, mtime, partial_ids);
+        // A partial upload must not match an upload of a whole file.
+        let text =
+            if self.is_partial { serde_json::to_vec(&("part", fields)) } else { serde_json::to_vec(&fields) };
+        let text = text.expect("text and numbers serialize to JSON");
         Some(blake3::hash(&text).as_bytes().to_vec())
     }
 }
 
-/// Leaves out the secret, so that no log contains it.
+/// Omits the resume token, to keep it out of logs.
 impl fmt::Debug for Upload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { user, project, path, size_bytes, state, .. } = self;
@@ -203,50 +219,53 @@ impl Stored for Upload {
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
         let user = (Self::BY_USER, self.user.clone().into_bytes());
-        let until = (Self::BY_UNTIL, ordered(self.until).to_vec());
-        let purpose = self.purpose().map(|purpose| (Self::BY_PURPOSE, purpose));
-        let used = [Self::of_user(&self.user), ordered(self.used).to_vec()].concat();
-        let used = self.is_open().then_some((Self::BY_USE, used));
-        [user, until].into_iter().chain(purpose).chain(used).collect()
+        let expires_at = (Self::BY_EXPIRY, sortable_time(self.expires_at).to_vec());
+        let purpose = self.resume_key().map(|purpose| (Self::BY_RESUME_KEY, purpose));
+        let last_used_at =
+            [Self::user_prefix(&self.user), sortable_time(self.last_used_at).to_vec()].concat();
+        let last_used_at = self.is_open().then_some((Self::BY_LAST_USE, last_used_at));
+        [user, expires_at].into_iter().chain(purpose).chain(last_used_at).collect()
     }
 
-    fn news(&self) -> Option<ProjectNumber> {
+    fn notified_project(&self) -> Option<ProjectNumber> {
         match &self.state {
-            UploadState::Published(file) if !file.is_joined => Some(self.project),
+            UploadState::Published(file) if !file.is_concatenated => Some(self.project),
             UploadState::Published(_) | UploadState::Open | UploadState::Cancelled => None,
         }
     }
 }
 
-/// The guard record of an upload, in the catalog of the project: how much has arrived, and the published
-/// file. Each change of the pieces, and the publication, expects and writes it.
+/// The record in the project's catalog that tracks how much of an upload has been received, and which file
+/// was published. Every commit that changes the parts or publishes the file checks and rewrites this record,
+/// so concurrent commits conflict.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Receipt {
-    /// See [`Receipt::key_of`].
+    /// See [`Receipt::key_for`].
     #[serde(skip)]
     pub(crate) key: Vec<u8>,
-    /// The bytes of all pieces.
+    /// The total size of all parts.
     pub(crate) received_bytes: u64,
-    pub(crate) pieces: u64,
+    #[serde(rename = "pieces")]
+    pub(crate) part_count: u64,
     /// The published file, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) published: Option<UploadedFile>,
 }
 
 impl Receipt {
-    /// Returns the receipt of an upload of which nothing has arrived.
-    pub(crate) fn new(upload: &[u8]) -> Self {
-        Self { key: Self::key_of(upload), received_bytes: 0, pieces: 0, published: None }
+    /// Returns the receipt of an upload that has not received anything yet.
+    pub(crate) fn new(upload_key: &[u8]) -> Self {
+        Self { key: Self::key_for(upload_key), received_bytes: 0, part_count: 0, published: None }
     }
 
     /// Returns the key of the receipt of an upload.
-    pub(crate) fn key_of(upload: &[u8]) -> Vec<u8> {
-        [RECEIPTS, upload].concat()
+    pub(crate) fn key_for(upload_key: &[u8]) -> Vec<u8> {
+        [RECEIPT_PREFIX, upload_key].concat()
     }
 
     /// Returns the key of the upload.
-    pub(crate) fn upload(&self) -> &[u8] {
-        self.key.strip_prefix(RECEIPTS).unwrap_or_default()
+    pub(crate) fn upload_key(&self) -> &[u8] {
+        self.key.strip_prefix(RECEIPT_PREFIX).unwrap_or_default()
     }
 }
 
@@ -262,21 +281,21 @@ impl Stored for Receipt {
     }
 }
 
-/// A range of an upload that has arrived, in the catalog of the project.
+/// A received part of an upload, stored in the project's catalog.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Piece {
-    /// The key of the upload, and the offset in the file: 8 bytes, big endian.
+pub(crate) struct UploadPart {
+    /// The key of the upload, followed by the offset in the file (8 bytes, big endian).
     #[serde(skip)]
     pub(crate) key: Vec<u8>,
     /// The content. Garbage collection keeps its chunks.
     #[serde(skip)]
-    pub(crate) head: Head,
+    pub(crate) manifest_root: ManifestRoot,
 }
 
-impl Piece {
-    /// Returns the key of the piece at `offset`.
-    pub(crate) fn key_of(upload: &[u8], offset: u64) -> Vec<u8> {
-        [upload, &offset.to_be_bytes()].concat()
+impl UploadPart {
+    /// Returns the key of the part at `offset`.
+    pub(crate) fn key_for(upload_key: &[u8], offset: u64) -> Vec<u8> {
+        [upload_key, &offset.to_be_bytes()].concat()
     }
 
     /// Returns the offset in the file.
@@ -285,8 +304,8 @@ impl Piece {
     }
 }
 
-impl Stored for Piece {
-    const TABLE: RecordTable = RecordTable::Pieces;
+impl Stored for UploadPart {
+    const TABLE: RecordTable = RecordTable::UploadParts;
 
     fn key(&self) -> Vec<u8> {
         self.key.clone()
@@ -296,12 +315,12 @@ impl Stored for Piece {
         Self { key, ..self }
     }
 
-    fn with_head(self, head: Head) -> Self {
-        Self { head, ..self }
+    fn with_manifest_root(self, root: ManifestRoot) -> Self {
+        Self { manifest_root: root, ..self }
     }
 
-    fn head(&self) -> Option<&Head> {
-        Some(&self.head)
+    fn manifest_root(&self) -> Option<&ManifestRoot> {
+        Some(&self.manifest_root)
     }
 }
 
@@ -310,12 +329,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_ids_lead_to_keys() {
+    fn only_canonical_ids_map_to_keys() {
         let key: Vec<u8> = (0..16).map(|byte| byte * 17).collect();
-        let id = hex::digits(&key);
-        assert_eq!(Upload::key_of(&id).as_ref(), Some(&key));
-        for strange in ["", "+", &id[1..], &id.to_uppercase(), &format!("+{}", &id[1..]), &"ä".repeat(16)] {
-            assert_eq!(Upload::key_of(strange), None, "{strange}");
+        let id = hex::encode(&key);
+        assert_eq!(Upload::key_for_id(&id).as_ref(), Some(&key));
+        for invalid in ["", "+", &id[1..], &id.to_uppercase(), &format!("+{}", &id[1..]), &"ä".repeat(16)] {
+            assert_eq!(Upload::key_for_id(invalid), None, "{invalid}");
         }
     }
 }

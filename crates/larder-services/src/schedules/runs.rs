@@ -1,10 +1,11 @@
-//! Assigns due runs to runners, and records their results.
+//! Assigns due runs to runners, and records their results. A runner is the device or server that executes a
+//! run.
 //!
-//! A runner claims a run with a lease of five minutes, which its reports renew. So a run never has two
-//! runners, and is tried again if its runner dies. Missed runs are merged into one: a device that slept for a
-//! week runs once.
+//! A runner claims a run with a five-minute lease, which its reports renew. This ensures that a run never has
+//! two runners, and is retried if its runner dies. Missed runs are coalesced, so a device that slept for a
+//! week runs the schedule only once.
 
-use super::{SET_BACK_NS, Schedules};
+use super::{CLOCK_SETBACK_TOLERANCE_NS, Schedules};
 use crate::callers::{Caller, SERVER};
 use crate::records::{
     AuditEvent, LastRun, Precondition, RecordChanges, RunOutcome, Schedule, ScheduledRun, Token, TokenKind,
@@ -18,46 +19,47 @@ use larder_store::Durability;
 use larder_store::catalog::{RecordRange, RecordVersion};
 use std::time::Duration;
 
-/// The duration of a lease after a report.
+/// How long a lease lasts after the claim or the latest renewal.
 const LEASE_NS: i64 = 5 * MINUTE_NS;
 /// The shortest time between two stored renewals of a lease.
-const RENEWAL_NS: i64 = MINUTE_NS;
-/// The longest run. A device may watch a folder forever.
-const RUN_MAX_NS: i64 = 24 * 60 * MINUTE_NS;
-/// The most attempts of a run.
-const ATTEMPTS_MAX: u32 = 12;
-/// The longest wait between two attempts.
-const RETRY_CEILING: Duration = Duration::from_secs(15 * 60);
-/// The most schedules that one claim looks at. Those whose window is closed are put off.
-const LOOKS_MAX: usize = 100;
+const MIN_RENEWAL_INTERVAL_NS: i64 = MINUTE_NS;
+/// The maximum duration of a run. It does not apply to watched folders.
+const MAX_RUN_NS: i64 = 24 * 60 * MINUTE_NS;
+/// The maximum number of attempts per run.
+const MAX_ATTEMPTS: u32 = 12;
+/// The maximum delay between attempts.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(15 * 60);
+/// The maximum number of schedules that one claim examines. Schedules outside their time window are
+/// postponed.
+const MAX_SCHEDULES_PER_CLAIM: usize = 100;
 
-/// The answer to a runner that asks for work.
+/// The response to a runner that polls for work.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunClaim {
-    /// The run that it has to carry out now.
+    /// The run to execute now, if any.
     pub run: Option<ClaimedRun>,
     /// When the next run is due, if none is due now and the time is known.
-    pub next: Option<Timestamp>,
+    pub next_due_at: Option<Timestamp>,
 }
 
 /// A run that a runner has claimed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClaimedRun {
-    /// The id of the lease, which the runner sends with each report.
+    /// The ID of the lease, which the runner sends with each report.
     pub lease: String,
-    /// When the run is cancelled; `None` for a device that watches its folder.
-    pub ends: Option<Timestamp>,
-    /// The schedule, with the run before this one.
+    /// The deadline at which the run is canceled, or `None` for a watched folder.
+    pub deadline: Option<Timestamp>,
+    /// The schedule, including its previous run.
     pub schedule: Schedule,
 }
 
-/// A report of a runner about its run.
+/// A runner's report about its run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RunReport {
     /// [`ClaimedRun::lease`].
     pub lease: String,
-    /// False while the run goes on.
-    pub is_over: bool,
+    /// False while the run is still in progress.
+    pub is_finished: bool,
     /// The progress since the last report.
     pub outcome: RunOutcome,
     /// True if another attempt may succeed after a failure.
@@ -65,132 +67,148 @@ pub struct RunReport {
 }
 
 impl Schedules {
-    /// Claims the next run that is due: for the calling device, or for the server itself if `by` is `None`.
-    /// It reads only the first entries of an index, however many schedules there are.
+    /// Claims the next run that is due: for the calling device, or for the server itself if `caller` is
+    /// `None`. This only reads the first entries of an index, so its cost does not depend on the number of
+    /// schedules.
     ///
     /// # Errors
-    /// `Invalid` for a caller that is not a device; `Corrupt` for a damaged record; errors of the catalog.
-    pub fn claim_run(&self, by: Option<&Caller>) -> Result<RunClaim> {
-        let device = runner(by)?;
-        for _ in 0..LOOKS_MAX {
-            if let Some(claim) = retry(|| self.try_claim(by, device))? {
+    /// `Invalid` for a caller that is not a device; `Corrupt` for a damaged record; catalog errors.
+    pub fn claim_run(&self, caller: Option<&Caller>) -> Result<RunClaim> {
+        let device = runner_device(caller)?;
+        for _ in 0..MAX_SCHEDULES_PER_CLAIM {
+            if let Some(claim) = retry(|| self.try_claim(caller, device))? {
                 return Ok(claim);
             }
         }
         Ok(RunClaim::default())
     }
 
-    /// Tries to claim a run of the schedule that is due first. Returns `None` if another one may be due.
-    fn try_claim(&self, by: Option<&Caller>, device: Option<&str>) -> Result<Option<RunClaim>> {
-        let range = RecordRange::StartsWith(Schedule::of_runner(device));
+    /// Tries to claim a run of the schedule that is due first. Returns `None` if that schedule was postponed
+    /// or its run was given up, in which case the caller should try again with the next schedule.
+    fn try_claim(&self, caller: Option<&Caller>, device: Option<&str>) -> Result<Option<RunClaim>> {
+        let range = RecordRange::StartsWith(Schedule::runner_prefix(device));
         let (found, _) = self.records.page::<Schedule>(Some(Schedule::BY_RUNNER), range, None, 1)?;
-        let Some(kept) = found.into_iter().next() else { return Ok(Some(RunClaim::default())) };
+        let Some(stored) = found.into_iter().next() else { return Ok(Some(RunClaim::default())) };
         let now = self.clock.now();
-        if let Some(next) = kept.record.due().filter(|due| *due > now) {
-            return Ok(Some(RunClaim { run: None, next: Some(next) }));
+        if let Some(next) = stored.record.due_at().filter(|due| *due > now) {
+            return Ok(Some(RunClaim { run: None, next_due_at: Some(next) }));
         }
-        let Schedule { timing, run, .. } = &kept.record;
-        // A run that has begun, or that a user has started, does not wait for the window.
-        if run.is_none() {
-            let missed = renewed(kept.record.clone(), now);
-            if missed.next_run.is_none_or(|next| next > now) {
-                self.store_schedule(&missed, kept.version, RecordChanges::default(), Durability::Process)?;
+        let Schedule { timing, current_run, .. } = &stored.record;
+        // Postpone the run if it is outside the schedule's time window. This does not apply to a run that has
+        // already begun, or that a user has triggered.
+        if current_run.is_none() {
+            let rescheduled = with_next_run(stored.record.clone(), now);
+            if rescheduled.next_run.is_none_or(|next| next > now) {
+                self.store_schedule(
+                    &rescheduled,
+                    stored.version,
+                    RecordChanges::default(),
+                    Durability::Process,
+                )?;
                 return Ok(None);
             }
         }
-        let is_lost = run.as_ref().is_some_and(|run| run.lease.is_some());
-        let failures = run.as_ref().map_or(0, |run| run.failures) + u32::from(is_lost);
-        if failures >= ATTEMPTS_MAX && timing.is_some() {
-            let error = Some("what ran it has ended without a report".to_owned());
+        let is_runner_lost = current_run.as_ref().is_some_and(|run| run.lease_id.is_some());
+        let failures = current_run.as_ref().map_or(0, |run| run.failures) + u32::from(is_runner_lost);
+        if failures >= MAX_ATTEMPTS && timing.is_some() {
+            let error = Some("the runner stopped without reporting a result".to_owned());
             let outcome = RunOutcome { error, ..RunOutcome::default() };
-            return self.end_attempt(by, kept, outcome, false).map(|()| None);
+            return self.finish_attempt(caller, stored, outcome, false).map(|()| None);
         }
         let lease = Token::new_id(self.random);
-        let until = later(now, LEASE_NS);
-        let begun = ScheduledRun { lease: Some(lease.clone()), began: now, failures, until };
-        let ends = timing.is_some().then(|| later(now, RUN_MAX_NS));
-        let schedule = Schedule { begun_until: now, next_run: None, run: Some(begun), ..kept.record };
-        let schedule = renewed(schedule, now);
-        self.store_schedule(&schedule, kept.version, RecordChanges::default(), Durability::Power)?;
-        Ok(Some(RunClaim { run: Some(ClaimedRun { lease, ends, schedule }), next: None }))
+        let due_at = add_ns(now, LEASE_NS);
+        let started = ScheduledRun { lease_id: Some(lease.clone()), started_at: now, failures, due_at };
+        let deadline = timing.is_some().then(|| add_ns(now, MAX_RUN_NS));
+        let schedule =
+            Schedule { started_up_to: now, next_run: None, current_run: Some(started), ..stored.record };
+        let schedule = with_next_run(schedule, now);
+        self.store_schedule(&schedule, stored.version, RecordChanges::default(), Durability::Power)?;
+        Ok(Some(RunClaim { run: Some(ClaimedRun { lease, deadline, schedule }), next_due_at: None }))
     }
 
     /// Records the report of a runner about its run.
     ///
     /// # Errors
-    /// `NotFound` if the runner has to stop: the run was cancelled, took too long, or has another runner;
-    /// errors of [`Schedules::claim_run`].
-    pub fn report_run(&self, by: Option<&Caller>, id: &str, report: &RunReport) -> Result<()> {
-        let device = runner(by)?;
-        let outcome = crate::records::shortened_outcome(&report.outcome);
+    /// `NotFound` if the runner has to stop: the run was canceled, took too long, or has another runner;
+    /// errors from [`Schedules::claim_run`].
+    pub fn report_run(&self, caller: Option<&Caller>, id: &str, report: &RunReport) -> Result<()> {
+        let device = runner_device(caller)?;
+        let outcome = crate::records::truncate_outcome(&report.outcome);
         retry(|| {
             let found: Option<Versioned<Schedule>> = self.records.find(id.as_bytes())?;
-            let has_lease = |run: &ScheduledRun| run.lease.as_ref() == Some(&report.lease);
+            let has_lease = |run: &ScheduledRun| run.lease_id.as_ref() == Some(&report.lease);
             let is_own = |schedule: &Schedule| {
-                schedule.task.device() == device && schedule.run.as_ref().is_some_and(has_lease)
+                schedule.task.device() == device && schedule.current_run.as_ref().is_some_and(has_lease)
             };
-            let kept = found.filter(|kept| is_own(&kept.record)).ok_or_else(cancelled)?;
-            if report.is_over {
-                return self.end_attempt(by, kept, outcome.clone(), report.may_retry);
+            let stored = found.filter(|stored| is_own(&stored.record)).ok_or_else(cancelled_error)?;
+            if report.is_finished {
+                return self.finish_attempt(caller, stored, outcome.clone(), report.may_retry);
             }
-            self.renew_lease(by, kept, &outcome)
+            self.renew_lease(caller, stored, &outcome)
         })
     }
 
-    fn renew_lease(&self, by: Option<&Caller>, kept: Versioned<Schedule>, done: &RunOutcome) -> Result<()> {
-        let Versioned { version, record: mut schedule } = kept.clone();
-        let Some(run) = &mut schedule.run else { return Err(cancelled()) };
+    fn renew_lease(
+        &self,
+        caller: Option<&Caller>,
+        stored: Versioned<Schedule>,
+        progress: &RunOutcome,
+    ) -> Result<()> {
+        let Versioned { version, record: mut schedule } = stored.clone();
+        let Some(run) = &mut schedule.current_run else { return Err(cancelled_error()) };
         let now = self.clock.now();
-        if schedule.timing.is_some() && now > later(run.began, RUN_MAX_NS) {
+        if schedule.timing.is_some() && now > add_ns(run.started_at, MAX_RUN_NS) {
             let error = Some("it took longer than a day".to_owned());
-            self.end_attempt(by, kept, RunOutcome { error, ..done.clone() }, false)?;
-            return Err(cancelled());
+            self.finish_attempt(caller, stored, RunOutcome { error, ..progress.clone() }, false)?;
+            return Err(cancelled_error());
         }
-        let left_ns = run.until.0.saturating_sub(now.0);
-        let is_fresh = (LEASE_NS - RENEWAL_NS..=LEASE_NS).contains(&left_ns);
-        let has_news = *done != RunOutcome::default();
-        if is_fresh && !has_news {
+        let remaining_ns = run.due_at.0.saturating_sub(now.0);
+        let is_fresh = (LEASE_NS - MIN_RENEWAL_INTERVAL_NS..=LEASE_NS).contains(&remaining_ns);
+        let has_progress = *progress != RunOutcome::default();
+        if is_fresh && !has_progress {
             return Ok(());
         }
-        run.until = later(now, LEASE_NS);
+        run.due_at = add_ns(now, LEASE_NS);
         let mut changes = RecordChanges::default();
-        if has_news {
-            schedule.last = Some(LastRun { began: now, outcome: done.clone() });
-            changes.note(event(by, &schedule.id, done));
+        if has_progress {
+            schedule.last_run = Some(LastRun { started_at: now, outcome: progress.clone() });
+            changes.audit(run_event(caller, &schedule.id, progress));
         }
-        // This need not be durable: after a crash of the server, the lease ends earlier.
+        // This does not need to be durable. After a server crash, the lease just expires earlier.
         self.store_schedule(&schedule, version, changes, Durability::Process)
     }
 
-    /// Ends an attempt. The run is over, unless it has failed and another attempt follows.
-    fn end_attempt(
+    /// Finishes an attempt. This also finishes the run, unless the attempt failed and will be retried.
+    fn finish_attempt(
         &self,
-        by: Option<&Caller>,
-        kept: Versioned<Schedule>,
+        caller: Option<&Caller>,
+        stored: Versioned<Schedule>,
         outcome: RunOutcome,
         may_retry: bool,
     ) -> Result<()> {
-        let Versioned { version, record: mut schedule } = kept;
-        let Some(run) = schedule.run.take() else { return Err(cancelled()) };
+        let Versioned { version, record: mut schedule } = stored;
+        let Some(run) = schedule.current_run.take() else { return Err(cancelled_error()) };
         let now = self.clock.now();
-        let ceiling_ns = i64::try_from(RETRY_CEILING.as_nanos()).unwrap_or(i64::MAX);
-        // If a folder was watched for a long time, the failure has another reason than the last one.
-        let is_first = schedule.timing.is_none() && now > later(run.began, ceiling_ns);
-        let failures = if is_first { 1 } else { run.failures + 1 };
+        let max_delay_ns = i64::try_from(MAX_RETRY_DELAY.as_nanos()).unwrap_or(i64::MAX);
+        // If the folder has been watched for a long time, treat this failure as unrelated to the previous
+        // one.
+        let resets_failures = schedule.timing.is_none() && now > add_ns(run.started_at, max_delay_ns);
+        let failures = if resets_failures { 1 } else { run.failures + 1 };
         let mut changes = RecordChanges::default();
-        if outcome.error.is_some() && may_retry && failures < ATTEMPTS_MAX {
-            let wait = delay(failures, RETRY_CEILING, self.home.jitter());
-            let until = later(now, i64::try_from(wait.as_nanos()).unwrap_or(i64::MAX));
-            schedule.run = Some(ScheduledRun { lease: None, failures, until, ..run });
+        if outcome.error.is_some() && may_retry && failures < MAX_ATTEMPTS {
+            let wait = delay(failures, MAX_RETRY_DELAY, self.home.jitter());
+            let due_at = add_ns(now, i64::try_from(wait.as_nanos()).unwrap_or(i64::MAX));
+            schedule.current_run = Some(ScheduledRun { lease_id: None, failures, due_at, ..run });
         } else {
             if schedule.timing.is_none() {
-                // A device that was stopped, and has not failed, goes on with its next start.
+                // If the device stopped watching without an error, it resumes as soon as it restarts.
+                // Otherwise, it waits for the maximum retry delay.
                 let was_stopped = outcome.error.is_none() && may_retry;
-                schedule.next_run = Some(if was_stopped { now } else { later(now, ceiling_ns) });
+                schedule.next_run = Some(if was_stopped { now } else { add_ns(now, max_delay_ns) });
             }
-            changes.note(event(by, &schedule.id, &outcome));
+            changes.audit(run_event(caller, &schedule.id, &outcome));
         }
-        schedule.last = Some(LastRun { began: run.began, outcome });
+        schedule.last_run = Some(LastRun { started_at: run.started_at, outcome });
         self.store_schedule(&schedule, version, changes, Durability::Power)
     }
 
@@ -202,24 +220,24 @@ impl Schedules {
         durability: Durability,
     ) -> Result<()> {
         changes.put(schedule, Precondition::Version(version));
-        self.records.apply(changes, durability)
+        self.records.commit_with(changes, durability)
     }
 }
 
-/// Returns a schedule with its next run by the present clock and the present rules of its time zone.
-pub(super) fn renewed(mut schedule: Schedule, now: Timestamp) -> Schedule {
+/// Recomputes a schedule's next run using the current clock and time zone rules.
+pub(super) fn with_next_run(mut schedule: Schedule, now: Timestamp) -> Schedule {
     if !schedule.is_enabled {
         return schedule;
     }
-    let latest = later(now, SET_BACK_NS);
-    if schedule.begun_until > latest {
-        schedule.begun_until = now;
+    let latest = add_ns(now, CLOCK_SETBACK_TOLERANCE_NS);
+    if schedule.started_up_to > latest {
+        schedule.started_up_to = now;
     }
-    if let Some(run) = &mut schedule.run
-        && run.began > latest
+    if let Some(run) = &mut schedule.current_run
+        && run.started_at > latest
     {
-        run.began = now;
-        run.until = later(now, LEASE_NS);
+        run.started_at = now;
+        run.due_at = add_ns(now, LEASE_NS);
     }
     schedule.next_run = match &schedule.timing {
         Some(timing) => next_run(&schedule, timing, now),
@@ -228,55 +246,63 @@ pub(super) fn renewed(mut schedule: Schedule, now: Timestamp) -> Schedule {
     schedule
 }
 
-/// Returns the first run that has not begun. One that was missed waits until its window opens again.
+/// Returns the time of the first run that has not started. A missed run waits until its window opens again.
 fn next_run(schedule: &Schedule, timing: &Timing, now: Timestamp) -> Option<Timestamp> {
     let zone = schedule.zone();
-    let next = timing.next_after(schedule.begun_until, &zone)?;
-    let opening = timing.opening(next.max(now), &zone)?;
+    let next = timing.next_after(schedule.started_up_to, &zone)?;
+    let opening = timing.earliest_start(next.max(now), &zone)?;
     Some(if opening > now { opening } else { next })
 }
 
-/// Notes in `changes` that `by` ends the run of a schedule, or the wait for another attempt. Returns its
-/// result; `None` if nothing runs or waits. A device that watches its folder has already reported its work.
-pub(super) fn note_cancelled(
-    by: &Caller,
+/// Adds an audit event to `changes` which records that `caller` canceled a schedule's current run or pending
+/// retry. Returns the run's result, or `None` if there is nothing to cancel. Watched folders are skipped,
+/// because the device has already reported its work.
+pub(super) fn audit_cancellation(
+    caller: &Caller,
     schedule: &Schedule,
     changes: &mut RecordChanges,
 ) -> Option<LastRun> {
-    let run = schedule.run.as_ref().filter(|_| schedule.timing.is_some())?;
-    let cancelled = if run.lease.is_some() {
-        let error = Some("it was cancelled".to_owned());
-        LastRun { began: run.began, outcome: RunOutcome { error, ..RunOutcome::default() } }
+    let run = schedule.current_run.as_ref().filter(|_| schedule.timing.is_some())?;
+    let last_run = if run.lease_id.is_some() {
+        let error = Some("it was canceled".to_owned());
+        LastRun { started_at: run.started_at, outcome: RunOutcome { error, ..RunOutcome::default() } }
     } else {
-        // The last attempt has failed, unless a user has just asked for the run.
-        schedule.last.clone().filter(|_| run.failures > 0)?
+        // The run is waiting for an attempt. Report the last failed attempt, or nothing if a user has just
+        // triggered the run and no attempt has been made.
+        schedule.last_run.clone().filter(|_| run.failures > 0)?
     };
-    changes.note(event(Some(by), &schedule.id, &cancelled.outcome));
-    Some(cancelled)
+    changes.audit(run_event(Some(caller), &schedule.id, &last_run.outcome));
+    Some(last_run)
 }
 
-/// Returns the id of the calling device; `None` for the server.
-fn runner(by: Option<&Caller>) -> Result<Option<&str>> {
-    let Some(by) = by else { return Ok(None) };
-    let device = by.token().filter(|token| token.kind == TokenKind::Device);
-    let device = device.ok_or_else(|| Error::invalid("only a device runs schedules: send its token"))?;
+/// Returns the ID of the calling device; `None` for the server.
+fn runner_device(caller: Option<&Caller>) -> Result<Option<&str>> {
+    let Some(caller) = caller else { return Ok(None) };
+    let device = caller.token().filter(|token| token.kind == TokenKind::Device);
+    let device =
+        device.ok_or_else(|| Error::invalid("only devices can run schedules: use a device token"))?;
     Ok(Some(device.id.as_str()))
 }
 
 /// Returns the audit event for the end of a run, or for a sync of a watched folder.
-fn event(by: Option<&Caller>, id: &str, outcome: &RunOutcome) -> AuditEvent {
-    let event = if outcome.error.is_none() { "schedule-run" } else { "schedule-failed" };
-    let about = by.map_or_else(
-        || AuditEvent { actor: SERVER.to_owned(), event, object: id.to_owned(), ..AuditEvent::default() },
-        |by| by.event(event, id),
+fn run_event(caller: Option<&Caller>, id: &str, outcome: &RunOutcome) -> AuditEvent {
+    let kind = if outcome.error.is_none() { "schedule-run" } else { "schedule-failed" };
+    let base = caller.map_or_else(
+        || AuditEvent {
+            actor: SERVER.to_owned(),
+            event: kind,
+            object: id.to_owned(),
+            ..AuditEvent::default()
+        },
+        |caller| caller.audit_event(kind, id),
     );
-    AuditEvent { outcome: Some(outcome.clone()), ..about }
+    AuditEvent { outcome: Some(outcome.clone()), ..base }
 }
 
-fn later(at: Timestamp, ns: i64) -> Timestamp {
+fn add_ns(at: Timestamp, ns: i64) -> Timestamp {
     Timestamp(at.0.saturating_add(ns))
 }
 
-fn cancelled() -> Error {
-    Error::not_found("this run was cancelled, or something else runs it now")
+fn cancelled_error() -> Error {
+    Error::not_found("this run was canceled, or another runner has claimed it")
 }

@@ -1,165 +1,175 @@
-//! Share links, which open a file or a folder of a project to people without an account: makes and removes
-//! them. `listed` lists them, and `changed` changes what one allows. `opened` finds what a link opens,
-//! `received` adds the files that people send, and `parcels` removes links that have ended.
-//!
-//! A link works only while its maker may share files of the project. Links of a member who leaves the project
-//! are removed, so that no later user with this name inherits them.
-//!
-//! See `docs/decisions/0192-a-share-link-opens-what-its-maker-may-share.md`.
+//! Share links, which give people without an account access to a file or folder.
+//! This module creates and removes links. `listing` lists them, `update` updates them, `target` resolves
+//! their targets, `incoming` publishes uploaded files, and `parcels` removes expired links.
+//! A link only works while its creator may share the project's files. When a member leaves the project, their
+//! links are removed, so that a later user with the same name cannot inherit them.
+//! See `docs/decisions/0192-share-links-follow-their-creator.md`.
 
-mod changed;
-mod listed;
-mod opened;
+mod incoming;
+mod listing;
 mod parcels;
-mod received;
+mod target;
+mod update;
 
-pub use opened::OpenShare;
+pub use target::ShareTarget;
 
-use crate::access::{Access, ProjectAction, permit};
+use crate::access::{Access, ProjectAction, authorize};
 use crate::callers::{Caller, Callers, TokenUses};
 use crate::drives::Drives;
 use crate::records::{
-    AuditEvent, LinkVisits, Member, Precondition, Prepared, REMOVED_AT_ONCE, RecordChanges, Records,
-    ShareKind, ShareLink, Stored, Token, UnknownFields, Versioned, of_project, unknown_project,
+    AuditEvent, LinkVisits, MemberRecord, Precondition, Prepared, REMOVAL_BATCH_SIZE, RecordChanges, Records,
+    ShareKind, ShareLink, Stored, Token, UnknownFields, Versioned, project_range, unknown_project,
 };
-use crate::seal_key::SealKey;
-use crate::{ServiceParts, passwords, retry};
+use crate::secrets_key::SecretsKey;
+use crate::{SharedDeps, passwords, retry};
 use larder_core::{DrivePath, Error, NodeKind, ProjectNumber, Result, Timestamp};
 use larder_drive::{Clock, Drive, KeyedLocks};
-use larder_messages::{NewShare, time};
+use larder_rest_proto::{NewShare, time};
 use larder_store::catalog::RecordRange;
 use std::sync::Arc;
 
-/// The most share links of a project.
-const SHARES_MAX: u64 = 1000;
+/// The maximum number of share links per project.
+const MAX_SHARES_PER_PROJECT: u64 = 1000;
 
-/// The share links of all projects.
+/// Manages the share links of all projects.
 pub struct ShareLinks {
     records: Records,
     home: Arc<Drive>,
     clock: Clock,
     random: fn(&mut [u8]),
-    seal_key: Arc<SealKey>,
+    secrets_key: Arc<SecretsKey>,
     callers: Arc<Callers>,
     drives: Arc<Drives>,
     access: Arc<Access>,
-    /// What links begin with.
+    /// The prefix of link URLs.
     public_url: String,
-    /// When the visits of clients were counted.
-    visits: TokenUses,
-    /// Lets one file at a time arrive by a link.
-    arrivals: KeyedLocks,
+    /// When each client's last visit was counted.
+    recent_visits: TokenUses,
+    /// Serializes the publishing of uploaded files for each link.
+    upload_locks: KeyedLocks,
 }
 
 impl ShareLinks {
-    pub(crate) fn new(parts: &ServiceParts, public_url: &str) -> Arc<Self> {
+    pub(crate) fn new(deps: &SharedDeps, public_url: &str) -> Arc<Self> {
         Arc::new(Self {
-            records: parts.records.clone(),
-            home: parts.home.clone(),
-            clock: parts.clock.clone(),
-            random: parts.random,
-            seal_key: parts.seal_key.clone(),
-            callers: parts.callers.clone(),
-            drives: parts.drives.clone(),
-            access: parts.access.clone(),
+            records: deps.records.clone(),
+            home: deps.home.clone(),
+            clock: deps.clock.clone(),
+            random: deps.random,
+            secrets_key: deps.secrets_key.clone(),
+            callers: deps.callers.clone(),
+            drives: deps.drives.clone(),
+            access: deps.access.clone(),
             public_url: public_url.to_owned(),
-            visits: TokenUses::default(),
-            arrivals: KeyedLocks::default(),
+            recent_visits: TokenUses::default(),
+            upload_locks: KeyedLocks::default(),
         })
     }
 
-    /// Prepares a share link. Returns it with its secret, which only its maker can read again.
+    /// Prepares a new share link. Returns the link and its secret, which only the creator can retrieve again.
     ///
     /// # Errors
-    /// Errors of [`permit`]; `NotFound` for an unknown project or path; `Invalid` for an end in the past, a
-    /// bad password, uploads to a file, and a number of downloads or files that allows nothing; `Denied` if
-    /// the project has 1,000 links; errors of the store.
-    pub fn make(&self, by: &Caller, project: &str, new: &NewShare) -> Result<Prepared<(ShareLink, String)>> {
-        let NewShare { path, kind, expires, password, downloads, files, parcel } = new;
+    /// Errors from [`authorize`]; `NotFound` for an unknown project or path; `Invalid` for an expiry in the
+    /// past, a bad password, an upload link to a file, or a download or file limit that allows nothing;
+    /// `Denied` if the project has 1,000 links; store errors.
+    pub fn create(
+        &self,
+        caller: &Caller,
+        project: &str,
+        new_share: &NewShare,
+    ) -> Result<Prepared<(ShareLink, String)>> {
+        let NewShare { path, kind, expires, password, downloads, files, parcel } = new_share;
         let is_parcel = parcel.unwrap_or_default();
         let path = &DrivePath::from_text(path).map_err(|error| Error::invalid(format!("path: {error}")))?;
         let kind = kind.unwrap_or_default();
-        let expires = time::parse_given("expires", expires.as_deref())?;
-        let entered = self.access.enter(by, project, ProjectAction::Share)?;
-        let node = entered.drive.resolve(path)?;
+        let expires = time::parse_optional("expires", expires.as_deref())?;
+        let handle = self.access.open_project(caller, project, ProjectAction::Share)?;
+        let node = handle.drive.resolve(path)?;
         check_kind(node.kind, kind, path)?;
         if is_parcel {
-            parcels::check(&node, *downloads, self.clock.now())?;
+            parcels::check_parcel_file(&node, *downloads, self.clock.now())?;
         }
         self.check_limits(kind, expires, *downloads, *files)?;
-        // The commit expects both records: if the member leaves meanwhile, it fails, and no link remains.
-        let account = self.records.user(&by.user)?;
-        let member = self.records.member(entered.number, &by.user)?.ok_or_else(unknown_project)?;
-        // Expired links do not count towards the limit. The sweep reports errors.
+        // Require the account and the membership to be unchanged, so that the commit fails and creates no
+        // link if the member is removed concurrently.
+        let account = self.records.user(&caller.user)?;
+        let member = self.records.member(handle.number, &caller.user)?.ok_or_else(unknown_project)?;
+        // Remove expired links first, so that they do not count toward the limit. Errors can be ignored here,
+        // because the periodic sweep reports them.
         let _ = self.remove_expired();
-        let guard = self.records.guard(&guard_of(entered.number))?;
-        if guard.record.count >= SHARES_MAX {
-            let what = format!("{} has {SHARES_MAX} share links: remove one first", entered.name);
-            return Err(Error::denied(what));
+        let guard = self.records.guard(&guard_name(handle.number))?;
+        if guard.record.count >= MAX_SHARES_PER_PROJECT {
+            let message =
+                format!("{} has {MAX_SHARES_PER_PROJECT} share links: remove one first", handle.name);
+            return Err(Error::denied(message));
         }
-        let hash = password.as_deref().map(|password| passwords::hash(password, self.random)).transpose()?;
-        let (secret, key) = Token::secret(self.random);
+        let password_hash =
+            password.as_deref().map(|password| passwords::hash(password, self.random)).transpose()?;
+        let (secret, key) = Token::generate_secret(self.random);
         let id = Token::new_id(self.random);
         let link = ShareLink {
             key,
-            sealed: Some(self.seal_key.sealer()?.seal(&context_of(&id), secret.as_bytes())),
+            encrypted_secret: Some(
+                self.secrets_key.cipher()?.encrypt(&secret_context(&id), secret.as_bytes()),
+            ),
             id,
-            project: entered.number,
+            project: handle.number,
             node: node.id,
             kind,
-            by: by.user.clone(),
-            made: self.clock.now(),
-            expires: expires.or_else(|| is_parcel.then(|| self.records.end_after(parcels::PARCEL_NS))),
-            hash,
+            creator: caller.user.clone(),
+            created_at: self.clock.now(),
+            expires: expires
+                .or_else(|| is_parcel.then(|| self.records.expiry_after(parcels::PARCEL_LIFETIME_NS))),
+            password_hash,
             downloads_left: downloads.or(is_parcel.then_some(1)),
-            parcel: is_parcel.then_some(node.version),
-            files: kind.takes_files().then(|| files.unwrap_or(received::FILES_MAX)),
-            other: UnknownFields::new(),
+            parcel_version: is_parcel.then_some(node.version),
+            max_uploads: kind.allows_upload().then(|| files.unwrap_or(incoming::DEFAULT_FILE_LIMIT)),
+            unknown_fields: UnknownFields::new(),
         };
         let mut changes = RecordChanges::default();
-        changes.expect(&account);
-        changes.expect(&member);
-        changes.count(&guard, guard.record.count + 1);
+        changes.require_unchanged(&account);
+        changes.require_unchanged(&member);
+        changes.set_count(&guard, guard.record.count + 1);
         changes.put(&link, Precondition::Absent);
-        changes.note(about(&link, by, "share-made"));
+        changes.audit(share_event(&link, caller, "share-made"));
         Ok(Prepared { value: (link, secret), changes, records: self.records.clone() })
     }
 
-    /// Removes a share link, which then opens nothing. Members remove their own links, and owners all.
+    /// Revokes a share link. Members can revoke their own links, and owners can revoke any link.
     ///
     /// # Errors
-    /// Errors of [`permit`]; `NotFound` for an unknown project or link; errors of the catalog.
-    pub fn remove(&self, by: &Caller, project: &str, id: &str) -> Result<()> {
+    /// Errors from [`authorize`]; `NotFound` for an unknown project or link; catalog errors.
+    pub fn remove(&self, caller: &Caller, project: &str, id: &str) -> Result<()> {
         retry(|| {
-            let link = self.own_share(by, project, id)?;
+            let link = self.find_editable(caller, project, id)?;
             let mut changes = RecordChanges::default();
-            changes.note(about(&link.record, by, "share-removed"));
-            if link.record.parcel.is_some() {
-                self.end_parcel(&link.record)?;
+            changes.audit(share_event(&link.record, caller, "share-removed"));
+            if link.record.parcel_version.is_some() {
+                self.expire_parcel(&link.record)?;
                 return self.records.commit(changes);
             }
-            self.forget_shares(changes, link.record.project, &[link])
+            self.remove_links(changes, link.record.project, &[link])
         })
     }
 
     /// Returns a link that the caller may change and remove.
     ///
     /// # Errors
-    /// Errors of [`permit`]; `NotFound` for an unknown project or link; errors of the catalog.
-    fn own_share(&self, by: &Caller, project: &str, id: &str) -> Result<Versioned<ShareLink>> {
-        let found = self.access.locate(by, project)?;
-        permit(by, found.number, found.role, ProjectAction::Share)?;
+    /// Errors from [`authorize`]; `NotFound` for an unknown project or link; catalog errors.
+    fn find_editable(&self, caller: &Caller, project: &str, id: &str) -> Result<Versioned<ShareLink>> {
+        let found = self.access.resolve(caller, project)?;
+        authorize(caller, found.number, found.role, ProjectAction::Share)?;
         let link: Option<Versioned<ShareLink>> =
             self.records.find_in(Some(ShareLink::BY_ID), id.as_bytes())?;
         let link = link.filter(|link| link.record.project == found.number);
         let link = link.ok_or_else(|| Error::not_found(format!("there is no share link {id}")))?;
-        if link.record.by != by.user {
-            permit(by, found.number, found.role, ProjectAction::Manage)?;
+        if link.record.creator != caller.user {
+            authorize(caller, found.number, found.role, ProjectAction::Manage)?;
         }
         Ok(link)
     }
 
-    /// Checks the limits of a link. `None` is none, or the default.
+    /// Validates a link's limits. `None` means no limit, or the default.
     ///
     /// # Errors
     /// `Invalid`.
@@ -170,14 +180,14 @@ impl ShareLinks {
         downloads: Option<u64>,
         files: Option<u64>,
     ) -> Result<()> {
-        if expires.is_some_and(|end| end <= self.home.retention().accepted_now()) {
+        if expires.is_some_and(|expires_at| expires_at <= self.home.retention().accepted_now()) {
             return Err(Error::invalid("expires: expected a time in the future"));
         }
-        if downloads == Some(0) || (downloads.is_some() && !kind.shows()) {
-            return Err(Error::invalid("downloads: expected at least 1, for a link that shows files"));
+        if downloads == Some(0) || (downloads.is_some() && !kind.allows_read()) {
+            return Err(Error::invalid("downloads: expected at least 1, on a link that allows downloads"));
         }
-        if files == Some(0) || (files.is_some() && !kind.takes_files()) {
-            return Err(Error::invalid("files: expected at least 1, for a link that takes files"));
+        if files == Some(0) || (files.is_some() && !kind.allows_upload()) {
+            return Err(Error::invalid("files: expected at least 1, on a link that accepts uploads"));
         }
         Ok(())
     }
@@ -185,68 +195,68 @@ impl ShareLinks {
     /// Removes all share links that a member of a project has made.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub(crate) fn end_shares_of(&self, project: ProjectNumber, user: &str) -> Result<()> {
-        self.end_shares(project, &RecordRange::Is(Member::key_of(project, user)))
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub(crate) fn remove_created_by(&self, project: ProjectNumber, user: &str) -> Result<()> {
+        self.remove_range(project, &RecordRange::Exact(MemberRecord::key_for(project, user)))
     }
 
-    /// Removes all share links of a project, which has no members any more.
+    /// Removes all share links of a project, which no longer has any members.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
-    pub(crate) fn end_shares_in(&self, project: ProjectNumber) -> Result<()> {
-        self.end_shares(project, &of_project(project))
+    /// `Corrupt` for a damaged record; catalog errors.
+    pub(crate) fn remove_for_project(&self, project: ProjectNumber) -> Result<()> {
+        self.remove_range(project, &project_range(project))
     }
 
-    fn end_shares(&self, project: ProjectNumber, range: &RecordRange) -> Result<()> {
+    fn remove_range(&self, project: ProjectNumber, range: &RecordRange) -> Result<()> {
         retry(|| {
-            let links: Vec<Versioned<ShareLink>> = self.records.all(Some(ShareLink::BY_MAKER), range)?;
-            let mut parts = links.chunks(REMOVED_AT_ONCE);
-            parts.try_for_each(|links| self.forget_shares(RecordChanges::default(), project, links))
+            let links: Vec<Versioned<ShareLink>> = self.records.all(Some(ShareLink::BY_CREATOR), range)?;
+            let mut batches = links.chunks(REMOVAL_BATCH_SIZE);
+            batches.try_for_each(|links| self.remove_links(RecordChanges::default(), project, links))
         })
     }
 
-    /// Removes share links of one project with `changes`, which it commits.
-    fn forget_shares(
+    /// Adds the removal of one project's share links to `changes`, and commits.
+    fn remove_links(
         &self,
         mut changes: RecordChanges,
         project: ProjectNumber,
         links: &[Versioned<ShareLink>],
     ) -> Result<()> {
-        let guard = self.records.guard(&guard_of(project))?;
+        let guard = self.records.guard(&guard_name(project))?;
         for link in links {
             changes.remove(link);
-            changes.forget(LinkVisits::TABLE, link.record.key.clone());
+            changes.remove_unchecked(LinkVisits::TABLE, link.record.key.clone());
         }
-        changes.count(&guard, guard.record.count.saturating_sub(links.len() as u64));
+        changes.set_count(&guard, guard.record.count.saturating_sub(links.len() as u64));
         self.records.commit(changes)?;
-        links.iter().for_each(|link| self.forget_number(&link.record));
+        links.iter().for_each(|link| self.remove_file_counter(&link.record));
         Ok(())
     }
 }
 
-/// Checks that a link of this kind can open a node.
+/// Checks that a link of this kind can point to a node of this kind.
 fn check_kind(node: NodeKind, kind: ShareKind, path: &DrivePath) -> Result<()> {
     match (node, kind) {
         (NodeKind::Folder, _) | (NodeKind::File, ShareKind::Read) => Ok(()),
         (NodeKind::File, ShareKind::Upload | ShareKind::Both) => {
-            Err(Error::invalid(format!("{path} is a file: only a folder takes uploads")))
+            Err(Error::invalid(format!("{path} is a file: only folders accept uploads")))
         }
         _ => Err(Error::invalid(format!("{path} is neither a file nor a folder"))),
     }
 }
 
-/// Returns the name of the guard that counts the share links of a project.
-fn guard_of(project: ProjectNumber) -> String {
+/// Returns the name of the guard record that counts the share links of a project.
+fn guard_name(project: ProjectNumber) -> String {
     format!("shares/{project}")
 }
 
-/// Returns the context in which the secret of a link is sealed. No cursor of a list has this context.
-fn context_of(id: &str) -> String {
+/// Returns the encryption context for a link's secret. It differs from the context of every listing cursor.
+fn secret_context(id: &str) -> String {
     format!("secret of link {id}")
 }
 
 /// Returns an audit event about a share link.
-fn about(link: &ShareLink, by: &Caller, event: &'static str) -> AuditEvent {
-    AuditEvent { project: Some(link.project), ..by.event(event, &link.id) }
+fn share_event(link: &ShareLink, caller: &Caller, event: &'static str) -> AuditEvent {
+    AuditEvent { project: Some(link.project), ..caller.audit_event(event, &link.id) }
 }

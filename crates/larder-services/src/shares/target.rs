@@ -1,13 +1,13 @@
-//! Finds the target of a share link, checks its password, and counts its downloads. Long requests ask again
-//! and again whether the link still opens, because it ends when its maker may no longer share files.
+//! Resolves a share link's target, checks its password, and counts its downloads. Long requests recheck the
+//! link periodically, because it stops working when its creator may no longer share files.
 
 use super::ShareLinks;
 use crate::access::ProjectAction;
 use crate::callers::Caller;
-use crate::passwords::is_right;
+use crate::passwords::verify_password;
 use crate::records::{LinkVisits, Precondition, RecordChanges, ShareLink, Versioned};
 use crate::retry;
-use larder_core::{Error, Name, Node, NodeId, Result};
+use larder_core::{Error, ErrorCode, Name, Node, NodeId, Result};
 use larder_drive::{Drive, is_in_tree, is_purged};
 use larder_store::Durability;
 use larder_store::catalog::RecordVersion;
@@ -15,39 +15,40 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The target of a share link.
-pub struct OpenShare {
-    /// The drive of its project.
+pub struct ShareTarget {
+    /// The project's drive.
     pub drive: Arc<Drive>,
     /// The file or folder.
     pub node: Node,
-    /// Its name; for a whole project, the name of the project.
+    /// The target's name, or the project name if the whole project is shared.
     pub name: Name,
-    /// True for a link that has got all files that it takes.
+    /// True if the link has reached its limit of uploaded files.
     pub is_full: bool,
 }
 
 impl ShareLinks {
-    /// Returns the link with this secret. Reads a few records, and never waits for a project.
+    /// Returns the link with this secret. Reads only a few records, and never waits for a project to open.
     ///
     /// # Errors
-    /// `NotFound` for an unknown link, for one that has ended, and for one whose maker may not share files of
-    /// the project any more. Errors of the catalog.
-    pub fn with_secret(&self, secret: &str) -> Result<ShareLink> {
-        let key = ShareLink::key_of(secret).ok_or_else(unknown_link)?;
+    /// `NotFound` if the link is unknown or expired, or its creator may no longer share the project's files;
+    /// catalog errors.
+    pub fn find_by_secret(&self, secret: &str) -> Result<ShareLink> {
+        let key = ShareLink::key_for_secret(secret).ok_or_else(unknown_link)?;
         self.live_share(&key)?.ok_or_else(unknown_link)
     }
 
-    /// Returns the target of a link. The first call about a project opens its drive, which may take time.
+    /// Returns the target of a link. The first call for a project opens its drive, which may be slow.
     ///
     /// # Errors
-    /// `NotFound` if the target was deleted; errors of the store.
-    pub fn open(&self, link: &ShareLink) -> Result<OpenShare> {
+    /// `NotFound` if the target was deleted; store errors.
+    pub fn open(&self, link: &ShareLink) -> Result<ShareTarget> {
         let drive = self.drives.open(link.project)?;
         if !is_in_tree(drive.catalog(), link.node)? {
             return Err(unknown_link());
         }
         let node = drive.node(link.node)?;
-        // A file of which some names are unknown seems to be in the tree.
+        // If not all names of a hard-linked file are known, `is_in_tree` can return true even though the file
+        // has been purged.
         if is_purged(drive.catalog(), &node)? {
             return Err(unknown_link());
         }
@@ -56,68 +57,73 @@ impl ShareLinks {
         } else if node.name.is_some() {
             node.name.clone()
         } else {
-            // The newest of several names is gone.
+            // The node stores only the name of its newest hard link, and that link has been removed. Use one
+            // of the remaining names.
             drive.catalog().names(node.id)?.into_iter().next().map(|(_, name)| name)
         };
         let is_full = self.is_full(link, &drive)?;
-        Ok(OpenShare { drive, node, name: name.ok_or_else(unknown_link)?, is_full })
+        Ok(ShareTarget { drive, node, name: name.ok_or_else(unknown_link)?, is_full })
     }
 
-    /// Repeats the permission check during a long request: returns true if the link still exists, and its
-    /// maker may still share files of the project. If a record cannot be read, the link counts as valid.
-    /// So does a parcel: it ends while its last bytes are on their way, and cannot be fetched again.
-    pub fn still_opens(&self, link: &ShareLink) -> bool {
-        link.parcel.is_some() || self.live_share(&link.key).map_or(true, |found| found.is_some())
+    /// Repeats the permission check during a long request. Returns true if the link still exists and its
+    /// creator may still share the project's files.
+    ///
+    /// If a record cannot be read, the link is assumed to be valid. One-time links always pass, because they
+    /// expire while their last bytes are in flight and cannot be downloaded again.
+    pub fn is_still_valid(&self, link: &ShareLink) -> bool {
+        link.parcel_version.is_some() || self.live_share(&link.key).map_or(true, |found| found.is_some())
     }
 
-    /// Returns the link with this key, unless its maker has lost the right to share.
+    /// Returns the link with this key, unless its creator has lost the right to share.
     fn live_share(&self, key: &[u8]) -> Result<Option<ShareLink>> {
         let found: Option<Versioned<ShareLink>> = self.records.find(key)?;
         let Some(Versioned { record: link, .. }) = found else { return Ok(None) };
-        if link.expires.is_some_and(|end| end <= self.records.latest_now()) {
+        if link.expires.is_some_and(|expires_at| expires_at <= self.records.latest_now()) {
             return Ok(None);
         }
-        let maker = Caller::operator(&link.by);
-        let is_active = self.callers.identity(&link.by)?.is_some();
-        Ok((is_active && self.access.permits(&maker, link.project, ProjectAction::Share)?).then_some(link))
+        let creator = Caller::operator(&link.creator);
+        let is_active = self.callers.active_account(&link.creator)?.is_some();
+        Ok((is_active && self.access.permits(&creator, link.project, ProjectAction::Share)?).then_some(link))
     }
 
-    /// Returns true if the link has no password, or this one. Comparing takes as long as for a log-in.
+    /// Returns true if `password` is correct or the link has no password. Verification takes as long as a
+    /// login.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record.
-    pub fn is_password(&self, link: &ShareLink, password: &str) -> Result<bool> {
-        link.hash.as_deref().map_or(Ok(true), |hash| is_right(password, hash))
+    pub fn check_password(&self, link: &ShareLink, password: &str) -> Result<bool> {
+        link.password_hash.as_deref().map_or(Ok(true), |hash| verify_password(password, hash))
     }
 
-    /// Counts a visit from `client`: once a minute, so that a reload is none. A failure is only logged.
-    pub fn note_visit(&self, link: &ShareLink, client: IpAddr) {
+    /// Counts a visit from `client`, at most once a minute so that reloads are not counted. Errors are only
+    /// logged.
+    pub fn record_visit(&self, link: &ShareLink, client: IpAddr) {
         let visitor = [&link.key[..], client.to_string().as_bytes()].concat();
-        if !self.visits.claim(&visitor, self.clock.monotonic()) {
+        if !self.recent_visits.claim(&visitor, self.clock.monotonic()) {
             return;
         }
         let counted = retry(|| {
             let Some(link) = self.records.find::<ShareLink>(&link.key)? else { return Ok(()) };
-            let known: Option<Versioned<LinkVisits>> = self.records.find(&link.record.key)?;
+            let stored: Option<Versioned<LinkVisits>> = self.records.find(&link.record.key)?;
             let (version, count) =
-                known.map_or((RecordVersion(0), 0), |known| (known.version, known.record.count));
+                stored.map_or((RecordVersion(0), 0), |stored| (stored.version, stored.record.count));
             let key = link.record.key.clone();
-            let visits = LinkVisits { key, count: count + 1, last: self.clock.now() };
+            let visits = LinkVisits { key, count: count + 1, last_visit_at: self.clock.now() };
             let mut changes = RecordChanges::default();
-            // If the link is removed meanwhile, nothing of it must stay.
-            changes.expect(&link);
+            // Do not leave an orphaned record if the link is removed concurrently.
+            changes.require_unchanged(&link);
             changes.put(&visits, Precondition::Version(version));
-            self.records.apply(changes, Durability::Process)
+            self.records.commit_with(changes, Durability::Process)
         });
         if let Err(error) = counted {
-            tracing::debug!(%error, link = %link.id, "visit of a link not recorded");
+            tracing::debug!(%error, link = %link.id, "cannot record share link visit");
         }
     }
 
     /// Counts a download, if the link allows a limited number. Returns false if none is left.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub fn count_download(&self, link: &ShareLink) -> Result<bool> {
         if link.downloads_left.is_none() {
             return Ok(true);
@@ -126,16 +132,19 @@ impl ShareLinks {
             let Some(Versioned { version, record }) = self.records.find::<ShareLink>(&link.key)? else {
                 return Ok(false);
             };
-            let Some(left) = record.downloads_left.unwrap_or_default().checked_sub(1) else {
+            let Some(remaining) = record.downloads_left.unwrap_or_default().checked_sub(1) else {
                 return Ok(false);
             };
             let mut changes = RecordChanges::default();
-            changes.put(&ShareLink { downloads_left: Some(left), ..record }, Precondition::Version(version));
+            changes.put(
+                &ShareLink { downloads_left: Some(remaining), ..record },
+                Precondition::Version(version),
+            );
             self.records.commit(changes).map(|()| true)
         })
     }
 }
 
 fn unknown_link() -> Error {
-    Error::not_found("this link does not exist, or has ended")
+    Error::not_found("this link does not exist or has expired").with_code(ErrorCode::LinkExpired)
 }

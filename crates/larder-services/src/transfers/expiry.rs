@@ -1,23 +1,24 @@
-//! Fails expired transfers, and removes old ones, and those of a removed user or project. `sweeps` and
-//! `removal` call this. A transfer that has failed here stays for a week, like any other that has ended.
+//! Fails expired transfers, and removes old transfers and those of a removed user or project. Called by
+//! `sweeps` and `user_removal`. A transfer that fails here is kept for a week, like any other finished
+//! transfer.
 
 use super::Transfers;
-use super::request::{count_of, remove_with_log};
-use crate::records::{REMOVED_AT_ONCE, RecordChanges, Transfer, Versioned};
+use super::request::{guard_name, remove_with_log};
+use crate::records::{REMOVAL_BATCH_SIZE, RecordChanges, Transfer, Versioned};
 use larder_core::{ProjectNumber, Result};
 use larder_policy::transfer::TransferInput;
 use larder_store::Durability;
-use larder_store::catalog::{RECORDS_PAGE_MAX, RecordRange};
+use larder_store::catalog::{MAX_RECORDS_PER_PAGE, RecordRange};
 
 impl Transfers {
-    /// Fails open transfers that have expired, and removes old ones, up to [`RECORDS_PAGE_MAX`] of them.
+    /// Fails open transfers that have expired, and removes old ones, up to [`MAX_RECORDS_PER_PAGE`] of them.
     ///
     /// # Errors
-    /// `Conflict` if one of them changed meanwhile; errors of the catalog.
-    pub(crate) fn end_expired_transfers(&self) -> Result<()> {
-        let expired: Vec<Versioned<Transfer>> = self.records.ended(RECORDS_PAGE_MAX)?;
+    /// `Conflict` if one of them changed concurrently; catalog errors.
+    pub(crate) fn sweep_expired(&self) -> Result<()> {
+        let expired: Vec<Versioned<Transfer>> = self.records.expired(MAX_RECORDS_PER_PAGE)?;
         expired.into_iter().try_for_each(|transfer| {
-            if transfer.record.file.state().has_ended() {
+            if transfer.record.file.state().is_finished() {
                 self.remove_transfer(&transfer)
             } else {
                 self.advance_transfer(transfer, TransferInput::Expired)?.map(drop)
@@ -28,24 +29,24 @@ impl Transfers {
     /// Removes the transfers that a user has requested.
     ///
     /// # Errors
-    /// `Conflict` if one of them changed meanwhile; errors of the catalog.
-    pub(crate) fn end_transfers_of(&self, user: &str) -> Result<()> {
-        self.remove_transfers(Transfer::BY_USER, Transfer::of_user(user))
+    /// `Conflict` if one of them changed concurrently; catalog errors.
+    pub(crate) fn remove_for_user(&self, user: &str) -> Result<()> {
+        self.remove_transfers(Transfer::BY_USER, Transfer::user_prefix(user))
     }
 
     /// Removes the transfers of a project that is being purged.
     ///
     /// # Errors
-    /// `Conflict` if one of them changed meanwhile; errors of the catalog.
-    pub(crate) fn end_transfers_in(&self, project: ProjectNumber) -> Result<()> {
-        self.remove_transfers(Transfer::BY_PROJECT, Transfer::of_project(project, None))
+    /// `Conflict` if one of them changed concurrently; catalog errors.
+    pub(crate) fn remove_for_project(&self, project: ProjectNumber) -> Result<()> {
+        self.remove_transfers(Transfer::BY_PROJECT, Transfer::project_prefix(project, None))
     }
 
-    fn remove_transfers(&self, index: u8, start: Vec<u8>) -> Result<()> {
-        let range = RecordRange::StartsWith(start);
+    fn remove_transfers(&self, index: u8, prefix: Vec<u8>) -> Result<()> {
+        let range = RecordRange::StartsWith(prefix);
         loop {
             let (found, _) =
-                self.records.page::<Transfer>(Some(index), range.clone(), None, REMOVED_AT_ONCE)?;
+                self.records.page::<Transfer>(Some(index), range.clone(), None, REMOVAL_BATCH_SIZE)?;
             if found.is_empty() {
                 return Ok(());
             }
@@ -54,10 +55,10 @@ impl Transfers {
     }
 
     fn remove_transfer(&self, transfer: &Versioned<Transfer>) -> Result<()> {
-        let count = self.records.guard(&count_of(&transfer.record.user))?;
+        let count = self.records.guard(&guard_name(&transfer.record.user))?;
         let mut changes = RecordChanges::default();
         remove_with_log(&mut changes, transfer);
-        changes.count(&count, count.record.count.saturating_sub(1));
-        self.records.apply(changes, Durability::Process)
+        changes.set_count(&count, count.record.count.saturating_sub(1));
+        self.records.commit_with(changes, Durability::Process)
     }
 }

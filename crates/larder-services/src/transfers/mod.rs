@@ -1,8 +1,8 @@
-//! Transfers of files to users and devices: their permissions, progress and event logs.
+//! Tracks file transfers to users and devices: permissions, progress and event logs.
 //!
-//! [`FileTransfer`](larder_policy::FileTransfer) is the state machine. Each change of the state is a commit,
-//! which also writes the event log. Progress alone is stored every few seconds; the latest is in memory. A
-//! transfer moves no bytes by itself: receivers read files and chunks as usual.
+//! [`FileTransfer`](larder_policy::FileTransfer) is the state machine. Every state change is a commit that
+//! also appends to the event log. Progress is only persisted every few seconds, and the latest value is kept
+//! in memory. A transfer does not move any data itself; receivers read files and chunks as usual.
 
 mod expiry;
 mod progress;
@@ -10,36 +10,36 @@ mod report;
 mod request;
 mod sources;
 
-pub use progress::TransferNews;
+pub use progress::TransferNotification;
 pub use report::TransferReport;
 pub use request::NewTransfer;
 
 use crate::access::ProjectHandle;
 use crate::callers::Caller;
-use crate::holders::Holders;
+use crate::hosts::HostDevices;
 use crate::records::{
     LoggedTransferEvent, Precondition, RecordChanges, RecordPage, Records, Stored, Transfer, Versioned,
 };
-use crate::{ServiceParts, retry};
+use crate::{SharedDeps, retry};
 use larder_core::{DAY_NS, Error, Result, Role, Timestamp};
 use larder_drive::{Clock, Drive};
 use larder_policy::Tick;
-use larder_policy::transfer::{Parties, TransferEvent, TransferInput, TransferSource, TransferState};
+use larder_policy::transfer::{TransferEvent, TransferInput, TransferRoles, TransferSource, TransferState};
 use larder_store::Durability;
 use larder_store::catalog::{RecordCursor, RecordRange};
 use progress::RunningTransfers;
 use std::sync::Arc;
 
 /// How long a transfer stays open after its last change.
-const OPEN_NS: i64 = 7 * DAY_NS;
-/// How long a transfer is remembered after its end.
-const KEPT_NS: i64 = 7 * DAY_NS;
-/// The most events in the log of a transfer. Later ones replace the oldest.
-const EVENTS_MAX: u64 = 100;
-/// Progress is logged at most this many times, evenly over the file.
+const IDLE_TIMEOUT_NS: i64 = 7 * DAY_NS;
+/// How long a finished transfer is kept.
+const RETENTION_NS: i64 = 7 * DAY_NS;
+/// The maximum number of events in a transfer's log. New events replace the oldest.
+const MAX_EVENTS: u64 = 100;
+/// Progress is logged at most this many times, at evenly spaced points in the file.
 const PROGRESS_STEPS: u64 = 10;
 
-/// A transfer as it is now.
+/// The current status of a transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransferStatus {
     /// The transfer, with its latest progress.
@@ -48,89 +48,93 @@ pub struct TransferStatus {
     pub speed_bytes_per_s: u64,
 }
 
-/// The transfers that a list has.
+/// Selects the transfers to list.
 pub struct TransferFilter<'a> {
-    /// The project, which the caller has entered.
+    /// The project, as opened for the caller.
     pub project: &'a ProjectHandle,
     /// Only transfers in this state.
     pub state: Option<TransferState>,
 }
 
 impl Transfer {
-    /// Returns whether `by` is the requester, an owner of the project, or the source. `role` is the caller's
-    /// role in the project.
-    pub fn parties(&self, by: &Caller, role: Role) -> Parties {
-        let own = by.token().map(|device| device.id.as_str());
+    /// Returns whether `caller` is the requester, an owner of the project, or the source. `role` is the
+    /// caller's role in the project.
+    pub fn roles_of(&self, caller: &Caller, role: Role) -> TransferRoles {
+        let caller_device = caller.token().map(|device| device.id.as_str());
         let source = self.file.source().and_then(TransferSource::device);
-        Parties {
-            is_requester: self.user == by.user,
+        TransferRoles {
+            is_requester: self.user == caller.user,
             is_owner: role == Role::Owner,
-            is_source: source.is_some() && source == own,
+            is_source: source.is_some() && source == caller_device,
         }
     }
 }
 
-/// The transfers of all projects.
+/// Manages the transfers of all projects.
 pub struct Transfers {
     records: Records,
     home: Arc<Drive>,
     clock: Clock,
     random: fn(&mut [u8]),
-    holders: Arc<Holders>,
-    /// Their progress.
+    hosts: Arc<HostDevices>,
+    /// In-memory progress and subscribers.
     running: RunningTransfers,
 }
 
 impl Transfers {
-    pub(crate) fn new(parts: &ServiceParts) -> Arc<Self> {
+    pub(crate) fn new(deps: &SharedDeps) -> Arc<Self> {
         Arc::new(Self {
-            records: parts.records.clone(),
-            home: parts.home.clone(),
-            clock: parts.clock.clone(),
-            random: parts.random,
-            holders: parts.holders.clone(),
+            records: deps.records.clone(),
+            home: deps.home.clone(),
+            clock: deps.clock.clone(),
+            random: deps.random,
+            hosts: deps.hosts.clone(),
             running: RunningTransfers::default(),
         })
     }
 
-    /// Returns a transfer in the project that the caller has entered.
+    /// Returns the status of a transfer in the given project.
     ///
     /// # Errors
-    /// `NotFound` for an unknown transfer, and for one that the caller may not see; errors of the catalog.
-    pub fn status(&self, by: &Caller, entered: &ProjectHandle, id: &str) -> Result<TransferStatus> {
-        self.seen_transfer(by, entered, id).map(|kept| self.transfer_status(kept.record))
+    /// `NotFound` if the transfer does not exist or the caller may not see it; catalog errors.
+    pub fn status(&self, caller: &Caller, project: &ProjectHandle, id: &str) -> Result<TransferStatus> {
+        self.visible_transfer(caller, project, id).map(|stored| self.transfer_status(stored.record))
     }
 
-    /// Returns a page of the transfers in a project, newest first. Owners see those of all members. Of the
-    /// pending ones, those that have lost their device without a commit come first.
+    /// Returns a page of a project's transfers, newest first. Owners see the transfers of all members. A
+    /// listing of pending transfers starts with those that are still stored as in progress, but whose source
+    /// device is gone.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub fn list(
         &self,
-        by: &Caller,
+        caller: &Caller,
         filter: &TransferFilter<'_>,
         after: Option<&RecordCursor>,
         limit: usize,
     ) -> Result<RecordPage<TransferStatus>> {
         let TransferFilter { project, state } = *filter;
         let index = if state.is_some() { Transfer::BY_STATE } else { Transfer::BY_PROJECT };
-        // After a crash, the index still has transfers from lost devices in the state before this one.
+        // After a crash, transfers whose device is gone count as pending, but are still indexed as in
+        // progress. That state sorts just before pending, so scan from the start of the project's index and
+        // stop after the pending transfers.
         let is_pending = state == Some(TransferState::Pending);
         let indexed = state.filter(|_| !is_pending);
-        let range = RecordRange::StartsWith(Transfer::of_project(project.number, indexed));
-        // Includes expired transfers: an open one fails when it expires, and stays in the list.
+        let range = RecordRange::StartsWith(Transfer::project_prefix(project.number, indexed));
+        // Include expired transfers, because an open transfer that expires counts as failed and must stay in
+        // the list.
         let (found, mut next) = self.records.page::<Transfer>(Some(index), range, after, limit)?;
         if is_pending && found.last().is_some_and(|last| last.record.file.state() > TransferState::Pending) {
             next = None;
         }
-        let found = found.into_iter().map(|kept| kept.record);
-        let is_seen = |transfer: &Transfer| {
-            !self.is_forgotten(transfer) && transfer.parties(by, project.role).may_see()
+        let found = found.into_iter().map(|stored| stored.record);
+        let is_visible = |transfer: &Transfer| {
+            !self.is_past_retention(transfer) && transfer.roles_of(caller, project.role).may_see()
         };
-        let seen = found.filter(is_seen).map(|transfer| self.transfer_status(transfer));
-        // One that has expired is in its last state until the next sweep.
-        let items = seen.filter(|status| state.is_none_or(|state| status.transfer.file.state() == state));
+        let visible = found.filter(is_visible).map(|transfer| self.transfer_status(transfer));
+        // An expired transfer stays indexed under its last state until the next sweep.
+        let items = visible.filter(|status| state.is_none_or(|state| status.transfer.file.state() == state));
         Ok(RecordPage { items: items.collect(), next })
     }
 
@@ -138,7 +142,7 @@ impl Transfers {
     /// [`Transfers::status`], which checks that the caller may see it.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub fn events(
         &self,
         transfer: &Transfer,
@@ -148,81 +152,86 @@ impl Transfers {
         self.records.list(None, RecordRange::StartsWith(transfer.key.clone()), after, limit)
     }
 
-    /// Applies a command or a report of a caller to a transfer, and returns the transfer.
+    /// Applies a caller's command or report to a transfer, and returns the new status.
     ///
     /// # Errors
-    /// Errors of [`Transfers::status`]; `Denied` if the caller may not do that; `Conflict` for a command to a
-    /// transfer that has ended.
+    /// Errors from [`Transfers::status`]; `Denied` if the caller may not do this; `Conflict` if a command is
+    /// sent to a finished transfer.
     pub fn change(
         &self,
-        by: &Caller,
-        entered: &ProjectHandle,
+        caller: &Caller,
+        project: &ProjectHandle,
         id: &str,
         input: &TransferInput,
     ) -> Result<TransferStatus> {
         retry(|| {
-            let mut seen = self.seen_transfer(by, entered, id)?;
-            if !seen.record.parties(by, entered.role).may(input) {
-                let what = match input {
+            let mut current = self.visible_transfer(caller, project, id)?;
+            if !current.record.roles_of(caller, project.role).may_submit(input) {
+                let message = match input {
                     TransferInput::Arrived(_) | TransferInput::Rejected(_) => {
                         "only the source, the receiver and owners may report progress"
                     }
                     _ => "only the user who requested the transfer, and owners, may do that",
                 };
-                return Err(Error::denied(what));
+                return Err(Error::denied(message));
             }
-            // To look for all chunks of a long file takes too long for reports without news.
-            if matches!(*input, TransferInput::Arrived(bytes) if bytes > seen.record.file.done_bytes())
-                && let Some(news) = self.new_server_source(&entered.drive, &seen.record)?
+            // Check whether the server can act as the source, but only if the report has new progress,
+            // because the check looks up every chunk of the file.
+            if matches!(*input, TransferInput::Arrived(bytes) if bytes > current.record.file.done_bytes())
+                && let Some(source_change) = self.new_server_source(&project.drive, &current.record)?
             {
-                self.advance_transfer(seen, news)??;
-                seen = self.seen_transfer(by, entered, id)?;
+                self.advance_transfer(current, source_change)??;
+                current = self.visible_transfer(caller, project, id)?;
             }
-            self.advance_transfer(seen, input.clone())
+            self.advance_transfer(current, input.clone())
         })?
     }
 
-    /// Applies an observation of the server to a transfer, such as that a source can be reached. Unknown
+    /// Applies a server-side observation to a transfer, such as a source becoming reachable. Unknown
     /// transfers are ignored.
     ///
     /// # Errors
-    /// `Conflict` for a command to a transfer that has ended; errors of the catalog.
-    pub fn note(&self, key: &[u8], input: &TransferInput) -> Result<()> {
+    /// `Conflict` for a command to a finished transfer; catalog errors.
+    pub fn observe(&self, key: &[u8], input: &TransferInput) -> Result<()> {
         retry(|| match self.records.stored_transfer(key)? {
-            Some(kept) => Ok(self.advance_transfer(kept, input.clone())?.map(drop)),
+            Some(stored) => Ok(self.advance_transfer(stored, input.clone())?.map(drop)),
             None => Ok(Ok(())),
         })?
     }
 
     /// Returns a transfer that the caller may see.
-    fn seen_transfer(&self, by: &Caller, entered: &ProjectHandle, id: &str) -> Result<Versioned<Transfer>> {
-        let found = match Transfer::key_of(id) {
+    fn visible_transfer(
+        &self,
+        caller: &Caller,
+        project: &ProjectHandle,
+        id: &str,
+    ) -> Result<Versioned<Transfer>> {
+        let found = match Transfer::key_for_id(id) {
             Some(key) => self.records.stored_transfer(&key)?,
             None => None,
         };
-        let is_seen = |transfer: &Transfer| {
-            let is_here = transfer.project == entered.number && !self.is_forgotten(transfer);
-            is_here && transfer.parties(by, entered.role).may_see()
+        let is_visible = |transfer: &Transfer| {
+            let is_in_project = transfer.project == project.number && !self.is_past_retention(transfer);
+            is_in_project && transfer.roles_of(caller, project.role).may_see()
         };
         let unknown = || Error::not_found(format!("there is no transfer {id}"));
-        found.filter(|kept| is_seen(&kept.record)).ok_or_else(unknown)
+        found.filter(|stored| is_visible(&stored.record)).ok_or_else(unknown)
     }
 
-    /// Returns true for a transfer that has ended and was remembered for long enough. The next sweep removes
-    /// it.
-    fn is_forgotten(&self, transfer: &Transfer) -> bool {
-        transfer.file.state().has_ended() && has_come(&self.home, transfer.until)
+    /// Returns true for a finished transfer whose retention has passed. The next sweep removes it.
+    fn is_past_retention(&self, transfer: &Transfer) -> bool {
+        transfer.file.state().is_finished() && has_passed(&self.home, transfer.expires_at)
     }
 
-    /// Completes a stored transfer with its latest progress, the devices that can be reached, and its expiry.
+    /// Updates a stored transfer with its latest progress, device reachability and expiry.
     fn transfer_status(&self, mut transfer: Transfer) -> TransferStatus {
-        let measured = self.running.measured(&transfer.key, tick(&self.clock));
+        let measured = self.running.measurement(&transfer.key, uptime(&self.clock));
         if let Some(measured) = measured {
             transfer.file.restore_progress(measured.done_bytes);
         }
-        self.look_for_holders(&mut transfer);
-        if has_come(&self.home, transfer.until) {
-            // An open transfer can always expire, and one that has ended ignores it.
+        self.refresh_hosts(&mut transfer);
+        if has_passed(&self.home, transfer.expires_at) {
+            // This cannot fail: an open transfer can always expire, and a finished one ignores the input.
             let _ = transfer.file.handle(TransferInput::Expired);
         }
         let is_moving = transfer.file.state() == TransferState::InProgress;
@@ -230,23 +239,24 @@ impl Transfers {
         TransferStatus { transfer, speed_bytes_per_s: speed.unwrap_or_default() }
     }
 
-    /// Applies `input` to a transfer, and reports what changed. The inner error is that of
-    /// [`FileTransfer::handle`](larder_policy::FileTransfer::handle): trying again does not help.
+    /// Applies `input` to a transfer, and notifies subscribers. The result is nested so that callers can
+    /// retry the outer error only. The inner error comes from
+    /// [`FileTransfer::handle`](larder_policy::FileTransfer::handle) and must not be retried.
     ///
     /// # Errors
-    /// `Conflict` if the transfer was changed meanwhile; errors of the catalog.
+    /// `Conflict` if the transfer was changed concurrently; catalog errors.
     fn advance_transfer(
         &self,
-        seen: Versioned<Transfer>,
+        current: Versioned<Transfer>,
         input: TransferInput,
     ) -> Result<Result<TransferStatus>> {
-        let Versioned { version, record: stored } = seen;
-        let now = tick(&self.clock);
+        let Versioned { version, record: stored } = current;
+        let now = uptime(&self.clock);
         let mut transfer = stored.clone();
-        if let Some(measured) = self.running.measured(&stored.key, now) {
+        if let Some(measured) = self.running.measurement(&stored.key, now) {
             transfer.file.restore_progress(measured.done_bytes);
         }
-        self.look_for_holders(&mut transfer);
+        self.refresh_hosts(&mut transfer);
         let is_report = matches!(input, TransferInput::Arrived(_));
         let is_about_source = matches!(input, TransferInput::Online(_) | TransferInput::Offline(_));
         let events = match transfer.file.handle(input) {
@@ -256,88 +266,90 @@ impl Transfers {
         let is_progress = is_report
             && transfer.file.state() == stored.file.state()
             && events.iter().all(|event| *event == TransferEvent::Progress);
-        let is_due = if stored.file.state().has_ended() {
+        let should_store = if stored.file.state().is_finished() {
             false
         } else if is_progress {
-            let due = self.running.arrived(&transfer, now);
-            if due.report {
-                self.report_transfer(&transfer, Some(TransferEvent::Progress));
+            let due = self.running.record_progress(&transfer, now);
+            if due.should_notify {
+                self.notify(&transfer, Some(TransferEvent::Progress));
             }
-            due.store || has_come(&self.home, stored.until)
+            due.should_store || has_passed(&self.home, stored.expires_at)
         } else {
             transfer.file != stored.file
         };
-        if !is_due {
+        if !should_store {
             return Ok(Ok(self.transfer_status(transfer)));
         }
         let mut changes = RecordChanges::default();
         let step = |bytes: u64| bytes.saturating_mul(PROGRESS_STEPS) / stored.file.total_bytes().max(1);
         let is_new_step = step(stored.file.done_bytes()) != step(transfer.file.done_bytes());
         for event in events.iter().filter(|_| !is_progress || is_new_step) {
-            self.log_transfer(&mut changes, &mut transfer, *event);
+            self.log_event(&mut changes, &mut transfer, *event);
         }
-        // A device that comes and goes must not keep a transfer open forever.
+        // Do not extend the expiry when a source connects or disconnects, because a flapping device would
+        // keep the transfer open forever.
         if !is_about_source {
-            transfer.until = self.transfer_end(&transfer);
+            transfer.expires_at = self.expiry_for(&transfer);
         }
         changes.put(&transfer, Precondition::Version(version));
-        // Progress may be lost with the machine, and sources are looked up again.
-        let is_lossy = is_progress || is_about_source;
-        let durability = if is_lossy { Durability::Process } else { Durability::Power };
-        self.records.apply(changes, durability)?;
+        // It is fine to lose progress in a power failure, and sources are looked up again anyway.
+        let may_be_lost = is_progress || is_about_source;
+        let durability = if may_be_lost { Durability::Process } else { Durability::Power };
+        self.records.commit_with(changes, durability)?;
         if !is_progress {
-            self.running.changed(&transfer, now);
-            // Subscribers also get changes that the log leaves out: a resumed transfer, or a source that has
-            // come or left.
-            let other = events.is_empty().then_some(TransferEvent::Progress);
-            // The report of a start also says how much has arrived.
+            self.running.update_meter(&transfer, now);
+            // Subscribers are also told about changes that the log omits: a resumed transfer, or a source
+            // that connected or disconnected.
+            let fallback_event = events.is_empty().then_some(TransferEvent::Progress);
+            // The start event already includes the progress.
             let has_started = events.contains(&TransferEvent::Started);
-            let is_new = |event: &TransferEvent| !has_started || *event != TransferEvent::Progress;
-            let reported = events.into_iter().filter(is_new).chain(other);
-            reported.for_each(|event| self.report_transfer(&transfer, Some(event)));
+            let should_report = |event: &TransferEvent| !has_started || *event != TransferEvent::Progress;
+            let reported = events.into_iter().filter(should_report).chain(fallback_event);
+            reported.for_each(|event| self.notify(&transfer, Some(event)));
         }
         Ok(Ok(self.transfer_status(transfer)))
     }
 
-    /// Adds an event to the log of a transfer, and notes its time in the transfer.
-    fn log_transfer(&self, changes: &mut RecordChanges, transfer: &mut Transfer, event: TransferEvent) {
+    /// Adds an event to the log of a transfer. If the event starts or finishes the transfer, also records its
+    /// time in the transfer.
+    fn log_event(&self, changes: &mut RecordChanges, transfer: &mut Transfer, event: TransferEvent) {
         let at = self.clock.now();
         match event {
-            TransferEvent::Started => _ = transfer.started.get_or_insert(at),
+            TransferEvent::Started => _ = transfer.started_at.get_or_insert(at),
             TransferEvent::Completed | TransferEvent::Failed | TransferEvent::Cancelled => {
-                transfer.ended = Some(at);
+                transfer.finished_at = Some(at);
             }
             TransferEvent::Progress | TransferEvent::Paused => {}
         }
         changes.put(&LoggedTransferEvent::new(transfer, event, at), Precondition::Any);
-        if let Some(oldest) = transfer.events.checked_sub(EVENTS_MAX) {
-            let key = LoggedTransferEvent::key_of(&transfer.key, oldest);
-            changes.forget(LoggedTransferEvent::TABLE, key);
+        if let Some(oldest) = transfer.event_count.checked_sub(MAX_EVENTS) {
+            let key = LoggedTransferEvent::key_for(&transfer.key, oldest);
+            changes.remove_unchecked(LoggedTransferEvent::TABLE, key);
         }
-        transfer.events += 1;
+        transfer.event_count += 1;
     }
 
-    /// Reports an event to the subscribers of the transfer; `None` stands for a new transfer.
-    fn report_transfer(&self, transfer: &Transfer, event: Option<TransferEvent>) {
-        self.running.report(TransferNews { event, status: self.transfer_status(transfer.clone()) });
+    /// Sends an event to the transfer's subscribers. `None` means a new transfer.
+    fn notify(&self, transfer: &Transfer, event: Option<TransferEvent>) {
+        self.running.notify(TransferNotification { event, status: self.transfer_status(transfer.clone()) });
     }
 
     /// Returns the expiry of a transfer that changes now.
-    fn transfer_end(&self, transfer: &Transfer) -> Timestamp {
-        if transfer.file.state().has_ended() {
-            return self.records.end_after(KEPT_NS);
+    fn expiry_for(&self, transfer: &Transfer) -> Timestamp {
+        if transfer.file.state().is_finished() {
+            return self.records.expiry_after(RETENTION_NS);
         }
-        let end = self.records.end_after(OPEN_NS);
-        transfer.ends.map_or(end, |ends| ends.min(end))
+        let idle_expiry = self.records.expiry_after(IDLE_TIMEOUT_NS);
+        transfer.deadline.map_or(idle_expiry, |deadline| deadline.min(idle_expiry))
     }
 }
 
-/// Returns true if a time has come.
-fn has_come(home: &Drive, at: Timestamp) -> bool {
+/// Returns true if `at` is not in the future.
+fn has_passed(home: &Drive, at: Timestamp) -> bool {
     at <= home.retention().accepted_now()
 }
 
-/// Returns the time since the machine started.
-fn tick(clock: &Clock) -> Tick {
+/// Returns the system uptime.
+fn uptime(clock: &Clock) -> Tick {
     Tick::default().after(clock.monotonic())
 }

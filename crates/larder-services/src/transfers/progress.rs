@@ -1,4 +1,4 @@
-//! The latest progress and the speed of transfers, in memory. Reports both to subscribers.
+//! Tracks the latest progress and speed of transfers in memory, and notifies subscribers.
 
 use super::{TransferStatus, Transfers};
 use crate::records::Transfer;
@@ -10,19 +10,19 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::broadcast;
 
-/// The most transfers that are measured. At this limit, all measurements are dropped, which loses the
-/// progress of some seconds.
-const MEASURED_MAX: usize = 10_000;
-/// The longest queue of a subscriber. If it is slower, it misses the oldest events.
-const NEWS_MAX: usize = 256;
+/// The maximum number of transfers with a meter, which holds their latest progress and speed. At this limit
+/// all meters are dropped, which loses a few seconds of progress.
+const MAX_METERS: usize = 10_000;
+/// The capacity of a subscriber's queue. A slow subscriber misses the oldest events.
+const QUEUE_CAPACITY: usize = 256;
 
-/// Something that happened to a transfer.
+/// A notification about a transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TransferNews {
-    /// The event; `None` if the transfer was requested. `Progress` also stands for a transfer that was
-    /// resumed, or has other sources.
+pub struct TransferNotification {
+    /// The event, or `None` if the transfer was just requested. `Progress` is also used when a transfer is
+    /// resumed or its sources change.
     pub event: Option<TransferEvent>,
-    /// The transfer afterwards.
+    /// The status after the event.
     pub status: TransferStatus,
 }
 
@@ -32,83 +32,83 @@ pub(super) struct Measurement {
     pub(super) speed_bytes_per_s: u64,
 }
 
-/// The actions that new progress needs.
+/// Which actions a progress update calls for.
 pub(super) struct DueActions {
-    pub(super) report: bool,
-    pub(super) store: bool,
+    pub(super) should_notify: bool,
+    pub(super) should_store: bool,
 }
 
 /// The topic of a subscription: the transfers in a project, or only those of one user there.
 type Topic = (ProjectNumber, Option<String>);
 
-/// The transfers that move, and their subscribers.
+/// The meters of active transfers, and their subscribers.
 #[derive(Default)]
 pub(super) struct RunningTransfers {
     meters: Mutex<HashMap<Vec<u8>, TransferMeter>>,
-    /// The subscribers by topic, so that progress wakes only those of this transfer.
-    followers: Mutex<HashMap<Topic, broadcast::Sender<Arc<TransferNews>>>>,
+    /// The subscribers by topic, so that a progress update only wakes those interested in its transfer.
+    subscribers: Mutex<HashMap<Topic, broadcast::Sender<Arc<TransferNotification>>>>,
 }
 
 impl RunningTransfers {
-    /// Returns the progress of a transfer, if it is measured.
-    pub(super) fn measured(&self, key: &[u8], now: Tick) -> Option<Measurement> {
+    /// Returns the progress and speed of a transfer, or `None` if it has no meter.
+    pub(super) fn measurement(&self, key: &[u8], now: Tick) -> Option<Measurement> {
         let meters = self.meters.lock();
         let meter = meters.get(key)?;
         Some(Measurement { done_bytes: meter.done_bytes(), speed_bytes_per_s: meter.speed_bytes_per_s(now) })
     }
 
-    /// Measures the progress of a transfer.
-    pub(super) fn arrived(&self, transfer: &Transfer, now: Tick) -> DueActions {
+    /// Records a transfer's progress in its meter, and returns whether it is time to notify subscribers and
+    /// to store the progress.
+    pub(super) fn record_progress(&self, transfer: &Transfer, now: Tick) -> DueActions {
         let done_bytes = transfer.file.done_bytes();
         let mut meters = self.meters.lock();
-        if meters.len() >= MEASURED_MAX && !meters.contains_key(&transfer.key) {
+        if meters.len() >= MAX_METERS && !meters.contains_key(&transfer.key) {
             meters.clear();
         }
         let meter = meters.entry(transfer.key.clone()).or_insert_with(|| TransferMeter::new(now, done_bytes));
-        meter.arrived(now, done_bytes);
-        DueActions { report: meter.claim_report(now), store: meter.claim_store(now) }
+        meter.record_progress(now, done_bytes);
+        DueActions { should_notify: meter.claim_report(now), should_store: meter.claim_persist(now) }
     }
 
-    /// Begins to measure a transfer, or forgets one that has ended.
-    pub(super) fn changed(&self, transfer: &Transfer, now: Tick) {
-        if transfer.file.state().has_ended() {
+    /// Starts metering a transfer, or stops if it has finished.
+    pub(super) fn update_meter(&self, transfer: &Transfer, now: Tick) {
+        if transfer.file.state().is_finished() {
             self.meters.lock().remove(&transfer.key);
         } else {
-            // The change is reported and stored in any case.
-            self.arrived(transfer, now);
+            // Ignore the result, because the caller reports and stores this change in any case.
+            self.record_progress(transfer, now);
         }
     }
 
-    /// Sends news to the subscribers of the transfer.
-    pub(super) fn report(&self, news: TransferNews) {
-        let Transfer { project, user, .. } = &news.status.transfer;
+    /// Sends a notification to the transfer's subscribers.
+    pub(super) fn notify(&self, notification: TransferNotification) {
+        let Transfer { project, user, .. } = &notification.status.transfer;
         let topics = [(*project, None), (*project, Some(user.clone()))];
-        let news = Arc::new(news);
-        let followers = self.followers.lock();
-        for sender in topics.iter().filter_map(|topic| followers.get(topic)) {
-            // Fails if the last one has left.
-            let _ = sender.send(news.clone());
+        let notification = Arc::new(notification);
+        let subscribers = self.subscribers.lock();
+        for sender in topics.iter().filter_map(|topic| subscribers.get(topic)) {
+            // This fails if the last subscriber has gone.
+            let _ = sender.send(notification.clone());
         }
     }
 }
 
 impl Transfers {
-    /// Subscribes to the events of the transfers in a project, or only of those that `user` has requested
-    /// there. The caller has to check permissions. Progress comes at most four times a second for each
-    /// transfer.
-    pub fn follow(
+    /// Subscribes to the events of a project's transfers, optionally only those requested by `user`. The
+    /// caller must check permissions. Progress events are sent at most four times per second per transfer.
+    pub fn subscribe(
         &self,
         project: ProjectNumber,
         user: Option<&str>,
-    ) -> broadcast::Receiver<Arc<TransferNews>> {
+    ) -> broadcast::Receiver<Arc<TransferNotification>> {
         let topic = (project, user.map(str::to_owned));
-        let mut followers = self.running.followers.lock();
-        if let Some(sender) = followers.get(&topic) {
+        let mut subscribers = self.running.subscribers.lock();
+        if let Some(sender) = subscribers.get(&topic) {
             return sender.subscribe();
         }
-        followers.retain(|_, sender| sender.receiver_count() > 0);
-        let (sender, receiver) = broadcast::channel(NEWS_MAX);
-        followers.insert(topic, sender);
+        subscribers.retain(|_, sender| sender.receiver_count() > 0);
+        let (sender, receiver) = broadcast::channel(QUEUE_CAPACITY);
+        subscribers.insert(topic, sender);
         receiver
     }
 }

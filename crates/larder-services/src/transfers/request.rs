@@ -1,8 +1,8 @@
-//! Requests files: starts a transfer, or resumes an earlier one.
+//! Handles download requests by starting a transfer or resuming an earlier one.
 
-use super::report::blake3_for;
-use super::sources::devices_with;
-use super::{EVENTS_MAX, TransferStatus, Transfers, has_come};
+use super::report::to_blake3;
+use super::sources::host_device_ids;
+use super::{MAX_EVENTS, TransferStatus, Transfers, has_passed};
 use crate::access::ProjectHandle;
 use crate::callers::Caller;
 use crate::records::{
@@ -13,113 +13,118 @@ use larder_core::{Error, ErrorKind, Node, Result, Timestamp};
 use larder_policy::transfer::{FileTransfer, TransferInput, TransferSource, TransferState};
 use larder_store::catalog::RecordRange;
 
-/// The most transfers of a user that are remembered, with those that have ended.
-const TRANSFERS_MAX: u64 = 1000;
-/// The most transfers among which an earlier or an old one is searched.
-const SEARCHED_MAX: usize = 100;
+/// The maximum number of stored transfers per user, including finished ones.
+const MAX_TRANSFERS_PER_USER: u64 = 1000;
+/// The maximum number of transfers to scan when looking for one to resume or replace.
+const MAX_SCANNED: usize = 100;
 
 /// A file that a user requests.
 #[derive(Clone, Debug)]
 pub struct NewTransfer {
     /// The file, as the caller sees it.
     pub node: Node,
-    /// Its path in the project, without a slash at its start.
+    /// The path in the project, without a leading slash.
     pub path: String,
     /// The BLAKE3 or SHA-256 hash that the file must have, in lower-case hexadecimal digits.
     pub hash: Option<String>,
-    /// The id of the device that receives the file.
+    /// The ID of the device that receives the file.
     pub device: Option<String>,
-    /// How urgent it is: 1 to 10, the most urgent.
+    /// The priority from 1 to 10, where 10 is the most urgent.
     pub priority: Option<u8>,
-    /// When the transfer fails even if it moves; `None` for no such time.
-    pub ends: Option<Timestamp>,
+    /// An optional deadline, after which the transfer fails even if it is making progress.
+    pub deadline: Option<Timestamp>,
 }
 
 impl Transfers {
-    /// Describes the transfer of a file in the project that the caller has entered, for
-    /// [`Transfers::request`].
+    /// Builds the transfer record for a file in the given project, to pass to [`Transfers::request`].
     ///
     /// # Errors
     /// `IsADirectory` for a folder; `Invalid` for anything else that is not a file; `Conflict` if the file
-    /// has another hash; errors of the catalog.
-    pub fn new_transfer(&self, by: &Caller, entered: &ProjectHandle, new: &NewTransfer) -> Result<Transfer> {
-        let NewTransfer { node, path, hash, device, priority, ends } = new;
-        let Some(head) = node.head() else {
+    /// has a different hash; catalog errors.
+    pub fn new_transfer(
+        &self,
+        caller: &Caller,
+        project: &ProjectHandle,
+        spec: &NewTransfer,
+    ) -> Result<Transfer> {
+        let NewTransfer { node, path, hash, device, priority, deadline } = spec;
+        let Some(root) = node.manifest_root() else {
             let kind = if node.is_folder() { ErrorKind::IsADirectory } else { ErrorKind::Invalid };
             return Err(Error::new(kind, format!("{path} is not a file")));
         };
-        let known = entered.drive.hashes().get(head)?.map(|hash| hash.to_string());
+        let stored_hash = project.drive.hashes().get(root)?.map(|hash| hash.to_string());
         let hash = match hash {
-            Some(hash) if known.as_ref() != Some(hash) => Some(blake3_for(&entered.drive, head, hash)?),
+            Some(hash) if stored_hash.as_ref() != Some(hash) => Some(to_blake3(&project.drive, root, hash)?),
             hash => hash.clone(),
         };
-        if known.is_some() && hash.is_some() && known != hash {
-            return Err(Error::conflict(format!("{path} has another hash")));
+        if stored_hash.is_some() && hash.is_some() && stored_hash != hash {
+            return Err(Error::conflict(format!("{path} has a different hash")));
         }
-        let holders = devices_with(&entered.drive, node)?;
-        let sources = if holders.is_empty() { vec![TransferSource::Server] } else { Vec::new() };
+        let hosts = host_device_ids(&project.drive, node)?;
+        let sources = if hosts.is_empty() { vec![TransferSource::Server] } else { Vec::new() };
         let mut transfer = Transfer {
             key: Upload::new_key(self.random),
-            user: by.user.clone(),
-            project: entered.number,
+            user: caller.user.clone(),
+            project: project.number,
             node: node.id,
-            etag: head.etag(),
+            etag: root.etag(),
             path: path.clone(),
             device: device.clone(),
-            holders,
-            hash: known.or(hash),
+            host_devices: hosts,
+            hash: stored_hash.or(hash),
             priority: *priority,
-            ends: *ends,
-            requested: self.clock.now(),
-            started: None,
-            ended: None,
-            until: Timestamp::default(),
-            events: 0,
-            file: FileTransfer::new(head.size_bytes, sources),
-            other: UnknownFields::new(),
+            deadline: *deadline,
+            requested_at: self.clock.now(),
+            started_at: None,
+            finished_at: None,
+            expires_at: Timestamp::default(),
+            event_count: 0,
+            file: FileTransfer::new(root.size_bytes, sources),
+            unknown_fields: UnknownFields::new(),
         };
-        self.look_for_holders(&mut transfer);
-        if let Some(news) = self.new_server_source(&entered.drive, &transfer)? {
-            transfer.file.handle(news)?;
+        self.refresh_hosts(&mut transfer);
+        if let Some(input) = self.new_server_source(&project.drive, &transfer)? {
+            transfer.file.handle(input)?;
         }
-        transfer.until = self.transfer_end(&transfer);
+        transfer.expires_at = self.expiry_for(&transfer);
         Ok(transfer)
     }
 
-    /// Prepares to store a new transfer. If the same device has an open transfer of the same content, because
-    /// it was interrupted, prepares to renew, resume and return that. Once it is committed,
-    /// [`Transfers::report_request`] reports it.
+    /// Prepares storing a new transfer. If the same device has an interrupted transfer of the same content,
+    /// that transfer is renewed, resumed and returned instead. After committing, call
+    /// [`Transfers::notify_requested`].
     ///
     /// # Errors
-    /// `NotFound` if the user was removed; `RateLimited` for a user with too many transfers that move; errors
-    /// of the catalog.
-    pub fn request(&self, new: &Transfer) -> Result<Prepared<TransferStatus>> {
-        let mut transfer = new.clone();
+    /// `NotFound` if the user was removed; `RateLimited` if the user has too many active transfers; catalog
+    /// errors.
+    pub fn request(&self, requested: &Transfer) -> Result<Prepared<TransferStatus>> {
+        let mut transfer = requested.clone();
         let mut changes = RecordChanges::default();
-        if let Some(Versioned { version, record: earlier }) = self.earlier_transfer(&transfer)? {
-            // The server may have got the content meanwhile.
-            let is_elsewhere = transfer.holders != earlier.holders;
-            transfer.file.adopt_rejected(&earlier.file);
-            let mut file = if is_elsewhere { transfer.file } else { earlier.file };
-            if new.file.source() == Some(&TransferSource::Server) {
+        if let Some(Versioned { version, record: earlier }) = self.find_resumable(&transfer)? {
+            // The server may have received the content in the meantime.
+            let have_hosts_changed = transfer.host_devices != earlier.host_devices;
+            transfer.file.inherit_rejected(&earlier.file);
+            let mut file = if have_hosts_changed { transfer.file } else { earlier.file };
+            if requested.file.source() == Some(&TransferSource::Server) {
                 file.handle(TransferInput::Online(TransferSource::Server))?;
             }
-            // A user who requests the file again does not want to wait.
+            // Resume a paused transfer, because a user who requests the file again wants it now.
             file.handle(TransferInput::Resume)?;
             let hash = transfer.hash.or_else(|| earlier.hash.clone());
-            let Transfer { until, holders, priority, ends, .. } = transfer;
-            transfer = Transfer { until, holders, priority, ends, hash, file, ..earlier };
+            let Transfer { expires_at, host_devices: hosts, priority, deadline, .. } = transfer;
+            transfer =
+                Transfer { expires_at, host_devices: hosts, priority, deadline, hash, file, ..earlier };
             changes.put(&transfer, Precondition::Version(version));
         } else {
-            // The commit expects this record: if the user is removed meanwhile, it fails, and no transfer
-            // remains.
-            changes.expect(&self.records.user(&transfer.user)?);
-            let count = self.records.guard(&count_of(&transfer.user))?;
-            if count.record.count < TRANSFERS_MAX {
-                changes.count(&count, count.record.count + 1);
+            // Check the account, so that the commit fails and leaves no transfer behind if the user is
+            // removed concurrently.
+            changes.require_unchanged(&self.records.user(&transfer.user)?);
+            let count = self.records.guard(&guard_name(&transfer.user))?;
+            if count.record.count < MAX_TRANSFERS_PER_USER {
+                changes.set_count(&count, count.record.count + 1);
             } else {
                 self.replace_old_transfer(&mut changes, &transfer.user)?;
-                changes.expect(&count);
+                changes.require_unchanged(&count);
             }
             changes.put(&transfer, Precondition::Absent);
         }
@@ -127,25 +132,25 @@ impl Transfers {
         Ok(Prepared { value, changes, records: self.records.clone() })
     }
 
-    /// Reports a transfer that was requested to the subscribers.
-    pub fn report_request(&self, requested: &TransferStatus) {
-        self.report_transfer(&requested.transfer, None);
+    /// Notifies subscribers of a newly requested transfer.
+    pub fn notify_requested(&self, requested: &TransferStatus) {
+        self.notify(&requested.transfer, None);
     }
 
     /// Returns the open transfer of the same content to the same device.
-    fn earlier_transfer(&self, new: &Transfer) -> Result<Option<Versioned<Transfer>>> {
+    fn find_resumable(&self, requested: &Transfer) -> Result<Option<Versioned<Transfer>>> {
         let is_same = |old: &Transfer| {
-            old.device == new.device
-                && old.user == new.user
-                && (old.node, &old.etag) == (new.node, &new.etag)
-                && !has_come(&self.home, old.until)
+            old.device == requested.device
+                && old.user == requested.user
+                && (old.node, &old.etag) == (requested.node, &requested.etag)
+                && !has_passed(&self.home, old.expires_at)
         };
-        if new.device.is_none() {
+        if requested.device.is_none() {
             return Ok(None);
         }
         for state in [TransferState::InProgress, TransferState::Pending, TransferState::Paused] {
-            let range = RecordRange::StartsWith(Transfer::of_project(new.project, Some(state)));
-            let (found, _) = self.records.page(Some(Transfer::BY_STATE), range, None, SEARCHED_MAX)?;
+            let range = RecordRange::StartsWith(Transfer::project_prefix(requested.project, Some(state)));
+            let (found, _) = self.records.page(Some(Transfer::BY_STATE), range, None, MAX_SCANNED)?;
             if let Some(same) = found.into_iter().find(|old: &Versioned<Transfer>| is_same(&old.record)) {
                 return Ok(Some(same));
             }
@@ -153,34 +158,34 @@ impl Transfers {
         Ok(None)
     }
 
-    /// Removes an old transfer of a user with `changes`: one that has ended, or else one with a source that
-    /// was never reported as started. Programs may read a file without sending reports.
+    /// Adds the removal of one of the user's old transfers to `changes`. Prefers a finished transfer, then
+    /// one that has a source but was never reported as started, since applications may read a file without
+    /// sending reports.
     fn replace_old_transfer(&self, changes: &mut RecordChanges, user: &str) -> Result<()> {
-        let range = RecordRange::StartsWith(Transfer::of_user(user));
-        let (oldest, _) =
-            self.records.page::<Transfer>(Some(Transfer::BY_USER), range, None, SEARCHED_MAX)?;
-        let is_unused = |old: &Transfer| old.started.is_none() && old.file.source().is_some();
-        let ended = oldest.iter().find(|old| old.record.file.state().has_ended());
-        let old = ended.or_else(|| oldest.iter().find(|old| is_unused(&old.record)));
-        let full = || {
-            let what = format!("user {user} has {TRANSFERS_MAX} transfers: cancel one first");
-            Error::new(ErrorKind::RateLimited, what)
+        let range = RecordRange::StartsWith(Transfer::user_prefix(user));
+        let (oldest, _) = self.records.page::<Transfer>(Some(Transfer::BY_USER), range, None, MAX_SCANNED)?;
+        let is_unused = |old: &Transfer| old.started_at.is_none() && old.file.source().is_some();
+        let finished = oldest.iter().find(|old| old.record.file.state().is_finished());
+        let old = finished.or_else(|| oldest.iter().find(|old| is_unused(&old.record)));
+        let limit_error = || {
+            let message = format!("user {user} has {MAX_TRANSFERS_PER_USER} transfers: cancel one first");
+            Error::new(ErrorKind::RateLimited, message)
         };
-        remove_with_log(changes, old.ok_or_else(full)?);
+        remove_with_log(changes, old.ok_or_else(limit_error)?);
         Ok(())
     }
 }
 
-/// Returns the name of the guard that counts the transfers of `user`.
-pub(super) fn count_of(user: &str) -> String {
+/// Returns the name of the guard record that counts the transfers of `user`.
+pub(super) fn guard_name(user: &str) -> String {
     format!("transfers/{user}")
 }
 
-/// Removes a transfer and its log with `changes`.
+/// Adds the removal of a transfer and its log to `changes`.
 pub(super) fn remove_with_log(changes: &mut RecordChanges, transfer: &Versioned<Transfer>) {
     changes.remove(transfer);
-    let Transfer { key, events, .. } = &transfer.record;
-    for number in events.saturating_sub(EVENTS_MAX)..*events {
-        changes.forget(LoggedTransferEvent::TABLE, LoggedTransferEvent::key_of(key, number));
+    let Transfer { key, event_count, .. } = &transfer.record;
+    for number in event_count.saturating_sub(MAX_EVENTS)..*event_count {
+        changes.remove_unchecked(LoggedTransferEvent::TABLE, LoggedTransferEvent::key_for(key, number));
     }
 }

@@ -1,4 +1,4 @@
-//! Hashes a file by SHA-256 and BLAKE3, because clients may send either hash.
+//! Hashes a file with both SHA-256 and BLAKE3, because clients may send either hash.
 
 use larder_core::{ChunkId, hex};
 use sha2::{Digest, Sha256};
@@ -17,10 +17,10 @@ impl FileHasher {
         self.blake3.update(bytes);
     }
 
-    /// Returns the BLAKE3 hash if one of both is `expected`, in lower-case hexadecimal digits.
-    pub(crate) fn blake3_if(self, expected: &str) -> Option<ChunkId> {
+    /// Returns the BLAKE3 hash if either hash equals `expected`, which is in lowercase hexadecimal.
+    pub(crate) fn verify(self, expected: &str) -> Option<ChunkId> {
         let blake3 = ChunkId(*self.blake3.finalize().as_bytes());
-        let is_expected = blake3.to_string() == expected || hex::digits(&self.sha256.finalize()) == expected;
+        let is_expected = blake3.to_string() == expected || hex::encode(&self.sha256.finalize()) == expected;
         is_expected.then_some(blake3)
     }
 }

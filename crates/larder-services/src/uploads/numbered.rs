@@ -1,215 +1,221 @@
-//! Chunked uploads of Nextcloud clients: numbered pieces of any size, in any order. Often, only the last
-//! request names the size and the path of the file.
+//! Chunked uploads from Nextcloud clients: numbered parts of any size, in any order.
 //!
-//! So the caller publishes the joined content itself, and then ends the upload.
+//! Often only the final request gives the file's size and path, so the caller publishes the concatenated
+//! content itself and then finishes the upload.
 
-use super::{PieceWriter, UploadSession, UploadStatus, Uploads, each_piece, place};
+use super::{PartWriter, UploadSession, UploadStatus, Uploads, for_each_part, resolve_location};
 use crate::access::ProjectAction;
 use crate::callers::Caller;
 use crate::records::{
-    Piece, Precondition, Receipt, RecordChanges, Stored, Upload, UploadState, UploadedFile, Versioned,
+    Precondition, Receipt, RecordChanges, Stored, Upload, UploadPart, UploadState, UploadedFile, Versioned,
 };
-use crate::{NewUpload, Pieces, retry};
-use larder_core::{DAY_NS, Error, ErrorKind, Head, Result, Role};
-use larder_drive::{Drive, SealedUpload};
+use crate::{PartLayout, UploadSpec, retry};
+use larder_core::{DAY_NS, Error, ErrorKind, ManifestRoot, Result, Role};
+use larder_drive::{Drive, FinalizedUpload};
 use larder_store::Durability;
 use larder_store::catalog::RecordVersion;
 use std::sync::Arc;
 
-/// The most pieces that are listed. Clients send at most 10,000.
-const LISTED_MAX: usize = 10_000;
+/// The maximum number of parts listed. Clients send at most 10,000.
+const MAX_LISTED_PARTS: usize = 10_000;
 
-/// A piece that has arrived.
+/// A received part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NumberedPiece {
-    /// The number. Pieces are joined in the order of their numbers.
+pub struct NumberedPart {
+    /// The part number. Parts are concatenated in numeric order.
     pub number: u64,
     /// The size in bytes.
     pub size_bytes: u64,
 }
 
 impl Uploads {
-    /// Starts an upload in numbered pieces, which its user finds by `name`. `project` is the project of the
-    /// file, or `None` if it is not known yet: then any project with room for `size_bytes` keeps the pieces.
-    /// `size_bytes` is 0 if the size is not known yet.
+    /// Starts a numbered upload, which the user can look up by `name`.
+    ///
+    /// `project` is the file's project. If it is not known yet, pass `None`, and the parts are stored in any
+    /// project with room for `size_bytes`. `size_bytes` is 0 if the size is not known yet.
     ///
     /// # Errors
-    /// `Denied` for a user who may write nowhere; errors of [`Uploads::start`].
+    /// `Denied` if the user cannot write to any project; errors from [`Uploads::start`].
     pub fn start_numbered(
         &self,
-        by: &Caller,
+        caller: &Caller,
         project: Option<&str>,
         name: &str,
         size_bytes: u64,
     ) -> Result<Upload> {
         let start = |project: &str| {
-            let new = NewUpload {
+            let spec = UploadSpec {
                 project: project.to_owned(),
                 path: String::new(),
                 size_bytes: size_bytes.max(1),
-                pieces: Pieces::Numbered,
+                layout: PartLayout::Numbered,
                 hash: None,
                 if_version: None,
                 mtime: None,
                 device: None,
                 metadata: Some(name.to_owned()),
-                is_part: true,
+                is_partial: true,
             };
-            retry(|| self.start(by, new.clone())?.commit())
+            retry(|| self.start(caller, spec.clone())?.commit())
         };
         if let Some(project) = project {
             return start(project);
         }
-        let mut refusal = Error::denied("this user may not write in any project");
-        for own in self.access.visible_projects(by)?.iter().filter(|own| own.role != Role::Viewer) {
-            match start(&own.id) {
-                Err(error) if error.kind() == ErrorKind::QuotaExceeded => refusal = error,
+        let mut rejection = Error::denied("this user cannot write to any project");
+        for visible in
+            self.access.visible_projects(caller)?.iter().filter(|visible| visible.role != Role::Viewer)
+        {
+            match start(&visible.id) {
+                Err(error) if error.kind() == ErrorKind::QuotaExceeded => rejection = error,
                 started => return started,
             }
         }
-        Err(refusal)
+        Err(rejection)
     }
 
-    /// Returns the open upload in numbered pieces that the caller's user has called `name`.
+    /// Returns the user's open numbered upload called `name`.
     ///
     /// # Errors
-    /// `NotFound`; errors of [`Uploads::status`].
-    pub fn numbered(&self, by: &Caller, name: &str) -> Result<UploadStatus> {
-        let purpose = Upload::purpose_of_numbered(&by.user, name);
-        let found: Option<Versioned<Upload>> = self.records.find_in(Some(Upload::BY_PURPOSE), &purpose)?;
+    /// `NotFound`; errors from [`Uploads::status`].
+    pub fn find_numbered(&self, caller: &Caller, name: &str) -> Result<UploadStatus> {
+        let resume_key = Upload::numbered_resume_key(&caller.user, name);
+        let found: Option<Versioned<Upload>> =
+            self.records.find_in(Some(Upload::BY_RESUME_KEY), &resume_key)?;
         let Some(Versioned { record: upload, .. }) = &found else {
             return Err(Error::not_found(format!("there is no upload {name}")));
         };
-        self.status(by, &upload.id())
+        self.status(caller, &upload.id())
     }
 
-    /// Returns the pieces that have arrived, in the order of their numbers, at most 10,000.
+    /// Returns up to 10,000 received parts, in numeric order.
     ///
     /// # Errors
-    /// `NotFound` and `Denied`, as for [`Uploads::status`]; errors of the store.
-    pub fn numbered_pieces(&self, by: &Caller, id: &str) -> Result<Vec<NumberedPiece>> {
-        let session = self.session(by, id)?;
-        let mut pieces = Vec::new();
-        each_piece(&session.records, &session.upload.key, |piece| {
-            pieces.push(NumberedPiece { number: piece.offset(), size_bytes: piece.head.size_bytes });
-            Ok(pieces.len() < LISTED_MAX)
+    /// `NotFound` and `Denied`, as for [`Uploads::status`]; store errors.
+    pub fn numbered_parts(&self, caller: &Caller, id: &str) -> Result<Vec<NumberedPart>> {
+        let session = self.session(caller, id)?;
+        let mut parts = Vec::new();
+        for_each_part(&session.records, &session.upload.key, |part| {
+            parts.push(NumberedPart { number: part.offset(), size_bytes: part.manifest_root.size_bytes });
+            Ok(parts.len() < MAX_LISTED_PARTS)
         })?;
-        Ok(pieces)
+        Ok(parts)
     }
 
-    /// Begins to receive the piece `number`, as [`Uploads::begin_piece`] does, if the quota has room for it.
-    /// `size_bytes` is 0 if its size is not known yet.
+    /// Starts receiving part `number`, like [`Uploads::begin_part`], if it fits in the quota. `size_bytes`
+    /// is 0 if the part's size is not known yet.
     ///
     /// # Errors
-    /// `QuotaExceeded`; errors of [`Uploads::begin_piece`].
-    pub fn begin_numbered(
+    /// `QuotaExceeded`; errors from [`Uploads::begin_part`].
+    pub fn begin_numbered_part(
         self: &Arc<Self>,
-        by: &Caller,
+        caller: &Caller,
         id: &str,
         number: u64,
         size_bytes: u64,
-    ) -> Result<PieceWriter> {
-        let UploadSession { upload, receipt, drive, records } = self.session(by, id)?;
-        let replaced: Option<Versioned<Piece>> = records.find(&Piece::key_of(&upload.key, number))?;
-        let replaced_bytes = replaced.map_or(0, |kept| kept.record.head.size_bytes);
+    ) -> Result<PartWriter> {
+        let UploadSession { upload, receipt, drive, records } = self.session(caller, id)?;
+        let replaced: Option<Versioned<UploadPart>> =
+            records.find(&UploadPart::key_for(&upload.key, number))?;
+        let replaced_bytes = replaced.map_or(0, |stored| stored.record.manifest_root.size_bytes);
         let other_bytes = receipt.record.received_bytes.saturating_sub(replaced_bytes);
         let bytes = other_bytes.saturating_add(size_bytes.max(1));
         drive.quota().check_room(bytes)?;
-        retry(|| self.reserve_more(&drive, &upload.key, bytes))?;
-        self.begin_piece(by, id, number)
+        retry(|| self.grow_reservation(&drive, &upload.key, bytes))?;
+        self.begin_part(caller, id, number)
     }
 
-    /// Removes a piece that has arrived.
+    /// Removes a received part.
     ///
     /// # Errors
-    /// `NotFound` if there is none with this number; errors of [`Uploads::status`].
-    pub fn forget_numbered(&self, by: &Caller, id: &str, number: u64) -> Result<()> {
+    /// `NotFound` if there is no part with this number; errors from [`Uploads::status`].
+    pub fn remove_numbered_part(&self, caller: &Caller, id: &str, number: u64) -> Result<()> {
         retry(|| {
-            let UploadSession { upload, receipt, records, .. } = self.changing_session(by, id)?;
-            let key = Piece::key_of(&upload.key, number);
-            let found: Option<Versioned<Piece>> = records.find(&key)?;
-            let piece = found.ok_or_else(|| Error::not_found(format!("there is no piece {number}")))?.record;
+            let UploadSession { upload, receipt, records, .. } = self.session_for_update(caller, id)?;
+            let key = UploadPart::key_for(&upload.key, number);
+            let found: Option<Versioned<UploadPart>> = records.find(&key)?;
+            let part = found.ok_or_else(|| Error::not_found(format!("there is no part {number}")))?.record;
             let mut after = receipt.record;
-            after.received_bytes = after.received_bytes.saturating_sub(piece.head.size_bytes);
-            after.pieces = after.pieces.saturating_sub(1);
+            after.received_bytes = after.received_bytes.saturating_sub(part.manifest_root.size_bytes);
+            after.part_count = after.part_count.saturating_sub(1);
             let mut changes = RecordChanges::default();
-            changes.forget(Piece::TABLE, key);
+            changes.remove_unchecked(UploadPart::TABLE, key);
             changes.put(&after, Precondition::Version(receipt.version));
             records.commit(changes)
         })
     }
 
-    /// Joins the pieces for a file in `drive`, which may belong to another project. Reads little of them.
+    /// Concatenates the parts into content for a file in `drive`, which may belong to another project. Only a
+    /// small amount of their data is read.
     ///
     /// # Errors
-    /// `Invalid` if they do not have `size_bytes` together; `Conflict` if pieces arrive or are removed
-    /// meanwhile; errors of [`Uploads::status`].
-    pub fn join_numbered(
+    /// `Invalid` if their total size is not `size_bytes`; `Conflict` if parts are added or removed
+    /// concurrently; errors from [`Uploads::status`].
+    pub fn concatenate_numbered(
         &self,
-        by: &Caller,
+        caller: &Caller,
         id: &str,
         drive: &Arc<Drive>,
         size_bytes: Option<u64>,
-    ) -> Result<SealedUpload> {
-        let session = self.session(by, id)?;
+    ) -> Result<FinalizedUpload> {
+        let session = self.session(caller, id)?;
         let UploadSession { upload, receipt, records, .. } = &session;
         let mut content = drive.upload();
-        each_piece(records, &upload.key, |piece| {
-            content.append_from(&session.drive, &piece.head).map(|()| true)
+        for_each_part(records, &upload.key, |part| {
+            content.append_from(&session.drive, &part.manifest_root).map(|()| true)
         })?;
-        // Garbage collection may have deleted chunks before they were protected, unless records still list
-        // them now.
-        let now: Option<Versioned<Receipt>> = records.find(&receipt.record.key)?;
-        if now.map_or(RecordVersion(0), |now| now.version) != receipt.version {
-            return Err(Error::conflict(format!("the pieces of upload {id} have changed meanwhile")));
+        // Garbage collection may have deleted chunks before `content` took a lease on them. That cannot have
+        // happened if the part records still reference the chunks, so check that the receipt is unchanged.
+        let current: Option<Versioned<Receipt>> = records.find(&receipt.record.key)?;
+        if current.map_or(RecordVersion(0), |current| current.version) != receipt.version {
+            return Err(Error::conflict(format!("the parts of upload {id} were changed concurrently")));
         }
-        let joined_bytes = content.written_bytes();
-        if size_bytes.is_some_and(|size_bytes| size_bytes != joined_bytes) {
-            let what = format!("the pieces have {joined_bytes} bytes, which is not the size of the file");
-            return Err(Error::invalid(what));
+        let total_bytes = content.written_bytes();
+        if size_bytes.is_some_and(|size_bytes| size_bytes != total_bytes) {
+            let message =
+                format!("the parts add up to {total_bytes} bytes, which is not the size of the file");
+            return Err(Error::invalid(message));
         }
-        content.seal()
+        content.finalize()
     }
 
-    /// Ends an upload whose joined pieces the caller has published, and reports that to the project of the
-    /// file. `names` begins with the name of the project. The path in the project follows.
+    /// Finishes an upload whose concatenated content the caller has published, and notifies the file's
+    /// project. `names` is the project name followed by the components of the path.
     ///
     /// # Errors
-    /// `NotFound` for an unknown upload, and if the file has another path by now: then the upload ends
-    /// without a report. Errors of [`crate::Access::enter`] and of the store.
-    pub fn end_numbered(&self, by: &Caller, id: &str, names: &[String]) -> Result<()> {
-        let upload = self.own_upload(by, id)?.record;
-        let reported = self.report_numbered(by, &upload, names);
+    /// `NotFound` for an unknown upload, or if the file has moved, in which case the upload is finished
+    /// without a notification. Errors from [`crate::Access::open_project`] and the store.
+    pub fn finish_numbered(&self, caller: &Caller, id: &str, names: &[String]) -> Result<()> {
+        let upload = self.own_upload(caller, id)?.record;
+        let reported = self.report_numbered(caller, &upload, names);
         self.remove_upload(&upload.key, |_| true).and(reported)
     }
 
-    /// Stores a finished upload in the project of the file, which may be another one than that of the pieces.
-    /// It ends after a day, as others do.
-    fn report_numbered(&self, by: &Caller, upload: &Upload, names: &[String]) -> Result<()> {
-        let (project, path) = names
-            .split_first()
-            .ok_or_else(|| Error::invalid("expected the names of a project and of a file"))?;
-        let entered = self.access.enter(by, project, ProjectAction::Write)?;
+    /// Records a finished upload for the file's project, which may differ from the project that held the
+    /// parts. Like other finished uploads, the record expires after a day.
+    fn report_numbered(&self, caller: &Caller, upload: &Upload, names: &[String]) -> Result<()> {
+        let (project, path) =
+            names.split_first().ok_or_else(|| Error::invalid("expected a project name and a file path"))?;
+        let handle = self.access.open_project(caller, project, ProjectAction::Write)?;
         let path = path.join("/");
-        let (folder, name) = place(&entered.drive, &path)?;
-        let node = entered.drive.lookup(folder, &name)?;
+        let (folder, name) = resolve_location(&handle.drive, &path)?;
+        let node = handle.drive.lookup(folder, &name)?;
         let file = UploadedFile {
             node: node.id,
             version: node.version,
-            etag: node.head().map(Head::etag).unwrap_or_default(),
+            etag: node.manifest_root().map(ManifestRoot::etag).unwrap_or_default(),
             is_new: false,
-            is_joined: false,
+            is_concatenated: false,
         };
-        let ended = Upload {
+        let finished = Upload {
             key: Upload::new_key(self.random),
-            project: entered.number,
+            project: handle.number,
             path,
-            until: self.records.end_after(DAY_NS),
+            expires_at: self.records.expiry_after(DAY_NS),
             state: UploadState::Published(file),
             ..upload.clone()
         };
         let mut changes = RecordChanges::default();
-        changes.put(&ended, Precondition::Absent);
-        self.records.apply(changes, Durability::Process)
+        changes.put(&finished, Precondition::Absent);
+        self.records.commit_with(changes, Durability::Process)
     }
 }

@@ -1,67 +1,76 @@
-//! Removes uploads that were cancelled, have expired or make room for others, and those of users who lose
-//! access. The record goes last, so that the next sweep finishes an interrupted removal.
+//! Removes canceled, expired and evicted uploads, and those of users who lose access. The record is removed
+//! last, so that the next sweep can complete an interrupted removal.
 
-use super::{PIECES_AT_ONCE, Uploads, count_of, reserved_in};
+use super::{PART_BATCH_SIZE, Uploads, count_guard_name, reservation_guard_name};
 use crate::callers::Caller;
 use crate::records::{
-    Piece, Precondition, Receipt, RecordChanges, Records, Stored, Upload, UploadState, Versioned,
+    Precondition, Receipt, RecordChanges, Records, Stored, Upload, UploadPart, UploadState, Versioned,
 };
 use crate::retry;
 use larder_core::{ErrorKind, ProjectNumber, Result, Timestamp};
 use larder_store::Durability;
 use larder_store::catalog::RecordRange;
 
-/// Uploads that are read at once.
-const UPLOADS_AT_ONCE: usize = 100;
+/// The number of uploads read per batch.
+const UPLOAD_BATCH_SIZE: usize = 100;
 
 impl Uploads {
-    /// Removes an upload of the caller's user, with its pieces. A published file stays.
+    /// Removes one of the user's uploads and its parts. An already published file is not affected.
     ///
     /// # Errors
-    /// `NotFound` for an unknown upload, and for one of another user; errors of the store.
-    pub fn cancel(&self, by: &Caller, id: &str) -> Result<()> {
-        let upload = self.own_upload(by, id)?.record;
+    /// `NotFound` for an unknown upload or another user's upload; store errors.
+    pub fn cancel(&self, caller: &Caller, id: &str) -> Result<()> {
+        let upload = self.own_upload(caller, id)?.record;
         self.remove_upload(&upload.key, |_| true)
     }
 
-    /// Removes the uploads that have ended.
+    /// Removes expired uploads.
     ///
     /// # Errors
-    /// `Corrupt` for damaged data; the first error of the store. The other uploads are removed nevertheless.
-    pub(crate) fn end_expired_uploads(&self) -> Result<()> {
+    /// `Corrupt` for damaged data; the first store error. A failure for one upload does not stop the removal
+    /// of the others.
+    pub(crate) fn remove_expired(&self) -> Result<()> {
         let now = self.home.retention().accepted_now();
-        self.remove_uploads(Upload::BY_UNTIL, &self.records.until_now(), |upload| upload.until < now)
+        self.remove_uploads(Upload::BY_EXPIRY, &self.records.before_now(), |upload| upload.expires_at < now)
     }
 
-    /// Removes the uploads of a user: those into one project, or all.
+    /// Removes a user's uploads to one project, or to all projects.
     ///
     /// # Errors
-    /// `Corrupt` for damaged data; the first error of the store. The other uploads are removed nevertheless.
-    pub(crate) fn end_uploads_of(&self, user: &str, project: Option<ProjectNumber>) -> Result<()> {
-        let range = RecordRange::Is(user.as_bytes().to_vec());
-        let is_due = |upload: &Upload| project.is_none_or(|project| upload.project == project);
-        self.remove_uploads(Upload::BY_USER, &range, is_due)
+    /// `Corrupt` for damaged data; the first store error. A failure for one upload does not stop the removal
+    /// of the others.
+    pub(crate) fn remove_for_user(&self, user: &str, project: Option<ProjectNumber>) -> Result<()> {
+        let range = RecordRange::Exact(user.as_bytes().to_vec());
+        let should_remove = |upload: &Upload| project.is_none_or(|project| upload.project == project);
+        self.remove_uploads(Upload::BY_USER, &range, should_remove)
     }
 
-    fn remove_uploads(&self, index: u8, range: &RecordRange, is_due: impl Fn(&Upload) -> bool) -> Result<()> {
+    fn remove_uploads(
+        &self,
+        index: u8,
+        range: &RecordRange,
+        should_remove: impl Fn(&Upload) -> bool,
+    ) -> Result<()> {
         let mut outcome = Ok(());
-        for upload in self.records.scan::<Upload>(Some(index), range.clone(), UPLOADS_AT_ONCE) {
+        for upload in self.records.scan::<Upload>(Some(index), range.clone(), UPLOAD_BATCH_SIZE) {
             let upload = upload?.record;
-            if is_due(&upload) {
-                outcome = outcome.and(self.remove_upload(&upload.key, &is_due));
+            if should_remove(&upload) {
+                outcome = outcome.and(self.remove_upload(&upload.key, &should_remove));
             }
         }
         outcome
     }
 
-    /// Removes an upload if it is due: first cancels it, then removes its pieces, and last its record.
+    /// Removes an upload if `should_remove` returns true. Cancels it first, then removes its parts, and
+    /// finally its record.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the store.
-    pub(super) fn remove_upload(&self, key: &[u8], is_due: impl Fn(&Upload) -> bool) -> Result<()> {
-        let due = retry(|| {
+    /// `Corrupt` for a damaged record; store errors.
+    pub(super) fn remove_upload(&self, key: &[u8], should_remove: impl Fn(&Upload) -> bool) -> Result<()> {
+        let upload_project = retry(|| {
             let found: Option<Versioned<Upload>> = self.records.find(key)?;
-            let Some(Versioned { version, record: upload }) = found.filter(|kept| is_due(&kept.record))
+            let Some(Versioned { version, record: upload }) =
+                found.filter(|stored| should_remove(&stored.record))
             else {
                 return Ok(None);
             };
@@ -69,55 +78,60 @@ impl Uploads {
             if upload.is_open() {
                 let mut changes = RecordChanges::default();
                 self.release(&mut changes, &upload)?;
-                // With an expiry in the past, so that the next sweep finishes an interrupted removal.
-                let cancelled = Upload { state: UploadState::Cancelled, until: Timestamp(0), ..upload };
+                // Set the expiry to the past, so that the next sweep finishes the removal if it is
+                // interrupted.
+                let cancelled = Upload { state: UploadState::Cancelled, expires_at: Timestamp(0), ..upload };
                 changes.put(&cancelled, Precondition::Version(version));
                 self.records.commit(changes)?;
             }
             Ok(Some(project))
         })?;
-        let Some(project) = due else { return Ok(()) };
+        let Some(project) = upload_project else { return Ok(()) };
         match self.drives.open(project) {
-            Ok(drive) => forget_content(&self.records.of_project(drive.catalog_of_records()), key)?,
-            // A purged project leaves nothing.
+            Ok(drive) => remove_parts(&self.records.with_catalog(drive.shared_catalog()), key)?,
+            // A purged project has nothing left to remove.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
         let mut changes = RecordChanges::default();
-        changes.forget(Upload::TABLE, key.to_vec());
-        self.records.apply(changes, Durability::Process)
+        changes.remove_unchecked(Upload::TABLE, key.to_vec());
+        self.records.commit_with(changes, Durability::Process)
     }
 
-    /// Releases the place and the reserved bytes of an open upload.
+    /// Stops counting an open upload against its user's limit, and releases the bytes that it reserves in the
+    /// project.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged record; errors of the catalog.
+    /// `Corrupt` for a damaged record; catalog errors.
     pub(super) fn release(&self, changes: &mut RecordChanges, upload: &Upload) -> Result<()> {
-        let open = self.records.guard(&count_of(&upload.user))?;
-        changes.count(&open, open.record.count.saturating_sub(1));
-        let reserved = self.records.guard(&reserved_in(upload.project))?;
-        changes.count(&reserved, reserved.record.count.saturating_sub(upload.reserved_bytes()));
+        let open_counter = self.records.guard(&count_guard_name(&upload.user))?;
+        changes.set_count(&open_counter, open_counter.record.count.saturating_sub(1));
+        let reserved_counter = self.records.guard(&reservation_guard_name(upload.project))?;
+        changes.set_count(
+            &reserved_counter,
+            reserved_counter.record.count.saturating_sub(upload.reserved_bytes()),
+        );
         Ok(())
     }
 }
 
-/// Removes the receipt and the pieces of an upload from the catalog of its project. The receipt goes first,
-/// because commits that need the pieces expect it.
+/// Removes an upload's parts and its receipt (its progress record) from the project's catalog. The receipt
+/// goes first, because every commit that needs the parts has a precondition on it.
 ///
 /// # Errors
-/// `Corrupt` for a damaged record; errors of the catalog.
-pub(super) fn forget_content(records: &Records, upload: &[u8]) -> Result<()> {
+/// `Corrupt` for a damaged record; catalog errors.
+pub(super) fn remove_parts(records: &Records, upload_key: &[u8]) -> Result<()> {
     let mut changes = RecordChanges::default();
-    changes.forget(Receipt::TABLE, Receipt::key_of(upload));
-    records.apply(changes, Durability::Process)?;
+    changes.remove_unchecked(Receipt::TABLE, Receipt::key_for(upload_key));
+    records.commit_with(changes, Durability::Process)?;
     loop {
-        let range = RecordRange::StartsWith(upload.to_vec());
-        let (pieces, _) = records.page::<Piece>(None, range, None, PIECES_AT_ONCE)?;
-        if pieces.is_empty() {
+        let range = RecordRange::StartsWith(upload_key.to_vec());
+        let (parts, _) = records.page::<UploadPart>(None, range, None, PART_BATCH_SIZE)?;
+        if parts.is_empty() {
             return Ok(());
         }
         let mut changes = RecordChanges::default();
-        pieces.into_iter().for_each(|piece| changes.forget(Piece::TABLE, piece.record.key));
-        records.apply(changes, Durability::Process)?;
+        parts.into_iter().for_each(|part| changes.remove_unchecked(UploadPart::TABLE, part.record.key));
+        records.commit_with(changes, Durability::Process)?;
     }
 }

@@ -1,88 +1,98 @@
-//! Makes room in the quota of a project for an upload that begins or grows.
+//! Makes room in a project's quota for a new or growing upload.
 //!
-//! Each open upload reserves the size of its file, also if its client never comes back. So those that are not
-//! active make room for new ones: as few as possible, and none for a file that would not fit even then.
+//! Every open upload reserves its file size, even if its client never returns. Inactive uploads are therefore
+//! evicted to make room for new ones. As few as possible are evicted, and none if the file would still not
+//! fit.
 
-use super::{Uploads, reserved_in};
-use crate::records::{Member, Precondition, RecordChanges, Upload, Versioned, of_project};
+use super::{Uploads, reservation_guard_name};
+use crate::records::{MemberRecord, Precondition, RecordChanges, Upload, Versioned, project_range};
 use larder_core::{Error, Result};
 use larder_drive::{Drive, QuotaExcess};
 use larder_store::Durability;
-use larder_store::catalog::{RECORDS_PAGE_MAX, RecordRange};
+use larder_store::catalog::{MAX_RECORDS_PER_PAGE, RecordRange};
 
 impl Uploads {
-    /// Reserves `bytes` for an upload whose client has announced fewer, or has not announced its size. Else,
-    /// several such uploads could each fill the quota. Changes nothing once the upload has ended.
+    /// Grows an upload's reservation to `bytes`, for a client that announced a smaller size or none.
+    /// Otherwise several such uploads could each fill the quota. Does nothing if the upload is no longer
+    /// open.
     ///
     /// # Errors
-    /// `QuotaExceeded` if they do not fit beside the other open uploads; `Conflict` if others have made room,
-    /// or have changed the reservation: then the caller tries again. Errors of the store.
-    pub(super) fn reserve_more(&self, drive: &Drive, key: &[u8], bytes: u64) -> Result<()> {
+    /// `QuotaExceeded` if the bytes do not fit alongside the other open uploads; `Conflict` if other uploads
+    /// were evicted or the reservation changed, in which case the caller retries; store errors.
+    pub(super) fn grow_reservation(&self, drive: &Drive, key: &[u8], bytes: u64) -> Result<()> {
         let found: Option<Versioned<Upload>> = self.records.find(key)?;
-        let Some(Versioned { version, record: before }) = found.filter(|kept| kept.record.is_open()) else {
+        let Some(Versioned { version, record: before }) = found.filter(|stored| stored.record.is_open())
+        else {
             return Ok(());
         };
         let growth_bytes = bytes.saturating_sub(before.size_bytes);
         if growth_bytes == 0 {
             return Ok(());
         }
-        let reserved = self.records.guard(&reserved_in(before.project))?;
-        let open_bytes = reserved.record.count.saturating_add(growth_bytes);
+        let reserved_counter = self.records.guard(&reservation_guard_name(before.project))?;
+        let open_bytes = reserved_counter.record.count.saturating_add(growth_bytes);
         self.make_room_in_quota(drive, &before, open_bytes)?;
         let mut changes = RecordChanges::default();
-        changes.count(&reserved, open_bytes);
+        changes.set_count(&reserved_counter, open_bytes);
         changes.put(&Upload { size_bytes: bytes, ..before }, Precondition::Version(version));
-        // After a power failure, the next piece reserves them again.
-        self.records.apply(changes, Durability::Process)
+        // If a power failure loses this, the next part reserves the bytes again.
+        self.records.commit_with(changes, Durability::Process)
     }
 
-    /// Checks that the quota leaves `open_bytes` for the open uploads of a project, with `new`, which begins
-    /// or grows. If it does not, removes others that are not active, the least recently used first.
+    /// Checks that the quota leaves `open_bytes` for the project's open uploads, including `incoming`, which
+    /// is the upload being started or grown. If not, evicts inactive uploads, least recently used first.
     ///
     /// # Errors
-    /// `QuotaExceeded` if that would not suffice: then all of them stay. `Conflict` after a removal, which
-    /// has changed what the caller has read. Errors of the store.
-    pub(super) fn make_room_in_quota(&self, drive: &Drive, new: &Upload, open_bytes: u64) -> Result<()> {
-        let Some(QuotaExcess { bytes, refusal }) = drive.quota().excess(open_bytes)? else { return Ok(()) };
-        // Most often, files fill the quota. Then the uploads of all members need not be read.
-        if bytes > self.records.guard(&reserved_in(new.project))?.record.count {
-            return Err(refusal);
+    /// `QuotaExceeded` if eviction would not free enough, in which case nothing is evicted. `Conflict` after
+    /// an eviction, because it invalidates what the caller has read. Store errors.
+    pub(super) fn make_room_in_quota(&self, drive: &Drive, incoming: &Upload, open_bytes: u64) -> Result<()> {
+        let Some(QuotaExcess { bytes, rejection }) = drive.quota().excess(open_bytes)? else { return Ok(()) };
+        // If the excess is larger than all reservations together, eviction cannot help, so skip scanning
+        // every member's uploads. This is the usual case, because the quota is mostly filled by files.
+        if bytes > self.records.guard(&reservation_guard_name(incoming.project))?.record.count {
+            return Err(rejection);
         }
-        let removed = first_with(self.idle_uploads(new)?, bytes).ok_or(refusal)?;
-        removed.iter().try_for_each(|upload| self.remove_upload(&upload.key, |now| !self.is_active(now)))?;
-        Err(Error::conflict("other uploads have made room for this one"))
+        let evicted = select_for_eviction(self.idle_uploads(incoming)?, bytes).ok_or(rejection)?;
+        evicted
+            .iter()
+            .try_for_each(|upload| self.remove_upload(&upload.key, |current| !self.is_active(current)))?;
+        Err(Error::conflict("other uploads were evicted to make room for this one"))
     }
 
-    /// Returns the uploads that may make room for `new`, the least recently used first.
-    fn idle_uploads(&self, new: &Upload) -> Result<Vec<Upload>> {
+    /// Returns the uploads that may be evicted for `incoming`, least recently used first.
+    fn idle_uploads(&self, incoming: &Upload) -> Result<Vec<Upload>> {
         let mut uploads: Vec<Upload> = Vec::new();
-        for member in self.records.scan::<Member>(None, of_project(new.project), RECORDS_PAGE_MAX) {
-            let range = RecordRange::StartsWith(Upload::of_user(&member?.record.user));
-            let open: Vec<Versioned<Upload>> = self.records.all(Some(Upload::BY_USE), &range)?;
-            let open = open.into_iter().map(|kept| kept.record);
-            uploads.extend(open.filter(|upload| upload.project == new.project));
+        for member in
+            self.records.scan::<MemberRecord>(None, project_range(incoming.project), MAX_RECORDS_PER_PAGE)
+        {
+            let range = RecordRange::StartsWith(Upload::user_prefix(&member?.record.user));
+            let open: Vec<Versioned<Upload>> = self.records.all(Some(Upload::BY_LAST_USE), &range)?;
+            let open = open.into_iter().map(|stored| stored.record);
+            uploads.extend(open.filter(|upload| upload.project == incoming.project));
         }
         let (active, mut idle): (Vec<Upload>, Vec<Upload>) =
             uploads.into_iter().partition(|upload| self.is_active(upload));
-        let is_being_joined = |id: &String| active.iter().any(|joined| joined.parts.contains(id));
+        let is_being_concatenated = |id: &String| active.iter().any(|upload| upload.partial_ids.contains(id));
         idle.retain(|upload| {
-            upload.key != new.key && !may_belong_together(upload, new) && !is_being_joined(&upload.id())
+            upload.key != incoming.key
+                && !may_belong_together(upload, incoming)
+                && !is_being_concatenated(&upload.id())
         });
-        idle.sort_by_key(|upload| upload.used);
+        idle.sort_by_key(|upload| upload.last_used_at);
         Ok(idle)
     }
 }
 
-/// Returns true for parts that their user may join, or publish in one batch.
+/// Returns true for two partial uploads that their user may concatenate or publish in one batch.
 fn may_belong_together(one: &Upload, other: &Upload) -> bool {
-    // Numbered pieces always make up a file of their own.
-    let is_part = |upload: &Upload| upload.is_part && !upload.is_numbered;
-    is_part(one) && is_part(other) && one.user == other.user
+    // A numbered upload always forms a file of its own.
+    let is_partial = |upload: &Upload| upload.is_partial && !upload.is_numbered;
+    is_partial(one) && is_partial(other) && one.user == other.user
 }
 
-/// Returns the first of `uploads` that reserve at least `bytes` together, without those that are not needed
-/// for that. Returns `None` if all of them reserve less.
-fn first_with(uploads: Vec<Upload>, bytes: u64) -> Option<Vec<Upload>> {
+/// Takes uploads from the front of `uploads` until they reserve at least `bytes` in total, then drops any
+/// that turn out to be unnecessary. Returns `None` if all of them together reserve less.
+fn select_for_eviction(uploads: Vec<Upload>, bytes: u64) -> Option<Vec<Upload>> {
     let mut reserved_bytes: u64 = 0;
     let mut chosen = Vec::new();
     for upload in uploads {
@@ -93,7 +103,8 @@ fn first_with(uploads: Vec<Upload>, bytes: u64) -> Option<Vec<Upload>> {
         chosen.push(upload);
     }
     let mut surplus_bytes = reserved_bytes.checked_sub(bytes)?;
-    // A large one can make small ones unnecessary. Clients that do not know the size reserve a single byte.
+    // A large upload can make it unnecessary to evict small ones that were chosen earlier. For example,
+    // uploads whose size is not known reserve only a single byte.
     chosen.reverse();
     chosen.retain(|upload| {
         let is_needed = upload.reserved_bytes() > surplus_bytes;

@@ -1,10 +1,10 @@
-//! Records in the unsupported format 1 are rejected and left unchanged.
+//! Tests that records in the unsupported format 1 are rejected and left unchanged.
 
-use crate::support::{Store, refusal};
+use crate::support::{Store, error_kind};
 use larder_core::ErrorKind;
 use larder_store::Op;
 use larder_store::catalog::RawTable;
-use larder_store::faulty::StoreCall;
+use larder_testkit::faulty::StoreCall;
 
 fn store_old_record(store: &Store, table: RawTable) {
     store.commit(vec![Op::SetRecord { table, key: b"ann".to_vec(), value: Some(b"{}".to_vec()) }]);
@@ -15,9 +15,10 @@ fn the_old_format_is_rejected_without_a_commit() {
     for table in [RawTable::Users, RawTable::Devices] {
         let store = Store::new();
         store_old_record(&store, table);
-        // Any commit would turn the error into `Unavailable`.
+        // Make all commits fail with `Unavailable`. Getting `Unsupported` then shows that no commit was
+        // attempted.
         store.faults.fail(StoreCall::Commit, 0, u64::MAX, ErrorKind::Unavailable);
-        assert_eq!(refusal(store.open()), ErrorKind::Unsupported);
+        assert_eq!(error_kind(store.open()), ErrorKind::Unsupported);
     }
 }
 

@@ -1,10 +1,10 @@
-//! Tests who may do what on a server, with everything in memory.
+//! Tests who may do what on a server, using in-memory storage.
 
 mod access;
 mod accounts;
 mod audit;
 mod format;
-mod holders;
+mod hosts;
 mod identities;
 mod invites;
 mod members;

@@ -1,30 +1,32 @@
-//! The tus protocol 1.0: uploads that grow at their end, for programs and web pages that know it. `request`
-//! reads its headers. Source: <https://tus.io/protocols/resumable-upload>
+//! The tus 1.0 protocol: append-only resumable uploads, for applications and web pages that support it.
+//! `request` parses its headers. Source: <https://tus.io/protocols/resumable-upload>
 //!
-//! If a connection breaks, the bytes that have arrived are kept. So a separate task handles a request with
-//! bytes, and stores them even if the client has disconnected.
+//! If a connection breaks, the bytes received so far must be kept. A request that carries data is therefore
+//! handled by a detached task, which stores the data even if the client has disconnected.
 
 mod request;
 
-use super::sums::HashedPiece;
-use super::{bytes_schema, run, to_usize};
+use super::hashing::HashedPart;
+use super::{bytes_schema, run_blocking, to_usize};
 use crate::append_locks::{AppendLock, AppendLocks};
 use crate::call::ApiCall;
 use crate::create;
 use crate::endpoint::Media;
 use crate::reply::Reply;
-use crate::streamed::{PendingAnswer, StreamedCall};
+use crate::streamed::{PendingResponse, StreamedCall};
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
 use http_body::Body as _;
-use larder_api::answer::{self, BodyReader};
-use larder_api::{Body, Failure};
-use larder_core::{Error, ErrorKind, FILE_MAX_BYTES};
-use larder_gate::{Intake, Lane};
-use larder_messages::time;
-use larder_team::{NewUpload, ProjectAction, UploadStatus};
-use request::{Checksum, Creation, UPLOAD_CONCAT, UPLOAD_LENGTH, UPLOAD_METADATA, UPLOAD_OFFSET, number};
+use larder_api_common::response::{self, BodyReader};
+use larder_api_common::{Body, Failure};
+use larder_core::{Error, ErrorKind, MAX_FILE_BYTES};
+use larder_http::{BodyWriter, UserQueue};
+use larder_rest_proto::time;
+use larder_services::{ProjectAction, UploadSpec, UploadStatus};
+use request::{
+    Checksum, CreationRequest, UPLOAD_CONCAT, UPLOAD_LENGTH, UPLOAD_METADATA, UPLOAD_OFFSET, number,
+};
 use std::sync::Arc;
 use tracing::Instrument;
 
@@ -32,123 +34,130 @@ const TUS_RESUMABLE: &str = "tus-resumable";
 const TUS_VERSION: &str = "tus-version";
 const VERSION: &str = "1.0.0";
 const EXTENSIONS: &str = "creation,creation-with-upload,checksum,expiration,termination,concatenation";
-/// The media type of bytes that are appended.
-const BYTES: &str = "application/offset+octet-stream";
-/// The longest piece of a body without a checksum. A server that is killed loses at most one of them.
-const PIECE_BYTES: u64 = 32 << 20;
-/// The status for bytes with another hash than their client has sent.
+/// The media type of appended data.
+const OFFSET_MEDIA_TYPE: &str = "application/offset+octet-stream";
+/// A body without a checksum is stored in parts of at most this size, so a server that is killed loses at
+/// most one part.
+const MAX_PART_BYTES: u64 = 32 << 20;
+/// The tus status code for data that does not match the client's checksum.
 const CHECKSUM_MISMATCH: u16 = 460;
 
-/// The bodies that an endpoint for uploads reads.
-pub(crate) const MEDIA: &[Media] = &[(BYTES, bytes_schema)];
+/// The body types that the tus endpoints accept.
+pub(crate) const MEDIA: &[Media] = &[(OFFSET_MEDIA_TYPE, bytes_schema)];
 
-/// A body that is appended to an upload.
+/// A request body that is being appended to an upload.
 struct AppendRequest {
     call: Arc<ApiCall>,
-    lane: Lane,
-    /// The id of the upload.
+    queue: UserQueue,
+    /// The ID of the upload.
     id: Arc<str>,
     body: BodyReader,
-    /// Bytes of the body that belong to the next piece.
+    /// Bytes that have been read from the body and belong to the next part.
     frame: Bytes,
     append_lock: AppendLock,
 }
 
-/// The reason for the end of a piece.
-enum End {
+/// Why a part ended.
+enum PartEnd {
     Full,
-    BodyIsRead,
-    /// The connection has broken, the body is too long, or a newer request goes on.
+    EndOfBody,
+    /// The connection broke, the body is too large, or a newer request has taken over.
     Broken(Failure),
 }
 
-/// Answers OPTIONS: returns the supported version and extensions.
-pub(crate) fn describe(_: StreamedCall) -> PendingAnswer {
+/// Handles OPTIONS: returns the supported version and extensions.
+pub(crate) fn describe(_: StreamedCall) -> PendingResponse {
     Box::pin(async {
-        let mut response = answer::empty(StatusCode::NO_CONTENT);
+        let mut response = response::empty(StatusCode::NO_CONTENT);
         let headers = response.headers_mut();
-        headers.insert(TUS_VERSION, value(VERSION));
-        headers.insert("tus-extension", value(EXTENSIONS));
-        headers.insert("tus-max-size", FILE_MAX_BYTES.into());
-        headers.insert("tus-checksum-algorithm", value(&request::function_names()));
+        headers.insert(TUS_VERSION, header_value(VERSION));
+        headers.insert("tus-extension", header_value(EXTENSIONS));
+        headers.insert("tus-max-size", MAX_FILE_BYTES.into());
+        headers.insert("tus-checksum-algorithm", header_value(&request::hash_function_names()));
         Ok(response)
     })
 }
 
-/// Answers POST: creates an upload, with its first bytes if the request has some.
-pub(crate) fn create(streamed: StreamedCall) -> PendingAnswer {
+/// Handles POST: creates an upload, and stores its first bytes if the request has any.
+pub(crate) fn create(streamed: StreamedCall) -> PendingResponse {
     Box::pin(with_version(detach(create_upload(streamed))))
 }
 
-/// Answers PATCH: appends to an upload. The last bytes publish the file.
-pub(crate) fn append(streamed: StreamedCall) -> PendingAnswer {
+/// Handles PATCH: appends to an upload. Receiving the last bytes publishes the file.
+pub(crate) fn append(streamed: StreamedCall) -> PendingResponse {
     Box::pin(with_version(detach(append_bytes(streamed))))
 }
 
-/// Answers HEAD: returns the number of bytes that have arrived.
-pub(crate) fn offset(streamed: StreamedCall) -> PendingAnswer {
+/// Handles HEAD: returns the number of bytes received so far.
+pub(crate) fn offset(streamed: StreamedCall) -> PendingResponse {
     Box::pin(with_version(read_offset(streamed)))
 }
 
-/// Answers DELETE: cancels an upload, and removes its bytes.
-pub(crate) fn terminate(streamed: StreamedCall) -> PendingAnswer {
+/// Handles DELETE: cancels an upload and discards its data.
+pub(crate) fn terminate(streamed: StreamedCall) -> PendingResponse {
     Box::pin(with_version(cancel_upload(streamed)))
 }
 
 async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure> {
     check_version(&streamed.headers)?;
-    let Creation { new, parts } = Creation::from_request(&streamed.headers, &streamed.call.query()?)?;
+    let CreationRequest { spec, partial_ids } =
+        CreationRequest::from_request(&streamed.headers, &streamed.call.query()?)?;
     let checksum = Checksum::from_headers(&streamed.headers)?;
-    let StreamedCall { call, headers, body, lane, append_locks, .. } = streamed;
-    if !parts.is_empty() {
-        let id = start(&lane, &call, new, parts).await?;
-        let joined = run(&lane, &call, move |team, by| team.uploads().finish(by, &id));
-        return Ok(located(&joined.await?));
+    let StreamedCall { call, headers, body, queue, append_locks, .. } = streamed;
+    if !partial_ids.is_empty() {
+        let id = start(&queue, &call, spec, partial_ids).await?;
+        let finished =
+            run_blocking(&queue, &call, move |services, caller| services.uploads().finish(caller, &id));
+        return Ok(created_response(&finished.await?));
     }
     let body = if body.is_end_stream() {
         None
     } else {
-        Some(BodyReader::new(&headers, body, BYTES, to_usize(new.size_bytes))?)
+        Some(BodyReader::new(&headers, body, OFFSET_MEDIA_TYPE, to_usize(spec.size_bytes))?)
     };
-    let id = start(&lane, &call, new, parts).await?;
-    let append_lock = append_locks.take(&id).await?;
-    let own = id.clone();
-    // An empty file is complete.
-    let begun = run(&lane, &call, move |team, by| team.uploads().finish(by, &own)).await;
-    let stored = match (begun, body) {
+    let id = start(&queue, &call, spec, partial_ids).await?;
+    let append_lock = append_locks.acquire(&id).await?;
+    let upload_id = id.clone();
+    // Try to publish right away, because an empty file is already complete.
+    let status =
+        run_blocking(&queue, &call, move |services, caller| services.uploads().finish(caller, &upload_id))
+            .await;
+    let stored = match (status, body) {
         (Ok(status), Some(body)) if status.received_bytes == 0 && status.published().is_none() => {
             let id = id.clone();
             let frame = Bytes::new();
-            let appended =
-                AppendRequest { call: call.clone(), lane: lane.clone(), id, body, frame, append_lock };
-            appended.store(0, checksum).await
+            let request =
+                AppendRequest { call: call.clone(), queue: queue.clone(), id, body, frame, append_lock };
+            request.store(0, checksum).await
         }
-        // An earlier request with the same Idempotency-Key has sent something. The client goes on after that.
-        (begun, _) => begun,
+        // An earlier request with the same Idempotency-Key has already sent data. The client resumes after
+        // it.
+        (status, _) => status,
     };
-    if stored.is_err() && call.request.is_none() {
-        // The client does not know the address, and so cannot resume the upload. If it cannot be cancelled,
-        // it expires.
-        let _ = run(&lane, &call, move |team, by| team.uploads().cancel(by, &id)).await;
+    if stored.is_err() && call.idempotent.is_none() {
+        // Cancel the upload, because the client does not know its URL and cannot resume it. If canceling
+        // fails, the upload expires eventually.
+        let _ =
+            run_blocking(&queue, &call, move |services, caller| services.uploads().cancel(caller, &id)).await;
     }
-    Ok(located(&stored?))
+    Ok(created_response(&stored?))
 }
 
-/// Starts an upload, which consists of `parts` if there are some, and returns its id. A repeated request gets
-/// the id of the first one.
+/// Starts an upload and returns its ID. If any partial uploads are given, the new upload is their
+/// concatenation. A retried request gets the original ID.
 async fn start(
-    lane: &Lane,
+    queue: &UserQueue,
     call: &Arc<ApiCall>,
-    new: NewUpload,
-    parts: Vec<String>,
+    spec: UploadSpec,
+    partial_ids: Vec<String>,
 ) -> Result<Arc<str>, Failure> {
     let call = call.clone();
-    let started = lane.change(move || {
-        let by = call.by()?;
-        call.team.access().check(by, &new.project, ProjectAction::Write)?;
-        let prepare = || match &parts[..] {
-            [] => call.team.uploads().start(by, new.clone()),
-            parts => call.team.uploads().concatenate(by, new.clone(), parts),
+    let started = queue.call_checked(move || {
+        let caller = call.require_caller()?;
+        call.services.access().check(caller, &spec.project, ProjectAction::Write)?;
+        let prepare = || match &partial_ids[..] {
+            [] => call.services.uploads().start(caller, spec.clone()),
+            partial_ids => call.services.uploads().concatenate(caller, spec.clone(), partial_ids),
         };
         create::create(&call, prepare, |upload| Reply::json(StatusCode::CREATED, &upload.id()))
     });
@@ -161,149 +170,168 @@ async fn append_bytes(streamed: StreamedCall) -> Result<Response<Body>, Failure>
     let offset = number(&streamed.headers, UPLOAD_OFFSET)?;
     let offset = offset.ok_or_else(|| Failure::invalid(UPLOAD_OFFSET, "missing"))?;
     let checksum = Checksum::from_headers(&streamed.headers)?;
-    let StreamedCall { call, headers, body, lane, append_locks, .. } = streamed;
+    let StreamedCall { call, headers, body, queue, append_locks, .. } = streamed;
     let id: Arc<str> = call.param("id").into();
-    let append_lock = lock_upload(&lane, &call, &append_locks).await?;
-    let own = id.clone();
-    let status = run(&lane, &call, move |team, by| team.uploads().status(by, &own)).await?;
-    // A joined file accepts no bytes at all, which is another refusal.
-    if status.received_bytes != offset && status.upload.parts.is_empty() {
-        let what = format!("{UPLOAD_OFFSET}: expected {}", status.received_bytes);
-        return Err(Failure::new(StatusCode::CONFLICT, ErrorKind::Conflict, what));
+    let append_lock = lock_upload(&queue, &call, &append_locks).await?;
+    let upload_id = id.clone();
+    let status =
+        run_blocking(&queue, &call, move |services, caller| services.uploads().status(caller, &upload_id))
+            .await?;
+    // Skip this check for a concatenated upload. It accepts no data at all, so the request is rejected later
+    // with a more specific error.
+    if status.received_bytes != offset && status.upload.partial_ids.is_empty() {
+        let message = format!("{UPLOAD_OFFSET}: expected {}", status.received_bytes);
+        return Err(Failure::new(StatusCode::CONFLICT, ErrorKind::Conflict, message));
     }
-    let left_bytes = status.upload.size_bytes.saturating_sub(offset);
-    let body = BodyReader::new(&headers, body, BYTES, to_usize(left_bytes))?;
-    let appended = AppendRequest { call, lane, id, body, frame: Bytes::new(), append_lock };
-    let status = appended.store(offset, checksum).await?;
-    Ok(with_offset(StatusCode::NO_CONTENT, &status))
+    let remaining_bytes = status.upload.size_bytes.saturating_sub(offset);
+    let body = BodyReader::new(&headers, body, OFFSET_MEDIA_TYPE, to_usize(remaining_bytes))?;
+    let request = AppendRequest { call, queue, id, body, frame: Bytes::new(), append_lock };
+    let status = request.store(offset, checksum).await?;
+    Ok(offset_response(StatusCode::NO_CONTENT, &status))
 }
 
 async fn read_offset(streamed: StreamedCall) -> Result<Response<Body>, Failure> {
     check_version(&streamed.headers)?;
-    let StreamedCall { call, lane, append_locks, .. } = streamed;
-    let _lock = lock_upload(&lane, &call, &append_locks).await?;
-    // If all bytes have arrived, the client considers the file as stored. So it has to be published first.
-    let own = call.clone();
-    let status = run(&lane, &call, move |team, by| team.uploads().finish(by, own.param("id"))).await?;
-    let mut response = with_offset(StatusCode::OK, &status);
+    let StreamedCall { call, queue, append_locks, .. } = streamed;
+    let _lock = lock_upload(&queue, &call, &append_locks).await?;
+    // Publish the file first if it is complete, because a client that sees the final offset assumes that the
+    // file is stored.
+    let shared_call = call.clone();
+    let status = run_blocking(&queue, &call, move |services, caller| {
+        services.uploads().finish(caller, shared_call.param("id"))
+    })
+    .await?;
+    let mut response = offset_response(StatusCode::OK, &status);
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     let upload = &status.upload;
     headers.insert(UPLOAD_LENGTH, upload.size_bytes.into());
     if let Some(metadata) = &upload.metadata {
-        headers.insert(UPLOAD_METADATA, value(metadata));
+        headers.insert(UPLOAD_METADATA, header_value(metadata));
     }
-    if upload.is_part {
+    if upload.is_partial {
         headers.insert(UPLOAD_CONCAT, HeaderValue::from_static("partial"));
-    } else if !upload.parts.is_empty() {
-        let parts: Vec<String> = upload.parts.iter().map(|id| address(id)).collect();
-        headers.insert(UPLOAD_CONCAT, value(&format!("final;{}", parts.join(" "))));
+    } else if !upload.partial_ids.is_empty() {
+        let partial_paths: Vec<String> = upload.partial_ids.iter().map(|id| upload_path(id)).collect();
+        headers.insert(UPLOAD_CONCAT, header_value(&format!("final;{}", partial_paths.join(" "))));
     }
     Ok(response)
 }
 
 async fn cancel_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure> {
     check_version(&streamed.headers)?;
-    let StreamedCall { call, lane, append_locks, .. } = streamed;
-    let _lock = lock_upload(&lane, &call, &append_locks).await?;
-    let own = call.clone();
-    run(&lane, &call, move |team, by| team.uploads().cancel(by, own.param("id"))).await?;
-    Ok(answer::empty(StatusCode::NO_CONTENT))
+    let StreamedCall { call, queue, append_locks, .. } = streamed;
+    let _lock = lock_upload(&queue, &call, &append_locks).await?;
+    let shared_call = call.clone();
+    run_blocking(&queue, &call, move |services, caller| {
+        services.uploads().cancel(caller, shared_call.param("id"))
+    })
+    .await?;
+    Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
 impl AppendRequest {
-    /// Stores the body from `offset` on, and publishes the file once it is complete.
+    /// Stores the body starting at `offset`, and publishes the file once it is complete.
     ///
     /// # Errors
-    /// 460 if the body has another hash than `checksum`, and 400 if the connection breaks; errors of
-    /// [`Intake::take`] and [`larder_team::Uploads::finish`].
+    /// 460 if the body does not match `checksum`, and 400 if the connection breaks. Also errors from
+    /// [`BodyWriter::push`] and [`larder_services::Uploads::finish`].
     async fn store(mut self, mut offset: u64, checksum: Option<Checksum>) -> Result<UploadStatus, Failure> {
-        // Only a whole body can be checked.
-        let length_max = if checksum.is_some() { u64::MAX } else { PIECE_BYTES };
+        // A checksum covers the whole body, so do not split the body into parts in that case.
+        let max_length = if checksum.is_some() { u64::MAX } else { MAX_PART_BYTES };
         let function = checksum.as_ref().map(|checksum| checksum.function);
         loop {
             let id = self.id.clone();
-            let piece =
-                run(&self.lane, &self.call, move |team, by| team.uploads().begin_piece(by, &id, offset));
-            let piece = HashedPiece::new(piece.await?, function.as_slice());
-            let mut intake = Intake::new(&self.lane, piece);
-            let end = match self.fill(&mut intake, length_max).await? {
-                End::Broken(failure) if checksum.is_some() => return Err(failure),
+            let part = run_blocking(&self.queue, &self.call, move |services, caller| {
+                services.uploads().begin_part(caller, &id, offset)
+            });
+            let part = HashedPart::new(part.await?, function.as_slice());
+            let mut writer = BodyWriter::new(&self.queue, part);
+            let end = match self.fill(&mut writer, max_length).await? {
+                PartEnd::Broken(failure) if checksum.is_some() => return Err(failure),
                 end => end,
             };
-            let arrived = intake.end().await?;
+            let received = writer.finish().await?;
             let hash = checksum.as_ref().map(|checksum| checksum.hash.clone());
             let id = self.id.clone();
-            let stored = run(&self.lane, &self.call, move |team, by| {
-                let Some(piece) = arrived.written()?.verified(hash.as_deref()) else { return Ok(None) };
-                piece.store()?;
-                team.uploads().finish(by, &id).map(Some)
+            let stored = run_blocking(&self.queue, &self.call, move |services, caller| {
+                let Some(part) = received.into_sink()?.verify(hash.as_deref()) else { return Ok(None) };
+                part.store()?;
+                services.uploads().finish(caller, &id).map(Some)
             });
-            let status = stored.await?.ok_or_else(mismatch)?;
+            let status = stored.await?.ok_or_else(checksum_mismatch_error)?;
             match end {
-                End::Full => offset = status.received_bytes,
-                End::BodyIsRead => return Ok(status),
-                End::Broken(failure) => return Err(failure),
+                PartEnd::Full => offset = status.received_bytes,
+                PartEnd::EndOfBody => return Ok(status),
+                PartEnd::Broken(failure) => return Err(failure),
             }
         }
     }
 
-    /// Moves bytes of the body into a piece of at most `left_bytes`.
-    async fn fill(&mut self, intake: &mut Intake<HashedPiece>, mut left_bytes: u64) -> Result<End, Failure> {
-        while left_bytes > 0 {
+    /// Moves up to `remaining_bytes` from the body into the current part.
+    async fn fill(
+        &mut self,
+        writer: &mut BodyWriter<HashedPart>,
+        mut remaining_bytes: u64,
+    ) -> Result<PartEnd, Failure> {
+        while remaining_bytes > 0 {
             if self.frame.is_empty() {
                 let read = tokio::select! {
-                    read = self.body.piece() => read,
-                    () = self.append_lock.wait_for_newer() => Err(overtaken()),
+                    read = self.body.next_part() => read,
+                    () = self.append_lock.wait_for_newer() => Err(preempted()),
                 };
                 match read {
                     Ok(Some(frame)) => self.frame = frame,
-                    Ok(None) => return Ok(End::BodyIsRead),
-                    Err(failure) => return Ok(End::Broken(failure)),
+                    Ok(None) => return Ok(PartEnd::EndOfBody),
+                    Err(failure) => return Ok(PartEnd::Broken(failure)),
                 }
             }
-            let length = self.frame.len().min(to_usize(left_bytes));
-            left_bytes -= length as u64;
-            intake.take(self.frame.split_to(length)).await?;
+            let length = self.frame.len().min(to_usize(remaining_bytes));
+            remaining_bytes -= length as u64;
+            writer.push(self.frame.split_to(length)).await?;
         }
-        Ok(End::Full)
+        Ok(PartEnd::Full)
     }
 }
 
-/// Ends the requests that append to the upload in the path, if the caller may do so.
+/// Checks that the caller may use the upload in the path, and acquires its append lock, preempting other
+/// requests.
 async fn lock_upload(
-    lane: &Lane,
+    queue: &UserQueue,
     call: &Arc<ApiCall>,
     append_locks: &Arc<AppendLocks>,
 ) -> Result<AppendLock, Failure> {
-    let own = call.clone();
-    let status = run(lane, call, move |team, by| team.uploads().status(by, own.param("id"))).await?;
-    if status.upload.piece_bytes > 0 || status.upload.is_numbered {
-        let what = "this upload has numbered chunks, which tus does not know";
-        return Err(Failure::new(StatusCode::NOT_FOUND, ErrorKind::NotFound, what));
+    let shared_call = call.clone();
+    let status = run_blocking(queue, call, move |services, caller| {
+        services.uploads().status(caller, shared_call.param("id"))
+    })
+    .await?;
+    if status.upload.part_bytes > 0 || status.upload.is_numbered {
+        let message = "this upload has numbered chunks, which tus does not support";
+        return Err(Failure::new(StatusCode::NOT_FOUND, ErrorKind::NotFound, message));
     }
-    Ok(append_locks.take(call.param("id")).await?)
+    Ok(append_locks.acquire(call.param("id")).await?)
 }
 
-/// Runs `work` to its end, also if the client leaves.
+/// Runs `work` to completion, even if the client disconnects.
 async fn detach<W>(work: W) -> Result<Response<Body>, Failure>
 where
     W: Future<Output = Result<Response<Body>, Failure>> + Send + 'static,
 {
-    let ended = tokio::spawn(work.in_current_span()).await;
-    ended.unwrap_or_else(|_| Err(Error::internal("the task that handled this request panicked").into()))
+    let result = tokio::spawn(work.in_current_span()).await;
+    result.unwrap_or_else(|_| Err(Error::internal("the task that handled this request panicked").into()))
 }
 
-/// Adds the version of the protocol to an answer.
+/// Adds the `Tus-Resumable` header to a response.
 async fn with_version(
-    answer: impl Future<Output = Result<Response<Body>, Failure>>,
+    handler: impl Future<Output = Result<Response<Body>, Failure>>,
 ) -> Result<Response<Body>, Failure> {
-    match answer.await {
+    match handler.await {
         Ok(mut response) => {
-            response.headers_mut().insert(TUS_RESUMABLE, value(VERSION));
+            response.headers_mut().insert(TUS_RESUMABLE, header_value(VERSION));
             Ok(response)
         }
-        Err(failure) => Err(failure.header(HeaderName::from_static(TUS_RESUMABLE), value(VERSION))),
+        Err(failure) => Err(failure.header(HeaderName::from_static(TUS_RESUMABLE), header_value(VERSION))),
     }
 }
 
@@ -311,44 +339,46 @@ fn check_version(headers: &HeaderMap) -> Result<(), Failure> {
     if headers.get(TUS_RESUMABLE).is_some_and(|version| version == VERSION) {
         return Ok(());
     }
-    let what = format!("Tus-Resumable: expected {VERSION}");
-    let failure = Failure::new(StatusCode::PRECONDITION_FAILED, ErrorKind::Unsupported, what);
-    Err(failure.header(HeaderName::from_static(TUS_VERSION), value(VERSION)))
+    let message = format!("Tus-Resumable: expected {VERSION}");
+    let failure = Failure::new(StatusCode::PRECONDITION_FAILED, ErrorKind::Unsupported, message);
+    Err(failure.header(HeaderName::from_static(TUS_VERSION), header_value(VERSION)))
 }
 
-/// Returns the answer to a creation.
-fn located(status: &UploadStatus) -> Response<Body> {
-    let mut response = with_offset(StatusCode::CREATED, status);
-    response.headers_mut().insert(header::LOCATION, value(&address(&status.upload.id())));
+/// Returns the response to a creation request.
+fn created_response(status: &UploadStatus) -> Response<Body> {
+    let mut response = offset_response(StatusCode::CREATED, status);
+    response.headers_mut().insert(header::LOCATION, header_value(&upload_path(&status.upload.id())));
     response
 }
 
 /// Returns the URL path of an upload.
-fn address(id: &str) -> String {
+fn upload_path(id: &str) -> String {
     format!("/api/tus/{id}")
 }
 
-fn with_offset(code: StatusCode, status: &UploadStatus) -> Response<Body> {
-    let mut response = answer::empty(code);
+fn offset_response(code: StatusCode, status: &UploadStatus) -> Response<Body> {
+    let mut response = response::empty(code);
     let headers = response.headers_mut();
     headers.insert(UPLOAD_OFFSET, status.received_bytes.into());
     if status.published().is_none() {
-        headers.insert("upload-expires", value(&time::rfc9110(status.upload.until)));
+        headers.insert("upload-expires", header_value(&time::rfc9110(status.upload.expires_at)));
     }
     response
 }
 
-fn overtaken() -> Failure {
-    let what = "a newer request appends to this upload";
-    Failure::new(StatusCode::CONFLICT, ErrorKind::Conflict, what)
+fn preempted() -> Failure {
+    let message = "a newer request is appending to this upload";
+    Failure::new(StatusCode::CONFLICT, ErrorKind::Conflict, message)
 }
 
-fn mismatch() -> Failure {
+fn checksum_mismatch_error() -> Failure {
     let status = StatusCode::from_u16(CHECKSUM_MISMATCH).expect("a status has three digits");
-    Failure::new(status, ErrorKind::Invalid, "the bytes arrived with another hash").hint("send them again")
+    Failure::new(status, ErrorKind::Invalid, "the data does not match its checksum")
+        .hint("send the data again")
 }
 
-/// Returns the value of a header. `text` is ASCII: it came in a header, or is made of constants and ids.
-fn value(text: &str) -> HeaderValue {
+/// Converts `text` to a header value. The text is always ASCII, because it came from a header or consists of
+/// constants and IDs.
+fn header_value(text: &str) -> HeaderValue {
     HeaderValue::try_from(text).expect("the text is visible ASCII")
 }

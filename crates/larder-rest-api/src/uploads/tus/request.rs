@@ -1,14 +1,14 @@
-//! The headers of requests in the tus protocol. `tus` carries the requests out. Their metadata may have keys
-//! of this server, such as `project`, `path` and `if_version`.
+//! Parses the headers of tus requests, which the parent module then handles. The upload metadata can contain
+//! Larder-specific keys such as `project`, `path` and `if_version`.
 
 use crate::uploads::check_size;
-use crate::uploads::sums::HashFunction;
+use crate::uploads::hashing::HashFunction;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
-use larder_api::{Failure, Query};
+use larder_api_common::{Failure, Query};
 use larder_core::Timestamp;
-use larder_team::{HOME, NewUpload, Pieces};
+use larder_services::{HOME, PartLayout, UploadSpec};
 
 pub(super) const UPLOAD_OFFSET: &str = "upload-offset";
 pub(super) const UPLOAD_LENGTH: &str = "upload-length";
@@ -20,123 +20,125 @@ const UPLOAD_CHECKSUM: &str = "upload-checksum";
 const FUNCTIONS: [(&str, HashFunction); 3] =
     [("sha1", HashFunction::Sha1), ("sha256", HashFunction::Sha256), ("blake3", HashFunction::Blake3)];
 
-/// The hash that a body must have.
+/// The expected hash of a body.
 pub(super) struct Checksum {
     pub(super) function: HashFunction,
     pub(super) hash: Vec<u8>,
 }
 
-/// An upload to create.
-pub(super) struct Creation {
-    pub(super) new: NewUpload,
-    /// The ids of the uploads that make up the file; none for one that gets its own bytes.
-    pub(super) parts: Vec<String>,
+/// A parsed request to create an upload.
+pub(super) struct CreationRequest {
+    pub(super) spec: UploadSpec,
+    /// The IDs of the uploads to concatenate. Empty for an upload that receives its own data.
+    pub(super) partial_ids: Vec<String>,
 }
 
 impl Checksum {
-    /// Reads the Upload-Checksum header.
+    /// Parses the `Upload-Checksum` header.
     ///
     /// # Errors
-    /// 400 for another function, and for text that is not base64.
+    /// 400 if the hash function is unsupported or the hash is not base64.
     pub(super) fn from_headers(headers: &HeaderMap) -> Result<Option<Self>, Failure> {
         let Some(value) = text(headers, UPLOAD_CHECKSUM)? else { return Ok(None) };
         let parsed = value.split_once(' ').and_then(|(name, hash)| {
             let (_, function) = FUNCTIONS.iter().find(|(known, _)| name.eq_ignore_ascii_case(known))?;
             Some(Self { function: *function, hash: STANDARD.decode(hash.trim()).ok()? })
         });
-        let wrong = || {
-            let why = format!("expected one of {}, a space, and the hash in base64", function_names());
-            Failure::invalid(UPLOAD_CHECKSUM, why)
+        let invalid = || {
+            let reason =
+                format!("expected one of {}, a space, and the hash in base64", hash_function_names());
+            Failure::invalid(UPLOAD_CHECKSUM, reason)
         };
-        parsed.map(Some).ok_or_else(wrong)
+        parsed.map(Some).ok_or_else(invalid)
     }
 }
 
-/// Returns the names of the hash functions, with commas between them.
-pub(super) fn function_names() -> String {
+/// Returns the names of the supported hash functions, separated by commas.
+pub(super) fn hash_function_names() -> String {
     FUNCTIONS.map(|(name, _)| name).join(",")
 }
 
-impl Creation {
-    /// Reads the headers of a creation. `query` may name the project and the folder, too, because clients
-    /// send no metadata with the parts of a file.
+impl CreationRequest {
+    /// Parses the headers of a creation request. The project and folder can also be given in `query`, because
+    /// clients send no metadata with partial uploads.
     ///
     /// # Errors
-    /// 400 for damaged headers, and without a length or a name; 413 for a file that is too large.
+    /// 400 if a header is malformed or the length or name is missing, and 413 if the file is too large.
     pub(super) fn from_request(headers: &HeaderMap, query: &Query<'_>) -> Result<Self, Failure> {
         let metadata = text(headers, UPLOAD_METADATA)?;
-        let pairs = pairs_of(metadata.unwrap_or_default())?;
+        let pairs = parse_metadata(metadata.unwrap_or_default())?;
         let field = |name: &str| {
             let found = pairs.iter().find(|(key, _)| *key == name);
             found.map(|(_, value)| value.clone())
         };
         let concat = text(headers, UPLOAD_CONCAT)?;
-        let is_part = concat == Some("partial");
-        let parts: Vec<String> = match concat.and_then(|concat| concat.strip_prefix("final;")) {
-            Some(urls) => urls.split_whitespace().map(id_of).collect(),
-            None if concat.is_none() || is_part => Vec::new(),
+        let is_partial = concat == Some("partial");
+        let partial_ids: Vec<String> = match concat.and_then(|concat| concat.strip_prefix("final;")) {
+            Some(urls) => urls.split_whitespace().map(id_from_url).collect(),
+            None if concat.is_none() || is_partial => Vec::new(),
             None => return Err(Failure::invalid(UPLOAD_CONCAT, "expected partial, or final and its parts")),
         };
         let size_bytes = match number(headers, UPLOAD_LENGTH)? {
             Some(bytes) => bytes,
-            None if !parts.is_empty() => 0,
+            None if !partial_ids.is_empty() => 0,
             None => return Err(Failure::invalid(UPLOAD_LENGTH, "expected the size of the file")),
         };
         check_size(size_bytes)?;
         let path = match field("filename").filter(|name| !name.is_empty()) {
             Some(name) => {
                 let folder = field("path").or(query.text("path")?).unwrap_or_default();
-                // Uppy sends the path of a file in a dropped folder, and the text `null` for other files.
-                let dropped = field("relativePath").unwrap_or_default();
-                let inner = dropped.rsplit_once('/').map_or("", |(inner, _)| inner);
-                format!("{folder}/{inner}/{name}")
+                // Uppy, a browser upload library, sets `relativePath` to the file's path within a dropped
+                // folder, or to the text `null` for other files.
+                let relative_path = field("relativePath").unwrap_or_default();
+                let subfolder = relative_path.rsplit_once('/').map_or("", |(subfolder, _)| subfolder);
+                format!("{folder}/{subfolder}/{name}")
             }
-            None if is_part => String::new(),
+            None if is_partial => String::new(),
             None => return Err(Failure::invalid(UPLOAD_METADATA, "expected a filename")),
         };
-        let new = NewUpload {
+        let spec = UploadSpec {
             project: field("project").or(query.text("project")?).unwrap_or_else(|| HOME.to_owned()),
             path,
             size_bytes,
-            pieces: Pieces::InOrder,
+            layout: PartLayout::Sequential,
             hash: field("hash"),
-            if_version: field("if_version").map(|text| digits("if_version", &text)).transpose()?,
-            mtime: field("mtime").map(|text| time_of(&text)).transpose()?,
+            if_version: field("if_version").map(|text| parse_digits("if_version", &text)).transpose()?,
+            mtime: field("mtime").map(|text| parse_mtime(&text)).transpose()?,
             device: None,
             metadata: metadata.map(str::to_owned),
-            is_part,
+            is_partial,
         };
-        Ok(Self { new, parts })
+        Ok(Self { spec, partial_ids })
     }
 }
 
 /// Returns the value of a header.
 ///
 /// # Errors
-/// 400 for several values, and for one that is not ASCII.
+/// 400 if the header is repeated or is not ASCII.
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Failure> {
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
     let value = value.to_str().ok().filter(|_| values.next().is_none());
-    value.map(Some).ok_or_else(|| Failure::invalid(name, "expected one value in ASCII"))
+    value.map(Some).ok_or_else(|| Failure::invalid(name, "expected a single ASCII value"))
 }
 
-/// Returns the number in a header.
+/// Parses a header as a number.
 ///
 /// # Errors
-/// 400 for anything else.
+/// 400 if it is not a number.
 pub(super) fn number(headers: &HeaderMap, name: &str) -> Result<Option<u64>, Failure> {
-    text(headers, name)?.map(|text| digits(name, text)).transpose()
+    text(headers, name)?.map(|text| parse_digits(name, text)).transpose()
 }
 
-fn digits(name: &str, text: &str) -> Result<u64, Failure> {
+fn parse_digits(name: &str, text: &str) -> Result<u64, Failure> {
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
     let number = text.parse().ok().filter(|_| is_number);
     number.ok_or_else(|| Failure::invalid(name, "expected a number"))
 }
 
 /// Returns the keys and values of the Upload-Metadata header. Values are base64, and may be missing.
-fn pairs_of(metadata: &str) -> Result<Vec<(&str, String)>, Failure> {
+fn parse_metadata(metadata: &str) -> Result<Vec<(&str, String)>, Failure> {
     let mut pairs: Vec<(&str, String)> = Vec::new();
     for pair in metadata.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
         let (key, value) = pair.split_once(' ').unwrap_or((pair, ""));
@@ -144,25 +146,25 @@ fn pairs_of(metadata: &str) -> Result<Vec<(&str, String)>, Failure> {
             return Err(Failure::invalid(UPLOAD_METADATA, format_args!("{key} occurs twice")));
         }
         let value = STANDARD.decode(value.trim()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-        let wrong = || Failure::invalid(UPLOAD_METADATA, format_args!("{key} is not UTF-8 in base64"));
-        pairs.push((key, value.ok_or_else(wrong)?));
+        let invalid = || Failure::invalid(UPLOAD_METADATA, format_args!("{key} is not base64-encoded UTF-8"));
+        pairs.push((key, value.ok_or_else(invalid)?));
     }
     Ok(pairs)
 }
 
-/// Returns the id in the URL of an upload.
-fn id_of(url: &str) -> String {
+/// Extracts the ID from an upload's URL.
+fn id_from_url(url: &str) -> String {
     url.rsplit('/').next().unwrap_or_default().to_owned()
 }
 
-/// Returns a time that a client sends in seconds, perhaps with a fraction.
-fn time_of(text: &str) -> Result<Timestamp, Failure> {
+/// Parses a time in Unix seconds, with an optional fraction.
+fn parse_mtime(text: &str) -> Result<Timestamp, Failure> {
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
-    // Exactly nine digits: nanoseconds.
+    // Pad or truncate the fraction to nine digits to get nanoseconds.
     let nanos = format!("{fraction:0<9.9}").parse().ok();
-    let wrong = || Failure::invalid(UPLOAD_METADATA, "expected mtime as the seconds since 1970");
+    let invalid = || Failure::invalid(UPLOAD_METADATA, "expected mtime in seconds since 1970");
     let time = seconds.parse().ok().zip(nanos).map(|(seconds, nanos)| Timestamp::new(seconds, nanos));
-    time.ok_or_else(wrong)
+    time.ok_or_else(invalid)
 }
 
 #[cfg(test)]
@@ -171,49 +173,50 @@ mod tests {
     use http::HeaderValue;
     use larder_testkit::fuzz;
 
-    fn creation(all: &[(&'static str, &'static str)], query: &str) -> Result<Creation, u16> {
+    fn creation(header_pairs: &[(&'static str, &'static str)], query: &str) -> Result<CreationRequest, u16> {
         let mut headers = HeaderMap::new();
-        for (name, value) in all {
+        for (name, value) in header_pairs {
             headers.insert(*name, HeaderValue::from_static(value));
         }
         let uri: http::Uri = format!("/api/tus?{query}").parse().expect("the URL is valid");
         let query = Query::from_uri(&uri).expect("the query is short");
-        Creation::from_request(&headers, &query).map_err(|failure| failure.into_response().status().as_u16())
+        CreationRequest::from_request(&headers, &query)
+            .map_err(|failure| failure.into_response().status().as_u16())
     }
 
     #[test]
     fn metadata_names_the_file() {
         // filename "ä.txt", project "photos", mtime "1700000000.5", and a key without a value.
         let metadata = "filename w6QudHh0,project cGhvdG9z, mtime MTcwMDAwMDAwMC41,is_confidential";
-        let all = [("upload-length", "5"), ("upload-metadata", metadata)];
-        let Creation { new, parts } =
-            creation(&all, "project=other&path=2026").expect("the request is valid");
-        assert_eq!((new.project.as_str(), new.path.as_str()), ("photos", "2026//ä.txt"));
-        assert_eq!((new.size_bytes, new.mtime), (5, Some(Timestamp::new(1_700_000_000, 500_000_000))));
-        assert_eq!((new.metadata.as_deref(), parts.len()), (Some(metadata), 0));
+        let header_pairs = [("upload-length", "5"), ("upload-metadata", metadata)];
+        let CreationRequest { spec, partial_ids } =
+            creation(&header_pairs, "project=other&path=2026").expect("the request is valid");
+        assert_eq!((spec.project.as_str(), spec.path.as_str()), ("photos", "2026//ä.txt"));
+        assert_eq!((spec.size_bytes, spec.mtime), (5, Some(Timestamp::new(1_700_000_000, 500_000_000))));
+        assert_eq!((spec.metadata.as_deref(), partial_ids.len()), (Some(metadata), 0));
 
         // relativePath "trip/a/1.jpg" and "null", as Uppy sends them.
         for (metadata, path) in [
             ("filename MS5qcGc=,relativePath dHJpcC9hLzEuanBn", "2026/trip/a/1.jpg"),
             ("filename MS5qcGc=,relativePath bnVsbA==", "2026//1.jpg"),
         ] {
-            let all = [("upload-length", "5"), ("upload-metadata", metadata)];
-            assert_eq!(creation(&all, "path=2026").expect("the request is valid").new.path, path);
+            let header_pairs = [("upload-length", "5"), ("upload-metadata", metadata)];
+            assert_eq!(creation(&header_pairs, "path=2026").expect("the request is valid").spec.path, path);
         }
 
         let part = creation(&[("upload-length", "5"), ("upload-concat", "partial")], "project=other");
-        let new = part.expect("a part needs no name").new;
-        assert!(new.is_part && new.path.is_empty() && new.project == "other");
+        let spec = part.expect("a partial upload needs no name").spec;
+        assert!(spec.is_partial && spec.path.is_empty() && spec.project == "other");
         let urls = "final;/api/tus/aa https://host/api/tus/bb";
         let whole = creation(&[("upload-concat", urls), ("upload-metadata", "filename w6QudHh0")], "");
-        assert_eq!(whole.expect("the upload is valid").parts, ["aa", "bb"]);
+        assert_eq!(whole.expect("the upload is valid").partial_ids, ["aa", "bb"]);
     }
 
     #[test]
-    fn damaged_headers_are_refused() {
+    fn malformed_headers_are_rejected() {
         let name = ("upload-metadata", "filename YQ==");
         let length = ("upload-length", "5");
-        for (all, status) in [
+        for (header_pairs, status) in [
             (&[name][..], 400),
             (&[length], 400),
             (&[name, ("upload-length", "-5")], 400),
@@ -226,12 +229,12 @@ mod tests {
             (&[length, ("upload-metadata", "filename YQ==,mtime YQ==")], 400),
             (&[length, name, ("upload-concat", "whole")], 400),
         ] {
-            assert_eq!(creation(all, "").map(|_| ()).err(), Some(status), "{all:?}");
+            assert_eq!(creation(header_pairs, "").map(|_| ()).err(), Some(status), "{header_pairs:?}");
         }
     }
 
     #[test]
-    fn no_header_of_an_upload_panics() {
+    fn fuzzed_headers_never_panic() {
         let uri = http::Uri::from_static("/api/tus?path=a%20b");
         let metadata = "filename w6QudHh0,project cGhvdG9z, mtime MTcwMDAwMDAwMC41,x";
         fuzz(&[metadata, "final;/api/tus/aa https://h/bb", "partial", "sha1 AA==", "5"], |value| {
@@ -241,7 +244,10 @@ mod tests {
                 headers.insert(UPLOAD_METADATA, HeaderValue::from_static("filename YQ=="));
                 headers.insert(UPLOAD_LENGTH, HeaderValue::from_static("5"));
                 headers.insert(name, value.clone());
-                drop(Creation::from_request(&headers, &Query::from_uri(&uri).expect("the query is short")));
+                drop(CreationRequest::from_request(
+                    &headers,
+                    &Query::from_uri(&uri).expect("the query is short"),
+                ));
                 drop(Checksum::from_headers(&headers));
             }
         });

@@ -1,14 +1,14 @@
-//! Tests which log-ins are remembered, and how credentials are read.
+//! Tests credential parsing and the login cache.
 
 use super::*;
-use crate::system::counted;
+use crate::system::fake_random;
 use futures_util::FutureExt;
 use larder_core::{ErrorKind, ProjectNumber, Role, Timestamp};
-use larder_drive::{Clock, Drive, DriveParts, DriveSettings};
+use larder_drive::{Clock, Drive, DriveDeps, DriveSettings};
+use larder_services::{NewUser, ServerRole, ServicesDeps, ServicesSettings, UserChange};
 use larder_store::KvCatalog;
-use larder_store::faulty::{Faults, Faulty, StoreCall};
 use larder_store::memory::{MemoryChunks, MemoryKv, MemoryProjects};
-use larder_team::{NewUser, ServerRole, TeamParts, TeamSettings, UserChange};
+use larder_testkit::faulty::{Faults, Faulty, StoreCall};
 use larder_testkit::fuzz;
 use totp_rs::{Builder, Secret};
 
@@ -16,215 +16,225 @@ use totp_rs::{Builder, Secret};
 const CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
 /// A server with the user `ann`, who has logged in.
-struct Login {
+struct Fixture {
     auth: Arc<Auth>,
     headers: HeaderMap,
     faults: Faults,
 }
 
-impl Login {
+impl Fixture {
     fn new() -> Self {
         let clock = Clock::manual(Timestamp(0));
         let faults = Faults::default();
         let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
         let catalog = Arc::new(Faulty::new(catalog, faults.clone()));
-        let random = counted;
+        let random = fake_random;
         let chunks = Arc::new(MemoryChunks::default());
-        let parts = DriveParts { chunks, catalog: catalog.clone(), clock: clock.clone(), random };
-        let home = Drive::open(parts, DriveSettings::default()).expect("drive opens");
-        let parts = TeamParts { store: Arc::new(MemoryProjects::new(catalog)), home, clock, random };
-        let team = Team::open(parts, TeamSettings::default()).expect("team opens");
+        let deps = DriveDeps { chunks, catalog: catalog.clone(), clock: clock.clone(), random };
+        let home = Drive::open(deps, DriveSettings::default()).expect("drive opens");
+        let deps = ServicesDeps { store: Arc::new(MemoryProjects::new(catalog)), home, clock, random };
+        let services = Services::open(deps, ServicesSettings::default()).expect("services open");
         let value = format!("Basic {}", STANDARD.encode("ann:long enough"));
         let value = HeaderValue::from_str(&value).expect("the header is valid");
         let headers = HeaderMap::from_iter([(header::AUTHORIZATION, value)]);
-        let login = Self { auth: Arc::new(Auth::new(team, random)), headers, faults };
-        login.add("ann", Role::Editor);
-        login.identify().expect("the password is right");
-        assert!(login.is_remembered());
-        login
+        let fixture = Self { auth: Arc::new(Auth::new(services, random)), headers, faults };
+        fixture.add_user("ann", Role::Editor);
+        fixture.authenticate().expect("the password is right");
+        assert!(fixture.is_cached());
+        fixture
     }
 
-    fn add(&self, name: &str, home: Role) {
-        let new = NewUser {
+    fn add_user(&self, name: &str, home_role: Role) {
+        let new_user = NewUser {
             name: name.to_owned(),
             password: Some("long enough".to_owned()),
             server_role: Some(ServerRole::User),
-            role: Some(home),
+            role: Some(home_role),
             email: None,
             quota: None,
         };
-        let added = self.auth.team().accounts().add(&Caller::operator(""), new);
+        let added = self.auth.services().accounts().add(&Caller::operator(""), new_user);
         added.and_then(|added| added.commit()).expect("the user is added");
     }
 
-    fn identify(&self) -> Result<Caller, Refusal> {
+    fn authenticate(&self) -> Result<Caller, Rejection> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-        let identify = self.auth.identify(&self.headers, CLIENT);
+        let identify = self.auth.authenticate(&self.headers, CLIENT);
         runtime.expect("the runtime starts").block_on(identify)
     }
 
-    fn is_remembered(&self) -> bool {
-        self.auth.remembered(&self.headers).is_some()
+    fn is_cached(&self) -> bool {
+        self.auth.cached_caller(&self.headers).is_some()
     }
 }
 
 #[test]
-fn no_password_counts_while_its_account_may_have_changed() {
-    let login = Login::new();
-    login.add("ben", Role::Editor);
-    login.faults.fail(StoreCall::Read, 0, u64::MAX, ErrorKind::Corrupt);
-    assert_eq!(login.identify().expect_err("the password may be an old one"), Refusal::Busy);
+fn rejects_a_cached_password_if_the_account_is_unreadable() {
+    let fixture = Fixture::new();
+    fixture.add_user("ben", Role::Editor);
+    fixture.faults.fail(StoreCall::Read, 0, u64::MAX, ErrorKind::Corrupt);
+    assert_eq!(fixture.authenticate().expect_err("the password may be outdated"), Rejection::Busy);
 }
 
 #[test]
-fn only_a_change_of_the_own_account_ends_a_login() {
-    let login = Login::new();
-    login.add("ben", Role::Editor);
-    assert!(login.is_remembered());
-    let team = login.auth.team();
-    team.remove_user(&Caller::operator(""), "ann").expect("the user is removed");
-    assert!(!login.is_remembered());
-    login.add("ann", Role::Viewer);
-    assert!(!login.is_remembered(), "this is another user");
-    let ann = login.identify().expect("the password is right");
+fn cached_login_is_invalidated_only_by_its_own_account() {
+    let fixture = Fixture::new();
+    fixture.add_user("ben", Role::Editor);
+    assert!(fixture.is_cached());
+    let services = fixture.auth.services();
+    services.remove_user(&Caller::operator(""), "ann").expect("the user is removed");
+    assert!(!fixture.is_cached());
+    fixture.add_user("ann", Role::Viewer);
+    assert!(!fixture.is_cached(), "this is another user");
+    let ann = fixture.authenticate().expect("the password is right");
     assert_eq!(
-        team.access().role_in(ProjectNumber::HOME, &ann.user).expect("the index answers"),
+        services.access().role_in(ProjectNumber::HOME, &ann.user).expect("the index is readable"),
         Some(Role::Viewer)
     );
 }
 
 #[test]
 fn an_account_is_read_again_only_after_a_change() {
-    let login = Login::new();
-    login.add("ben", Role::Editor);
-    assert!(login.is_remembered());
-    login.faults.fail(StoreCall::Read, 0, u64::MAX, ErrorKind::Corrupt);
-    assert!(login.is_remembered());
+    let fixture = Fixture::new();
+    fixture.add_user("ben", Role::Editor);
+    assert!(fixture.is_cached());
+    fixture.faults.fail(StoreCall::Read, 0, u64::MAX, ErrorKind::Corrupt);
+    assert!(fixture.is_cached());
 }
 
 #[test]
-fn credentials_keep_colons_of_the_password() {
+fn password_may_contain_colons() {
     let header = format!("bAsIc {}", STANDARD.encode("me:a:b"));
-    assert_eq!(credentials(header.as_bytes()), Some(("me".into(), "a:b".into())));
+    assert_eq!(parse_credentials(header.as_bytes()), Some(("me".into(), "a:b".into())));
     for bad in ["", "Basic", "Basic !", "Bearer abc", "Basic bWU="] {
-        assert_eq!(credentials(bad.as_bytes()), None, "{bad}");
+        assert_eq!(parse_credentials(bad.as_bytes()), None, "{bad}");
     }
 }
 
 #[test]
-fn no_credentials_panic() {
-    fuzz(&["Basic bWU6YTpi", "bAsIc OmE="], credentials);
+fn parsing_credentials_never_panics() {
+    fuzz(&["Basic bWU6YTpi", "bAsIc OmE="], parse_credentials);
 }
 
 #[test]
 fn a_password_is_hashed_once_however_it_is_sent() {
-    let mut login = Login::new();
-    login.add("ben", Role::Editor);
+    let mut fixture = Fixture::new();
+    fixture.add_user("ben", Role::Editor);
     let pair = STANDARD.encode("ben:long enough");
     let value = |text: String| HeaderValue::from_str(&text).expect("the header is valid");
-    login.headers.insert(header::AUTHORIZATION, value(format!("Basic {pair}")));
-    // Ben has no second factor, so the code says nothing.
-    login.headers.insert(CODE, HeaderValue::from_static("1"));
-    assert!(!login.is_remembered());
-    login.identify().expect("the password is right");
-    assert!(login.is_remembered());
-    for way in ["bAsIc ", "Basic    "] {
-        login.headers.insert(header::AUTHORIZATION, value(format!("{way}{pair}")));
-        assert!(login.is_remembered(), "{way:?}");
+    fixture.headers.insert(header::AUTHORIZATION, value(format!("Basic {pair}")));
+    // Ben has no second factor, so the code is ignored.
+    fixture.headers.insert(CODE_HEADER, HeaderValue::from_static("1"));
+    assert!(!fixture.is_cached());
+    fixture.authenticate().expect("the password is right");
+    assert!(fixture.is_cached());
+    for scheme in ["bAsIc ", "Basic    "] {
+        fixture.headers.insert(header::AUTHORIZATION, value(format!("{scheme}{pair}")));
+        assert!(fixture.is_cached(), "{scheme:?}");
     }
 }
 
 #[test]
-fn a_device_with_an_old_password_uses_up_no_attempts() {
-    let mut login = Login::new();
+fn repeating_an_old_password_does_not_exhaust_attempts() {
+    let mut fixture = Fixture::new();
     let old = format!("Basic {}", STANDARD.encode("ann:an old one"));
     let old = HeaderValue::from_str(&old).expect("the header is valid");
-    let right = login.headers.insert(header::AUTHORIZATION, old).expect("there is a password");
+    let correct_header = fixture.headers.insert(header::AUTHORIZATION, old).expect("there is a password");
     for _ in 0..100 {
-        assert_eq!(login.identify(), Err(Refusal::Unknown));
+        assert_eq!(fixture.authenticate(), Err(Rejection::BadCredentials));
     }
     // After this change, the passwords of all users are checked again.
-    let team = login.auth.team();
-    let ann = team.records().user("ann").expect("she exists");
+    let services = fixture.auth.services();
+    let ann = services.records().user("ann").expect("she exists");
     let change = UserChange { password: Some("an old one".to_owned()), ..UserChange::default() };
-    team.accounts().change(&Caller::operator(""), &ann, change).expect("the password is changed");
-    login.identify().expect("the old password is the right one again");
-    login.headers.insert(header::AUTHORIZATION, right);
-    assert_eq!(login.identify(), Err(Refusal::Unknown));
+    services.accounts().change(&Caller::operator(""), &ann, change).expect("the password is changed");
+    fixture.authenticate().expect("the old password is the right one again");
+    fixture.headers.insert(header::AUTHORIZATION, correct_header);
+    assert_eq!(fixture.authenticate(), Err(Rejection::BadCredentials));
 }
 
 #[test]
-fn a_password_that_came_with_a_code_is_not_remembered() {
-    let login = Login::new();
-    let team = login.auth.team();
-    let ann = login.identify().expect("the password is right");
-    let new = team.logins().begin_second_factor(&ann).expect("the secret is made");
-    let secret = Secret::try_from_base32(&new.secret).expect("the secret is valid");
+fn password_sent_with_a_code_is_not_cached() {
+    let fixture = Fixture::new();
+    let services = fixture.auth.services();
+    let ann = fixture.authenticate().expect("the password is right");
+    let enrollment = services.logins().begin_second_factor(&ann).expect("the secret is generated");
+    let secret = Secret::try_from_base32(&enrollment.secret).expect("the secret is valid");
     let app = Builder::new().with_secret(secret).build().expect("the secret is usable");
-    // The clock stands at 0, which counts as the time of the last code.
-    let confirmed = team.logins().confirm_second_factor(&ann, &app.generate(30).to_string());
+    // The clock is at 0, and a code for that time counts as already used, so use the code for 30 seconds
+    // later.
+    let confirmed = services.logins().confirm_second_factor(&ann, &app.generate(30).to_string());
     let codes = confirmed.and_then(|confirmed| confirmed.commit()).expect("the code is right");
-    let with_code =
-        team.logins().with_code(&ann, &codes[0]).expect("the index answers").expect("the code is right");
-    assert!(!login.auth.needs_no_code(&with_code));
-    team.logins().end_second_factor(&with_code).expect("she has sent both");
-    assert!(!login.auth.needs_no_code(&with_code), "it would count beside the next second factor");
-    assert!(login.auth.needs_no_code(&ann));
+    let with_code = services
+        .logins()
+        .verify_code(&ann, &codes[0])
+        .expect("the index lookup succeeds")
+        .expect("the code is right");
+    assert!(!fixture.auth.password_is_sufficient(&with_code));
+    services.logins().remove_second_factor(&with_code).expect("she has sent both");
+    assert!(
+        !fixture.auth.password_is_sufficient(&with_code),
+        "the password would bypass a new second factor"
+    );
+    assert!(fixture.auth.password_is_sufficient(&ann));
 }
 
 #[test]
-fn a_client_that_leaves_has_sent_no_wrong_password() {
-    let login = Login::new();
+fn disconnecting_does_not_count_as_a_failed_attempt() {
+    let fixture = Fixture::new();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.expect("the runtime starts").block_on(async {
-        // Fewer wrong passwords are accepted.
+        // This is more than the limit on wrong passwords.
         for _ in 0..15 {
-            login.auth.known.lock().clear();
-            let left = login.auth.identify(&login.headers, CLIENT).now_or_never();
-            assert!(left.is_none(), "the password is being hashed");
+            fixture.auth.verified.lock().clear();
+            let abandoned = fixture.auth.authenticate(&fixture.headers, CLIENT).now_or_never();
+            assert!(abandoned.is_none(), "the password is being hashed");
             // This waits for the same check.
-            login.auth.identify(&login.headers, CLIENT).await.expect("the password is right");
+            fixture.auth.authenticate(&fixture.headers, CLIENT).await.expect("the password is right");
         }
     });
 }
 
 #[test]
-fn no_sender_keeps_others_from_their_hashes() {
-    let auth = Login::new().auth;
-    let (end, ended) = std::sync::mpsc::channel::<()>();
-    let attempt = |name: &str| auth.begin(name, CLIENT).expect("an attempt is left");
+fn one_sender_cannot_monopolize_the_hash_pool() {
+    let auth = Fixture::new().auth;
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    let attempt = |name: &str| auth.begin_attempt(name, CLIENT).expect("an attempt is left");
     let hash = async |name: &str| auth.hash(&attempt(name), |_| Ok(Some(()))).await;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.expect("the runtime starts").block_on(async {
-        let moment = Duration::from_millis(10);
-        let one = attempt("eve");
-        let long = auth.hash(&one, move |_| Ok(ended.recv().ok()));
-        // The client leaves, and the hash goes on.
-        assert!(tokio::time::timeout(moment, long).await.is_err());
-        assert!(tokio::time::timeout(moment, hash("eve")).await.is_err(), "it keeps its place");
+        let short_timeout = Duration::from_millis(10);
+        let slow_attempt = attempt("eve");
+        let slow_hash = auth.hash(&slow_attempt, move |_| Ok(released.recv().ok()));
+        // The client disconnects, but the hash keeps running.
+        assert!(tokio::time::timeout(short_timeout, slow_hash).await.is_err());
+        assert!(
+            tokio::time::timeout(short_timeout, hash("eve")).await.is_err(),
+            "the first hash still holds its slot"
+        );
         assert_eq!(hash("ben").await, Ok(()));
-        drop(end);
+        drop(release);
         assert_eq!(hash("eve").await, Ok(()));
     });
 }
 
 #[test]
-fn users_at_known_addresses_wait_for_no_guesser() {
-    let auth = Login::new().auth;
-    let attempt = |name: &str| auth.begin(name, CLIENT).expect("an attempt is left");
+fn known_addresses_do_not_queue_behind_attackers() {
+    let auth = Fixture::new().auth;
+    let attempt = |name: &str| auth.begin_attempt(name, CLIENT).expect("an attempt is left");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.expect("the runtime starts").block_on(async {
-        let moment = Duration::from_millis(10);
-        let mut ends = Vec::new();
+        let short_timeout = Duration::from_millis(10);
+        let mut releases = Vec::new();
         for guesser in ["eve", "mallory"] {
-            let (end, ended) = std::sync::mpsc::channel::<()>();
-            ends.push(end);
-            let one = attempt(guesser);
-            let long = auth.hash(&one, move |_| Ok(ended.recv().ok()));
-            assert!(tokio::time::timeout(moment, long).await.is_err());
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            releases.push(release);
+            let slow_attempt = attempt(guesser);
+            let slow_hash = auth.hash(&slow_attempt, move |_| Ok(released.recv().ok()));
+            assert!(tokio::time::timeout(short_timeout, slow_hash).await.is_err());
         }
         let [ben, ann] = ["ben", "ann"].map(attempt);
-        assert!(tokio::time::timeout(moment, auth.hash(&ben, |_| Ok(Some(())))).await.is_err());
+        assert!(tokio::time::timeout(short_timeout, auth.hash(&ben, |_| Ok(Some(())))).await.is_err());
         assert_eq!(auth.hash(&ann, |_| Ok(Some(()))).await, Ok(()), "she has logged in from there before");
     });
 }

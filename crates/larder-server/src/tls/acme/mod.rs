@@ -1,18 +1,18 @@
-//! A certificate from an authority such as Let's Encrypt, and its renewal while the server runs. `order` has
-//! the protocol.
+//! Obtains a certificate from an ACME CA such as Let's Encrypt, and renews it while the server runs. The
+//! protocol is in `order`.
 //!
-//! The data directory keeps the certificate and the credentials at the authority, so a restart orders none.
-//! Until the authority has signed a certificate, the server uses one that it makes itself. It never ends
-//! because of a failure here.
+//! The certificate and the account credentials are kept in the data directory, so a restart does not order a
+//! new certificate. Until the CA has issued one, the server uses a self-signed certificate. A failure here
+//! never stops the server.
 //!
-//! See `docs/decisions/0271-a-server-gets-its-certificate-itself.md`.
+//! See `docs/decisions/0271-built-in-acme.md`.
 
 mod order;
 
 use super::{Tls, TlsFiles, self_signed};
 use larder_core::{Error, Result};
 use larder_drive::Clock;
-use larder_gate::client::{HttpClient, TrustAnchor};
+use larder_http::client::{HttpClient, TrustAnchor};
 use larder_policy::retry;
 use larder_store::log::Disk;
 use serde::{Deserialize, Serialize};
@@ -21,75 +21,78 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The certificate with its key, in the data directory. They are one file, so that they always fit together.
-pub const CERTIFICATE: &str = "tls-acme.pem";
-/// The file beside it with the account at the authority.
-pub const RECORD: &str = "tls-acme.json";
-/// Maximum time until the certificate is looked at again, because the clock may change.
-const CHECK: Duration = Duration::from_secs(3600);
+/// The file in the data directory that holds the certificate and its key. Keeping both in one file ensures
+/// that they always match.
+pub const CERTIFICATE_FILE: &str = "tls-acme.pem";
+/// The file in the data directory that holds the ACME account.
+pub const RECORD_FILE: &str = "tls-acme.json";
+/// The maximum interval between checks of the certificate, because the clock may be adjusted.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Minimum time between two attempts. Let's Encrypt allows five failures for a name in an hour. Source:
 /// <https://letsencrypt.org/docs/rate-limits/>
-const PAUSE: Duration = Duration::from_secs(12 * 60);
-/// Maximum time that is added to it after many failures.
-const PAUSE_MORE: Duration = Duration::from_secs(6 * 3600);
-/// Doublings of the shortest wait of [`retry::delay`] that make some four minutes.
-const DOUBLINGS: u32 = 10;
-/// The type of the error for an account that the authority does not know. Source: RFC 8555 § 6.7.
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(12 * 60);
+/// The maximum backoff that is added to [`MIN_RETRY_DELAY`] after repeated failures.
+const MAX_BACKOFF: Duration = Duration::from_secs(6 * 3600);
+/// The number of doublings by which the backoff of [`retry::delay`] is advanced, so that it starts at about
+/// four minutes.
+const SKIPPED_DOUBLINGS: u32 = 10;
+/// The error type for an account that the CA does not know. See RFC 8555 § 6.7.
 const UNKNOWN_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 
-/// Settings for getting a certificate from an authority.
+/// The settings for obtaining a certificate through ACME.
 #[derive(Clone, Debug)]
 pub struct AcmeSettings {
     /// The names in the certificate, in lower case. There is at least one.
     pub domains: Vec<String>,
-    /// An address for messages of the authority.
+    /// The contact address for notices from the CA.
     pub email: Option<String>,
-    /// The URL at which the authority lists its services.
+    /// The URL of the CA's ACME directory.
     pub directory: String,
-    /// The certificates to trust there. If there are none, the system's certificates are trusted.
-    pub trusted: Vec<TrustAnchor>,
+    /// The certificates to trust when connecting to the CA. If empty, the system's certificates are used.
+    pub trust_anchors: Vec<TrustAnchor>,
 }
 
-/// The record of a server's last certificate.
+/// The saved ACME account and the details of the most recent certificate.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Record {
-    /// The authority.
+    /// The URL of the CA's directory.
     directory: String,
-    /// The credentials there.
+    /// The account credentials.
     account: Value,
     /// The names in the certificate.
     domains: Vec<String>,
-    /// The fingerprint of the certificate; empty if none was signed yet.
+    /// The certificate's fingerprint, or empty if none has been issued yet.
     fingerprint: String,
 }
 
 /// Renews the certificate of a server.
 pub struct Renewal {
-    /// Names and authority.
+    /// The domain names and the CA.
     pub settings: AcmeSettings,
     /// The certificate, from [`load`].
     pub tls: Arc<Tls>,
-    /// The data directory, which has the certificate and the account.
-    pub data: PathBuf,
-    /// Returns a random number, which selects the wait before a retry.
+    /// The data directory, in which the certificate and the account are stored.
+    pub data_dir: PathBuf,
+    /// Returns a random number, which is used to jitter the retry delay.
     pub jitter: fn() -> u32,
 }
 
-/// Loads the certificate in the data directory. If there is none, or it is damaged, the server makes one for
-/// `domains`, for the time until the authority has signed another.
-pub fn load(data: &Path, domains: Vec<String>) -> Result<Tls> {
-    let file = data.join(CERTIFICATE);
+/// Loads the certificate from the data directory. If it is missing or corrupt, creates a self-signed one for
+/// `domains` to use until the CA has issued a certificate.
+pub fn load(data_dir: &Path, domains: Vec<String>) -> Result<Tls> {
+    let file = data_dir.join(CERTIFICATE_FILE);
     let origin = || "--tls-acme".to_owned();
-    let files = TlsFiles { cert: file.clone(), key: file, cert_origin: origin(), key_origin: origin() };
+    let files = TlsFiles { cert: file.clone(), key: file, cert_setting: origin(), key_setting: origin() };
     Tls::load(files.clone()).or_else(|_| {
-        let made = self_signed::make(domains)?;
-        Disk::new(data.to_owned(), None).replace(CERTIFICATE, (made.key + &made.cert).as_bytes())?;
+        let generated = self_signed::generate(domains)?;
+        Disk::new(data_dir.to_owned(), None)
+            .replace(CERTIFICATE_FILE, (generated.key + &generated.cert).as_bytes())?;
         Tls::load(files)
     })
 }
 
 impl Renewal {
-    /// Renews the certificate in time, and tries again after failures. Never ends.
+    /// Renews the certificate before it expires, retrying after failures. Never returns.
     pub async fn run(self) {
         let mut failures = 0;
         loop {
@@ -100,9 +103,9 @@ impl Renewal {
                 }
                 Err(error) => {
                     failures += 1;
-                    let wait = pause(failures, (self.jitter)());
+                    let wait = retry_delay(failures, (self.jitter)());
                     let hint = error.hint();
-                    tracing::warn!(%error, hint, retry_s = wait.as_secs(), "certificate not renewed");
+                    tracing::warn!(%error, hint, retry_s = wait.as_secs(), "failed to renew the certificate");
                     wait
                 }
             };
@@ -110,41 +113,42 @@ impl Renewal {
         }
     }
 
-    /// Orders a certificate, unless the present one is good for longer. Returns when to look at it again.
+    /// Orders a new certificate if renewal is due. Returns the time until the next check.
     async fn renew_if_due(&self) -> Result<Duration> {
-        let file = self.data.join(RECORD);
-        let bytes = on_disk(move || Ok(std::fs::read(file).unwrap_or_default())).await?;
+        let file = self.data_dir.join(RECORD_FILE);
+        let bytes = run_blocking(move || Ok(std::fs::read(file).unwrap_or_default())).await?;
         // Without a valid record, the server registers again.
         let record = serde_json::from_slice::<Record>(&bytes).ok();
-        if let Some(rest) = record.as_ref().and_then(|record| self.time_until_due(record)) {
-            return Ok(rest);
+        if let Some(remaining) = record.as_ref().and_then(|record| self.time_until_due(record)) {
+            return Ok(remaining);
         }
         let record = self.renew(record).await?;
         tracing::info!(domains = ?record.domains, "certificate renewed");
-        let has_ended = || Error::unavailable("the new certificate has ended already");
-        self.time_until_due(&record).ok_or_else(|| has_ended().advise("check the clock of this machine"))
+        let already_expired = || Error::unavailable("the new certificate has already expired");
+        self.time_until_due(&record).ok_or_else(|| already_expired().with_hint("check this machine's clock"))
     }
 
-    /// Returns how long the present certificate is good, at most [`CHECK`], or `None` if a new one is due.
+    /// Returns the time until renewal is due, capped at [`CHECK_INTERVAL`], or `None` if it is due now.
     fn time_until_due(&self, record: &Record) -> Option<Duration> {
-        let is_ordered = record.fingerprint == self.tls.fingerprint()
+        let is_current = record.fingerprint == self.tls.fingerprint()
             && record.directory == self.settings.directory
             && record.domains == self.settings.domains;
-        let validity = self.tls.validity().filter(|_| is_ordered)?;
-        validity.time_until_due(Clock::system().now()).map(|rest| rest.min(CHECK))
+        let validity = self.tls.validity().filter(|_| is_current)?;
+        validity.time_until_due(Clock::system().now()).map(|remaining| remaining.min(CHECK_INTERVAL))
     }
 
-    /// Gets a certificate and uses it from now on. Registers at the authority unless `record` is about it.
+    /// Obtains a certificate and starts using it. Registers a new account unless `record` has one for this
+    /// CA.
     async fn renew(&self, record: Option<Record>) -> Result<Record> {
         let AcmeSettings { domains, directory, .. } = &self.settings;
         let settings = self.settings.clone();
-        let client = move || HttpClient::confined(&settings.directory, settings.trusted);
-        let client = on_disk(client).await?;
+        let client = move || HttpClient::confined(&settings.directory, settings.trust_anchors);
+        let client = run_blocking(client).await?;
         let mut record = match record.filter(|record| record.directory == *directory) {
             Some(record) => record,
             None => {
                 let account = order::register(client.clone(), &self.settings).await;
-                let account = account.map_err(|error| self.failed(error))?;
+                let account = account.map_err(|error| self.order_error(error))?;
                 let directory = directory.clone();
                 let record = Record { directory, account, domains: Vec::new(), fingerprint: String::new() };
                 self.save(None, record).await?
@@ -153,55 +157,58 @@ impl Renewal {
         let ordered = order::order(client, record.account.clone(), domains, &self.tls.challenges).await;
         self.tls.challenges.lock().clear();
         if ordered.as_ref().is_err_and(is_unknown_account) {
-            // A private authority may have lost its data. The next attempt registers there again.
+            // A private CA may have lost its data, so make the next attempt register again.
             self.save(None, Record { directory: String::new(), ..record.clone() }).await?;
         }
         record.domains.clone_from(domains);
-        self.save(Some(ordered.map_err(|error| self.failed(error))?), record).await
+        self.save(Some(ordered.map_err(|error| self.order_error(error))?), record).await
     }
 
-    /// Saves and loads a certificate, if there is a new one, and then saves the record.
+    /// If there is a new certificate, saves it and starts using it. Then saves the record.
     async fn save(&self, certificate: Option<String>, mut record: Record) -> Result<Record> {
-        let folder = Disk::new(self.data.clone(), None);
+        let folder = Disk::new(self.data_dir.clone(), None);
         let tls = self.tls.clone();
-        on_disk(move || {
+        run_blocking(move || {
             if let Some(certificate) = certificate {
-                folder.replace(CERTIFICATE, certificate.as_bytes())?;
+                folder.replace(CERTIFICATE_FILE, certificate.as_bytes())?;
                 tls.reload()?;
                 record.fingerprint = tls.fingerprint();
             }
-            folder.replace(RECORD, &serde_json::to_vec_pretty(&record).expect("text becomes JSON"))?;
+            folder.replace(
+                RECORD_FILE,
+                &serde_json::to_vec_pretty(&record).expect("the record serializes to JSON"),
+            )?;
             Ok(record)
         })
         .await
     }
 
-    fn failed(&self, error: instant_acme::Error) -> Error {
+    fn order_error(&self, error: instant_acme::Error) -> Error {
         let AcmeSettings { domains, directory, .. } = &self.settings;
-        let failed = Error::unavailable(format!("no certificate from {directory}")).advise(format!(
-            "port 443 of {} must lead to this server, and this server must reach the authority",
+        let order_error = Error::unavailable(format!("no certificate from {directory}")).with_hint(format!(
+            "port 443 of {} must reach this server, and this server must be able to reach the CA",
             domains.join(" and ")
         ));
         match error {
-            instant_acme::Error::Other(cause) => failed.with_source(cause),
-            cause => failed.with_source(cause),
+            instant_acme::Error::Other(cause) => order_error.with_source(cause),
+            cause => order_error.with_source(cause),
         }
     }
 }
 
-/// Returns true if the authority does not know the account.
+/// Returns true if the CA does not know the account.
 fn is_unknown_account(error: &instant_acme::Error) -> bool {
     matches!(error, instant_acme::Error::Api(problem) if problem.r#type.as_deref() == Some(UNKNOWN_ACCOUNT))
 }
 
-/// Returns the wait after `failures` failures in a row. `jitter` selects it from a range, as in
+/// Returns the delay after `failures` consecutive failures. `jitter` picks a value within a range, as in
 /// [`retry::delay`].
-fn pause(failures: u32, jitter: u32) -> Duration {
-    PAUSE + retry::delay(failures.saturating_add(DOUBLINGS), PAUSE_MORE, jitter)
+fn retry_delay(failures: u32, jitter: u32) -> Duration {
+    MIN_RETRY_DELAY + retry::delay(failures.saturating_add(SKIPPED_DOUBLINGS), MAX_BACKOFF, jitter)
 }
 
-/// Does `work` that waits for the disk.
-async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+/// Runs blocking `work` on a separate thread.
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let done = tokio::task::spawn_blocking(work).await;
     done.unwrap_or_else(|_| Err(Error::internal("saving a certificate failed")))
 }
@@ -211,13 +218,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attempts_stay_below_the_limit_of_the_authority() {
+    fn retries_stay_within_the_ca_rate_limit() {
         let mut longest = Duration::ZERO;
         for failures in [1, 2, 5, 20, u32::MAX] {
-            assert_eq!(pause(failures, 0), PAUSE);
-            assert!(pause(failures, u32::MAX) >= longest, "{failures}");
-            longest = pause(failures, u32::MAX);
+            assert_eq!(retry_delay(failures, 0), MIN_RETRY_DELAY);
+            assert!(retry_delay(failures, u32::MAX) >= longest, "{failures}");
+            longest = retry_delay(failures, u32::MAX);
         }
-        assert_eq!(longest, PAUSE + PAUSE_MORE);
+        assert_eq!(longest, MIN_RETRY_DELAY + MAX_BACKOFF);
     }
 }

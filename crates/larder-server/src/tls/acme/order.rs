@@ -1,5 +1,5 @@
-//! Gets a certificate by the ACME protocol (RFC 8555). The authority connects to this server to see that the
-//! names belong to it (RFC 8737).
+//! Orders a certificate through the ACME protocol (RFC 8555). The CA validates the domain names by connecting
+//! to this server with the TLS-ALPN-01 challenge (RFC 8737).
 
 use super::AcmeSettings;
 use crate::tls::challenges::Challenges;
@@ -10,7 +10,7 @@ use instant_acme::{
     Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, Error, Identifier, NewAccount,
     NewOrder, Order, OrderStatus, RetryPolicy,
 };
-use larder_gate::client::HttpClient;
+use larder_http::client::HttpClient;
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 use rustls::crypto::ring::sign::any_ecdsa_type;
 use rustls::sign::CertifiedKey;
@@ -19,15 +19,15 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The retries of the question to the authority whether it has checked the names, or signed the certificate.
-const CHECKS: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(120));
+/// The policy for polling the CA until it has validated the names or issued the certificate.
+const POLL_POLICY: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(120));
 /// The timeout for one request to the CA, including its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Sends the requests of the protocol.
-struct Requests(HttpClient);
+/// Adapts Larder's HTTP client to `instant_acme`.
+struct AcmeHttpClient(HttpClient);
 
-impl instant_acme::HttpClient for Requests {
+impl instant_acme::HttpClient for AcmeHttpClient {
     fn request(
         &self,
         request: Request<BodyWrapper<Bytes>>,
@@ -43,17 +43,17 @@ impl instant_acme::HttpClient for Requests {
     }
 }
 
-/// Registers at the authority. Returns the credentials of the new account.
+/// Registers an account with the CA and returns its credentials.
 pub(crate) async fn register(client: HttpClient, settings: &AcmeSettings) -> Result<Value, Error> {
     let contact = settings.email.as_ref().map(|address| format!("mailto:{address}"));
     let contact: Vec<&str> = contact.as_deref().into_iter().collect();
     let account = NewAccount {
         contact: &contact,
-        // The help of the setting says that it means consent.
+        // The help text of the ACME setting says that using it implies agreeing to the CA's terms of service.
         terms_of_service_agreed: true,
         only_return_existing: false,
     };
-    let builder = Account::builder_with_http(Box::new(Requests(client)));
+    let builder = Account::builder_with_http(Box::new(AcmeHttpClient(client)));
     let (_, credentials) = builder.create(&account, settings.directory.clone(), None).await?;
     Ok(serde_json::to_value(&credentials)?)
 }
@@ -65,22 +65,22 @@ pub(crate) async fn order(
     domains: &[String],
     challenges: &Challenges,
 ) -> Result<String, Error> {
-    let builder = Account::builder_with_http(Box::new(Requests(client)));
+    let builder = Account::builder_with_http(Box::new(AcmeHttpClient(client)));
     let account = builder.from_credentials(serde_json::from_value(credentials)?).await?;
     let names: Vec<Identifier> = domains.iter().cloned().map(Identifier::Dns).collect();
     let mut order = account.new_order(&NewOrder::new(&names)).await?;
-    prove_names(&mut order, challenges).await?;
-    if order.poll_ready(&CHECKS).await? != OrderStatus::Ready {
-        return Err(refusal(&mut order).await);
+    prepare_challenges(&mut order, challenges).await?;
+    if order.poll_ready(&POLL_POLICY).await? != OrderStatus::Ready {
+        return Err(rejection_reason(&mut order).await);
     }
     let key = order.finalize().await?;
-    let chain = order.poll_certificate(&CHECKS).await?;
+    let chain = order.poll_certificate(&POLL_POLICY).await?;
     Ok(format!("{key}\n{chain}"))
 }
 
-/// Adds a certificate to `challenges` for each name that the authority has not checked recently, and lets it
-/// begin.
-async fn prove_names(order: &mut Order, challenges: &Challenges) -> Result<(), Error> {
+/// For each name that the CA has not validated recently, adds a challenge certificate to `challenges` and
+/// tells the CA to start validating.
+async fn prepare_challenges(order: &mut Order, challenges: &Challenges) -> Result<(), Error> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization?;
@@ -88,29 +88,30 @@ async fn prove_names(order: &mut Order, challenges: &Challenges) -> Result<(), E
             continue;
         }
         let challenge = authorization.challenge(ChallengeType::TlsAlpn01);
-        let mut challenge = challenge.ok_or(Error::Unsupported("the challenge tls-alpn-01"))?;
+        let mut challenge = challenge.ok_or(Error::Unsupported("the tls-alpn-01 challenge"))?;
         let name = challenge.identifier().to_string();
-        let certificate = proof(&name, challenge.key_authorization().digest().as_ref())?;
+        let certificate = challenge_certificate(&name, challenge.key_authorization().digest().as_ref())?;
         challenges.lock().insert(name, Arc::new(certificate));
         challenge.set_ready().await?;
     }
     Ok(())
 }
 
-/// Makes the certificate that proves `name`. `digest` is the value that the authority expects in it.
-fn proof(name: &str, digest: &[u8]) -> Result<CertifiedKey, Error> {
-    let failed = |error: rcgen::Error| Error::Other(error.into());
-    let key = KeyPair::generate().map_err(failed)?;
-    let mut params = CertificateParams::new(vec![name.to_owned()]).map_err(failed)?;
+/// Creates the challenge certificate for `name`. `digest` is the value that the CA expects it to contain.
+fn challenge_certificate(name: &str, digest: &[u8]) -> Result<CertifiedKey, Error> {
+    let to_error = |error: rcgen::Error| Error::Other(error.into());
+    let key = KeyPair::generate().map_err(to_error)?;
+    let mut params = CertificateParams::new(vec![name.to_owned()]).map_err(to_error)?;
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(digest)];
-    let certificate = params.self_signed(&key).map_err(failed)?;
+    let certificate = params.self_signed(&key).map_err(to_error)?;
     let key = any_ecdsa_type(&key.into()).map_err(|error| Error::Other(error.into()))?;
-    // Without the check that both fit together: it does not know this extension, which is critical.
+    // Skip rustls's check that the key matches the certificate, because that check rejects the ACME extension
+    // as an unknown critical extension.
     Ok(CertifiedKey::new(vec![certificate.into()], key))
 }
 
-/// Returns why the authority has refused an order.
-async fn refusal(order: &mut Order) -> Error {
+/// Returns the reason why the CA rejected an order.
+async fn rejection_reason(order: &mut Order) -> Error {
     let mut authorizations = order.authorizations();
     while let Some(Ok(mut authorization)) = authorizations.next().await {
         if let Ok(state) = authorization.refresh().await
@@ -119,5 +120,5 @@ async fn refusal(order: &mut Order) -> Error {
             return problem.into();
         }
     }
-    Error::Other("the order was refused without a reason".into())
+    Error::Other("the order was rejected without a reason".into())
 }

@@ -1,81 +1,87 @@
-//! Each endpoint answers each kind of caller as listed here, and no endpoint is missing.
+//! Checks the response of every REST endpoint to every kind of caller against a table, and checks that the
+//! table covers all endpoints.
 
-use super::{SECRET, ok, send};
+use super::{USER_PASSWORD, ok, send};
 use crate::callers::People;
-use crate::support::{Answer, World};
-use larder_api::AuthError;
+use crate::support::{TestResponse, World};
+use larder_api_common::AuthError;
 use larder_core::{HOUR_NS, Role};
-use larder_team::{Caller, NewInvite, NewToken, Scopes, TokenKind};
+use larder_services::{Caller, NewInvite, NewToken, Scopes, TokenKind};
 use serde_json::{Value, json};
 
-/// What callers get: 0 if they may make the call, else the status. The callers are one without valid
-/// credentials, app passwords of the owner with the scopes `read` and `write`, a viewer, an editor, the
-/// owner, an admin who is not a member, and the owner of another project. Then come an app password of the
-/// admin with the scope `admin`, the admin's device, and browsers in which the admin has logged in an hour
-/// ago and just now. Tokens of the owner that have expired or were removed count as no credentials.
+/// The expected result for each caller: 0 if the request is allowed, otherwise the status. The callers are,
+/// in this order:
+///
+/// - a caller without valid credentials
+/// - the owner's app passwords with the scopes `read` and `write`
+/// - a viewer, an editor, the owner, an admin who is not a member, and the owner of another project
+/// - the admin's app password with the scope `admin`, and the admin's device
+/// - browsers in which the admin logged in an hour ago and just now
+///
+/// The owner's expired and revoked tokens count as no credentials.
 type Row = [u16; 12];
 
 const OPEN: Row = [0; 12];
 const READ: Row = [401, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 const CHANGE: Row = [401, 403, 403, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-/// The scope `write` is for uploads, and each token may change itself.
+/// The scope `write` allows uploads. The same callers may change or remove their own token.
 const UPLOAD: Row = [401, 403, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 const CHANGE_ITSELF: Row = UPLOAD;
-/// Programs do not speak for the user, and old sessions give and take no access.
-const OWN: Row = [401, 403, 403, 0, 0, 0, 0, 0, 403, 403, 0, 0];
-const PRESENT: Row = [401, 403, 403, 0, 0, 0, 0, 0, 403, 403, 403, 0];
-const PASSWORD: Row = [401, 403, 403, 0, 0, 0, 0, 0, 403, 403, 403, 403];
+/// Applications may not manage the user's account, and old sessions may not grant or revoke access.
+const OWN_ACCOUNT: Row = [401, 403, 403, 0, 0, 0, 0, 0, 403, 403, 0, 0];
+const RECENT_LOGIN: Row = [401, 403, 403, 0, 0, 0, 0, 0, 403, 403, 403, 0];
+const NEEDS_PASSWORD: Row = [401, 403, 403, 0, 0, 0, 0, 0, 403, 403, 403, 403];
 const ADMIN: Row = [401, 403, 403, 403, 403, 403, 0, 403, 0, 403, 0, 0];
-const PRESENT_ADMIN: Row = [401, 403, 403, 403, 403, 403, 0, 403, 403, 403, 403, 0];
+const RECENT_ADMIN: Row = [401, 403, 403, 403, 403, 403, 0, 403, 403, 403, 403, 0];
 const DESCRIBE: Row = [401, 0, 0, 0, 0, 0, 0, 404, 0, 0, 0, 0];
 const MANAGE: Row = [401, 403, 403, 403, 403, 0, 0, 404, 0, 403, 0, 0];
-const PRESENT_OWNER: Row = [401, 403, 403, 403, 403, 0, 0, 404, 403, 403, 403, 0];
+const RECENT_OWNER: Row = [401, 403, 403, 403, 403, 0, 0, 404, 403, 403, 403, 0];
 const SHARE: Row = [401, 403, 403, 403, 0, 0, 404, 404, 404, 404, 404, 404];
 const READ_FILES: Row = [401, 0, 0, 0, 0, 0, 404, 404, 404, 404, 404, 404];
 const WRITE_FILES: Row = [401, 403, 0, 403, 0, 0, 404, 404, 404, 404, 404, 404];
 
-/// The endpoints. Members leave in the last row.
+/// The endpoints. The last row makes the members leave the project.
 const EXPECTED: &[(&str, Row)] = &[
     ("GET /api/openapi.json", OPEN),
     ("GET /api/docs", OPEN),
     ("GET /api/server", OPEN),
     ("GET /api/server/status", ADMIN),
     ("GET /api/me", READ),
-    ("POST /api/auth/login", PASSWORD),
-    ("POST /api/auth/logout", OWN),
-    ("GET /api/auth/sessions", OWN),
-    ("DELETE /api/auth/sessions", OWN),
-    ("DELETE /api/auth/sessions/{id}", OWN),
+    ("POST /api/auth/login", NEEDS_PASSWORD),
+    ("POST /api/auth/logout", OWN_ACCOUNT),
+    ("GET /api/auth/sessions", OWN_ACCOUNT),
+    ("DELETE /api/auth/sessions", OWN_ACCOUNT),
+    ("DELETE /api/auth/sessions/{id}", OWN_ACCOUNT),
     ("GET /api/auth/provider", OPEN),
-    ("GET /api/auth/identities", OWN),
-    ("DELETE /api/auth/identities/{id}", PASSWORD),
-    ("POST /api/auth/totp", PASSWORD),
-    ("POST /api/auth/totp/confirm", OWN),
-    ("DELETE /api/auth/totp", PASSWORD),
-    ("POST /api/auth/links", PRESENT),
-    ("GET /api/auth/links/{id}", OWN),
+    ("GET /api/auth/identities", OWN_ACCOUNT),
+    ("DELETE /api/auth/identities/{id}", NEEDS_PASSWORD),
+    ("POST /api/auth/totp", NEEDS_PASSWORD),
+    ("POST /api/auth/totp/confirm", OWN_ACCOUNT),
+    ("DELETE /api/auth/totp", NEEDS_PASSWORD),
+    ("POST /api/auth/links", RECENT_LOGIN),
+    ("GET /api/auth/links/{id}", OWN_ACCOUNT),
     ("POST /api/auth/login/link", OPEN),
     ("POST /api/auth/challenge", OPEN),
     ("POST /api/auth/login/passkey", OPEN),
-    ("POST /api/auth/passkey-options", PRESENT),
-    ("GET /api/auth/passkeys", OWN),
-    ("POST /api/auth/passkeys", PRESENT),
-    ("PATCH /api/auth/passkeys/{id}", OWN),
-    ("DELETE /api/auth/passkeys/{id}", PRESENT),
-    ("PUT /api/auth/passkey-need", PASSWORD),
-    ("GET /api/me/settings", OWN),
-    ("PATCH /api/me/settings", OWN),
+    ("POST /api/auth/passkey-options", RECENT_LOGIN),
+    ("GET /api/auth/passkeys", OWN_ACCOUNT),
+    ("POST /api/auth/passkeys", RECENT_LOGIN),
+    ("PATCH /api/auth/passkeys/{id}", OWN_ACCOUNT),
+    ("DELETE /api/auth/passkeys/{id}", RECENT_LOGIN),
+    ("PUT /api/auth/passkey-need", NEEDS_PASSWORD),
+    ("GET /api/me/settings", OWN_ACCOUNT),
+    ("PATCH /api/me/settings", OWN_ACCOUNT),
     ("GET /api/users", ADMIN),
     ("GET /api/people?q=o", [401, 403, 403, 403, 403, 0, 0, 0, 0, 0, 0, 0]),
-    ("POST /api/users", PRESENT_ADMIN),
+    ("POST /api/users", RECENT_ADMIN),
     ("GET /api/users/{name}", ADMIN),
-    ("PATCH /api/users/{name}", PRESENT_ADMIN),
-    ("DELETE /api/users/{name}", PRESENT_ADMIN),
+    ("PATCH /api/users/{name}", RECENT_ADMIN),
+    ("DELETE /api/users/{name}", RECENT_ADMIN),
     ("GET /api/tokens", READ),
-    ("POST /api/tokens", PRESENT),
+    ("POST /api/tokens", RECENT_LOGIN),
     ("PATCH /api/tokens/{id}", CHANGE_ITSELF),
     ("DELETE /api/tokens/{id}", CHANGE_ITSELF),
-    ("PUT /api/me/password", PASSWORD),
+    ("PUT /api/me/password", NEEDS_PASSWORD),
     ("GET /api/audit", ADMIN),
     ("GET /api/audit?project={project}", MANAGE),
     ("GET /api/projects", READ),
@@ -130,7 +136,7 @@ const EXPECTED: &[(&str, Row)] = &[
     ("GET /api/projects/{project}/ws", READ_FILES),
     ("GET /api/events", READ),
     ("GET /api/projects/{project}/invites", MANAGE),
-    ("POST /api/projects/{project}/invites", PRESENT_OWNER),
+    ("POST /api/projects/{project}/invites", RECENT_OWNER),
     ("DELETE /api/projects/{project}/invites/{id}", MANAGE),
     ("GET /api/projects/{project}/shares", SHARE),
     ("POST /api/projects/{project}/shares", SHARE),
@@ -142,7 +148,7 @@ const EXPECTED: &[(&str, Row)] = &[
     ("POST /api/rooms", READ),
     ("POST /api/rooms/{room_id}/join", OPEN),
     ("GET /api/devices", READ),
-    ("POST /api/devices", PRESENT),
+    ("POST /api/devices", RECENT_LOGIN),
     ("GET /api/devices/{id}", READ),
     ("DELETE /api/devices/{id}", CHANGE_ITSELF),
     ("POST /api/devices/{id}/orders", CHANGE),
@@ -184,13 +190,12 @@ const EXPECTED: &[(&str, Row)] = &[
     ("POST /api/sync/schedule/create", CHANGE),
     ("GET /api/sync/schedule/list", READ),
     ("POST /api/sync/schedule/{id}/disable", CHANGE),
-    ("POST /api/sync/schedule/{id}/run", CHANGE),
     ("DELETE /api/projects/{project}/members/{caller}", [401, 403, 403, 0, 0, 0, 0, 404, 403, 403, 0, 0]),
 ];
 
-/// The same within a room, below `/api/rooms/{room_id}`. The callers are the creator, the sender and the
-/// receiver of a transfer, another participant, a guest of another room, an admin who has not joined, a token
-/// of the sender that may only read, and a stranger.
+/// Like `Row`, for the endpoints below `/api/rooms/{room_id}`. The callers are the room's creator, the sender
+/// and the receiver of a transfer, another participant, a guest of another room, an admin who has not joined,
+/// the sender's read-only token, and a stranger.
 type RoomRow = [u16; 8];
 
 const IN_ROOM: RoomRow = [0, 0, 0, 0, 404, 404, 404, 404];
@@ -216,76 +221,81 @@ const EXPECTED_IN_ROOMS: &[(&str, RoomRow)] = &[
     ("PUT /file-transfer/{transfer_id}/chunks/{first}", SENDER),
 ];
 
-/// Returns the status of a refusal, or 0 if the caller may make the call.
-fn refusal(answer: &Answer) -> u16 {
-    let is_hidden = answer.status == 404 && answer.json()["what"] == "the project does not exist";
-    if is_hidden || matches!(answer.status, 401 | 403) { answer.status } else { 0 }
+/// Returns the status if access was denied, or 0 if the request is allowed.
+fn rejection(response: &TestResponse) -> u16 {
+    let is_hidden = response.status == 404 && response.json()["what"] == "the project does not exist";
+    if is_hidden || matches!(response.status, 401 | 403) { response.status } else { 0 }
 }
 
-/// Returns an app password and a device of an admin, with which the admin does not send the password: see
-/// [`Row`].
-fn tokens_of(world: &World, admin: &Caller) -> [Caller; 2] {
+/// Returns callers for an admin's app password and device, neither of which sends the password. See [`Row`].
+fn admin_tokens(world: &World, admin: &Caller) -> [Caller; 2] {
     let token = |new: NewToken| {
-        let made = world.team.tokens().make(admin, new).and_then(|made| made.commit());
-        let (_, secret) = made.expect("the token is made");
+        let created = world.services.tokens().create(admin, new).and_then(|created| created.commit());
+        let (_, secret) = created.expect("the token is created");
         world
-            .team
+            .services
             .callers()
             .token_caller(&secret)
             .expect("the record is readable")
             .expect("the token is known")
     };
-    let program = NewToken { kind: TokenKind::App, scopes: Scopes::Admin, ..NewToken::device("backup") };
-    [program, NewToken::device("laptop")].map(token)
+    let app = NewToken { kind: TokenKind::App, scopes: Scopes::Admin, ..NewToken::device("backup") };
+    [app, NewToken::device("laptop")].map(token)
 }
 
-/// Begins a session of an admin, which is `age_ns` old when this returns.
-fn session_of(world: &World, admin: &Caller, age_ns: i64) -> Caller {
-    let (_, secret) = world.team.logins().begin_session(admin).expect("the session begins");
-    let session = world.team.logins().session_caller(&secret).expect("the record is readable");
+/// Starts a session for an admin and advances the clock until the session is `age_ns` old.
+fn aged_session(world: &World, admin: &Caller, age_ns: i64) -> Caller {
+    let (_, secret) = world.services.logins().begin_session(admin).expect("the session begins");
+    let session = world.services.logins().session_caller(&secret).expect("the record is readable");
     world.clock.advance(age_ns);
-    session.expect("the session lasts")
+    session.expect("the session is valid")
 }
 
 #[test]
-fn each_endpoint_answers_each_caller_as_listed() {
+fn every_endpoint_matches_the_access_table() {
     let world = World::new();
-    let People { project, viewer, editor, owner, admin, other, tokens } = People::new(&world);
+    let People { project, viewer, editor, owner, admin, other_owner, tokens } = People::new(&world);
     let [reader, writer, expired, removed] =
-        tokens.each_ref().map(|caller| caller.as_ref().map_err(|refusal| *refusal));
+        tokens.each_ref().map(|caller| caller.as_ref().map_err(|rejection| *rejection));
     let new = NewInvite { role: Some(Role::Viewer), expires: None, uses: Some(1) };
-    let made = world.team.invites().make(&owner, &project, &new).and_then(|made| made.commit());
-    let (_, invite) = made.expect("the invitation is made");
-    let stranger = Err(AuthError::Unknown);
-    let admins = tokens_of(&world, &admin);
-    let users = [&viewer, &editor, &owner, &admin, &other].into_iter().chain(&admins).map(Ok);
-    let callers: Vec<_> = [stranger, reader, writer].into_iter().chain(users).collect();
-    // A body that no endpoint takes: the caller is checked before it.
-    let body = json!({ "wrong": SECRET });
+    let created =
+        world.services.invites().create(&owner, &project, &new).and_then(|created| created.commit());
+    let (_, invite) = created.expect("the invitation is created");
+    let anonymous = Err(AuthError::Unknown);
+    let admins = admin_tokens(&world, &admin);
+    let users = [&viewer, &editor, &owner, &admin, &other_owner].into_iter().chain(&admins).map(Ok);
+    let callers: Vec<_> = [anonymous, reader, writer].into_iter().chain(users).collect();
+    // No endpoint accepts this body, but authorization is checked before the body is parsed.
+    let body = json!({ "wrong": USER_PASSWORD });
     for &(line, expected) in EXPECTED {
-        let ask = |caller: Result<&Caller, AuthError>| {
+        let status_for = |caller: Result<&Caller, AuthError>| {
             let user = caller.map_or("stranger", |caller| &caller.user);
             let line = line.replace("{project}", &project).replace("{caller}", user);
             let line = line.replace("{token}", &invite);
             let parts = ["{name}", "{id}", "{user}", "{path}"];
             let line = parts.iter().fold(line, |line, part| line.replace(part, "stranger"));
-            let answer = send(&world, caller, &line, &[], &body);
-            assert_ne!(answer.status, 500, "{user}: {line}: {}", answer.text());
-            let status = refusal(&answer);
+            let response = send(&world, caller, &line, &[], &body);
+            assert_ne!(response.status, 500, "{user}: {line}: {}", response.text());
+            let status = rejection(&response);
             if status == 404 {
                 let nothing = send(&world, caller, &line.replace(&project, "nothing"), &[], &body);
-                let parts = |answer: &Answer| (answer.status, answer.headers.clone(), answer.text());
-                assert_eq!(parts(&answer), parts(&nothing), "{user} learns that it exists: {line}");
+                let parts =
+                    |response: &TestResponse| (response.status, response.headers.clone(), response.text());
+                assert_eq!(
+                    parts(&response),
+                    parts(&nothing),
+                    "{user} can tell that the project exists: {line}"
+                );
             }
-            let restored = world.team.projects().restore(&Caller::operator(""), &project);
-            restored.expect("a deleted project comes back");
+            let restored = world.services.projects().restore(&Caller::operator(""), &project);
+            restored.expect("a deleted project is restored");
             status
         };
-        let mut answers: Vec<u16> = callers.iter().copied().map(ask).collect();
-        // One of the calls ends all sessions.
-        answers.extend([HOUR_NS, 0].map(|age_ns| ask(Ok(&session_of(&world, &admin, age_ns)))));
-        assert_eq!(answers, expected, "{line}");
-        assert_eq!([expired, removed].map(ask), [expected[0]; 2], "{line}");
+        let mut statuses: Vec<u16> = callers.iter().copied().map(status_for).collect();
+        // Start new sessions for each row, because one of the endpoints revokes all sessions.
+        statuses.extend([HOUR_NS, 0].map(|age_ns| status_for(Ok(&aged_session(&world, &admin, age_ns)))));
+        assert_eq!(statuses, expected, "{line}");
+        assert_eq!([expired, removed].map(status_for), [expected[0]; 2], "{line}");
     }
 
     let document = ok(&world, &owner, "GET /api/openapi.json", Value::Null);
@@ -294,14 +304,14 @@ fn each_endpoint_answers_each_caller_as_listed() {
             let line = format!("{} {path}", method.to_uppercase());
             let is_listed = |(listed, _): &(&str, Row)| listed.split('?').next() == Some(&line[..]);
             let in_room = line.replace("/api/rooms/{room_id}", "");
-            let is_of_room = EXPECTED_IN_ROOMS.iter().any(|(listed, _)| *listed == in_room);
-            assert!(is_of_room || EXPECTED.iter().any(is_listed), "{line} is not listed");
+            let is_room_endpoint = EXPECTED_IN_ROOMS.iter().any(|(listed, _)| *listed == in_room);
+            assert!(is_room_endpoint || EXPECTED.iter().any(is_listed), "{line} is not listed");
         }
     }
 }
 
 #[test]
-fn each_endpoint_of_a_room_answers_as_listed() {
+fn every_room_endpoint_matches_the_access_table() {
     let world = World::new();
     let People { viewer, owner, admin, tokens: [reader, ..], .. } = People::new(&world);
     let reader = reader.expect("the token is valid");
@@ -311,7 +321,7 @@ fn each_endpoint_of_a_room_answers_as_listed() {
         send(&world, user.ok_or(AuthError::Unknown), &line, &[], &json!({ "proof": proof })).json()
     };
     for &(line, expected) in EXPECTED_IN_ROOMS {
-        let answers = std::array::from_fn(|who| {
+        let statuses = std::array::from_fn(|caller_index| {
             for room in ["1", "2"] {
                 ok(&world, &viewer, "POST /api/rooms", json!({ "room_id": room, "proof": proof }));
             }
@@ -321,31 +331,38 @@ fn each_endpoint_of_a_room_answers_as_listed() {
             let offer = ok(&world, &owner, "POST /api/rooms/1/file-transfer/offer", offer);
             let line = line.replace("{transfer_id}", offer["transfer_id"].as_str().expect("it has an id"));
             let line = line.replace("{first}", "0");
-            let token = joined.get(who).and_then(|joined| joined["token"].as_str());
+            let token = joined.get(caller_index).and_then(|joined| joined["token"].as_str());
             let headers = Vec::from_iter(token.map(|token| ("Larder-Room", token)));
-            let caller = [&admin, &reader].get(who.wrapping_sub(5)).copied().ok_or(AuthError::Unknown);
-            let [answer, closed] = [" /api/rooms/1", " /api/rooms/3"]
+            let caller =
+                [&admin, &reader].get(caller_index.wrapping_sub(5)).copied().ok_or(AuthError::Unknown);
+            let [response, closed] = [" /api/rooms/1", " /api/rooms/3"]
                 .map(|room| send(&world, caller, &line.replace(' ', room), &headers, &json!({})));
-            assert!(answer.status < 500, "{who}: {line}: {}", answer.text());
-            assert!([1, 2].contains(&who) || !answer.text().contains("secret"), "{who}: {line}");
-            assert!(who < 4 || answer.text() == closed.text(), "{who} learns that it is open: {line}");
+            assert!(response.status < 500, "{caller_index}: {line}: {}", response.text());
+            assert!(
+                [1, 2].contains(&caller_index) || !response.text().contains("secret"),
+                "{caller_index}: {line}"
+            );
+            assert!(
+                caller_index < 4 || response.text() == closed.text(),
+                "{caller_index} can tell that the room is open: {line}"
+            );
             for room in ["1", "2"] {
                 send(&world, Ok(&viewer), &format!("DELETE /api/rooms/{room}"), &[], &Value::Null);
             }
-            if matches!(answer.status, 401 | 403 | 404) { answer.status } else { 0 }
+            if matches!(response.status, 401 | 403 | 404) { response.status } else { 0 }
         });
-        assert_eq!(answers, expected, "{line}");
+        assert_eq!(statuses, expected, "{line}");
     }
 }
 
 #[test]
-fn pages_of_the_api_make_no_foreign_requests() {
+fn api_docs_load_no_external_resources() {
     let world = World::new();
     let docs = send(&world, Err(AuthError::Unknown), "GET /api/docs", &[], &Value::Null);
     assert_eq!((docs.status, docs.header("content-type")), (200, Some("text/html; charset=utf-8")));
     let policy = docs.header("content-security-policy").expect("there is a policy");
     assert!(policy.starts_with("default-src 'none'; "), "{policy}");
     let wrong = send(&world, Err(AuthError::Unknown), "PUT /api/users", &[], &Value::Null);
-    wrong.is_problem(405, "unsupported");
+    wrong.assert_problem(405, "unsupported");
     assert_eq!(wrong.header("allow"), Some("GET, POST"));
 }

@@ -1,4 +1,4 @@
-//! Changes of files over REST, in batches.
+//! Tests batches of file changes over the REST API.
 
 mod jobs;
 
@@ -7,15 +7,15 @@ use super::{KEY, caller, ok, send};
 use crate::support::{World, actor, name};
 use larder_core::NodeId;
 use larder_drive::{Actor, LockRequest};
+use larder_services::{IdempotentRequest, MultiStepRequest, RequestIdentity};
 use larder_store::catalog::Unlink;
 use larder_store::{Durability, Op};
-use larder_team::{MultiStepRequest, RepeatableRequest, RequestName};
 use serde_json::{Value, json};
 
 const ROOT: NodeId = NodeId::ROOT;
 
 #[test]
-fn each_change_of_a_batch_succeeds_or_fails_alone() {
+fn batch_changes_succeed_or_fail_independently() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let deltas = json!([
@@ -32,22 +32,22 @@ fn each_change_of_a_batch_succeeds_or_fails_alone() {
         { "op": "add", "path": "../b", "content": "" },
         { "op": "delete", "path": "a" },
     ]);
-    let answer = update(&world, &ann, &[], &deltas);
-    assert_eq!(statuses(&answer), [201, 201, 409, 412, 200, 200, 409, 404, 404, 400, 400, 204]);
-    let results = &answer.json()["results"];
+    let response = update(&world, &ann, &[], &deltas);
+    assert_eq!(statuses(&response), [201, 201, 409, 412, 200, 200, 409, 404, 404, 400, 400, 204]);
+    let results = &response.json()["results"];
     assert_eq!((&results[1]["version"], &results[2]["problem"]["kind"]), (&json!(1), &json!("exists")));
-    let left = read(&world, &ann, "files-paginated");
-    assert_eq!((names(&left), &left["items"][0]["size"]), (vec!["y"], &json!(5)));
-    assert_eq!(left["items"][0]["version"], results[5]["version"]);
+    let remaining = read(&world, &ann, "files-paginated");
+    assert_eq!((names(&remaining), &remaining["items"][0]["size"]), (vec!["y"], &json!(5)));
+    assert_eq!(remaining["items"][0]["version"], results[5]["version"]);
 
     let many = vec![json!({ "op": "delete", "path": "x" }); 1001];
     for wrong in [json!([]), json!(many), json!([{ "op": "destroy", "path": "x" }])] {
-        update(&world, &ann, &[], &wrong).is_problem(400, "invalid");
+        update(&world, &ann, &[], &wrong).assert_problem(400, "invalid");
     }
 }
 
 #[test]
-fn a_file_gets_the_time_that_its_change_names() {
+fn change_can_set_the_modification_time() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let at = "2001-09-09T01:46:40.25Z";
@@ -57,12 +57,12 @@ fn a_file_gets_the_time_that_its_change_names() {
         { "op": "mkdir", "path": "z", "modified_at": at },
     ]);
     assert_eq!(statuses(&update(&world, &ann, &[], &deltas)), [201, 400, 400]);
-    let left = read(&world, &ann, "entries");
-    assert_eq!((names(&left), &left["items"][0]["modified_at"]), (vec!["x"], &json!(at)));
+    let remaining = read(&world, &ann, "entries");
+    assert_eq!((names(&remaining), &remaining["items"][0]["modified_at"]), (vec!["x"], &json!(at)));
 }
 
 #[test]
-fn a_new_file_gives_way_replaces_or_gets_another_name() {
+fn on_conflict_fails_replaces_or_keeps_both() {
     let world = World::new();
     let ann = caller(&world, "ann");
     world.put(ROOT, "plan.txt", b"1");
@@ -81,11 +81,11 @@ fn a_new_file_gives_way_replaces_or_gets_another_name() {
         { "op": "copy", "path": "a", "to": "a/b/inside" },
         { "op": "rename", "path": "a/b/plan.txt", "to": "a", "on_conflict": "replace" },
     ]);
-    let answer = update(&world, &ann, &[], &deltas);
-    assert_eq!(statuses(&answer), [409, 201, 201, 200, 200, 200, 200, 200, 201, 409, 400, 400]);
-    let answer = answer.json();
+    let response = update(&world, &ann, &[], &deltas);
+    assert_eq!(statuses(&response), [409, 201, 201, 200, 200, 200, 200, 200, 201, 409, 400, 400]);
+    let response = response.json();
     let paths: Vec<&Value> =
-        answer["results"].as_array().into_iter().flatten().map(|one| &one["path"]).collect();
+        response["results"].as_array().into_iter().flatten().map(|one| &one["path"]).collect();
     let expected = json!([
         null,
         "plan (2).txt",
@@ -101,14 +101,14 @@ fn a_new_file_gives_way_replaces_or_gets_another_name() {
         null,
     ]);
     assert_eq!(json!(paths), expected);
-    let now = read(&world, &ann, "entries");
-    assert_eq!((names(&now), &now["items"][2]["size"]), (vec!["a", "folder", "plan.txt"], &json!(2)));
-    assert_eq!((&now["items"][1]["type"], &now["items"][0]["items"]), (&json!("file"), &json!(2)));
-    assert_eq!(now["items"][2]["id"], answer["results"][3]["id"]);
+    let listing = read(&world, &ann, "entries");
+    assert_eq!((names(&listing), &listing["items"][2]["size"]), (vec!["a", "folder", "plan.txt"], &json!(2)));
+    assert_eq!((&listing["items"][1]["type"], &listing["items"][0]["items"]), (&json!("file"), &json!(2)));
+    assert_eq!(listing["items"][2]["id"], response["results"][3]["id"]);
 }
 
 #[test]
-fn files_go_to_other_projects() {
+fn files_can_be_copied_and_moved_to_other_projects() {
     let world = World::new();
     let [ann, ed] = ["ann", "ed"].map(|user| caller(&world, user));
     ok(&world, &ann, "POST /api/projects", json!({ "name": "photos" }));
@@ -121,26 +121,27 @@ fn files_go_to_other_projects() {
     assert_eq!(statuses(&first), [201, 409, 200]);
     assert_eq!(update(&world, &ann, &[KEY], &deltas).body, first.body);
     assert!(names(&read(&world, &ann, "entries")).is_empty());
-    let there = |path: &str| ok(&world, &ann, &format!("GET /api/projects/photos/{path}"), Value::Null);
-    assert_eq!(names(&there("entries")), ["copy", "moved"]);
-    assert_eq!(there("files/moved/a?meta")["size"], 3);
+    let get_in_photos =
+        |path: &str| ok(&world, &ann, &format!("GET /api/projects/photos/{path}"), Value::Null);
+    assert_eq!(names(&get_in_photos("entries")), ["copy", "moved"]);
+    assert_eq!(get_in_photos("files/moved/a?meta")["size"], 3);
 }
 
 #[test]
-fn a_deletion_names_what_brings_it_back() {
+fn deletion_returns_an_id_for_restoring() {
     let world = World::new();
     let ann = caller(&world, "ann");
     for text in ["old", "newer"] {
         world.put(ROOT, "file", text.as_bytes());
-        let answer = update(&world, &ann, &[], &json!([{ "op": "delete", "path": "file" }])).json();
-        let id = answer["results"][0]["deleted_id"].as_str().expect("there is an id").to_owned();
+        let response = update(&world, &ann, &[], &json!([{ "op": "delete", "path": "file" }])).json();
+        let id = response["results"][0]["deleted_id"].as_str().expect("there is an id").to_owned();
         let line = format!("POST /api/projects/home/trash/{id}/restore?to={text}");
         assert_eq!(ok(&world, &ann, &line, Value::Null)["file"]["size"], text.len());
     }
 }
 
 #[test]
-fn locks_of_others_bind_a_batch() {
+fn batch_respects_locks() {
     let world = World::new();
     let [ann, ed] = ["ann", "ed"].map(|user| caller(&world, user));
     let file = world.put(ROOT, "file", b"1");
@@ -153,12 +154,12 @@ fn locks_of_others_bind_a_batch() {
         { "op": "add", "path": "other", "content": "" },
     ]);
     assert_eq!(statuses(&update(&world, &ed, &[], &deltas)), [423, 423, 201]);
-    // A program of the same user has no token of the lock, either.
+    // Another client of the same user does not have the lock token either.
     assert_eq!(statuses(&update(&world, &ann, &[], &deltas)), [423, 423, 409]);
 }
 
 #[test]
-fn a_repeated_batch_gets_the_first_answer() {
+fn retried_batch_gets_the_first_response() {
     let world = World::new();
     let ann = caller(&world, "ann");
     world.put(ROOT, "x", b"1");
@@ -169,11 +170,11 @@ fn a_repeated_batch_gets_the_first_answer() {
     assert_eq!(update(&world, &ann, &[KEY], &deltas).body, first.body);
     assert_eq!(names(&read(&world, &ann, "files-paginated")), ["x", "y"], "nothing was done twice");
     let other = json!([{ "op": "delete", "path": "y" }]);
-    update(&world, &ann, &[KEY], &other).is_problem(422, "invalid");
+    update(&world, &ann, &[KEY], &other).assert_problem(422, "invalid");
 }
 
 #[test]
-fn an_interrupted_batch_goes_on_where_it_was() {
+fn interrupted_batch_resumes_where_it_stopped() {
     let world = World::new();
     let ann = caller(&world, "ann");
     world.put(ROOT, "taken", b"1");
@@ -183,26 +184,27 @@ fn an_interrupted_batch_goes_on_where_it_was() {
         { "op": "delete", "path": "x" },
         { "op": "add", "path": "y", "content": "" },
     ]);
-    // The server was killed after it had refused the first change and made the second one.
+    // Simulates a server that was killed after it rejected the first change and applied the second.
     let body = json!({ "deltas": deltas }).to_string();
-    let request = RequestName { user: "ann", method: "POST", path: UPDATE, key: KEY.1 };
-    let request = RepeatableRequest::new(request, body.as_bytes());
-    let begun = world.team.repeats().begin_steps(&request).expect("the request begins");
-    let MultiStepRequest::Open(ids) = begun else { panic!("it is the first one") };
+    let request = RequestIdentity { user: "ann", method: "POST", path: UPDATE, key: KEY.1 };
+    let request = IdempotentRequest::new(request, body.as_bytes());
+    let begun = world.services.idempotency().begin_steps(&request).expect("the request begins");
+    let MultiStepRequest::InProgress(ids) = begun else { panic!("this is the first attempt") };
     let killed = Actor { op_id: Some(ids.id(1)), ..actor() };
-    let ops = vec![Op::Unlink { parent: ROOT, name: name("x"), what: Unlink::File }];
+    let ops = vec![Op::Unlink { parent: ROOT, name: name("x"), mode: Unlink::File }];
     world.drive.commit(&killed, Vec::new(), ops, Durability::Power).expect("the file is deleted");
 
-    // Others have made both possible again since.
+    // In the meantime, other users have recreated `x` and freed the name `taken`, so both changes would
+    // succeed if they were applied again.
     world.put(ROOT, "x", b"of another user");
-    let ops = vec![Op::Unlink { parent: ROOT, name: name("taken"), what: Unlink::File }];
+    let ops = vec![Op::Unlink { parent: ROOT, name: name("taken"), mode: Unlink::File }];
     world.commit(ops);
     assert_eq!(statuses(&update(&world, &ann, &[KEY], &deltas)), [412, 204, 201]);
     assert_eq!(names(&read(&world, &ann, "files-paginated")), ["x", "y"]);
 }
 
 #[test]
-fn an_atomic_batch_is_one_commit_or_none() {
+fn atomic_batch_is_all_or_nothing() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let folder = world.folder(ROOT, "folder");
@@ -213,7 +215,7 @@ fn an_atomic_batch_is_one_commit_or_none() {
         deltas
             .push(json!({ "op": "rename", "path": format!("f{number}"), "to": format!("folder/f{number}") }));
     }
-    let together = |deltas: &[Value]| {
+    let send_atomic = |deltas: &[Value]| {
         let body = json!({ "atomic": true, "deltas": deltas });
         let key = deltas.last().map(Value::to_string).unwrap_or_default();
         send(&world, Ok(&ann), &format!("POST {UPDATE}"), &[(KEY.0, &key)], &body)
@@ -225,19 +227,19 @@ fn an_atomic_batch_is_one_commit_or_none() {
         (json!({ "op": "rename", "path": "f999", "to": "folder/f1" }), 400, "invalid"),
         (json!({ "op": "mkdir", "path": "new" }), 400, "invalid"),
     ] {
-        together(&[&deltas[..999], &[last]].concat()).is_problem(status, kind);
+        send_atomic(&[&deltas[..999], &[last]].concat()).assert_problem(status, kind);
     }
-    let moved = || world.drive.tree().list(folder.id, None, 2000).expect("the folder is listed").len();
-    assert_eq!(moved(), 0);
+    let moved_count = || world.drive.tree().list(folder.id, None, 2000).expect("the folder is listed").len();
+    assert_eq!(moved_count(), 0);
 
-    let answer = together(&deltas);
-    assert_eq!((&statuses(&answer)[..2], moved()), (&[204, 200][..], 999));
-    assert!(answer.json()["results"][0]["deleted_id"].is_string());
-    assert_eq!(statuses(&together(&deltas)), statuses(&answer), "a repeated request");
+    let response = send_atomic(&deltas);
+    assert_eq!((&statuses(&response)[..2], moved_count()), (&[204, 200][..], 999));
+    assert!(response.json()["results"][0]["deleted_id"].is_string());
+    assert_eq!(statuses(&send_atomic(&deltas)), statuses(&response), "a repeated request");
 }
 
 #[test]
-fn a_folder_has_the_size_of_all_files_below_it() {
+fn folder_size_includes_all_descendants() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let folder = world.folder(ROOT, "a");

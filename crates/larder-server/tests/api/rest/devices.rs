@@ -1,12 +1,12 @@
-//! Devices as their users see them: their state, orders for them, what they keep, and how fast they are.
+//! Tests devices as their users see them: status, commands, selective sync rules and bandwidth limits.
 
 use super::{caller, ok, send, send_bytes};
 use crate::support::World;
-use larder_api::{ApiSettings, Body};
+use larder_api_common::{ApiSettings, Body};
 use larder_core::NodeId;
 use larder_policy::Timetable;
-use larder_rest::{UserLimiter, UserLimits};
-use larder_team::Caller;
+use larder_rest_api::{UserLimits, UserLimitsHandle};
+use larder_services::Caller;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::HashMap;
@@ -18,14 +18,14 @@ const REPORT: &str = "PUT /api/devices/current/report";
 struct Laptop {
     authorization: String,
     caller: Caller,
-    /// Its address in the API.
+    /// The device's path in the API.
     path: String,
 }
 
 impl Laptop {
     fn new(world: &World) -> Self {
         let authorization = world.device("ed");
-        let caller = world.team.callers().token_caller(authorization.trim_start_matches("Bearer "));
+        let caller = world.services.callers().token_caller(authorization.trim_start_matches("Bearer "));
         let caller = caller.expect("the record is readable").expect("the token is known");
         let path = format!("/api/devices/{}", caller.token().expect("the caller is a device").id);
         Self { authorization, caller, path }
@@ -33,22 +33,22 @@ impl Laptop {
 
     fn go_online(&self, world: &World) -> Body {
         let path = format!("/api/v1/projects/home/news?after={}", world.cursor(&self.authorization));
-        world.open("GET", &path, &[("Authorization", &self.authorization)], b"").into_body()
+        world.send_streaming("GET", &path, &[("Authorization", &self.authorization)], b"").into_body()
     }
 }
 
-/// Returns a world in which no heartbeat arrives in place of an event.
+/// Returns a world with heartbeats effectively disabled, so that the next frame is always an event.
 fn quiet_world() -> World {
-    World::with(|settings| ApiSettings { heartbeat: Duration::from_secs(3600), ..settings })
+    World::with(|settings| ApiSettings { heartbeat_interval: Duration::from_secs(3600), ..settings })
 }
 
-/// Waits until a stream asks for a report, and returns one.
+/// Waits until the server requests a status report on the stream, and returns a report to send in response.
 fn requested_report(world: &World, stream: &mut Body) -> Value {
-    let event = world.next(stream).expect("the stream goes on");
+    let event = world.next_frame(stream).expect("the stream is open");
     let event = String::from_utf8_lossy(&event);
     let number = event.strip_prefix("event: report\ndata: ").expect("the server asks for a report");
     json!({
-        "number": number.trim().parse::<u64>().expect("there is a number"),
+        "number": number.trim().parse::<u64>().expect("the value is a number"),
         "system": "Debian", "kept_bytes": 5, "free_bytes": 7, "unsent": 2, "paused": false,
         "conflicts": 1, "conflict_files": [{ "id": "9", "path": "a", "copy": "a (conflict)" }],
         "fetches": 0, "fetch_files": [],
@@ -61,8 +61,8 @@ fn a_device_reports_to_its_user_while_it_is_online() {
     let laptop = Laptop::new(&world);
     let [ed, vic, admin] = ["ed", "vic", "ann"].map(|user| caller(&world, user));
     let line = format!("GET {}", laptop.path);
-    let state = |by: &Caller| {
-        let device = ok(&world, by, &line, Value::Null);
+    let state = |requester: &Caller| {
+        let device = ok(&world, requester, &line, Value::Null);
         (device["online"] == true, device["state"].clone())
     };
     assert_eq!(state(&ed), (false, Value::Null));
@@ -72,48 +72,51 @@ fn a_device_reports_to_its_user_while_it_is_online() {
     for report in &reports {
         assert_eq!(ok(&world, &laptop.caller, REPORT, report.clone()), json!({ "orders": [] }));
     }
-    let (_, both) = state(&ed);
-    assert_eq!(["kept_bytes", "free_bytes", "unsent", "conflicts"].map(|name| &both[name]), [10, 7, 4, 2]);
-    assert_eq!(both["projects"][0]["conflicts"], reports[0]["conflict_files"]);
-    assert_eq!(ok(&world, &ed, "GET /api/devices", Value::Null)["items"][0]["state"], both);
+    let (_, combined_state) = state(&ed);
+    assert_eq!(
+        ["kept_bytes", "free_bytes", "unsent", "conflicts"].map(|name| &combined_state[name]),
+        [10, 7, 4, 2]
+    );
+    assert_eq!(combined_state["projects"][0]["conflicts"], reports[0]["conflict_files"]);
+    assert_eq!(ok(&world, &ed, "GET /api/devices", Value::Null)["items"][0]["state"], combined_state);
 
-    assert_eq!(state(&admin), (true, Value::Null), "an admin may not be a member of its projects");
-    send(&world, Ok(&vic), &line, &[], &Value::Null).is_problem(404, "not-found");
-    send(&world, Ok(&vic), "GET /api/devices?user=ed", &[], &Value::Null).is_problem(403, "denied");
+    assert_eq!(state(&admin), (true, Value::Null), "admins might not be in the device's projects");
+    send(&world, Ok(&vic), &line, &[], &Value::Null).assert_problem(404, "not-found");
+    send(&world, Ok(&vic), "GET /api/devices?user=ed", &[], &Value::Null).assert_problem(403, "denied");
     let other = Laptop::new(&world);
-    send(&world, Ok(&other.caller), REPORT, &[], &reports[0]).is_problem(404, "not-found");
+    send(&world, Ok(&other.caller), REPORT, &[], &reports[0]).assert_problem(404, "not-found");
     let mut long = reports[0].clone();
     long["system"] = json!("x".repeat(513));
-    send(&world, Ok(&laptop.caller), REPORT, &[], &long).is_problem(400, "invalid");
+    send(&world, Ok(&laptop.caller), REPORT, &[], &long).assert_problem(400, "invalid");
     drop(streams);
     assert_eq!(state(&ed), (false, Value::Null));
 }
 
 #[test]
-fn orders_of_its_user_reach_a_device_once() {
+fn commands_reach_a_device_exactly_once() {
     let world = quiet_world();
     let laptop = Laptop::new(&world);
     let [ed, admin] = ["ed", "ann"].map(|user| caller(&world, user));
     let line = format!("POST {}/orders", laptop.path);
-    let order = |by: &Caller, body: Value| send(&world, Ok(by), &line, &[], &body);
+    let send_command = |requester: &Caller, body: Value| send(&world, Ok(requester), &line, &[], &body);
     let pause = || json!({ "action": "pause" });
-    order(&ed, pause()).is_problem(409, "conflict");
+    send_command(&ed, pause()).assert_problem(409, "conflict");
     let mut stream = laptop.go_online(&world);
-    order(&admin, pause()).is_problem(403, "denied");
-    order(&ed, json!({ "action": "keep_local" })).is_problem(400, "invalid");
-    order(&ed, json!({ "action": "cancel", "file": "9" })).is_problem(400, "invalid");
+    send_command(&admin, pause()).assert_problem(403, "denied");
+    send_command(&ed, json!({ "action": "keep_local" })).assert_problem(400, "invalid");
+    send_command(&ed, json!({ "action": "cancel", "file": "9" })).assert_problem(400, "invalid");
     ok(&world, &ed, &line, pause());
     ok(&world, &ed, &line, json!({ "action": "cancel", "project": "home", "file": "9" }));
     let report = requested_report(&world, &mut stream);
-    let orders = || ok(&world, &laptop.caller, REPORT, report.clone())["orders"].clone();
-    assert_eq!(orders(), json!([{ "action": "pause", "file": null }, { "action": "cancel", "file": 9 }]));
-    assert_eq!(orders(), json!([]));
-    let taken = (0..20).filter(|_| order(&ed, pause()).status == 204).count();
-    assert_eq!(taken, 16, "few orders wait for a device that does not answer");
+    let commands = || ok(&world, &laptop.caller, REPORT, report.clone())["orders"].clone();
+    assert_eq!(commands(), json!([{ "action": "pause", "file": null }, { "action": "cancel", "file": 9 }]));
+    assert_eq!(commands(), json!([]));
+    let accepted = (0..20).filter(|_| send_command(&ed, pause()).status == 204).count();
+    assert_eq!(accepted, 16, "the command queue of an unresponsive device is bounded");
 }
 
 #[test]
-fn folders_have_placements_and_entries_name_devices() {
+fn selective_sync_rules_show_in_folders_and_entries() {
     let world = World::new();
     let laptop = Laptop::new(&world);
     let [ed, vic] = ["ed", "vic"].map(|user| caller(&world, user));
@@ -122,12 +125,12 @@ fn folders_have_placements_and_entries_name_devices() {
     world.put(photos, "a.jpg", b"123");
     world.put(raw, "a.raw", b"12345");
     world.folder(NodeId::ROOT, "Music");
-    let place = |path: &str, placement: &str| {
+    let set_placement = |path: &str, placement: &str| {
         let change = json!({ "path": path, "placement": placement });
         ok(&world, &ed, &format!("PATCH {}/rules", laptop.path), change)
     };
-    place("Photos/raw", "excluded");
-    let set = place("Photos", "pinned");
+    set_placement("Photos/raw", "excluded");
+    let set = set_placement("Photos", "pinned");
     let rules = json!([
         { "text": "pin /Photos", "path": "Photos", "placement": "pinned" },
         { "text": "exclude /Photos/raw", "path": "Photos/raw", "placement": "excluded" },
@@ -135,8 +138,8 @@ fn folders_have_placements_and_entries_name_devices() {
     assert_eq!((&set["placement"], &set["rules"]), (&json!("on-demand"), &rules));
     assert_eq!(ok(&world, &ed, &format!("GET {}/rules", laptop.path), Value::Null), set);
 
-    let column = |by: &Caller, line: &str, field: &str| -> Value {
-        let page = ok(&world, by, line, Value::Null);
+    let column = |requester: &Caller, line: &str, field: &str| -> Value {
+        let page = ok(&world, requester, line, Value::Null);
         page["items"].as_array().expect("there is a list").iter().map(|item| item[field].clone()).collect()
     };
     let folders = format!("GET {}/folders", laptop.path);
@@ -144,7 +147,11 @@ fn folders_have_placements_and_entries_name_devices() {
     assert_eq!(column(&ed, &folders, "total_size"), json!([0, 8]));
     assert_eq!(column(&ed, &folders, "total_size_known"), json!([true, true]));
     assert_eq!(column(&ed, &format!("{folders}?path=Photos"), "placement"), json!(["excluded"]));
-    assert_eq!(column(&laptop.caller, &folders, "total_size"), json!([0, 3]), "it sees no hidden file");
+    assert_eq!(
+        column(&laptop.caller, &folders, "total_size"),
+        json!([0, 3]),
+        "the device does not see excluded files"
+    );
 
     let entries = "GET /api/projects/home/entries?path=Photos";
     assert_eq!(column(&ed, entries, "on_devices"), json!([[{ "id": set["id"], "name": "test" }], null]));
@@ -152,18 +159,18 @@ fn folders_have_placements_and_entries_name_devices() {
 }
 
 #[test]
-fn a_user_and_each_device_have_a_week_of_speeds() {
-    let all = Mutex::new(HashMap::new());
+fn users_and_devices_have_weekly_bandwidth_schedules() {
+    let stored_limits = Mutex::new(HashMap::new());
     let limit = move |_: &Caller, device: Option<&str>, new: Option<UserLimits>| {
-        let none = || UserLimits { up: Timetable::always(None), down: Timetable::always(None) };
-        let mut all = all.lock();
-        let limits = all.entry(device.map(str::to_owned)).or_insert_with(none);
+        let unlimited = || UserLimits { up: Timetable::always(None), down: Timetable::always(None) };
+        let mut stored_limits = stored_limits.lock();
+        let limits = stored_limits.entry(device.map(str::to_owned)).or_insert_with(unlimited);
         *limits = new.unwrap_or_else(|| limits.clone());
         Ok(limits.clone())
     };
-    let limiter = UserLimiter::new(limit, || Ok(()));
+    let limiter = UserLimitsHandle::new(limit, || Ok(()));
     let mut world = World::new();
-    world.api.limit_with(limiter);
+    world.api.set_limiter(limiter);
     let path = format!("{}/limits", Laptop::new(&world).path);
     let [ed, vic] = ["ed", "vic"].map(|user| caller(&world, user));
     let week = json!({ "windows": [
@@ -174,27 +181,27 @@ fn a_user_and_each_device_have_a_week_of_speeds() {
     assert_eq!(ok(&world, &ed, &put, week.clone())["windows"], week["windows"]);
     assert_eq!(ok(&world, &ed, &format!("GET {path}"), Value::Null)["windows"], week["windows"]);
     assert_eq!(ok(&world, &ed, "GET /api/me/limits", Value::Null), json!({ "id": "ed", "windows": [] }));
-    send(&world, Ok(&vic), &put, &[], &week).is_problem(404, "not-found");
+    send(&world, Ok(&vic), &put, &[], &week).assert_problem(404, "not-found");
     let always = json!({ "window": "00:00-24:00", "up": 2048 });
     for wrong in [
         json!([{ "window": "at night", "up": 2048 }]),
         json!([{ "window": "00:00-24:00", "up": 0 }]),
         json!(vec![always; 169]),
     ] {
-        send(&world, Ok(&ed), &put, &[], &json!({ "windows": wrong })).is_problem(400, "invalid");
+        send(&world, Ok(&ed), &put, &[], &json!({ "windows": wrong })).assert_problem(400, "invalid");
     }
 }
 
 #[test]
-fn uploads_and_schedules_are_at_the_address_of_their_id() {
+fn uploads_and_schedules_are_addressed_by_id() {
     let world = World::new();
     let laptop = Laptop::new(&world).caller;
-    let address = |list: &str, new: Value| {
-        let made = ok(&world, &laptop, &format!("POST {list}"), new);
-        assert_eq!(ok(&world, &laptop, &format!("GET {list}"), Value::Null)["items"][0]["id"], made["id"]);
-        format!("{list}/{}", made["id"].as_str().expect("there is an id"))
+    let create = |list: &str, new: Value| {
+        let created = ok(&world, &laptop, &format!("POST {list}"), new);
+        assert_eq!(ok(&world, &laptop, &format!("GET {list}"), Value::Null)["items"][0]["id"], created["id"]);
+        format!("{list}/{}", created["id"].as_str().expect("there is an id"))
     };
-    let upload = address("/api/uploads", json!({ "file_name": "new", "total_size": 3 }));
+    let upload = create("/api/uploads", json!({ "file_name": "new", "total_size": 3 }));
     assert_eq!(ok(&world, &laptop, &format!("PATCH {upload}"), Value::Null)["resume_from_chunk"], 0);
     let bytes = [("Content-Type", "application/octet-stream")];
     send_bytes(&world, Ok(&laptop), &format!("POST {upload}/chunks/0"), &bytes, "abc");
@@ -202,7 +209,7 @@ fn uploads_and_schedules_are_at_the_address_of_their_id() {
     assert!(upload.ends_with(done["id"].as_str().expect("there is an id")));
     assert_eq!(done["file"]["path"], "new");
 
-    let schedule = address("/api/schedules", json!({ "device_id": "current", "schedule_type": "on_change" }));
+    let schedule = create("/api/schedules", json!({ "device_id": "current", "schedule_type": "on_change" }));
     for enabled in [false, true] {
         let changed = ok(&world, &laptop, &format!("PATCH {schedule}"), json!({ "enabled": enabled }));
         assert_eq!(changed["enabled"], enabled);

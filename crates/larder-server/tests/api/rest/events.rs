@@ -1,41 +1,41 @@
-//! Events of a project: what happened, in order, from any cursor on.
+//! Tests that a project's events report what happened, in order, starting from any cursor.
 
 use super::{caller, ok, send, send_bytes};
 use crate::support::{World, name};
 use larder_core::{NodeId, ProjectNumber, Role};
+use larder_services::{Caller, NewMember};
 use larder_store::Op;
 use larder_store::catalog::{Replace, Unlink};
-use larder_team::{Caller, NewMember};
 use serde_json::{Value, json};
 
 const ROOT: NodeId = NodeId::ROOT;
 
 /// Returns the events after `cursor`, and the next cursor.
-fn events(world: &World, by: &Caller, cursor: &str, limit: usize) -> (Vec<Value>, String) {
+fn events(world: &World, requester: &Caller, cursor: &str, limit: usize) -> (Vec<Value>, String) {
     let line = format!("GET /api/projects/home/events?since={cursor}&limit={limit}");
-    let page = ok(world, by, &line, Value::Null);
+    let page = ok(world, requester, &line, Value::Null);
     let next = page["cursor"].as_str().expect("there is a cursor").to_owned();
     (page["events"].as_array().expect("there is a list").clone(), next)
 }
 
-fn now(world: &World, by: &Caller) -> String {
-    let page = ok(world, by, "GET /api/projects/home/events", Value::Null);
+fn current_cursor(world: &World, requester: &Caller) -> String {
+    let page = ok(world, requester, "GET /api/projects/home/events", Value::Null);
     assert_eq!(page["events"], json!([]));
     page["cursor"].as_str().expect("there is a cursor").to_owned()
 }
 
 #[test]
-fn events_say_what_happened_in_order() {
+fn events_are_reported_in_order() {
     let world = World::new();
     let ann = caller(&world, "ann");
-    let start = now(&world, &ann);
+    let start = current_cursor(&world, &ann);
     let folder = world.folder(ROOT, "folder");
     world.put(folder.id, "a", b"1");
     world.put(folder.id, "a", b"2");
     world.draft(ROOT, "unfinished");
     let from = (folder.id, name("a"));
     world.commit(vec![Op::Rename { from, to: (ROOT, name("b")), replace: Replace::Nothing }]);
-    world.commit(vec![Op::Unlink { parent: ROOT, name: name("folder"), what: Unlink::Tree }]);
+    world.commit(vec![Op::Unlink { parent: ROOT, name: name("folder"), mode: Unlink::Tree }]);
 
     let expected = [
         ("file_added", "folder"),
@@ -57,7 +57,7 @@ fn events_say_what_happened_in_order() {
             .iter()
             .map(|event| {
                 (
-                    event["type"].as_str().expect("there is a text"),
+                    event["type"].as_str().expect("the value is a string"),
                     event["path"].as_str().expect("there is a path"),
                 )
             })
@@ -70,19 +70,24 @@ fn events_say_what_happened_in_order() {
 }
 
 #[test]
-fn members_who_join_change_and_leave_are_reported() {
+fn membership_changes_are_reported() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let operator = Caller::operator("");
-    let mut cursor = now(&world, &ann);
-    let mut last = || {
+    let mut cursor = current_cursor(&world, &ann);
+    let mut last_event = || {
         let (events, next) = events(&world, &ann, &cursor, 10);
         cursor = next;
         events.last().expect("there is an event").clone()
     };
     let set = |role| {
         let member = NewMember { user: "vic".to_owned(), role };
-        world.team.members().set(&operator, "home", member).and_then(|set| set.commit()).expect("it is set");
+        world
+            .services
+            .members()
+            .set(&operator, "home", member)
+            .and_then(|set| set.commit())
+            .expect("it is set");
     };
     set(Role::Editor);
     let event = |kind: &str, role: Option<&str>| {
@@ -94,18 +99,18 @@ fn members_who_join_change_and_leave_are_reported() {
         }
         event
     };
-    assert_eq!(last(), event("role_changed", Some("editor")));
-    world.team.members().remove(&operator, "home", "vic").expect("the member is removed");
-    assert_eq!(last(), event("member_left", None));
+    assert_eq!(last_event(), event("role_changed", Some("editor")));
+    world.services.members().remove(&operator, "home", "vic").expect("the member is removed");
+    assert_eq!(last_event(), event("member_left", None));
     set(Role::Viewer);
-    assert_eq!(last(), event("member_joined", Some("viewer")));
+    assert_eq!(last_event(), event("member_joined", Some("viewer")));
 }
 
 #[test]
 fn a_finished_upload_is_reported_after_its_file() {
     let world = World::new();
     let ann = caller(&world, "ann");
-    let start = now(&world, &ann);
+    let start = current_cursor(&world, &ann);
     let new = json!({ "file_name": "a.bin", "total_size": 3 });
     let upload = ok(&world, &ann, "POST /api/sync/upload/start", new);
     let line =
@@ -119,14 +124,14 @@ fn a_finished_upload_is_reported_after_its_file() {
 }
 
 #[test]
-fn each_way_to_upload_a_file_reports_its_end_once() {
+fn every_upload_method_reports_completion_once() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let types = |since: &str| -> Vec<Value> {
         let (found, _) = events(&world, &ann, since, 100);
         found.iter().map(|event| event["type"].clone()).collect()
     };
-    let start = now(&world, &ann);
+    let start = current_cursor(&world, &ann);
     let new = json!({ "file_name": "a", "total_size": 3, "publish": false });
     let upload = ok(&world, &ann, "POST /api/sync/upload/start", new)["upload_id"].clone();
     let line = format!("POST /api/sync/upload/{}/chunk/0", upload.as_str().expect("there is an id"));
@@ -136,13 +141,13 @@ fn each_way_to_upload_a_file_reports_its_end_once() {
     ok(&world, &ann, "POST /api/projects/home/files/update", batch);
     assert_eq!(types(&start), ["file_added", "upload_completed"]);
 
-    let start = now(&world, &ann);
+    let start = current_cursor(&world, &ann);
     let version = ("Tus-Resumable", "1.0.0");
     let bytes = ("Content-Type", "application/offset+octet-stream");
     let part = || {
         let headers = [version, bytes, ("Upload-Concat", "partial"), ("Upload-Length", "3")];
-        let made = send_bytes(&world, Ok(&ann), "POST /api/tus", &headers, "abc");
-        made.header("location").expect("there is an address").to_owned()
+        let created = send_bytes(&world, Ok(&ann), "POST /api/tus", &headers, "abc");
+        created.header("location").expect("the response has a Location").to_owned()
     };
     let parts = format!("final;{} {}", part(), part());
     let headers = [version, ("Upload-Concat", parts.as_str()), ("Upload-Metadata", "filename Yw==")];
@@ -151,27 +156,27 @@ fn each_way_to_upload_a_file_reports_its_end_once() {
 }
 
 #[test]
-fn cursors_of_events_belong_to_their_user_and_project() {
+fn event_cursors_are_bound_to_user_and_project() {
     let world = World::new();
     let [ann, vic] = ["ann", "vic"].map(|user| caller(&world, user));
     ok(&world, &ann, "POST /api/projects", json!({ "name": "photos" }));
-    let cursor = now(&world, &ann);
-    for (by, project) in [(&vic, "home"), (&ann, "photos")] {
+    let cursor = current_cursor(&world, &ann);
+    for (requester, project) in [(&vic, "home"), (&ann, "photos")] {
         let line = format!("GET /api/projects/{project}/events?since={cursor}");
-        send(&world, Ok(by), &line, &[], &Value::Null).is_problem(400, "invalid");
+        send(&world, Ok(requester), &line, &[], &Value::Null).assert_problem(400, "invalid");
     }
-    send(&world, Ok(&ann), "GET /api/projects/home/ws", &[], &Value::Null).is_problem(426, "unsupported");
+    send(&world, Ok(&ann), "GET /api/projects/home/ws", &[], &Value::Null).assert_problem(426, "unsupported");
 }
 
 #[test]
-fn a_cursor_of_lost_events_is_refused_with_advice() {
+fn cursor_for_lost_events_is_rejected_with_a_hint() {
     let world = World::new();
     let ann = caller(&world, "ann");
-    // The server gave it to this user, and was restored from an older copy since.
-    let sealer = world.team.sealer().expect("there is a key");
-    let cursor = sealer.seal(&format!("ann\n{}\nevents", ProjectNumber::HOME), &[7; 16]);
+    // A cursor that the server issued to this user before it was restored from an older backup.
+    let cipher = world.services.cipher().expect("there is a key");
+    let cursor = cipher.encrypt(&format!("ann\n{}\nevents", ProjectNumber::HOME), &[7; 16]);
     let line = format!("GET /api/projects/home/events?since={cursor}");
-    let problem = send(&world, Ok(&ann), &line, &[], &Value::Null).is_problem(409, "conflict");
+    let problem = send(&world, Ok(&ann), &line, &[], &Value::Null).assert_problem(409, "conflict");
     let hint = problem["hint"].as_str().expect("there is a hint");
     assert!(hint.contains("list the project again"), "{hint}");
 }

@@ -1,29 +1,34 @@
-//! Files over REST: metadata, folders in any order, and the history.
+//! Tests files over the REST API: metadata, folder listings in every sort order, and history.
 
 use super::{KEY, caller, ok, send};
-use crate::support::{Answer, World, actor, name, random};
+use crate::support::{TestResponse, World, actor, name, random};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use larder_core::{ChunkId, Manifest, NodeId};
 use larder_drive::{CopyDepth, LockRequest};
+use larder_services::Caller;
 use larder_store::Op;
-use larder_team::Caller;
 use serde_json::{Value, json};
 
 const ROOT: NodeId = NodeId::ROOT;
 pub(super) const UPDATE: &str = "/api/projects/home/changes";
 
-pub(super) fn read(world: &World, by: &Caller, path: &str) -> Value {
-    ok(world, by, &format!("GET /api/projects/home/{path}"), Value::Null)
+pub(super) fn read(world: &World, requester: &Caller, path: &str) -> Value {
+    ok(world, requester, &format!("GET /api/projects/home/{path}"), Value::Null)
 }
 
-pub(super) fn update(world: &World, by: &Caller, headers: &[(&str, &str)], deltas: &Value) -> Answer {
-    send(world, Ok(by), &format!("POST {UPDATE}"), headers, &json!({ "deltas": deltas }))
+pub(super) fn update(
+    world: &World,
+    requester: &Caller,
+    headers: &[(&str, &str)],
+    deltas: &Value,
+) -> TestResponse {
+    send(world, Ok(requester), &format!("POST {UPDATE}"), headers, &json!({ "deltas": deltas }))
 }
 
-pub(super) fn statuses(answer: &Answer) -> Vec<u64> {
-    let answer = answer.json();
-    let results = answer["results"].as_array().unwrap_or_else(|| panic!("{answer}"));
+pub(super) fn statuses(response: &TestResponse) -> Vec<u64> {
+    let response = response.json();
+    let results = response["results"].as_array().unwrap_or_else(|| panic!("{response}"));
     results.iter().map(|result| result["status"].as_u64().expect("there is a status")).collect()
 }
 
@@ -37,7 +42,7 @@ pub(super) fn names(page: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn a_file_is_described_as_the_caller_sees_it() {
+fn file_metadata_depends_on_the_caller() {
     let world = World::new();
     let [ann, vic] = ["ann", "vic"].map(|user| caller(&world, user));
     let folder = world.folder(ROOT, "Photos 100%");
@@ -73,37 +78,37 @@ fn a_file_is_described_as_the_caller_sees_it() {
 }
 
 #[test]
-fn long_files_show_the_hash_of_their_present_content() {
+fn large_files_report_the_hash_of_their_current_content() {
     let world = World::new();
     let vic = caller(&world, "vic");
     let hash_of = |file: &str| read(&world, &vic, &format!("files/{file}"))["hash"].clone();
-    let work = || while !world.drive.hashes().compute_some() {};
+    let compute_hashes = || while !world.drive.hashes().compute_some() {};
     let [old, new] = [5 << 20, 3 << 20].map(random);
     let [old_hash, new_hash] = [&old, &new].map(|bytes| json!(ChunkId::from_body(bytes).to_string()));
-    let film = world.put(ROOT, "film", &old);
+    let video = world.put(ROOT, "film", &old);
     let mut sparse = Manifest::default();
     sparse.push(ChunkId::HOLE, 70 << 20);
     let zeros = json!(ChunkId::from_body(&vec![0; 70 << 20]).to_string());
-    let sparse = sparse.to_head(|_, _| Ok(())).expect("the head is built");
+    let sparse = sparse.to_root(|_, _| Ok(())).expect("the manifest root is built");
     let empty = world.put(ROOT, "sparse", b"");
     let mtime = empty.mtime;
-    world.commit(vec![Op::SetContent { node: empty.id, head: sparse, mtime, interim: None, base: None }]);
+    world.commit(vec![Op::SetContent { node: empty.id, root: sparse, mtime, interim: None, base: None }]);
     assert_eq!(["film", "sparse"].map(hash_of), [Value::Null, Value::Null]);
-    work();
+    compute_hashes();
     assert_eq!(["film", "sparse"].map(hash_of), [old_hash.clone(), zeros]);
     assert_eq!(read(&world, &vic, "files-paginated")["items"][0]["hash"], old_hash);
 
     let to = (ROOT, name("copy"));
-    let copy = world.drive.copy(&actor(), film.id, CopyDepth::Infinity, to);
+    let copy = world.drive.copy(&actor(), video.id, CopyDepth::Infinity, to);
     copy.expect("the file is copied");
     world.put(ROOT, "film", &new);
     assert_eq!(["copy", "film"].map(hash_of), [old_hash, Value::Null]);
-    work();
+    compute_hashes();
     assert_eq!(hash_of("film"), new_hash);
 }
 
 #[test]
-fn paths_are_looked_up_together() {
+fn paths_can_be_looked_up_in_a_batch() {
     let world = World::new();
     let vic = caller(&world, "vic");
     let folder = world.folder(ROOT, "folder");
@@ -117,7 +122,7 @@ fn paths_are_looked_up_together() {
         found["items"].as_array().into_iter().flatten().map(|one| &one["size"]).collect();
     assert_eq!(json!(sizes), json!([3, null, null, null, 0]));
     assert_eq!(find(json!(vec!["x"; 1000])).json()["items"], json!(vec![Value::Null; 1000]));
-    find(json!(vec!["x"; 1001])).is_problem(400, "invalid");
+    find(json!(vec!["x"; 1001])).assert_problem(400, "invalid");
 }
 
 #[test]
@@ -128,18 +133,21 @@ fn long_lists_are_compressed_for_clients_that_accept_it() {
         let line = "GET /api/projects/home/entries";
         send(&world, Ok(&ann), line, &[("Accept-Encoding", codings)], &Value::Null)
     };
-    assert_eq!(list("gzip").header("content-encoding"), None, "a short one is not");
+    assert_eq!(list("gzip").header("content-encoding"), None, "a short list is not compressed");
     (0..50).for_each(|number| drop(world.put(ROOT, &format!("file {number}"), b"")));
     let plain = list("br");
     for (codings, coding, start) in
         [("gzip, deflate, br", "gzip", &[0x1f, 0x8b][..]), ("gzip, zstd", "zstd", &[0x28, 0xb5])]
     {
-        let packed = list(codings);
+        let compressed = list(codings);
         assert_eq!(
-            (packed.header("content-encoding"), packed.header("vary")),
+            (compressed.header("content-encoding"), compressed.header("vary")),
             (Some(coding), Some("accept-encoding"))
         );
-        assert!(packed.body.starts_with(start) && packed.body.len() < plain.body.len() / 5, "{coding}");
+        assert!(
+            compressed.body.starts_with(start) && compressed.body.len() < plain.body.len() / 5,
+            "{coding}"
+        );
     }
 }
 
@@ -153,7 +161,7 @@ fn folders_are_listed_in_every_order() {
     }
     world.draft(ROOT, "cc");
     let old = read(&world, &ann, "files-paginated?sort=size");
-    assert_eq!(old, read(&world, &ann, "entries?sort=size"), "earlier programs use another address");
+    assert_eq!(old, read(&world, &ann, "entries?sort=size"), "older clients use a different URL");
     for (order, expected) in [
         ("", "abcde"),
         ("order=desc", "edcba"),
@@ -181,12 +189,12 @@ fn folders_are_listed_in_every_order() {
     let wrong = ["sort=color", "order=up", "path=a/../b", "offset=-1", "offset=1&from=a", "from=a&sort=size"];
     for wrong in wrong {
         let line = format!("GET /api/projects/home/entries?{wrong}");
-        send(&world, Ok(&ann), &line, &[], &Value::Null).is_problem(400, "invalid");
+        send(&world, Ok(&ann), &line, &[], &Value::Null).assert_problem(400, "invalid");
     }
 }
 
 #[test]
-fn deleted_files_come_back_or_go_for_good() {
+fn deleted_files_can_be_restored_or_purged() {
     let world = World::new();
     let [ann, ed] = ["ann", "ed"].map(|user| caller(&world, user));
     let folder = world.folder(ROOT, "folder");
@@ -195,16 +203,16 @@ fn deleted_files_come_back_or_go_for_good() {
         let deltas = json!([{ "op": "delete", "path": format!("folder/{file}") }]);
         assert_eq!(statuses(&update(&world, &ed, &[], &deltas)), [204]);
     }
-    // The ids stay valid if the folder gets another name.
+    // The ids stay valid when the folder is renamed.
     let deltas = json!([{ "op": "rename", "path": "folder", "to": "renamed" }]);
     assert_eq!(statuses(&update(&world, &ed, &[], &deltas)), [200]);
     let trash = || read(&world, &ed, "trash?path=renamed");
     let listed = trash();
     let paths: Vec<&Value> =
-        listed["items"].as_array().expect("there is a list").iter().map(|gone| &gone["path"]).collect();
+        listed["items"].as_array().expect("there is a list").iter().map(|deleted| &deleted["path"]).collect();
     assert_eq!(paths, ["renamed/a", "renamed/b", "renamed/c"]);
-    let line = |method: &str, place: usize, rest: &str| {
-        let id = listed["items"][place]["id"].as_str().expect("there is an id");
+    let line = |method: &str, index: usize, rest: &str| {
+        let id = listed["items"][index]["id"].as_str().expect("there is an id");
         format!("{method} /api/projects/home/trash/{id}{rest}")
     };
 
@@ -212,15 +220,15 @@ fn deleted_files_come_back_or_go_for_good() {
     assert_eq!(restored["file"]["path"], "renamed/a");
     let restored = ok(&world, &ed, &line("POST", 1, "/restore?to=elsewhere"), Value::Null);
     assert_eq!(restored["file"]["path"], "elsewhere");
-    send(&world, Ok(&ed), &line("POST", 0, "/restore"), &[], &Value::Null).is_problem(404, "not-found");
-    send(&world, Ok(&ed), &line("DELETE", 2, ""), &[], &Value::Null).is_problem(403, "denied");
+    send(&world, Ok(&ed), &line("POST", 0, "/restore"), &[], &Value::Null).assert_problem(404, "not-found");
+    send(&world, Ok(&ed), &line("DELETE", 2, ""), &[], &Value::Null).assert_problem(403, "denied");
     ok(&world, &ann, &line("DELETE", 2, ""), Value::Null);
     assert_eq!(trash()["items"], json!([]));
-    send(&world, Ok(&ed), &line("POST", 2, "/restore"), &[], &Value::Null).is_problem(404, "not-found");
+    send(&world, Ok(&ed), &line("POST", 2, "/restore"), &[], &Value::Null).assert_problem(404, "not-found");
 }
 
 #[test]
-fn earlier_versions_are_listed_and_come_back() {
+fn earlier_versions_can_be_listed_and_restored() {
     let world = World::new();
     let ann = caller(&world, "ann");
     for text in ["1", "22", "333"] {
@@ -247,7 +255,7 @@ fn earlier_versions_are_listed_and_come_back() {
 }
 
 #[test]
-fn a_repeated_restore_changes_nothing_more() {
+fn retried_restore_is_idempotent() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let post = |path: &str, body: Value| {
@@ -258,19 +266,19 @@ fn a_repeated_restore_changes_nothing_more() {
         world.clock.advance(1_000_000_000);
         world.put(ROOT, "file", text.as_bytes());
     }
-    // The answer is lost, and the client sends the request again.
+    // The response is lost, and the client retries the request.
     let [first, again] = [(); 2].map(|()| post("versions/restore", json!({ "path": "file" })));
     assert_eq!((first.status, &first.body), (200, &again.body));
     assert_eq!(super::uploads::read(&world, "file"), b"right");
 
     assert_eq!(statuses(&update(&world, &ann, &[], &json!([{ "op": "delete", "path": "file" }]))), [204]);
-    let gone = read(&world, &ann, "trash")["items"][0]["id"].as_str().expect("there is an id").to_owned();
-    let [first, again] = [(); 2].map(|()| post(&format!("trash/{gone}/restore"), Value::Null));
+    let deleted = read(&world, &ann, "trash")["items"][0]["id"].as_str().expect("there is an id").to_owned();
+    let [first, again] = [(); 2].map(|()| post(&format!("trash/{deleted}/restore"), Value::Null));
     assert_eq!((first.status, &first.body), (200, &again.body));
-    post(&format!("trash/{gone}/restore?to=other"), Value::Null).is_problem(422, "invalid");
+    post(&format!("trash/{deleted}/restore?to=other"), Value::Null).assert_problem(422, "invalid");
 }
 
-/// Moves `file` from the root to a path of 125 KB.
+/// Moves `file` from the root to a path that is 125 KB long.
 fn move_deep(world: &World) {
     let long = "x".repeat(250);
     let deepest = (0..500).fold(ROOT, |folder, _| world.folder(folder, &long).id);
@@ -309,12 +317,12 @@ fn versions_with_long_paths_are_listed_in_short_pages() {
         let Some(next) = page["next_cursor"].as_str() else { break };
         cursor = format!("&cursor={next}");
     }
-    // Each has the present path, of 125 KB.
+    // Every version includes the file's current path, which is 125 KB long.
     assert_eq!(sizes, [9, 3]);
 }
 
 #[test]
-fn an_owner_deletes_one_version_for_good() {
+fn owner_can_purge_a_single_version() {
     let world = World::new();
     let [ann, ed] = ["ann", "ed"].map(|user| caller(&world, user));
     for text in ["1", "22", "333"] {
@@ -322,16 +330,16 @@ fn an_owner_deletes_one_version_for_good() {
         world.put(ROOT, "file", text.as_bytes());
     }
     let listed = read(&world, &ann, "versions?path=file");
-    let until = |place: usize| listed["items"][place]["until"].as_str().unwrap_or("2026-01-01T00:00:00Z");
+    let until = |index: usize| listed["items"][index]["until"].as_str().unwrap_or("2026-01-01T00:00:00Z");
     let line = |until: &str| format!("DELETE /api/projects/home/versions?path=file&until={until}");
-    send(&world, Ok(&ed), &line(until(1)), &[], &Value::Null).is_problem(403, "denied");
+    send(&world, Ok(&ed), &line(until(1)), &[], &Value::Null).assert_problem(403, "denied");
     ok(&world, &ann, &line(until(1)), Value::Null);
-    // Again, and the present version, which has not ended.
-    for place in [1, 0] {
-        send(&world, Ok(&ann), &line(until(place)), &[], &Value::Null).is_problem(404, "not-found");
+    // Deleting the same version again fails, and so does deleting the current version, which has no end time.
+    for index in [1, 0] {
+        send(&world, Ok(&ann), &line(until(index)), &[], &Value::Null).assert_problem(404, "not-found");
     }
-    let left = read(&world, &ann, "versions?path=file");
-    let left = left["items"].as_array().expect("there is a list");
-    let sizes: Vec<&Value> = left.iter().map(|version| &version["size"]).collect();
+    let remaining = read(&world, &ann, "versions?path=file");
+    let remaining = remaining["items"].as_array().expect("there is a list");
+    let sizes: Vec<&Value> = remaining.iter().map(|version| &version["size"]).collect();
     assert_eq!(sizes, [&json!(3), &json!(1)]);
 }

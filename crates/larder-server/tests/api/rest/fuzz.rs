@@ -1,11 +1,12 @@
-//! Valid requests that are changed at random get an answer from each parser, and never an internal error.
+//! Fuzzes the parsers with randomly mutated valid requests. Every request must get a response, and never an
+//! internal error.
 
 use super::{caller, ok};
 use crate::support::World;
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
-use larder_testkit::{Random, changed, scaled};
+use larder_testkit::{Random, mutate, scaled};
 use serde_json::json;
 
 /// How many requests are sent at scale 1.
@@ -17,7 +18,7 @@ const DIGEST: &str = "content-type:application/octet-stream\ncontent-digest:sha-
 const FORM: &str = "content-type:multipart/form-data; charset=utf-8; boundary=\"x1\"";
 const TUS: &str = "tus-resumable:1.0.0\nupload-length:5\nupload-metadata:filename YS5iaW4=,mtime MTcwMC41,x\n\
                    upload-checksum:sha1 AA==\ncontent-type:application/offset+octet-stream";
-const JOINED: &str = "tus-resumable:1.0.0\nupload-concat:final;/api/tus/aa https://host/api/tus/bb\n\
+const TUS_CONCAT: &str = "tus-resumable:1.0.0\nupload-concat:final;/api/tus/aa https://host/api/tus/bb\n\
                       upload-metadata:filename YS5iaW4=";
 
 const PARTS: &str = "--x1\r\nContent-Disposition: form-data; name=\"chunk_file\"; filename=\"a;\\\"\"\r\n\r\n\
@@ -33,8 +34,9 @@ const ENTRIES: &str = r#"{"entries":[{"op":"0123456789abcdef0123456789abcdef","s
     "times":[{"node":"1","seen":"1","mtime":"2","ctime":"3"}]}]}"#;
 const RULES: &str = r##"{"version":0,"text":"# films\nexclude Films/**/*.[m-p]kv\npin \"a b\"\n"}"##;
 
-/// Returns the request with this line, these fields and this body, or `None` if no HTTP server passes it on.
-fn parsed([line, fields, body]: [Vec<u8>; 3]) -> Option<Request<Full<Bytes>>> {
+/// Builds a request from a request line, header fields and a body. Returns `None` if an HTTP server would
+/// reject it.
+fn build_request([line, fields, body]: [Vec<u8>; 3]) -> Option<Request<Full<Bytes>>> {
     let space = line.iter().position(|byte| *byte == b' ')?;
     let mut request = Request::builder().method(&line[..space]).uri(&line[space + 1..]);
     for field in fields.split(|byte| *byte == b'\n').filter(|field| !field.is_empty()) {
@@ -45,20 +47,23 @@ fn parsed([line, fields, body]: [Vec<u8>; 3]) -> Option<Request<Full<Bytes>>> {
 }
 
 #[test]
-fn changed_requests_cause_no_internal_error() {
+fn mutated_requests_never_cause_an_internal_error() {
     let mut random = Random::seeded();
     let world = World::new();
     let ann = caller(&world, "ann");
     let device = world.device("ed");
-    let device =
-        world.team.callers().token_caller(device.trim_start_matches("Bearer ")).expect("the index answers");
+    let device = world
+        .services
+        .callers()
+        .token_caller(device.trim_start_matches("Bearer "))
+        .expect("the index lookup succeeds");
     let device = device.expect("the token is known");
     let new = json!({ "file_name": "a.bin", "total_size": 10, "chunk_size": 5 });
     let upload = ok(&world, &ann, "POST /api/sync/upload/start", new);
     let chunk =
         format!("POST /api/sync/upload/{}/chunk/0", upload["upload_id"].as_str().expect("there is an id"));
     let chunk = chunk.as_str();
-    let of_user = [
+    let user_requests = [
         ["GET /api/projects/home/files-paginated?path=a%20b&sort=size&order=desc&limit=5&cursor=AA", "", ""],
         ["GET /api/projects/home/files/a%20b/%C3%A4?meta", "", ""],
         ["GET /api/projects/home/search?q=%C3%84%20b&limit=5", "", ""],
@@ -70,9 +75,9 @@ fn changed_requests_cause_no_internal_error() {
         [chunk, FORM, PARTS],
         [chunk, DIGEST, "12345"],
         ["POST /api/tus?project=home&path=a", TUS, "12345"],
-        ["POST /api/tus", JOINED, ""],
+        ["POST /api/tus", TUS_CONCAT, ""],
     ];
-    let of_device = [
+    let device_requests = [
         ["GET /api/v1/projects/home/nodes/1/entries?after=50%2525%20of&limit=10", "", ""],
         ["GET /api/v1/projects/home/nodes/1/lookup?path=docs/other/x", "", ""],
         ["GET /api/v1/projects/home/changes?after=0011223344556677&limit=10", "", ""],
@@ -80,17 +85,18 @@ fn changed_requests_cause_no_internal_error() {
         ["POST /api/v1/projects/home/chunks", BYTES, "\u{6}\0\0\0fresh\n"],
         ["PUT /api/v1/projects/home/devices/current/rules", JSON, RULES],
     ];
-    let of_user = of_user.map(|parts| (&ann, parts));
-    let seeds = [&of_user[..], &of_device.map(|parts| (&device, parts))].concat();
+    let user_requests = user_requests.map(|parts| (&ann, parts));
+    let seeds = [&user_requests[..], &device_requests.map(|parts| (&device, parts))].concat();
     for round in 0..scaled(ROUNDS) {
-        let (by, parts) = *random.one_of(&seeds);
-        let (_, others) = *random.one_of(&seeds);
+        let (requester, parts) = *random.choose(&seeds);
+        let (_, others) = *random.choose(&seeds);
         let mut parts = parts.map(|part| part.as_bytes().to_vec());
         let part = random.below(3) as usize;
-        parts[part] = changed(&mut random, &parts[part], others[part].as_bytes());
-        let shown = String::from_utf8_lossy(&parts.concat()).into_owned();
-        let Some(request) = parsed(parts) else { continue };
-        let answer = world.answer(world.runtime.block_on(world.api.handle(request, Ok(by.clone()))));
-        assert_ne!(answer.status, 500, "round {round}: {shown}: {}", answer.text());
+        parts[part] = mutate(&mut random, &parts[part], others[part].as_bytes());
+        let request_text = String::from_utf8_lossy(&parts.concat()).into_owned();
+        let Some(request) = build_request(parts) else { continue };
+        let response =
+            world.response(world.runtime.block_on(world.api.handle(request, Ok(requester.clone()))));
+        assert_ne!(response.status, 500, "round {round}: {request_text}: {}", response.text());
     }
 }

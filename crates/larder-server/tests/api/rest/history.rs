@@ -1,36 +1,42 @@
-//! Who changed something, files and folders as they were, and many deletions at once.
+//! Tests history: who made a change, earlier states of files and folders, and restoring many deletions at
+//! once.
 
-mod on_drive;
+mod without_server;
 
 use super::{caller, ok, send};
-use crate::support::{Answer, World, name};
+use crate::support::{TestResponse, World, name};
 use larder_core::NodeId;
-use larder_team::{Caller, NewToken, retry};
+use larder_services::{Caller, NewToken, retry};
 use serde_json::{Value, json};
 
 const ROOT: NodeId = NodeId::ROOT;
 
-fn read(world: &World, by: &Caller, path: &str) -> Value {
-    ok(world, by, &format!("GET /api/projects/home/{path}"), Value::Null)
+fn read(world: &World, requester: &Caller, path: &str) -> Value {
+    ok(world, requester, &format!("GET /api/projects/home/{path}"), Value::Null)
 }
 
-fn refused(world: &World, by: &Caller, line: &str) -> Answer {
-    send(world, Ok(by), line, &[], &Value::Null)
+fn send_without_body(world: &World, requester: &Caller, line: &str) -> TestResponse {
+    send(world, Ok(requester), line, &[], &Value::Null)
 }
 
-/// Returns a caller with a device of this name.
+/// Returns a caller for a new device with the given name.
 fn device(world: &World, user: &str, name: &str) -> Caller {
-    let by = Caller::operator(user);
-    let made = retry(|| world.team.tokens().make(&by, NewToken::device(name))?.commit());
-    let (_, token) = made.expect("the device is added");
-    world.team.callers().token_caller(&token).expect("the record is readable").expect("the token is valid")
+    let operator = Caller::operator(user);
+    let created = retry(|| world.services.tokens().create(&operator, NewToken::device(name))?.commit());
+    let (_, token) = created.expect("the device is added");
+    world
+        .services
+        .callers()
+        .token_caller(&token)
+        .expect("the record is readable")
+        .expect("the token is valid")
 }
 
-/// Makes changes, each a second later than the one before.
-fn change(world: &World, by: &Caller, deltas: Value) {
+/// Advances the clock by one second and applies a batch of changes.
+fn change(world: &World, requester: &Caller, deltas: Value) {
     world.clock.advance(1_000_000_000);
     let body = json!({ "deltas": deltas });
-    ok(world, by, "POST /api/projects/home/files/update", body);
+    ok(world, requester, "POST /api/projects/home/files/update", body);
 }
 
 fn paths(page: &Value) -> Vec<&str> {
@@ -39,38 +45,40 @@ fn paths(page: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn the_history_says_who_did_it_on_which_device() {
+fn history_records_the_user_and_device() {
     let world = World::new();
-    let [laptop, phone] =
-        [("ann", "Ann's laptop"), ("ed", "phone")].map(|(user, at)| device(&world, user, at));
+    let [laptop, phone] = [("ann", "Ann's laptop"), ("ed", "phone")]
+        .map(|(user, device_name)| device(&world, user, device_name));
     let ann = caller(&world, "ann");
     change(&world, &laptop, json!([{ "op": "add", "path": "x", "content": "eA==" }]));
     change(&world, &phone, json!([{ "op": "update", "path": "x", "content": "eXk=" }]));
     change(&world, &ann, json!([{ "op": "delete", "path": "x" }]));
-    let by = |list: &Value| -> Vec<Value> {
+    let authors = |list: &Value| -> Vec<Value> {
         list["items"].as_array().expect("there is a list").iter().map(|item| item["by"].clone()).collect()
     };
     let [on_laptop, on_phone, in_browser] =
         [("ann", json!("Ann's laptop")), ("ed", json!("phone")), ("ann", Value::Null)]
             .map(|(user, device)| json!({ "user": user, "device": device }));
-    assert_eq!(by(&read(&world, &ann, "versions?path=x")), [on_phone, on_laptop.clone()]);
-    assert_eq!(by(&read(&world, &ann, "trash")), [in_browser]);
+    assert_eq!(authors(&read(&world, &ann, "versions?path=x")), [on_phone, on_laptop.clone()]);
+    assert_eq!(authors(&read(&world, &ann, "trash")), [in_browser]);
     change(&world, &laptop, json!([{ "op": "mkdir", "path": "y" }]));
-    assert_eq!(by(&read(&world, &ann, "versions?path=y")), [on_laptop]);
+    assert_eq!(authors(&read(&world, &ann, "versions?path=y")), [on_laptop]);
 }
 
 #[test]
 fn events_say_who_made_the_last_change() {
     let world = World::new();
-    let [laptop, phone] = [("ann", "laptop"), ("ed", "phone")].map(|(user, at)| device(&world, user, at));
+    let [laptop, phone] =
+        [("ann", "laptop"), ("ed", "phone")].map(|(user, device_name)| device(&world, user, device_name));
     let cursor = read(&world, &laptop, "events")["cursor"].as_str().expect("there is a cursor").to_owned();
     change(&world, &laptop, json!([{ "op": "add", "path": "x", "content": "" }]));
     change(&world, &phone, json!([{ "op": "add", "path": "y", "content": "" }]));
     change(&world, &phone, json!([{ "op": "delete", "path": "y" }]));
     let events = read(&world, &laptop, &format!("events?since={cursor}"));
     let events = events["events"].as_array().expect("there are events").iter();
-    let by = events.map(|event| (event["path"].as_str(), event["by"]["user"].as_str())).collect::<Vec<_>>();
-    assert_eq!(by, [(Some("x"), Some("ann")), (Some("y"), Some("ed")), (Some("y"), Some("ed"))]);
+    let authors =
+        events.map(|event| (event["path"].as_str(), event["by"]["user"].as_str())).collect::<Vec<_>>();
+    assert_eq!(authors, [(Some("x"), Some("ann")), (Some("y"), Some("ed")), (Some("y"), Some("ed"))]);
 }
 
 #[test]
@@ -114,12 +122,13 @@ fn folders_are_listed_as_they_were() {
         ("files/a/x?meta&version=1&at=2026-01-01T00:00:02Z", 400, "invalid"),
         ("files/a/x?meta&version=0", 400, "invalid"),
     ] {
-        refused(&world, &ann, &format!("GET /api/projects/home/{wrong}")).is_problem(status, kind);
+        send_without_body(&world, &ann, &format!("GET /api/projects/home/{wrong}"))
+            .assert_problem(status, kind);
     }
 }
 
 #[test]
-fn unknown_parameters_are_refused() {
+fn unknown_parameters_are_rejected() {
     let world = World::new();
     let ann = caller(&world, "ann");
     for line in [
@@ -127,20 +136,23 @@ fn unknown_parameters_are_refused() {
         "GET /api/openapi.json?x=1",
         "GET /api/users?page=2",
         "GET /api/projects/home/entries?path=&offsett=3",
-        "GET /api/projects/home/trash?by=ann",
         "DELETE /api/projects/home?force=true",
     ] {
-        let problem = refused(&world, &ann, line).is_problem(400, "invalid");
+        let problem = send_without_body(&world, &ann, line).assert_problem(400, "invalid");
         assert!(problem["what"].as_str().is_some_and(|what| what.contains("expected")), "{problem}");
     }
-    // Some programs add an empty query.
-    assert_eq!(refused(&world, &ann, "GET /api/me?").status, 200);
+    let problem =
+        send_without_body(&world, &ann, "GET /api/projects/home/trash?by=ann").assert_problem(400, "invalid");
+    assert_eq!(problem["what"], "by: requires `recursive`");
+    // Some clients append an empty query string.
+    assert_eq!(send_without_body(&world, &ann, "GET /api/me?").status, 200);
 }
 
 #[test]
-fn deletions_by_someone_come_back_together() {
+fn one_users_deletions_can_be_restored_together() {
     let world = World::new();
-    let [laptop, phone] = [("ann", "laptop"), ("ed", "phone")].map(|(user, at)| device(&world, user, at));
+    let [laptop, phone] =
+        [("ann", "laptop"), ("ed", "phone")].map(|(user, device_name)| device(&world, user, device_name));
     let vic = caller(&world, "vic");
     let folder = world.folder(ROOT, "folder").id;
     for file in ["a", "b", "c", "d"] {
@@ -164,10 +176,10 @@ fn deletions_by_someone_come_back_together() {
         world.clock.advance(1_000_000_000);
         send(&world, Ok(by), "POST /api/projects/home/trash/restore", &[], &body)
     };
-    restore(&vic, json!({ "by": "ann" })).is_problem(403, "denied");
-    restore(&phone, json!({})).is_problem(400, "invalid");
-    let answer = restore(&phone, json!({ "by": "ann", "device": "laptop" })).json();
-    assert_eq!((&answer["restored"], &answer["problems"]), (&json!(3), &json!([])));
+    restore(&vic, json!({ "by": "ann" })).assert_problem(403, "denied");
+    restore(&phone, json!({})).assert_problem(400, "invalid");
+    let response = restore(&phone, json!({ "by": "ann", "device": "laptop" })).json();
+    assert_eq!((&response["restored"], &response["problems"]), (&json!(3), &json!([])));
     let listed = |path: &str| paths(&read(&world, &vic, path)).join(" ");
     assert_eq!(listed("entries?path=folder"), "folder/a folder/b folder/c");
 
@@ -180,7 +192,7 @@ fn deletions_by_someone_come_back_together() {
         .map(|gone| gone["id"].clone())
         .collect();
     world.put(folder, "a", b"new");
-    let answer = restore(&phone, json!({ "ids": ids })).json();
-    assert_eq!((&answer["restored"], &answer["problems"][0]["path"]), (&json!(3), &json!("folder/a")));
+    let response = restore(&phone, json!({ "ids": ids })).json();
+    assert_eq!((&response["restored"], &response["problems"][0]["path"]), (&json!(3), &json!("folder/a")));
     assert!(world.drive.lookup(ROOT, &name("top")).is_ok());
 }

@@ -1,17 +1,21 @@
-//! Each request that creates something can be sent again with the same Idempotency-Key.
+//! Tests that every request that creates something can be retried with the same `Idempotency-Key`.
 
-use super::{KEY, caller, ok, send, send_at_once, sessions, uploads};
+use super::{KEY, caller, ok, send, send_twice_concurrently, sessions, uploads};
 use crate::support::{World, actor};
 use larder_core::{DrivePath, NodeId};
 use larder_drive::{Actor, RestorePoint};
-use larder_team::{MultiStepRequest, RepeatableRequest, RequestName};
+use larder_services::{IdempotentRequest, MultiStepRequest, RequestIdentity};
 use serde_json::{Value, json};
 
 const RESTORE: &str = "/api/projects/home/versions/restore";
 
-/// Creations that other tests repeat: a client by tus finds its upload in another way, which `tus` tests,
-/// recovery codes need the code of an app, which `people/sessions.rs` of the program sends, `files` restores
-/// what was deleted or replaced, and `schedules` lets a schedule run.
+/// Endpoints that create something, but whose retries are tested elsewhere:
+///
+/// - A tus client finds its upload again in a different way, which the `tus` module tests.
+/// - Creating recovery codes requires a code from an authenticator app, so it is tested in the binary's
+///   `people/sessions.rs`.
+/// - The `files` module tests restoring deleted and replaced files.
+/// - The `schedules` module tests triggering a run.
 const TESTED_ELSEWHERE: [&str; 5] = [
     "/api/tus",
     "/api/auth/totp/confirm",
@@ -20,10 +24,10 @@ const TESTED_ELSEWHERE: [&str; 5] = [
     "/api/schedules/{id}/runs",
 ];
 
-/// Requests that create nothing, or nothing that could be there twice. A new one belongs here only if that is
-/// true for it, too.
-const NO_CREATIONS: &[&str] = &[
-    // Clients choose the ids in rooms.
+/// Endpoints that create nothing, or nothing that could be duplicated. Add a new endpoint here only if that
+/// is true for it.
+const NON_CREATING_ENDPOINTS: &[&str] = &[
+    // In rooms, clients choose the ids.
     "/api/rooms",
     "/api/rooms/{room_id}/join",
     "/api/rooms/{room_id}/file-transfer/offer",
@@ -32,7 +36,7 @@ const NO_CREATIONS: &[&str] = &[
     "/api/rooms/{room_id}/file-transfer/{transfer_id}/pause",
     "/api/rooms/{room_id}/file-transfer/{transfer_id}/resume",
     "/api/rooms/{room_id}/file-transfer/{transfer_id}/progress",
-    // Their answers are not remembered: see `docs/design/people.md`.
+    // The responses of these endpoints are not stored. See `docs/design/users.md`.
     "/api/auth/login",
     "/api/auth/login/link",
     "/api/auth/login/passkey",
@@ -46,19 +50,19 @@ const NO_CREATIONS: &[&str] = &[
     "/api/projects/{project}/owner",
     "/api/jobs/{id}/cancel",
     "/api/projects/{project}/entries/lookup",
-    // A second archive of the same files does no harm.
+    // A second archive of the same files is harmless.
     "/api/projects/{project}/archives",
-    // A second one finds nothing that is still deleted.
+    // A retry finds nothing left to restore.
     "/api/projects/{project}/trash/restore",
-    // The same number replaces the chunk.
+    // A retry with the same number replaces the chunk.
     "/api/uploads/{id}/chunks/{number}",
-    // A second order finds that its work is done.
+    // A repeated command finds its work already done.
     "/api/devices/{id}/orders",
     "/api/devices/current/runs",
     "/api/schedules/{id}/reports",
 ];
 
-/// Returns the requests: who sends each, to which endpoint, and what.
+/// Returns one request for each endpoint that creates something, as a user, a path and a body.
 fn creations(world: &World) -> [(&'static str, &'static str, Value); 13] {
     [
         ("ann", "/api/auth/passkeys", sessions::new_passkey(world)),
@@ -82,7 +86,7 @@ fn creations(world: &World) -> [(&'static str, &'static str, Value); 13] {
 }
 
 #[test]
-fn each_creation_can_be_repeated() {
+fn every_creation_can_be_retried() {
     let world = World::new();
     let ann = caller(&world, "ann");
     ok(&world, &ann, "POST /api/projects", json!({ "name": "photos" }));
@@ -94,11 +98,11 @@ fn each_creation_can_be_repeated() {
     let invite = ok(&world, &ann, "POST /api/projects/photos/invites", json!({ "role": "viewer" }));
     let token = invite["token"].as_str().expect("there is a secret");
     for (number, (user, path, body)) in creations(&world).into_iter().enumerate() {
-        let by = caller(&world, user);
+        let requester = caller(&world, user);
         let line = format!("POST {path}").replace("{project}", "photos").replace("{token}", token);
         let key = format!("request-{number}");
-        let [first, again] =
-            [(); 2].map(|()| send(&world, Ok(&by), &line, &[("Idempotency-Key", key.as_str())], &body));
+        let [first, again] = [(); 2]
+            .map(|()| send(&world, Ok(&requester), &line, &[("Idempotency-Key", key.as_str())], &body));
         assert!([200, 201].contains(&first.status), "{line}: {} {}", first.status, first.text());
         assert_eq!((first.status, first.text()), (again.status, again.text()), "{line}");
     }
@@ -109,18 +113,18 @@ fn each_post_that_creates_something_accepts_a_key() {
     let world = World::new();
     let document = ok(&world, &caller(&world, "ann"), "GET /api/openapi.json", Value::Null);
     for (path, operations) in document["paths"].as_object().expect("the document has paths") {
-        // An earlier address leads to the same endpoint.
+        // Skip deprecated paths, which are aliases of other endpoints.
         let post = Some(&operations["post"]).filter(|post| post["deprecated"] != true);
         let Some(parameters) = post.and_then(|post| post["parameters"].as_array()) else { continue };
         let accepts_key = parameters.iter().any(|parameter| parameter["name"] == "Idempotency-Key");
-        assert_eq!(accepts_key, !NO_CREATIONS.contains(&path.as_str()), "{path}");
+        assert_eq!(accepts_key, !NON_CREATING_ENDPOINTS.contains(&path.as_str()), "{path}");
         let is_tested = TESTED_ELSEWHERE.contains(&path.as_str())
             || creations(&world).iter().any(|(_, listed, _)| listed == path);
-        assert_eq!(is_tested, accepts_key, "{path} has to be repeated by a test");
+        assert_eq!(is_tested, accepts_key, "{path} needs a retry test");
     }
 }
 
-/// Writes a file twice, and returns the request that brings back the first content.
+/// Writes a file twice, and returns the request body that restores the first version.
 fn replaced_file(world: &World) -> Value {
     for text in ["right", "wrong"] {
         world.put(NodeId::ROOT, "file", text.as_bytes());
@@ -130,12 +134,12 @@ fn replaced_file(world: &World) -> Value {
 }
 
 #[test]
-fn a_restore_is_refused_while_the_same_one_runs() {
+fn duplicate_restore_is_rejected_while_the_first_runs() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let body = replaced_file(&world);
-    let [first, second] = send_at_once(&world, &ann, RESTORE, &body);
-    second.is_problem(409, "unavailable");
+    let [first, second] = send_twice_concurrently(&world, &ann, RESTORE, &body);
+    second.assert_problem(409, "unavailable");
     assert!(second.header("retry-after").is_some());
     let again = send(&world, Ok(&ann), &format!("POST {RESTORE}"), &[KEY], &body);
     assert_eq!((first.status, &first.body), (200, &again.body));
@@ -143,15 +147,15 @@ fn a_restore_is_refused_while_the_same_one_runs() {
 }
 
 #[test]
-fn a_restore_whose_answer_was_not_stored_is_made_once() {
+fn restore_runs_once_even_if_its_response_was_not_stored() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let body = replaced_file(&world);
-    // The server was killed between the restore and its answer.
-    let request = RequestName { user: "ann", method: "POST", path: RESTORE, key: KEY.1 };
-    let request = RepeatableRequest::new(request, body.to_string().as_bytes());
-    let begun = world.team.repeats().begin_steps(&request).expect("the request begins");
-    let MultiStepRequest::Open(ids) = begun else { panic!("it is the first one") };
+    // Simulates a server that was killed after the restore but before it stored the response.
+    let request = RequestIdentity { user: "ann", method: "POST", path: RESTORE, key: KEY.1 };
+    let request = IdempotentRequest::new(request, body.to_string().as_bytes());
+    let begun = world.services.idempotency().begin_steps(&request).expect("the request begins");
+    let MultiStepRequest::InProgress(ids) = begun else { panic!("this is the first attempt") };
     let killed = Actor { op_id: Some(ids.id(0)), ..actor() };
     let path = DrivePath::parse("file").expect("the path is valid");
     world.drive.history().restore(&killed, &path, RestorePoint::Latest, None).expect("the file is restored");
@@ -162,7 +166,7 @@ fn a_restore_whose_answer_was_not_stored_is_made_once() {
 }
 
 #[test]
-fn a_typo_creates_no_access() {
+fn misspelled_field_is_rejected() {
     let world = World::new();
     let ann = caller(&world, "ann");
     for (path, mut body) in [
@@ -174,7 +178,7 @@ fn a_typo_creates_no_access() {
         let line = format!("POST /api/{path}");
         ok(&world, &ann, &line, body.clone());
         body["pasword"] = json!("meant as a secret");
-        let problem = send(&world, Ok(&ann), &line, &[], &body).is_problem(400, "invalid");
+        let problem = send(&world, Ok(&ann), &line, &[], &body).assert_problem(400, "invalid");
         assert!(problem["what"].as_str().is_some_and(|what| what.contains("pasword")), "{problem}");
     }
 }

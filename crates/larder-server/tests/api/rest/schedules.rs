@@ -1,19 +1,19 @@
-//! Schedules over REST: what users set, and how a device carries them out.
+//! Tests schedules over the REST API: how users configure them, and how a device runs them.
 
 use super::{KEY, caller, ok, send};
 use crate::support::World;
 use larder_core::DAY_NS;
-use larder_team::Caller;
+use larder_services::Caller;
 use serde_json::{Value, json};
 
 const CREATE: &str = "POST /api/schedules";
 const CLAIM: &str = "POST /api/devices/current/runs";
 const LIST: &str = "GET /api/schedules";
 
-/// Makes a device of `user`, and returns it as a caller.
+/// Registers a device for `user` and returns it as a caller.
 fn device(world: &World, user: &str) -> Caller {
     let secret = world.device(user);
-    let device = world.team.callers().token_caller(secret.trim_start_matches("Bearer "));
+    let device = world.services.callers().token_caller(secret.trim_start_matches("Bearer "));
     device.expect("the record is readable").expect("the token is known")
 }
 
@@ -32,25 +32,28 @@ fn schedules_are_listed_with_their_next_five_runs() {
         "resolve_conflicts": "keep_newest",
         "sync_deletions": true,
     });
-    let made = ok(&world, &laptop, CREATE, new.clone());
+    let created = ok(&world, &laptop, CREATE, new.clone());
     for field in ["schedule_type", "time_of_day", "day_of_month", "time_zone", "remote_path"] {
-        assert_eq!(made[field], new[field], "{field}");
+        assert_eq!(created[field], new[field], "{field}");
     }
-    assert_eq!((&made["local_path"], &made["enabled"]), (&json!("~/2026"), &json!(true)));
-    assert_eq!(made["device_id"], json!(laptop.token().expect("the caller is a device").id));
-    assert_eq!(ok(&world, &ed, LIST, Value::Null)["items"], json!([made]));
-    let runs = made["next_runs"].as_array().expect("there is a list");
-    assert_eq!((runs.len(), &runs[0]), (5, &made["next_run_at"]));
+    assert_eq!((&created["local_path"], &created["enabled"]), (&json!("~/2026"), &json!(true)));
+    assert_eq!(created["device_id"], json!(laptop.token().expect("the caller is a device").id));
+    assert_eq!(ok(&world, &ed, LIST, Value::Null)["items"], json!([created]));
+    let runs = created["next_runs"].as_array().expect("there is a list");
+    assert_eq!((runs.len(), &runs[0]), (5, &created["next_run_at"]));
     assert_eq!(ok(&world, &vic, LIST, Value::Null)["items"], json!([]));
 
     let weekly =
         json!({ "schedule_type": "weekly", "day_of_week": 7, "time_of_day": "3:30", "task": "scrub" });
-    let of_server = ok(&world, &ann, CREATE, weekly.clone());
-    assert_eq!((&of_server["day_of_week"], &of_server["task"]), (&json!("sunday"), &json!("scrub")));
+    let server_schedule = ok(&world, &ann, CREATE, weekly.clone());
+    assert_eq!(
+        (&server_schedule["day_of_week"], &server_schedule["task"]),
+        (&json!("sunday"), &json!("scrub"))
+    );
     let list = format!("{LIST}?server");
-    assert_eq!(ok(&world, &ann, &list, Value::Null)["items"], json!([of_server]));
-    send(&world, Ok(&ed), CREATE, &[], &weekly).is_problem(403, "denied");
-    send(&world, Ok(&ed), &list, &[], &Value::Null).is_problem(403, "denied");
+    assert_eq!(ok(&world, &ann, &list, Value::Null)["items"], json!([server_schedule]));
+    send(&world, Ok(&ed), CREATE, &[], &weekly).assert_problem(403, "denied");
+    send(&world, Ok(&ed), &list, &[], &Value::Null).assert_problem(403, "denied");
 }
 
 /// Creates a daily schedule for a device.
@@ -63,12 +66,12 @@ fn id_of(schedule: &Value) -> &str {
     schedule["schedule_id"].as_str().expect("there is an id")
 }
 
-/// Returns the request line that lets `what` happen to a schedule.
-fn line(schedule: &Value, what: &str) -> String {
+/// Returns the request line for the action `action` on a schedule.
+fn line(schedule: &Value, action: &str) -> String {
     let id = id_of(schedule);
-    match what {
+    match action {
         "disable" => format!("POST /api/sync/schedule/{id}/disable"),
-        _ => format!("POST /api/schedules/{id}/{what}s"),
+        _ => format!("POST /api/schedules/{id}/{action}s"),
     }
 }
 
@@ -77,28 +80,28 @@ fn a_device_gets_each_run_and_reports_it() {
     let world = World::new();
     let ed = caller(&world, "ed");
     let laptop = device(&world, "ed");
-    let made = daily(&world, &laptop);
-    let line = |what: &str| line(&made, what);
+    let created = daily(&world, &laptop);
+    let line = |action: &str| line(&created, action);
     let waiting = ok(&world, &laptop, CLAIM, Value::Null);
-    assert_eq!(waiting, json!({ "run": null, "next_at": made["next_run_at"] }));
+    assert_eq!(waiting, json!({ "run": null, "next_at": created["next_run_at"] }));
 
     world.clock.advance(DAY_NS);
     let run = ok(&world, &laptop, CLAIM, Value::Null)["run"].clone();
-    assert_eq!(run["schedule"]["schedule_id"], made["schedule_id"]);
-    let report = |run: &Value, more: Value| {
+    assert_eq!(run["schedule"]["schedule_id"], created["schedule_id"]);
+    let report = |run: &Value, extra_fields: Value| {
         let mut report = json!({ "lease": run["lease"], "done": false });
         report
             .as_object_mut()
             .expect("there is an object")
-            .extend(more.as_object().expect("there is an object").clone());
+            .extend(extra_fields.as_object().expect("there is an object").clone());
         send(&world, Ok(&laptop), &line("report"), &[], &report)
     };
     assert_eq!(report(&run, json!({})).status, 204);
     assert_eq!(ok(&world, &ed, &line("disable"), Value::Null)["enabled"], json!(false));
-    report(&run, json!({})).is_problem(404, "not-found");
-    send(&world, Ok(&ed), &line("run"), &[], &Value::Null).is_problem(409, "denied");
+    report(&run, json!({})).assert_problem(404, "not-found");
+    send(&world, Ok(&ed), &line("run"), &[], &Value::Null).assert_problem(409, "denied");
 
-    ok(&world, &ed, &format!("PATCH /api/schedules/{}", id_of(&made)), json!({ "enabled": true }));
+    ok(&world, &ed, &format!("PATCH /api/schedules/{}", id_of(&created)), json!({ "enabled": true }));
     ok(&world, &ed, &line("run"), Value::Null);
     let run = ok(&world, &laptop, CLAIM, Value::Null)["run"].clone();
     assert_eq!(report(&run, json!({ "done": true, "counts": { "uploaded": 3 } })).status, 204);
@@ -110,24 +113,24 @@ fn a_device_gets_each_run_and_reports_it() {
     let is_run = |event: &&Value| event["event"] == "schedule-run";
     let run = events.as_array().expect("there is a list").iter().find(is_run).expect("the run is recorded");
     assert_eq!(run["result"], result);
-    ok(&world, &ed, &format!("DELETE /api/schedules/{}", id_of(&made)), Value::Null);
+    ok(&world, &ed, &format!("DELETE /api/schedules/{}", id_of(&created)), Value::Null);
     assert_eq!(ok(&world, &ed, LIST, Value::Null)["items"], json!([]));
 }
 
 #[test]
-fn a_run_that_is_requested_again_is_not_repeated() {
+fn retried_run_request_runs_only_once() {
     let world = World::new();
     let ed = caller(&world, "ed");
     let laptop = device(&world, "ed");
-    let made = daily(&world, &laptop);
-    let line = |what: &str| line(&made, what);
+    let created = daily(&world, &laptop);
+    let line = |action: &str| line(&created, action);
     let request = |key| send(&world, Ok(&ed), &line("run"), &[key], &Value::Null);
     let next_run = || ok(&world, &laptop, CLAIM, Value::Null)["run"].clone();
 
     let first = request(KEY);
     let done = json!({ "lease": next_run()["lease"], "done": true });
     assert_eq!(send(&world, Ok(&laptop), &line("report"), &[], &done).status, 204);
-    // The first answer was lost, and the run has ended meanwhile.
+    // The first response was lost, and the run has finished in the meantime.
     let again = request(KEY);
     assert_eq!((first.status, again.status, &first.body), (200, 200, &again.body));
     assert_eq!(next_run(), Value::Null);
@@ -136,7 +139,7 @@ fn a_run_that_is_requested_again_is_not_repeated() {
 }
 
 #[test]
-fn schedules_that_mean_nothing_are_refused() {
+fn invalid_schedules_are_rejected() {
     let world = World::new();
     let laptop = device(&world, "ed");
     for (field, value) in [
@@ -157,5 +160,5 @@ fn schedules_that_mean_nothing_are_refused() {
         assert!(matches!(status, 400 | 403), "{status}: {new}");
     }
     let unknown = json!({ "device_id": "0123456789abcdef", "schedule_type": "on_change" });
-    send(&world, Ok(&laptop), CREATE, &[], &unknown).is_problem(404, "not-found");
+    send(&world, Ok(&laptop), CREATE, &[], &unknown).assert_problem(404, "not-found");
 }

@@ -1,26 +1,27 @@
-//! What clients that synchronise files set: the speed of their user, and the folders of a device.
+//! Tests the settings that sync clients change: the user's bandwidth limit and a device's selective sync
+//! folders.
 
 use super::{caller, ok, send};
 use crate::support::World;
-use larder_api::rules::{self, RuleAuthor};
+use larder_api_common::rules::{self, RuleAuthor};
 use larder_core::Error;
+use larder_device_proto::WireRulesUpdate;
 use larder_policy::Timetable;
-use larder_protocol::WireRulesUpdate;
-use larder_rest::{UserLimiter, UserLimits};
-use larder_team::Caller;
+use larder_rest_api::{UserLimits, UserLimitsHandle};
+use larder_services::Caller;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 #[test]
-fn folders_of_selective_sync_are_rules_of_the_device() {
+fn selective_sync_folders_map_to_device_rules() {
     let world = World::new();
     let secret = world.device("ed");
-    let device = world.team.callers().token_caller(secret.trim_start_matches("Bearer "));
+    let device = world.services.callers().token_caller(secret.trim_start_matches("Bearer "));
     let device = device.expect("the record is readable").expect("the token is known");
     let [ed, vic] = ["ed", "vic"].map(|user| caller(&world, user));
     let token = device.token().expect("the caller is a device").clone();
     let text = "pin Music\nexclude \"*.iso\"\n".to_owned();
-    let by = RuleAuthor { user: "ed", on: "" };
+    let by = RuleAuthor { user: "ed", device: "" };
     rules::set(&world.drive, &token, WireRulesUpdate { text, version: 0 }, &by).expect("the rules are set");
 
     let line = "POST /api/sync/selective/configure";
@@ -38,31 +39,35 @@ fn folders_of_selective_sync_are_rules_of_the_device() {
     let list = format!("GET /api/sync/selective/list/{id}");
     assert_eq!(ok(&world, &ed, &list, Value::Null), set);
     let no_device = json!({ "device_id": "current", "folders": folders });
-    let refused = send(&world, Ok(&ed), line, &[], &no_device);
-    assert!(refused.text().contains("no device has sent this"), "{}", refused.text());
+    let rejected = send(&world, Ok(&ed), line, &[], &no_device);
+    assert!(rejected.text().contains("did not come from a device"), "{}", rejected.text());
     configure(&ed, id, &folders);
-    let ruled = rules::read(&world.drive, id).expect("the rules are readable");
-    assert_eq!((ruled.version, &*ruled.by, &*ruled.on), (2, "ed", "test"), "a repetition changes nothing");
-    assert_eq!(ruled.text, "exclude /Videos\non-demand /Videos/family\npin Music\nexclude \"*.iso\"\n");
+    let record = rules::read(&world.drive, id).expect("the rules are readable");
+    assert_eq!(
+        (record.version, &*record.by, &*record.on),
+        (2, "ed", "test"),
+        "repeating the request changes nothing"
+    );
+    assert_eq!(record.text, "exclude /Videos\non-demand /Videos/family\npin Music\nexclude \"*.iso\"\n");
 
     let hidden = configure(&ed, id, &json!([{ "path": "Music", "enabled": false }]));
     assert_eq!(hidden["other_rules"], json!(["exclude *.iso"]));
     assert_eq!(hidden["removed_rules"], json!(["pin Music"]));
-    send(&world, Ok(&vic), &list, &[], &Value::Null).is_problem(404, "not-found");
+    send(&world, Ok(&vic), &list, &[], &Value::Null).assert_problem(404, "not-found");
     for wrong in [
         json!({ "device_id": id }),
         json!({ "device_id": id, "folders": [{ "path": "a/../b", "enabled": true }] }),
         json!([id, null, []]),
     ] {
-        send(&world, Ok(&ed), line, &[], &wrong).is_problem(400, "invalid");
+        send(&world, Ok(&ed), line, &[], &wrong).assert_problem(400, "invalid");
     }
 }
 
 #[test]
-fn users_limit_themselves_unless_an_admin_has() {
+fn users_set_their_own_limits_unless_an_admin_did() {
     let limits = Mutex::new(UserLimits { up: Timetable::always(None), down: Timetable::always(None) });
-    let limit = move |by: &Caller, _: Option<&str>, new: Option<UserLimits>| {
-        if new.is_some() && by.user == "vic" {
+    let limit = move |requester: &Caller, _: Option<&str>, new: Option<UserLimits>| {
+        if new.is_some() && requester.user == "vic" {
             return Err(Error::denied("an admin has limited this user"));
         }
         let mut limits = limits.lock();
@@ -71,9 +76,9 @@ fn users_limit_themselves_unless_an_admin_has() {
         }
         Ok(limits.clone())
     };
-    let limiter = UserLimiter::new(limit, || Ok(()));
+    let limiter = UserLimitsHandle::new(limit, || Ok(()));
     let mut world = World::new();
-    world.api.limit_with(limiter);
+    world.api.set_limiter(limiter);
     let [ed, vic] = ["ed", "vic"].map(|user| caller(&world, user));
     let post = "POST /api/sync/bandwidth/limit";
     let new = json!({
@@ -102,8 +107,8 @@ fn users_limit_themselves_unless_an_admin_has() {
         (&json!(5000), &json!(false))
     );
     assert_eq!(ok(&world, &ed, post, json!({ "throttle_enabled": true })), expected);
-    let ended = ok(&world, &ed, post, json!({ "upload_speed_limit": null }));
-    assert_eq!((&ended["upload_speed_limit"], &ended["throttle_enabled"]), (&Value::Null, &json!(false)));
-    send(&world, Ok(&vic), post, &[], &new).is_problem(403, "denied");
-    send(&world, Ok(&ed), post, &[], &json!({ "upload_speed_limit": 5 })).is_problem(400, "invalid");
+    let cleared = ok(&world, &ed, post, json!({ "upload_speed_limit": null }));
+    assert_eq!((&cleared["upload_speed_limit"], &cleared["throttle_enabled"]), (&Value::Null, &json!(false)));
+    send(&world, Ok(&vic), post, &[], &new).assert_problem(403, "denied");
+    send(&world, Ok(&ed), post, &[], &json!({ "upload_speed_limit": 5 })).assert_problem(400, "invalid");
 }

@@ -1,16 +1,17 @@
-//! Transfers: a requested file is read from the given address, and reports say how far it is.
+//! Tests transfers, in which a client reads a requested file from the returned URL and reports its progress.
 
 use super::{KEY, caller, ok, send};
-use crate::support::{World, frames, joined, random};
+use crate::support::{World, encode_ids, frames, random};
 use larder_core::{ChunkId, NodeId};
-use larder_team::Caller;
+use larder_services::Caller;
 use serde_json::{Value, json};
 
 const REQUEST: &str = "POST /api/projects/home/files/download";
-/// What other programs read of a transfer.
-const FIELDS: [&str; 20] = [
+/// The fields of a transfer that other applications read.
+const FIELDS: [&str; 21] = [
     "bytes_transferred",
     "completed_at",
+    "error_code",
     "error_message",
     "eta_seconds",
     "filename",
@@ -31,20 +32,20 @@ const FIELDS: [&str; 20] = [
     "total_slices",
 ];
 
-/// Requests a file in `home`, and returns the line of later requests about its transfer, without a method.
-fn request(world: &World, by: &Caller, file: &str) -> String {
-    let requested = ok(world, by, REQUEST, json!({ "file_path": file }));
+/// Requests a file in `home`, and returns the API path of its transfer.
+fn request(world: &World, requester: &Caller, file: &str) -> String {
+    let requested = ok(world, requester, REQUEST, json!({ "file_path": file }));
     format!("/api/projects/home/transfers/{}", requested["download_id"].as_str().expect("there is an id"))
 }
 
 /// Reports progress of a transfer.
-fn report(world: &World, by: &Caller, transfer: &str, bytes: u64, hash: Option<&str>) -> Value {
+fn report(world: &World, requester: &Caller, transfer: &str, bytes: u64, hash: Option<&str>) -> Value {
     let change = json!({ "action": "progress", "bytes_transferred": bytes, "file_hash": hash });
-    ok(world, by, &format!("PATCH {transfer}"), change)
+    ok(world, requester, &format!("PATCH {transfer}"), change)
 }
 
 #[test]
-fn a_file_is_followed_from_its_request_to_its_end() {
+fn transfer_is_tracked_from_request_to_completion() {
     let world = World::new();
     let vic = caller(&world, "vic");
     let folder = world.folder(NodeId::ROOT, "my files");
@@ -56,8 +57,8 @@ fn a_file_is_followed_from_its_request_to_its_end() {
     assert_eq!((&requested["success"], &requested["file"]), (&json!(true), &file));
     let info = &requested["transfer_info"];
     assert_eq!((&info["protocol"], &info["source_device_id"]), (&json!("http"), &Value::Null));
-    // WebDAV serves the content at this address, and this service describes it.
-    let line = format!("GET {}?meta", info["url"].as_str().expect("there is an address"));
+    // WebDAV serves the content at this URL, and the REST API serves its metadata.
+    let line = format!("GET {}?meta", info["url"].as_str().expect("there is a URL"));
     assert_eq!(ok(&world, &vic, &line, Value::Null)["path"], file["path"]);
 
     let id = requested["download_id"].as_str().expect("there is an id");
@@ -65,9 +66,9 @@ fn a_file_is_followed_from_its_request_to_its_end() {
     let seen = ok(&world, &vic, &format!("GET {transfer}"), Value::Null);
     assert_eq!((&seen["status"], &seen["started_at"]), (&json!("pending"), &Value::Null));
     assert!(FIELDS.iter().all(|field| seen.get(field).is_some()), "{seen}");
-    // The hash of a part says nothing about the file.
-    let of_part = ChunkId::from_body(b"he").to_string();
-    let seen = report(&world, &vic, &transfer, 2, Some(&of_part));
+    // A hash that is reported for a partial download is not compared with the file's hash.
+    let partial_hash = ChunkId::from_body(b"he").to_string();
+    let seen = report(&world, &vic, &transfer, 2, Some(&partial_hash));
     assert_eq!((&seen["status"], &seen["percent_complete"]), (&json!("in_progress"), &json!(40)));
     assert_eq!((&seen["filename"], &seen["is_complete"]), (&json!("a#b.txt"), &json!(false)));
     let seen = report(&world, &vic, &transfer, 5, Some(&hash));
@@ -76,78 +77,78 @@ fn a_file_is_followed_from_its_request_to_its_end() {
 
     let logged = ok(&world, &vic, &format!("GET {transfer}/events"), Value::Null);
     let events = logged["items"].as_array().expect("there is a list").iter();
-    let events: Vec<&str> = events.map(|event| event["event"].as_str().expect("there is a text")).collect();
+    let events: Vec<&str> =
+        events.map(|event| event["event"].as_str().expect("the value is a string")).collect();
     assert_eq!(events, ["started", "progress", "completed"]);
 }
 
 #[test]
-fn a_request_that_is_sent_again_starts_one_transfer() {
+fn retried_request_starts_only_one_transfer() {
     let world = World::new();
     let ann = caller(&world, "ann");
     world.put(NodeId::ROOT, "a", b"hello");
-    // Without a device, the server cannot recognise the request by anything else.
+    // Without a device, only the idempotency key lets the server recognize the retry.
     let new = json!({ "file_path": "a" });
     let repeat = || send(&world, Ok(&ann), REQUEST, &[KEY], &new);
     let first = repeat();
     assert_eq!((first.status, repeat().text()), (200, first.text()));
     let deleted = json!({ "deltas": [{ "op": "delete", "path": "a" }] });
     ok(&world, &ann, "POST /api/projects/home/files/update", deleted);
-    assert_eq!(repeat().text(), first.text(), "the file is gone since");
-    send(&world, Ok(&ann), REQUEST, &[KEY], &json!({ "file_path": "b" })).is_problem(422, "invalid");
+    assert_eq!(repeat().text(), first.text(), "even after the file was deleted");
+    send(&world, Ok(&ann), REQUEST, &[KEY], &json!({ "file_path": "b" })).assert_problem(422, "invalid");
     let listed = ok(&world, &ann, "GET /api/projects/home/transfers", Value::Null);
     assert_eq!(listed["items"].as_array().map(Vec::len), Some(1), "{listed}");
 }
 
 #[test]
-fn a_file_that_arrives_wrong_fails_with_the_reason() {
+fn hash_mismatch_fails_the_transfer_with_a_reason() {
     let world = World::new();
     let ann = caller(&world, "ann");
     world.put(NodeId::ROOT, "a", b"hello");
     let wrong = ChunkId::from_body(b"other").to_string();
     let new = json!({ "file_path": "a", "file_hash": wrong });
-    send(&world, Ok(&ann), REQUEST, &[], &new).is_problem(412, "conflict");
+    send(&world, Ok(&ann), REQUEST, &[], &new).assert_problem(412, "conflict");
 
     let transfer = request(&world, &ann, "a");
     let failed = report(&world, &ann, &transfer, 5, Some(&wrong));
-    assert_eq!(failed["status"], "failed");
+    assert_eq!([&failed["status"], &failed["error_code"]], ["failed", "source-failed"]);
     assert!(failed["error_message"].as_str().expect("there is a reason").contains("hash"), "{failed}");
     let pause = json!({ "action": "pause" });
-    send(&world, Ok(&ann), &format!("PATCH {transfer}"), &[], &pause).is_problem(409, "conflict");
+    send(&world, Ok(&ann), &format!("PATCH {transfer}"), &[], &pause).assert_problem(409, "conflict");
 }
 
 #[test]
-fn a_long_file_is_compared_at_the_end_of_its_transfer() {
+fn large_file_hash_is_checked_when_the_transfer_finishes() {
     let world = World::new();
     let ann = caller(&world, "ann");
-    let film = random(5 << 20);
-    let [right, wrong] = [&film[..], b"other"].map(|bytes| ChunkId::from_body(bytes).to_string());
-    world.put(NodeId::ROOT, "film", &film);
-    // The server has not read the file yet, so it does not know.
+    let video = random(5 << 20);
+    let [right, wrong] = [&video[..], b"other"].map(|bytes| ChunkId::from_body(bytes).to_string());
+    world.put(NodeId::ROOT, "film", &video);
+    // The server has not hashed the file yet, so it cannot tell that the hash is wrong.
     let new = json!({ "file_path": "film", "file_hash": wrong });
     let requested = ok(&world, &ann, REQUEST, new);
     assert_eq!(requested["file"]["hash"], wrong);
     let id = requested["download_id"].as_str().expect("there is an id");
     let as_requested = format!("/api/projects/home/transfers/{id}");
     let transfers = [as_requested, request(&world, &ann, "film"), request(&world, &ann, "film")];
-    for (transfer, hash, status) in [
-        (&transfers[0], None, "failed"),
-        (&transfers[1], Some(&wrong), "failed"),
-        (&transfers[2], Some(&right), "completed"),
+    for (transfer, hash, status, reason) in [
+        (&transfers[0], None, "failed", Some("the file's hash differs from the requested hash")),
+        (&transfers[1], Some(&wrong), "failed", Some("the received content has a different hash")),
+        (&transfers[2], Some(&right), "completed", None),
     ] {
         assert_eq!(report(&world, &ann, transfer, 1 << 20, None)["status"], "in_progress");
-        let ended = report(&world, &ann, transfer, 5 << 20, hash.map(String::as_str));
-        assert_eq!(ended["status"], status);
-        let reason = ended["error_message"].as_str().unwrap_or_default();
-        assert_eq!(reason.contains("another hash"), status == "failed", "{ended}");
+        let finished = report(&world, &ann, transfer, 5 << 20, hash.map(String::as_str));
+        assert_eq!(finished["status"], status);
+        assert_eq!(finished["error_message"].as_str(), reason, "{finished}");
     }
     let requested = ok(&world, &ann, REQUEST, json!({ "file_path": "film" }));
     assert_eq!(requested["file"]["hash"], right);
     let new = json!({ "file_path": "film", "file_hash": wrong });
-    send(&world, Ok(&ann), REQUEST, &[], &new).is_problem(412, "conflict");
+    send(&world, Ok(&ann), REQUEST, &[], &new).assert_problem(412, "conflict");
 }
 
 #[test]
-fn a_device_receives_only_the_chunks_that_it_names() {
+fn device_receives_only_the_chunks_it_requests() {
     let world = World::new();
     let ann = caller(&world, "ann");
     let node = world.put(NodeId::ROOT, "a", b"hello");
@@ -156,19 +157,22 @@ fn a_device_receives_only_the_chunks_that_it_names() {
     let new = json!({ "file_path": "a", "request_mode": "delta" }).to_string();
     let path = REQUEST.trim_start_matches("POST ");
     let requested = world.send("POST", path, &headers, new.as_bytes()).json();
-    let url = requested["transfer_info"]["url"].as_str().expect("there is an address");
+    let url = requested["transfer_info"]["url"].as_str().expect("there is a URL");
     let headers = [headers[0], ("Content-Type", "application/octet-stream")];
-    let chunks = world.send("POST", url, &headers, &joined(&world.ids(&node)));
+    let chunks = world.send("POST", url, &headers, &encode_ids(&world.chunk_ids(&node)));
     assert_eq!(frames(&chunks.body), [Some(b"hello".to_vec())]);
 
-    let device =
-        world.team.callers().token_caller(secret.trim_start_matches("Bearer ")).expect("the index answers");
+    let device = world
+        .services
+        .callers()
+        .token_caller(secret.trim_start_matches("Bearer "))
+        .expect("the index lookup succeeds");
     let id = device.as_ref().and_then(Caller::token).expect("the caller is a device").id.clone();
     let listed = ok(&world, &ann, "GET /api/projects/home/transfers?status=pending", Value::Null);
     assert_eq!((&listed["items"][0]["device_id"], &listed["items"][0]["user"]), (&json!(id), &json!("vic")));
     let ed = caller(&world, "ed");
     let foreign = json!({ "file_path": "a", "device_id": id });
-    send(&world, Ok(&ed), REQUEST, &[], &foreign).is_problem(404, "not-found");
+    send(&world, Ok(&ed), REQUEST, &[], &foreign).assert_problem(404, "not-found");
 }
 
 #[test]
@@ -197,10 +201,10 @@ fn transfers_are_listed_by_state_newest_first() {
     let next = next.as_str().expect("there is a cursor");
     assert_eq!((first.as_str(), paths(&format!("?cursor={next}")).0.as_str()), ("cb", "a"));
     let wrong = "GET /api/projects/home/transfers?status=lost";
-    send(&world, Ok(&ed), wrong, &[], &Value::Null).is_problem(400, "invalid");
+    send(&world, Ok(&ed), wrong, &[], &Value::Null).assert_problem(400, "invalid");
     world.folder(NodeId::ROOT, "folder");
     let folder = json!({ "file_path": "folder" });
-    send(&world, Ok(&ed), REQUEST, &[], &folder).is_problem(400, "invalid");
+    send(&world, Ok(&ed), REQUEST, &[], &folder).assert_problem(400, "invalid");
 }
 
 #[test]
@@ -221,6 +225,6 @@ fn transfers_with_long_paths_are_listed_in_short_pages() {
     };
     let (first, next) = page("");
     let (second, _) = page(&format!("&cursor={}", next.as_str().expect("there is a cursor")));
-    // Each has a path of 7.5 KB.
+    // Each transfer has a path that is 7.5 KB long.
     assert_eq!((first, second), (Some(128), Some(2)));
 }

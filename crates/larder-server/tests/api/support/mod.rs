@@ -1,6 +1,7 @@
-//! An in-memory drive behind the device API, called without a socket.
+//! Test helpers: an in-memory drive behind the device API and the REST API, which are called without a
+//! socket.
 
-#![allow(dead_code, reason = "each test file uses its own part")]
+#![allow(dead_code, reason = "each test file uses only some of the helpers")]
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -11,19 +12,19 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use larder_api::{Api, ApiSettings, AuthError, Body};
+use larder_api_common::{Api, ApiSettings, AuthError, Body};
 use larder_core::{
-    ChunkId, Head, LazyManifest, Manifest, Name, Node, NodeContent, NodeId, NodeKind, Role, Timestamp,
+    ChunkId, LazyManifest, Manifest, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, Role, Timestamp,
 };
 use larder_device_api::DeviceApi;
-use larder_drive::{Actor, Clock, Door, Drive, DriveParts, WriteTarget};
-use larder_rest::{Rest, RestParts, RoomToken, UserLimiter};
+use larder_drive::{Actor, Clock, Drive, DriveDeps, Frontend, WriteTarget};
+use larder_rest_api::{Rest, RestDeps, RoomToken, UserLimitsHandle};
+use larder_services::{Caller, NewToken, Services, ServicesDeps, ServicesSettings, retry};
 use larder_store::catalog::{Cursor, NewNode};
-use larder_store::faulty::{Faults, Faulty};
 use larder_store::log::{self, LogStore};
 use larder_store::memory::{MemoryChunks, MemoryKv, MemoryProjects};
 use larder_store::{Durability, KvCatalog, Op};
-use larder_team::{Caller, NewToken, Team, TeamParts, TeamSettings, retry};
+use larder_testkit::faulty::{Faults, Faulty};
 use serde_json::Value;
 use std::convert::Infallible;
 use std::path::Path;
@@ -35,8 +36,8 @@ use tokio::runtime::Runtime;
 
 /// 2026-01-01T00:00:00Z.
 pub const START_S: i64 = 1_767_225_600;
-/// The longest wait for an expected event.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// The maximum time to wait for an expected event.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Fills `bytes` with pseudo-random data, from a sequence that all tests share.
 pub fn noise(bytes: &mut [u8]) {
@@ -65,18 +66,18 @@ pub fn name(name: impl AsRef<[u8]>) -> Name {
 }
 
 pub fn actor() -> Actor {
-    Actor::new(Door::Dav, 1000, 100, "ann")
+    Actor::new(Frontend::Dav, 1000, 100, "ann")
 }
 
 /// A complete response.
 #[derive(Debug)]
-pub struct Answer {
+pub struct TestResponse {
     pub status: u16,
     pub headers: HeaderMap,
     pub body: Bytes,
 }
 
-impl Answer {
+impl TestResponse {
     #[track_caller]
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|e| panic!("{e}: {}", self.text()))
@@ -90,14 +91,16 @@ impl Answer {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
 
-    /// Checks that this is a problem with all required fields, and returns it.
+    /// Checks that the response is a problem document with all required fields, and returns the document.
     #[track_caller]
-    pub fn is_problem(&self, status: u16, kind: &str) -> Value {
+    pub fn assert_problem(&self, status: u16, kind: &str) -> Value {
         assert_eq!(self.status, status, "{}", self.text());
         assert_eq!(self.header("content-type"), Some("application/problem+json"));
         let problem = self.json();
         assert_eq!(problem["type"], "about:blank");
         assert_eq!((&problem["status"], &problem["kind"]), (&Value::from(status), &Value::from(kind)));
+        let code = problem["code"].as_str().and_then(larder_core::ErrorCode::from_name);
+        assert!(code.is_some(), "{problem}");
         assert!(problem["title"].is_string() && problem["what"].is_string(), "{problem}");
         problem
     }
@@ -105,11 +108,11 @@ impl Answer {
 
 /// The users: an owner, an editor and a viewer.
 const USERS: [(&str, Role); 3] = [("ann", Role::Owner), ("ed", Role::Editor), ("vic", Role::Viewer)];
-/// The hash of their password `secret`, with so little memory that it takes no time.
-const HASH: &str =
+/// The hash of the users' password `secret`, with a memory cost so low that verifying it takes no time.
+const PASSWORD_HASH: &str =
     "$argon2id$v=19$m=8,t=1,p=1$YSBzYWx0IG9mIHRlc3RzIQ$OxgZLOt/j8swpt0WyHZjawmnAOznncaMNjEb5rVd+qU";
 
-/// Both APIs, as a server has them.
+/// The device API and the REST API, combined as in a server.
 #[derive(Clone)]
 pub struct Apis {
     pub shared: Api,
@@ -118,38 +121,42 @@ pub struct Apis {
 }
 
 impl Apis {
-    pub fn new(team: &Arc<Team>, settings: ApiSettings) -> Self {
-        let shared = Api::new(team.clone(), settings).expect("the service starts");
-        let rest = Rest::new(shared.clone(), RestParts::default());
+    pub fn new(services: &Arc<Services>, settings: ApiSettings) -> Self {
+        let shared = Api::new(services.clone(), settings).expect("the service starts");
+        let rest = Rest::new(shared.clone(), RestDeps::default());
         Self { devices: DeviceApi::new(shared.clone()), rest, shared }
     }
 
-    pub fn limit_with(&mut self, limiter: UserLimiter) {
+    pub fn set_limiter(&mut self, limiter: UserLimitsHandle) {
         self.rest =
-            Rest::new(self.shared.clone(), RestParts { user_limiter: Some(limiter), ..RestParts::default() });
+            Rest::new(self.shared.clone(), RestDeps { user_limiter: Some(limiter), ..RestDeps::default() });
     }
 
-    pub async fn handle<B>(&self, request: Request<B>, by: Result<Caller, AuthError>) -> http::Response<Body>
+    pub async fn handle<B>(
+        &self,
+        request: Request<B>,
+        caller: Result<Caller, AuthError>,
+    ) -> http::Response<Body>
     where
         B: http_body::Body<Data = Bytes> + Send + 'static,
-        B::Error: Into<larder_api::BodyError>,
+        B::Error: Into<larder_api_common::BodyError>,
     {
-        let mut request = request.map(larder_api::incoming);
+        let mut request = request.map(larder_api_common::incoming);
         if let Some(Ok(secret)) = request.headers().get("larder-room").map(|token| token.to_str()) {
             let token = RoomToken { secret: secret.to_owned(), is_cookie: false };
             request.extensions_mut().insert(token);
         }
-        if larder_rest::has(request.uri().path()) {
-            self.rest.handle(request, by).await
+        if larder_rest_api::is_rest_path(request.uri().path()) {
+            self.rest.handle(request, caller).await
         } else {
-            self.devices.handle(request, by).await
+            self.devices.handle(request, caller).await
         }
     }
 }
 
 pub struct World {
     pub api: Apis,
-    pub team: Arc<Team>,
+    pub services: Arc<Services>,
     pub drive: Arc<Drive>,
     pub clock: Clock,
     pub faults: Faults,
@@ -165,13 +172,14 @@ impl World {
         Self::with_random(noise, change)
     }
 
-    /// Like [`World::with`], for a test that has to know the generated ids and tokens.
+    /// Like [`World::with`], but with the given source of random bytes, for a test that has to know the
+    /// generated IDs and tokens.
     pub fn with_random(random: fn(&mut [u8]), change: impl FnOnce(ApiSettings) -> ApiSettings) -> World {
         let clock = Clock::manual(Timestamp::new(START_S, 0));
         let catalog =
             KvCatalog::open(MemoryKv::default(), clock.now(), (1000, 100)).expect("the catalog opens");
         let faults = Faults::default();
-        let parts = DriveParts {
+        let deps = DriveDeps {
             chunks: Arc::new(Faulty::new(MemoryChunks::default(), faults.clone())),
             catalog: Arc::new(Faulty::new(catalog, faults.clone())),
             clock,
@@ -179,48 +187,48 @@ impl World {
         };
         // Disable the drive's chunk cache, so that store faults become visible.
         let settings = larder_drive::DriveSettings { chunk_cache_bytes: 0, ..Default::default() };
-        World { faults, ..Self::over(parts, settings, change) }
+        World { faults, ..Self::from_deps(deps, settings, change) }
     }
 
-    /// Creates a world in `folder`, with a log. Returns the log, too.
+    /// Creates a world backed by a log in `folder`. Also returns the log.
     pub fn on_disk(
         folder: &Path,
         settings: log::LogSettings,
         change: impl FnOnce(ApiSettings) -> ApiSettings,
     ) -> (World, Arc<LogStore>) {
-        let parts = log::LogParts { boot_id: "test".to_owned(), random: noise, key: None, trace: None };
-        let store = LogStore::open(folder, settings, &parts).expect("the store opens");
+        let deps = log::LogDeps { boot_id: "test".to_owned(), random: noise, key: None, trace: None };
+        let store = LogStore::open(folder, settings, &deps).expect("the store opens");
         let clock = Clock::system();
         let catalog = KvCatalog::open(store.kv(), clock.now(), (0, 0)).expect("the catalog opens");
-        let parts = DriveParts { chunks: store.clone(), catalog: Arc::new(catalog), clock, random: noise };
-        (Self::over(parts, Default::default(), change), store)
+        let deps = DriveDeps { chunks: store.clone(), catalog: Arc::new(catalog), clock, random: noise };
+        (Self::from_deps(deps, Default::default(), change), store)
     }
 
-    pub fn over(
-        parts: DriveParts,
+    pub fn from_deps(
+        deps: DriveDeps,
         settings: larder_drive::DriveSettings,
         change: impl FnOnce(ApiSettings) -> ApiSettings,
     ) -> World {
-        let catalog = parts.catalog.clone();
-        let clock = parts.clock.clone();
-        let random = parts.random;
-        let drive = Drive::open(parts, settings).expect("the drive opens");
+        let catalog = deps.catalog.clone();
+        let clock = deps.clock.clone();
+        let random = deps.random;
+        let drive = Drive::open(deps, settings).expect("the drive opens");
         let store = Arc::new(MemoryProjects::new(catalog));
-        let parts = TeamParts { store, home: drive.clone(), clock: clock.clone(), random };
-        let team = Team::open(parts, TeamSettings::default()).expect("the team opens");
-        // A store that is opened again has its users already.
-        if team.accounts().list(None, 1).expect("the users are readable").items.is_empty() {
+        let deps = ServicesDeps { store, home: drive.clone(), clock: clock.clone(), random };
+        let services = Services::open(deps, ServicesSettings::default()).expect("the services open");
+        // A reopened store already has its users.
+        if services.accounts().list(None, 1).expect("the users are readable").items.is_empty() {
             for (name, role) in USERS {
-                team.accounts().add_with_hash(name, role, HASH).expect("the user is added");
+                services.accounts().add_with_hash(name, role, PASSWORD_HASH).expect("the user is added");
             }
         }
-        let api = Apis::new(&team, change(ApiSettings::new(random)));
+        let api = Apis::new(&services, change(ApiSettings::new(random)));
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         let runtime = runtime.expect("the runtime starts");
-        World { api, team, drive, clock, faults: Faults::default(), runtime }
+        World { api, services, drive, clock, faults: Faults::default(), runtime }
     }
 
-    /// Authenticates a request as `larder-http` does.
+    /// Authenticates a request as `larder-server` does.
     fn authenticate(&self, authorization: Option<&str>) -> Result<Caller, AuthError> {
         let (scheme, credentials) =
             authorization.and_then(|a| a.split_once(' ')).ok_or(AuthError::Unknown)?;
@@ -229,24 +237,24 @@ impl World {
                 let plain = STANDARD.decode(credentials).map_err(|_| AuthError::Unknown)?;
                 let plain = String::from_utf8(plain).map_err(|_| AuthError::Unknown)?;
                 let (user, password) = plain.split_once(':').ok_or(AuthError::Unknown)?;
-                self.team.accounts().verify(user, password)
+                self.services.accounts().verify(user, password)
             }
-            _ => self.team.callers().token_caller(credentials),
+            _ => self.services.callers().token_caller(credentials),
         };
-        // A test may let any read of the catalog fail.
+        // A test may make any catalog read fail, so report such a failure as `Busy`.
         caller.map_err(|_| AuthError::Busy(1))?.ok_or(AuthError::Unknown)
     }
 
     /// Creates a device for `user` and returns its Authorization header.
     pub fn device(&self, user: &str) -> String {
-        let by = Caller::operator(user);
-        let made = retry(|| self.team.tokens().make(&by, NewToken::device("test"))?.commit());
-        let (_, token) = made.expect("the device is added");
+        let caller = Caller::operator(user);
+        let created = retry(|| self.services.tokens().create(&caller, NewToken::device("test"))?.commit());
+        let (_, token) = created.expect("the device is added");
         format!("Bearer {token}")
     }
 
     /// Sends a request and returns the response before its body is read.
-    pub fn open(
+    pub fn send_streaming(
         &self,
         method: &str,
         path: &str,
@@ -264,48 +272,48 @@ impl World {
     }
 
     /// Sends a request and reads the whole response.
-    pub fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
-        self.answer(self.open(method, path, headers, body))
+    pub fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> TestResponse {
+        self.response(self.send_streaming(method, path, headers, body))
     }
 
-    pub fn answer(&self, response: http::Response<Body>) -> Answer {
+    pub fn response(&self, response: http::Response<Body>) -> TestResponse {
         let (head, body) = response.into_parts();
         let body = self.runtime.block_on(body.collect()).expect("the whole body arrives").to_bytes();
-        Answer { status: head.status.as_u16(), headers: head.headers, body }
+        TestResponse { status: head.status.as_u16(), headers: head.headers, body }
     }
 
-    /// Serves a connection, of which all requests are from `by`.
-    pub fn serve(&self, connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, by: &Caller) {
+    /// Serves a connection on which every request is authenticated as `caller`.
+    pub fn serve(&self, connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, caller: &Caller) {
         let api = self.api.clone();
-        let by = by.clone();
+        let caller = caller.clone();
         let service = service_fn(move |request: Request<Incoming>| {
             let api = api.clone();
-            let by = by.clone();
-            async move { Ok::<_, Infallible>(api.handle(request, Ok(by)).await) }
+            let caller = caller.clone();
+            async move { Ok::<_, Infallible>(api.handle(request, Ok(caller)).await) }
         });
         let connection = http1::Builder::new().serve_connection(TokioIo::new(connection), service);
         self.runtime.spawn(connection.with_upgrades());
     }
 
     /// Sends a GET below `/api/v1/projects/home` as a device.
-    pub fn get(&self, device: &str, path: &str) -> Answer {
+    pub fn get(&self, device: &str, path: &str) -> TestResponse {
         self.send("GET", &format!("/api/v1/projects/home{path}"), &[("Authorization", device)], b"")
     }
 
     /// Requests chunks as a device.
-    pub fn chunks(&self, device: &str, node: NodeId, ids: &[ChunkId]) -> Answer {
-        self.send("POST", &chunks_path(node), &chunks_headers(device), &joined(ids))
+    pub fn chunks(&self, device: &str, node: NodeId, chunk_ids: &[ChunkId]) -> TestResponse {
+        self.send("POST", &chunks_path(node), &chunks_headers(device), &encode_ids(chunk_ids))
     }
 
     /// Sends a POST below `/api/v1/projects/home` as a device.
-    pub fn post(&self, device: &str, path: &str, media: &str, body: &[u8]) -> Answer {
+    pub fn post(&self, device: &str, path: &str, media: &str, body: &[u8]) -> TestResponse {
         let headers = [("Authorization", device), ("Content-Type", media)];
         self.send("POST", &format!("/api/v1/projects/home{path}"), &headers, body)
     }
 
     /// Returns the next bytes of a response body, or `None` at its end.
-    pub fn next(&self, body: &mut Body) -> Option<Bytes> {
-        let frame = async { tokio::time::timeout(PATIENCE, body.frame()).await };
+    pub fn next_frame(&self, body: &mut Body) -> Option<Bytes> {
+        let frame = async { tokio::time::timeout(TIMEOUT, body.frame()).await };
         let frame = self.runtime.block_on(frame).expect("a frame arrives in time");
         frame.map(|frame| frame.expect("the frame arrives").into_data().expect("the frame has data"))
     }
@@ -328,7 +336,7 @@ impl World {
 
     /// Returns the end of the change feed.
     pub fn feed_end(&self) -> Cursor {
-        self.drive.catalog().now().expect("the catalog answers")
+        self.drive.catalog().latest_cursor().expect("the catalog is readable")
     }
 
     /// Creates a draft: a new file that a mount is still writing.
@@ -340,7 +348,7 @@ impl World {
             mode: 0o644,
             uid: 0,
             gid: 0,
-            content: NodeContent::File(Head::default()),
+            content: NodeContent::File(ManifestRoot::default()),
             mtime: None,
             draft: true,
         };
@@ -349,8 +357,8 @@ impl World {
     }
 
     pub fn manifest(&self, node: &Node) -> Arc<Manifest> {
-        let mut lazy_manifest =
-            LazyManifest::new(node.head().expect("the node is a file")).expect("the content is consistent");
+        let mut lazy_manifest = LazyManifest::new(node.manifest_root().expect("the node is a file"))
+            .expect("the content is consistent");
         while lazy_manifest.manifest().is_none() {
             let page = |id: &ChunkId| self.drive.contents().chunk(node.id, id).map(Some);
             lazy_manifest.expand_pages(&(0..u64::MAX), page).expect("the pages are readable");
@@ -358,7 +366,7 @@ impl World {
         lazy_manifest.manifest().expect("the manifest is complete")
     }
 
-    pub fn ids(&self, node: &Node) -> Vec<ChunkId> {
+    pub fn chunk_ids(&self, node: &Node) -> Vec<ChunkId> {
         self.manifest(node).extents().iter().map(|extent| extent.id).collect()
     }
 
@@ -383,7 +391,7 @@ pub fn chunks_headers(device: &str) -> [(&str, &str); 2] {
     [("Authorization", device), ("Content-Type", "application/octet-stream")]
 }
 
-pub fn joined(ids: &[ChunkId]) -> Vec<u8> {
+pub fn encode_ids(ids: &[ChunkId]) -> Vec<u8> {
     ids.iter().flat_map(|id| id.0).collect()
 }
 

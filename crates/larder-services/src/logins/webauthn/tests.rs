@@ -1,4 +1,4 @@
-//! Each check of a registration and of an assertion, with a response that fails only that check.
+//! Tests each check of a registration and an assertion, using a response that fails only that check.
 
 use super::*;
 use larder_testkit::fuzz;
@@ -9,10 +9,10 @@ const ORIGIN: &str = "https://drive.example:8443";
 const CREATE: &str = "webauthn.create";
 const GET: &str = "webauthn.get";
 
-/// A passkey record as existing drives store it, with the attestation that it was created from and an
-/// assertion. OpenSSL made the keys and signatures.
+/// A passkey record in the format that existing drives store, together with the attestation that it was
+/// created from and one assertion. The keys and signatures were generated with OpenSSL.
 #[derive(Deserialize)]
-struct Recorded {
+struct Fixture {
     record: Passkey,
     attestation: String,
     client_data: String,
@@ -21,11 +21,11 @@ struct Recorded {
 }
 
 /// Returns one recorded passkey for each algorithm. The first has the key of [`key_pair`].
-fn recorded() -> Vec<Recorded> {
+fn fixtures() -> Vec<Fixture> {
     serde_json::from_str(include_str!("recorded.json")).expect("the records are valid")
 }
 
-fn text(bytes: impl AsRef<[u8]>) -> String {
+fn base64url(bytes: impl AsRef<[u8]>) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
@@ -63,7 +63,7 @@ impl Response {
     }
 
     fn client_data(&self) -> ClientData {
-        ClientData::parse(&text(self.client.to_string())).expect("the client data is valid")
+        ClientData::parse(&base64url(self.client.to_string())).expect("the client data is valid")
     }
 
     fn header(&self) -> Vec<u8> {
@@ -79,47 +79,48 @@ impl Response {
     }
 
     fn register(&self) -> Result<Registration, Rejection> {
-        self.client_data().verify_registration(&text(&self.credential), &text(self.attestation()))
+        self.client_data().verify_registration(&base64url(&self.credential), &base64url(self.attestation()))
     }
 
     fn log_in(&self, stored_counter: u32) -> Result<u32, Rejection> {
         let passkey =
-            Passkey { origin: ORIGIN.to_owned(), counter: stored_counter, ..recorded().remove(0).record };
+            Passkey { origin: ORIGIN.to_owned(), counter: stored_counter, ..fixtures().remove(0).record };
         let signature =
             key_pair().sign(&[&self.header()[..], &Sha256::digest(self.client.to_string())].concat());
-        self.client_data().verify_assertion(&passkey, &text(self.header()), &text(signature))
+        self.client_data().verify_assertion(&passkey, &base64url(self.header()), &base64url(signature))
     }
 }
 
 #[test]
 fn stored_passkeys_of_every_algorithm_verify_only_their_own_signatures() {
-    let all = recorded();
-    let algorithms: Vec<i32> = all.iter().map(|one| one.record.algorithm).collect();
+    let all = fixtures();
+    let algorithms: Vec<i32> = all.iter().map(|fixture| fixture.record.algorithm).collect();
     assert_eq!(algorithms, [-8, -7, -35, -257, -258]);
-    for one in &all {
-        let client = ClientData::parse(&one.client_data).expect("the client data is valid");
+    for fixture in &all {
+        let client = ClientData::parse(&fixture.client_data).expect("the client data is valid");
         for signer in &all {
-            let expected = if signer.record == one.record { Ok(7) } else { Err("the signature is wrong") };
+            let expected =
+                if signer.record == fixture.record { Ok(7) } else { Err("the signature is wrong") };
             assert_eq!(
-                client.verify_assertion(&one.record, &one.authenticator_data, &signer.signature),
+                client.verify_assertion(&fixture.record, &fixture.authenticator_data, &signer.signature),
                 expected
             );
         }
         let with_other_challenge =
             Response::new(GET, |r| r.client["origin"] = json!("https://drive.example"));
         let verified = with_other_challenge.client_data().verify_assertion(
-            &one.record,
-            &one.authenticator_data,
-            &one.signature,
+            &fixture.record,
+            &fixture.authenticator_data,
+            &fixture.signature,
         );
         assert_eq!(verified, Err("the signature is wrong"));
     }
 }
 
 #[test]
-fn registration_yields_what_existing_drives_have_stored() {
+fn registration_matches_records_of_existing_drives() {
     let client = Response::new(CREATE, |_| {}).client_data();
-    for Recorded { record, attestation, .. } in recorded() {
+    for Fixture { record, attestation, .. } in fixtures() {
         let new = client.verify_registration(&record.credential, &attestation).expect("the passkey is valid");
         assert_eq!((new.public_key, new.algorithm, new.counter), (record.public_key, record.algorithm, 0));
         assert_eq!(
@@ -130,7 +131,7 @@ fn registration_yields_what_existing_drives_have_stored() {
 }
 
 #[test]
-fn both_ceremonies_check_the_type_the_frame_the_domain_and_the_flags() {
+fn both_ceremonies_check_type_frame_domain_and_flags() {
     let cases: [(Change, Option<Rejection>); 9] = [
         (|_| {}, None),
         (|r| r.flags |= BACKUP_ELIGIBLE | BACKED_UP, None),
@@ -161,8 +162,9 @@ fn registration_checks_the_credential_and_its_key() {
     let cases: [(Change, Option<Rejection>); 10] = [
         (|r| r.client["origin"] = json!("drive.example"), Some("it is not for a site")),
         (|r| r.flags &= !HAS_CREDENTIAL, Some("it contains no credential")),
-        (|r| r.credential = vec![1; CREDENTIAL_MAX_BYTES + 1], Some("it is too long")),
-        // An Ed25519 key that claims to be for ES256, one on Ed448, and a tiny RSA key.
+        (|r| r.credential = vec![1; MAX_CREDENTIAL_BYTES + 1], Some("it is too long")),
+        // An Ed25519 key that claims the algorithm ES256, a key that claims the curve Ed448, and an RSA key
+        // that is too short.
         (|r| r.key[4] = 0x26, UNSUPPORTED),
         (|r| r.key[6] = 0x07, UNSUPPORTED),
         (|r| r.key = b"\xa4\x01\x03\x03\x39\x01\x00\x20\x41\xdd\x21\x41\x03".to_vec(), UNSUPPORTED),
@@ -178,7 +180,7 @@ fn registration_checks_the_credential_and_its_key() {
 }
 
 #[test]
-fn an_assertion_needs_the_exact_origin() {
+fn assertion_requires_the_exact_origin() {
     for origin in ["https://drive.example", "http://drive.example:8443", "https://a.drive.example:8443"] {
         let mut response = Response::new(GET, |_| {});
         response.client["origin"] = json!(origin);
@@ -187,7 +189,7 @@ fn an_assertion_needs_the_exact_origin() {
 }
 
 #[test]
-fn a_counter_has_to_grow_unless_there_is_none() {
+fn counter_must_increase_unless_unused() {
     for (stored, counter, is_valid) in
         [(0, 0, true), (0, 1, true), (5, 6, true), (5, 5, false), (5, 0, false)]
     {
@@ -198,16 +200,16 @@ fn a_counter_has_to_grow_unless_there_is_none() {
 }
 
 #[test]
-fn no_client_data_attestation_or_key_panics() {
+fn fuzzed_input_never_panics() {
     let response = Response::new(CREATE, |_| {});
-    fuzz(&[response.client.to_string()], |json| ClientData::parse(&text(json)).is_ok());
+    fuzz(&[response.client.to_string()], |json| ClientData::parse(&base64url(json)).is_ok());
     let client = response.client_data();
     let deeply_nested = [&[0xa1, 0][..], &[0x81; 2000]].concat();
     fuzz(&[response.attestation(), deeply_nested], |cbor| {
-        client.verify_registration("AA", &text(cbor)).is_ok()
+        client.verify_registration("AA", &base64url(cbor)).is_ok()
     });
     fuzz(&[response.header()], |data| client.check_authenticator_data(data).is_ok());
     let keys: Vec<_> =
-        recorded().iter().map(|one| decode(&one.record.public_key).expect("it is valid")).collect();
-    fuzz(&keys, |cbor| assert!(!CoseKey::split_off(cbor).is_some_and(|(key, _)| key.has_signed(b"a", b"b"))));
+        fixtures().iter().map(|fixture| decode(&fixture.record.public_key).expect("it is valid")).collect();
+    fuzz(&keys, |cbor| assert!(!CoseKey::decode_prefix(cbor).is_some_and(|(key, _)| key.verify(b"a", b"b"))));
 }

@@ -1,14 +1,14 @@
-//! A team over projects in memory, with faults in the catalog of `home`.
+//! Test helpers: services on top of in-memory projects, with fault injection in the catalog of `home`.
 
 use larder_core::{ErrorKind, Name, NodeId, Result, Role, Timestamp};
-use larder_drive::{Actor, Clock, Door, Drive, DriveParts, DriveSettings, WriteTarget};
-use larder_store::faulty::{Faults, Faulty};
+use larder_drive::{Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend, WriteTarget};
+use larder_services::{
+    Caller, MemberRecord, NewMember, NewProject, NewUser, ProjectRecord, RequestClient, ServerRole, Services,
+    ServicesDeps, ServicesSettings, retry,
+};
 use larder_store::memory::{MemoryChunks, MemoryKv, MemoryProjects};
 use larder_store::{Catalog, Commit, Durability, KvCatalog, Op, ProjectStore};
-use larder_team::{
-    Caller, Member, NewMember, NewProject, NewUser, Project, RequestClient, ServerRole, Team, TeamParts,
-    TeamSettings, retry,
-};
+use larder_testkit::faulty::{Faults, Faulty};
 use std::cell::Cell;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ pub const PASSWORD: &str = "long enough";
 pub const SECOND: i64 = 1_000_000_000;
 pub const DAY: i64 = 24 * 3600 * SECOND;
 
-/// Fills `bytes` with bytes that differ from those of every other call in the same test.
+/// Fills `bytes` with a value that no other call in the same test returns.
 ///
-/// Ids decide the order of records from the same instant. So the thread of a test has a sequence of its own,
-/// which does not depend on the tests that run in parallel. Spawned threads share another sequence.
+/// Ids determine the order of records with the same timestamp, so each test thread has its own sequence,
+/// which does not depend on the tests that run in parallel. Spawned threads share a separate sequence.
 pub fn random(bytes: &mut [u8]) {
     thread_local!(static OWN: Cell<u64> = const { Cell::new(1) });
     static SHARED: AtomicU64 = AtomicU64::new(1 << 32);
@@ -37,13 +37,13 @@ pub fn operator() -> Caller {
     Caller::operator("")
 }
 
-/// Returns the kind of the error of `outcome`.
+/// Returns the error kind of `outcome`, and panics if it succeeded.
 #[track_caller]
-pub fn refusal<T>(outcome: Result<T>) -> ErrorKind {
-    outcome.err().expect("the call is refused").kind()
+pub fn error_kind<T>(outcome: Result<T>) -> ErrorKind {
+    outcome.err().expect("the call is rejected").kind()
 }
 
-/// A store whose team can be opened again and again, as after a crash.
+/// A store on which the services can be reopened repeatedly, as after a crash.
 pub struct Store {
     pub catalog: Arc<dyn Catalog>,
     pub projects: Arc<MemoryProjects>,
@@ -61,91 +61,100 @@ impl Store {
         Self { catalog, projects, clock, faults }
     }
 
-    pub fn open(&self) -> Result<Arc<Team>> {
-        self.open_over(self.projects.clone())
+    pub fn open(&self) -> Result<Arc<Services>> {
+        self.open_with(self.projects.clone())
     }
 
-    /// Opens the team over another view of the projects.
-    pub fn open_over(&self, store: Arc<dyn ProjectStore>) -> Result<Arc<Team>> {
+    /// Opens the services with `store` in place of the usual project store, for example a wrapper that
+    /// simulates damage.
+    pub fn open_with(&self, store: Arc<dyn ProjectStore>) -> Result<Arc<Services>> {
         let Self { catalog, clock, .. } = self;
         let chunks = Arc::new(MemoryChunks::default());
-        let parts = DriveParts { chunks, catalog: catalog.clone(), clock: clock.clone(), random };
-        let home = Drive::open(parts, DriveSettings::default())?;
-        let parts = TeamParts { store, home, clock: clock.clone(), random };
-        Team::open(parts, TeamSettings::default())
+        let deps = DriveDeps { chunks, catalog: catalog.clone(), clock: clock.clone(), random };
+        let home = Drive::open(deps, DriveSettings::default())?;
+        let deps = ServicesDeps { store, home, clock: clock.clone(), random };
+        Services::open(deps, ServicesSettings::default())
     }
 
     pub fn commit(&self, ops: Vec<Op>) {
         let at = self.clock.now();
-        let commit = Commit { at, op_id: None, expect: Vec::new(), ops, durability: Durability::Power };
+        let commit =
+            Commit { at, op_id: None, preconditions: Vec::new(), ops, durability: Durability::Power };
         self.catalog.commit(commit).expect("the change is committed");
     }
 }
 
-/// Returns a new team and its store.
-pub fn team() -> (Arc<Team>, Store) {
+/// Returns new services and their store.
+pub fn services() -> (Arc<Services>, Store) {
     let store = Store::new();
-    (store.open().expect("the team opens"), store)
+    (store.open().expect("the services open"), store)
 }
 
-/// Returns a user to add.
-pub fn user(name: &str, server_role: ServerRole, home: Option<Role>) -> NewUser {
+/// Returns a request to add a user.
+pub fn user(name: &str, server_role: ServerRole, home_role: Option<Role>) -> NewUser {
     let name = name.to_owned();
     NewUser {
         name,
         password: Some(PASSWORD.to_owned()),
         server_role: Some(server_role),
-        role: home,
+        role: home_role,
         email: None,
         quota: None,
     }
 }
 
-/// Adds a user who is a member of `home`; an owner is an admin, too.
-pub fn add(team: &Team, name: &str, role: Role) {
+/// Adds a user who is a member of `home`. An owner also becomes an admin.
+pub fn add_home_member(services: &Services, name: &str, role: Role) {
     let server_role = if role == Role::Owner { ServerRole::Admin } else { ServerRole::User };
-    let added = team.accounts().add(&operator(), user(name, server_role, Some(role)));
+    let added = services.accounts().add(&operator(), user(name, server_role, Some(role)));
     added.and_then(|added| added.commit()).expect("the user is added");
 }
 
 /// Logs in with the password.
-pub fn log_in(team: &Team, name: &str) -> Option<Caller> {
-    team.accounts().verify(name, PASSWORD).expect("the account is readable")
+pub fn log_in(services: &Services, name: &str) -> Option<Caller> {
+    services.accounts().verify(name, PASSWORD).expect("the account is readable")
 }
 
-/// Returns the same caller in a request of a client at 10.0.0.1 that calls itself `name`.
+/// Returns `caller` as if its request came from a client at 10.0.0.1 that identifies itself as `name`.
 pub fn sent_by(caller: Caller, name: &str) -> Caller {
     let client = RequestClient::new(IpAddr::from([10, 0, 0, 1]), name.as_bytes(), "0123456789abcdef");
     Caller { client: Some(Arc::new(client)), ..caller }
 }
 
 /// Adds users who are members of no project, and logs them in.
-pub fn users<const N: usize>(team: &Team, names: [&str; N]) -> [Caller; N] {
+pub fn users<const N: usize>(services: &Services, names: [&str; N]) -> [Caller; N] {
     names.map(|name| {
-        let added = team.accounts().add(&operator(), user(name, ServerRole::User, None));
+        let added = services.accounts().add(&operator(), user(name, ServerRole::User, None));
         added.and_then(|added| added.commit()).expect("the user is added");
-        log_in(team, name).expect("the password is right")
+        log_in(services, name).expect("the password is right")
     })
 }
 
-/// Returns a project to add.
+/// Returns a request to add a project.
 pub fn new_project(name: &str) -> NewProject {
     NewProject { name: name.to_owned(), quota: None, history_days: None }
 }
 
-/// Adds a project that belongs to `by`.
-pub fn add_project(team: &Team, by: &Caller, name: &str) -> Project {
-    let added = retry(|| team.projects().add(by, new_project(name))?.commit());
+/// Adds a project that belongs to `caller`.
+pub fn add_project(services: &Services, caller: &Caller, name: &str) -> ProjectRecord {
+    let added = retry(|| services.projects().add(caller, new_project(name))?.commit());
     added.expect("the project is added")
 }
 
-/// Gives a user a role in a project. An admin adds those who are not members yet: others have to ask.
-pub fn set_role(team: &Team, by: &Caller, project: &str, user: &str, role: Role) -> Result<Member> {
+/// Gives a user a role in a project. A user who is not yet a member is added by an admin, because other
+/// callers would need the user's consent.
+pub fn set_role(
+    services: &Services,
+    caller: &Caller,
+    project: &str,
+    user: &str,
+    role: Role,
+) -> Result<MemberRecord> {
     let new = NewMember { user: user.to_owned(), role };
-    let members = team.members().list(by, project, None, 1000)?.items;
+    let members = services.members().list(caller, project, None, 1000)?.items;
     let is_member = members.iter().any(|member| member.user == user);
-    let by = if is_member { by.clone() } else { Caller::operator(&by.user) };
-    retry(|| team.members().set(&by, project, new.clone())?.commit())
+    let caller = if is_member { caller.clone() } else { Caller::operator(&caller.user) };
+    retry(|| services.members().set(&caller, project, new.clone())?.commit())
 }
 
 /// Stores a file of `len` bytes.
@@ -154,5 +163,5 @@ pub fn write(drive: &Arc<Drive>, name: &str, len: usize) -> Result<()> {
     upload.write(&vec![b'x'; len])?;
     let name = Name::new(name)?;
     let target = WriteTarget { parent: NodeId::ROOT, name, expect: Vec::new(), mtime: None, mode: 0o644 };
-    upload.finish(&Actor::new(Door::Dav, 0, 0, "ann"), target).map(drop)
+    upload.finish(&Actor::new(Frontend::Dav, 0, 0, "ann"), target).map(drop)
 }

@@ -1,26 +1,33 @@
-//! Calls that commands make on a drive without a server, as its owner or as a user of a mount.
+//! Tests the REST calls that commands run directly on a drive without a server, as the drive's owner or as a
+//! mount user.
 
 use crate::rest::{caller, ok};
 use crate::support::{World, actor};
 use larder_core::{DrivePath, ErrorKind, Node, NodeId};
-use larder_rest::{MountUser, RestCall};
+use larder_rest_api::{MountUser, RestCall};
 use serde_json::{Value, json};
 
-/// Makes a call. With `at`, a user makes it who may write there, and may not read files of 7 bytes.
-fn call(world: &World, at: Option<&str>, line: &str, body: Option<Value>) -> Result<Value, ErrorKind> {
-    let drive = world.team.home();
+/// Runs a call. If `writable_path` is given, the caller is a mount user who may write to that path but may
+/// not read 7-byte files.
+fn call(
+    world: &World,
+    writable_path: Option<&str>,
+    line: &str,
+    body: Option<Value>,
+) -> Result<Value, ErrorKind> {
+    let drive = world.services.home();
     let (method, path) = line.split_once(' ').expect("there is a method");
     let call = RestCall { method: method.to_owned(), path: format!("/api/projects/home/{path}"), body };
     let may_read = |node: &Node| node.size_bytes() != 7;
-    let user = at.map(|at| {
-        let found = DrivePath::parse(at).and_then(|at| drive.resolve(&at));
-        MountUser { node: found.expect("the place exists").id, may_read: &may_read }
+    let user = writable_path.map(|writable_path| {
+        let found = DrivePath::parse(writable_path).and_then(|writable_path| drive.resolve(&writable_path));
+        MountUser { node: found.expect("the path exists").id, may_read: &may_read }
     });
-    call.run_on(drive, actor(), user).map_err(|error| error.kind())
+    call.run_on_drive(drive, actor(), user).map_err(|error| error.kind())
 }
 
 #[test]
-fn a_user_of_a_mount_gets_only_what_is_readable_there() {
+fn mount_user_sees_only_readable_files() {
     let world = World::new();
     let deltas = json!({ "deltas": [{ "op": "mkdir", "path": "d" }, { "op": "mkdir", "path": "other" }] });
     ok(&world, &caller(&world, "ann"), "POST /api/projects/home/changes", deltas);
@@ -28,11 +35,13 @@ fn a_user_of_a_mount_gets_only_what_is_readable_there() {
         world.clock.advance(1_000_000_000);
         world.put(NodeId::ROOT, "a", content.as_bytes());
     }
-    let count =
-        |at| call(&world, at, "GET versions?path=a", None).map(|page| page["items"].as_array().map(Vec::len));
+    let count = |writable_path| {
+        call(&world, writable_path, "GET versions?path=a", None)
+            .map(|page| page["items"].as_array().map(Vec::len))
+    };
     assert_eq!([None, Some("a")].map(count), [Ok(Some(3)), Ok(Some(2))]);
     let restore = "POST versions/restore";
-    for (at, line, body) in [
+    for (writable_path, line, body) in [
         ("other", "GET versions?path=a", None),
         ("", "GET versions?path=a", None),
         ("other", "GET trash?path=d", None),
@@ -43,9 +52,9 @@ fn a_user_of_a_mount_gets_only_what_is_readable_there() {
         ("a", "DELETE locks?path=a", None),
     ] {
         assert_eq!(
-            call(&world, Some(at), line, body.clone()),
+            call(&world, Some(writable_path), line, body.clone()),
             Err(ErrorKind::Denied),
-            "{at}: {line} {body:?}"
+            "{writable_path}: {line} {body:?}"
         );
     }
     assert_eq!(call(&world, Some(""), "GET members", None), Err(ErrorKind::Unsupported));

@@ -1,0 +1,66 @@
+//! A client for a Larder server. It speaks the device protocol and the REST API over HTTP, and receives
+//! notifications over a WebSocket.
+//!
+//! Calls are blocking and have timeouts. Internally they are async, so that they can be canceled.
+//!
+//! Start with [`ApiClient`], which holds the connection pool and [`Credentials`] for one server, and provides
+//! the REST API calls. The other types build on it:
+//!
+//! - [`HttpOrigin`] implements [`larder_device_proto::Origin`] for one project. It does not decide what to
+//!   fetch or when to retry. [`CountedOrigin`] adds metrics, and [`Peers`] fetches chunks from other devices.
+//! - [`transfer`] uploads and downloads files through the REST API.
+//! - [`scheduled`] runs this device's schedules, and [`ProjectFollower`] tracks its user's projects.
+//! - [`room`] sends files from one person to another.
+//!
+//! # Example
+//! ```no_run
+//! use larder_client::{ApiClient, Credentials, HttpOrigin};
+//! use larder_core::NodeId;
+//! use larder_device_proto::Origin;
+//!
+//! fn main() -> larder_core::Result<()> {
+//!     // With an empty list of trust anchors, the system's certificates are used.
+//!     let credentials = Credentials::Token("device token");
+//!     let client = ApiClient::new("https://drive.example", &credentials, Vec::new())?;
+//!
+//!     let origin = HttpOrigin::new(client, "home");
+//!     for (name, _node) in origin.entries(NodeId::ROOT, None, 100)?.entries {
+//!         println!("{name}");
+//!     }
+//!     Ok(())
+//! }
+//! ```
+
+mod account;
+mod call_metrics;
+mod chunk_connection;
+mod connection;
+mod file_chunks;
+mod host;
+mod known_hosts;
+mod notification_stream;
+mod origin;
+mod peer_socket;
+mod peers;
+mod push;
+mod rate_limits;
+mod response;
+mod response_timeout;
+mod rest;
+pub mod room;
+pub mod scheduled;
+mod server;
+mod socket;
+mod state_file;
+pub mod transfer;
+
+pub use account::{KnownProjects, NewCredentials, OwnProject, ProjectFollower, register_in_browser};
+pub use call_metrics::{CallCounts, CountedOrigin};
+pub use connection::ApiClient;
+pub use larder_http::client::{TrustAnchor, TrustSource, UntrustedCertificate};
+pub use origin::HttpOrigin;
+pub use peer_socket::PeerSocket;
+pub use peers::{Peer, PeerStatus, Peers, PeersStatus};
+pub use rate_limits::{Flow, RateLimiter, StreamLimiter, Unlimited};
+pub use server::{Credentials, Session, TokenSource};
+pub use state_file::save_json;

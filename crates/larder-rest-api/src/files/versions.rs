@@ -1,0 +1,148 @@
+//! Earlier versions of a path: lists them, restores one, or permanently deletes one.
+
+use super::drive_call::{DriveCall, requires_root_error};
+use super::trash::result;
+use super::{actor, open_project, parse_path};
+use crate::call::{ApiCall, json};
+use crate::create::run_idempotent;
+use crate::page::invalid_cursor;
+use crate::reply::{HandlerResult, Reply};
+use crate::values::author::change_author;
+use larder_api_common::{Failure, Query};
+use larder_core::{DrivePath, NodeId, Result, Timestamp};
+use larder_drive::{RestorePoint, VersionEntry};
+use larder_rest_proto::{FileType, FileVersion, VersionToRestore, time};
+use larder_services::{ProjectAction, RecordPage};
+use larder_store::catalog::RecordCursor;
+use std::collections::HashMap;
+
+/// Typical size of a listed version in bytes, excluding its current path.
+const VERSION_BYTES: usize = 300;
+
+/// Lists the versions of the path in the query, newest first. A page is cut short if the versions' current
+/// paths are long.
+pub(crate) fn list(call: &ApiCall) -> HandlerResult {
+    list_on_drive(&DriveCall::in_project(call, &open_project(call, ProjectAction::Read)?)?)
+}
+
+/// The drive-level part of `list`.
+pub(crate) fn list_on_drive(call: &DriveCall<'_>) -> HandlerResult {
+    let path_text =
+        Query::from_uri(call.uri)?.text("path")?.ok_or_else(|| Failure::invalid("path", "missing"))?;
+    let path = parse_path("path", &path_text)?;
+    let drive = call.drive;
+    if let Some(user) = call.mount_user {
+        user.check_location(drive, &path)?;
+    }
+    let read =
+        |after: Option<&RecordCursor>, limit: usize| -> Result<RecordPage<(VersionEntry, Option<String>)>> {
+            let before = after.map(|cursor| decode_cursor(&cursor.0)).transpose()?;
+            let near = before.map_or(RestorePoint::Latest, |before| RestorePoint::At(Timestamp(before)));
+            let mut states = drive.history().versions_near(&path, near)?;
+            // The versions are sorted by end time.
+            let end =
+                before.map_or(states.len(), |before| states.partition_point(|state| end_ns(state) < before));
+            states.truncate(end);
+            states.retain(|state| call.mount_user.is_none_or(|user| (user.may_read)(&state.node)));
+            let mut paths: HashMap<NodeId, Option<String>> = HashMap::new();
+            let mut text_bytes = 0;
+            let mut items = Vec::new();
+            while items.len() < limit
+                && text_bytes < call.page_bytes()
+                && let Some(state) = states.pop()
+            {
+                let current_path =
+                    || drive.history().moved_to(&state, &path).map(|moved_path| moved_path.to_text());
+                let current_path = paths.entry(state.node.id).or_insert_with(current_path).clone();
+                text_bytes += VERSION_BYTES + current_path.as_ref().map_or(0, String::len);
+                items.push((state, current_path));
+            }
+            let last = items.last().filter(|_| !states.is_empty());
+            let next = last.map(|(last, _)| RecordCursor(end_ns(last).to_be_bytes().to_vec()));
+            Ok(RecordPage { items, next })
+        };
+    let to_entry = |(state, current_path): (VersionEntry, Option<String>)| {
+        Ok(FileVersion {
+            number: state.number,
+            kind: FileType::from_kind(state.node.kind),
+            size: state.node.size_bytes(),
+            modified_at: time::rfc3339(state.node.mtime),
+            since: time::rfc3339(state.since),
+            until: state.until.map(time::rfc3339),
+            deleted: state.deleted,
+            now_at: current_path,
+            by: change_author(drive.history().author_at(state.since)?),
+        })
+    };
+    call.page_request(&path_text)?.single_read().fill(read, to_entry)
+}
+
+/// Restores an earlier version. The state that it replaces becomes an earlier version itself.
+pub(crate) fn restore(call: &ApiCall) -> HandlerResult {
+    let request = RestoreRequest::parse(&call.body)?;
+    // Use the idempotency key. If the request has no version number or time, a retry would otherwise bring
+    // back the state that the first restore replaced.
+    run_idempotent(call, |ids| {
+        let handle = open_project(call, ProjectAction::Write)?;
+        let mut call = DriveCall::in_project(call, &handle)?;
+        call.actor.op_id = ids.map(|ids| ids.id(0));
+        request.restore(&call)
+    })
+}
+
+/// Like `restore`, but on a drive without a server.
+pub(crate) fn restore_on_drive(call: &DriveCall<'_>) -> HandlerResult {
+    RestoreRequest::parse(call.body)?.restore(call)
+}
+
+/// A validated [`VersionToRestore`].
+struct RestoreRequest {
+    path: DrivePath,
+    point: RestorePoint,
+    to: Option<DrivePath>,
+}
+
+impl RestoreRequest {
+    fn parse(body: &[u8]) -> Result<Self, Failure> {
+        let VersionToRestore { path, number, at, to } = json(body)?;
+        let path = parse_path("path", &path)?;
+        let to = to.map(|to| parse_path("to", &to)).transpose()?;
+        let point = match (number, at) {
+            (Some(_), Some(_)) => return Err(Failure::invalid("number", "cannot be combined with a time")),
+            (Some(number), None) => RestorePoint::Version(number),
+            (None, Some(at)) => RestorePoint::At(time::parse("at", &at)?),
+            (None, None) => RestorePoint::Latest,
+        };
+        Ok(Self { path, point, to })
+    }
+
+    fn restore(&self, call: &DriveCall<'_>) -> HandlerResult {
+        let point = match call.mount_user {
+            Some(_) if self.to.is_some() => {
+                return Err(requires_root_error("only root may restore to another path").into());
+            }
+            Some(user) => user.check_restore(call.drive, &self.path, self.point)?,
+            None => self.point,
+        };
+        result(call, &call.drive.history().restore(&call.actor, &self.path, point, self.to.as_ref())?)
+    }
+}
+
+/// Permanently deletes an earlier version.
+pub(crate) fn purge(call: &ApiCall) -> HandlerResult {
+    let path = parse_path("path", &call.param_or_query("path")?)?;
+    let until = time::parse("until", &call.param_or_query("until")?)?;
+    let handle = open_project(call, ProjectAction::Manage)?;
+    handle.drive.history().purge_version(&actor(&handle, call.require_caller()?), &path, until)?;
+    Ok(Reply::empty())
+}
+
+/// Returns a version's end time in nanoseconds, or `i64::MAX` for the current version.
+fn end_ns(state: &VersionEntry) -> i64 {
+    state.until.map_or(i64::MAX, |end_ns| end_ns.0)
+}
+
+/// Decodes a cursor to the end time of the last version listed.
+fn decode_cursor(cursor: &[u8]) -> Result<i64> {
+    cursor.try_into().map(i64::from_be_bytes).map_err(|_| invalid_cursor())
+}

@@ -1,0 +1,99 @@
+//! Device tokens and app passwords, which authenticate as a user without the password. Only app passwords are
+//! created here: `devices` registers devices, and `sessions` logs in browsers.
+
+use crate::call::ApiCall;
+use crate::create::create;
+use crate::page::PageRequest;
+use crate::reply::{HandlerResult, Reply};
+use http::StatusCode;
+use larder_core::{Error, Result};
+use larder_rest_proto::{CreatedAppPassword, NewAppPassword, TokenChange, TokenEntry, TokenUse, time};
+use larder_services::{LastUse, NewToken, Services, Token, TokenKind};
+
+/// Lists one user's tokens, or all users' tokens if the caller is allowed to manage them.
+pub(crate) fn list(call: &ApiCall) -> HandlerResult {
+    let services = &call.services;
+    let caller = call.require_caller()?;
+    caller.require_all_projects()?;
+    let requested_user = call.query()?.text("user")?;
+    let user = match &requested_user {
+        Some(user) if *user == caller.user => Some(user),
+        Some(_) if !caller.manages_all_tokens() => {
+            return Err(Error::denied("only admins may list the tokens of other users").into());
+        }
+        Some(user) => {
+            // Fail for an unknown user, who would otherwise look like a user without tokens.
+            services.records().user(user)?;
+            Some(user)
+        }
+        None if caller.manages_all_tokens() => None,
+        None => Some(&caller.user),
+    };
+    let user = user.map(String::as_str);
+    PageRequest::from_call(call, user.unwrap_or_default())?
+        .fill(|after, limit| services.tokens().list(user, after, limit), |token| describe(services, &token))
+}
+
+/// Creates an app password for the calling user.
+pub(crate) fn add(call: &ApiCall) -> HandlerResult {
+    let NewAppPassword { name, scopes, project, expires } = call.json()?;
+    let services = &call.services;
+    let caller = call.require_caller()?;
+    let project = match &project {
+        Some(project) => Some(services.projects().info(caller, project)?.project.record),
+        None => None,
+    };
+    let only_project = project.as_ref().map(|project| project.number);
+    let expires = expires.map(|text| time::parse("expires", &text)).transpose()?;
+    let new_token = NewToken { name, kind: TokenKind::App, scopes, only_project, expires, replaces: None };
+    create(
+        call,
+        || services.tokens().create(caller, new_token.clone()),
+        |(token, secret)| {
+            // The request may have given the project's name, but the entry needs its ID.
+            let entry = entry(token, project.as_ref().map(|project| project.id.clone()), None);
+            Reply::json(StatusCode::CREATED, &CreatedAppPassword { entry, token: secret.clone() })
+        },
+    )
+}
+
+/// Renames a token.
+pub(crate) fn rename(call: &ApiCall) -> HandlerResult {
+    let TokenChange { name } = call.json()?;
+    let services = &call.services;
+    let caller = call.require_caller()?;
+    let id = services.tokens().matching(caller, call.param("id"))?.id;
+    services.tokens().rename(caller, &id, &name)?;
+    Ok(Reply::ok(&describe(services, &services.tokens().find(caller, &id)?.record)?))
+}
+
+/// Revokes a token. A device can refer to its own token as `current`.
+pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
+    let caller = call.require_caller()?;
+    let token = call.services.tokens().matching(caller, call.param("id"))?;
+    call.services.tokens().remove(caller, &token.id)?;
+    Ok(Reply::empty())
+}
+
+fn describe(services: &Services, token: &Token) -> Result<TokenEntry> {
+    let project = match token.only_project {
+        Some(number) => services.projects().project_id(number)?,
+        None => None,
+    };
+    Ok(entry(token, project, services.records().last_use(token)?))
+}
+
+fn entry(token: &Token, project: Option<String>, last_use: Option<LastUse>) -> TokenEntry {
+    let Token { id, name, user, kind, scopes, created_at, expires, .. } = token;
+    TokenEntry {
+        id: id.clone(),
+        name: name.clone(),
+        user: user.clone(),
+        kind: *kind,
+        scopes: *scopes,
+        project,
+        made: time::rfc3339(*created_at),
+        expires: expires.map(time::rfc3339),
+        last_used: last_use.map(TokenUse::from),
+    }
+}

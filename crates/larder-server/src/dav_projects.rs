@@ -1,0 +1,265 @@
+//! Looks up the projects for a WebDAV request: either the projects that it names, or the project that
+//! contains the file it names. Only projects visible to the caller are considered.
+
+use super::auth::selective_sync::SelectiveSyncCache;
+use larder_api_common::Api;
+use larder_core::{AccountCheck, Error, ErrorKind, Name, ProjectNumber, Result, Role};
+use larder_dav::{
+    DavService, HistoryTarget, ProjectView, RequestScope, RequestedProjects, User, node_from_file_id,
+    other_normalizations,
+};
+use larder_drive::Drive;
+use larder_services::{Caller, HOME, ProjectAction, ProjectHandle, Services};
+use std::sync::Arc;
+
+/// WebDAV for all projects.
+pub struct DavProjects {
+    services: Arc<Services>,
+    /// Opens projects.
+    api: Api,
+    /// The service for requests to `home_service`, which is the most common case.
+    home_service: DavService,
+    /// The service for requests that need no project.
+    no_project_service: DavService,
+    selective_sync: SelectiveSyncCache,
+    /// The data fingerprint that is reported to Nextcloud clients. It changes after a restore from a backup.
+    /// See [`larder_dav::Dialect`].
+    fingerprint: String,
+}
+
+/// The WebDAV service for one request, together with its caller.
+pub(crate) struct DavHandler {
+    /// The service, with the projects that the request names.
+    pub service: DavService,
+    pub user: User,
+    /// Passes for as long as the caller has the permissions that the request needs.
+    pub account_check: AccountCheck,
+}
+
+impl DavProjects {
+    /// Serves the projects that `api` opens. `home_service` is the service for the server's first project.
+    pub fn new(services: Arc<Services>, api: Api, home_service: DavService, fingerprint: String) -> Self {
+        let no_project_service = home_service.with_projects(Vec::new());
+        Self {
+            services,
+            api,
+            home_service,
+            no_project_service,
+            selective_sync: SelectiveSyncCache::default(),
+            fingerprint,
+        }
+    }
+
+    /// Returns `service` adapted for a Nextcloud client, whose URLs are under `prefix`.
+    pub(crate) fn for_nextcloud(&self, service: &DavService, prefix: &str) -> DavService {
+        service.for_nextcloud(prefix.to_owned(), &self.fingerprint)
+    }
+
+    /// Returns the projects named in a Nextcloud client's request.
+    pub(crate) fn nextcloud_projects<'a, B>(
+        &self,
+        request: &'a http::Request<B>,
+        prefix: &str,
+    ) -> RequestedProjects<'a> {
+        self.for_nextcloud(&self.home_service, prefix).requested_projects(request)
+    }
+
+    /// Returns the projects that `request` names.
+    pub(crate) fn requested_projects<'a, B>(&self, request: &'a http::Request<B>) -> RequestedProjects<'a> {
+        self.home_service.requested_projects(request)
+    }
+
+    /// Returns the service for a request of `caller` that names `requested_projects`.
+    ///
+    /// # Errors
+    /// `NotFound` for a project that the caller cannot see, whether it exists or not; errors of the store.
+    pub(crate) async fn handler(
+        &self,
+        caller: Caller,
+        requested_projects: RequestedProjects<'_>,
+    ) -> Result<DavHandler> {
+        let RequestedProjects { scope, target: destination, is_change, changes_source } = requested_projects;
+        let name = match scope {
+            RequestScope::Project(name) => name,
+            RequestScope::List => return self.list_handler(caller).await,
+            RequestScope::Nothing => {
+                return Ok(self.handler_without_project(caller, self.no_project_service.clone()));
+            }
+        };
+        let source = self.open_project(&caller, &name).await?;
+        let destination = match destination.filter(|destination| *destination != name) {
+            // Boxed to keep the future small for requests that never get here.
+            Some(destination) => Box::pin(self.open_destination(&caller, destination)).await?,
+            None => None,
+        };
+        let drive = self.visible_drive(&caller, &source)?;
+        let is_unfiltered_home = source.number == ProjectNumber::HOME && Arc::ptr_eq(&drive, &source.drive);
+        let is_cross_project =
+            destination.as_ref().is_some_and(|(_, destination)| destination.number != source.number);
+        // A copy to another project only reads its source.
+        let source_action = action(source.role, changes_source || (is_change && !is_cross_project));
+        let source_number = source.number;
+        let mut target_action = None;
+        let mut user = dav_user(&caller, source.role);
+        let service = if destination.is_none() && is_unfiltered_home && name == HOME {
+            self.home_service.clone()
+        } else {
+            // Let the per-project roles determine access.
+            user.role = Role::Owner;
+            let name = Name::new(&*name)?;
+            let ProjectHandle { role, usage_audience, .. } = source;
+            let mut views = vec![ProjectView {
+                name,
+                drive,
+                role,
+                id_offset: id_offset(&source),
+                audience: usage_audience,
+            }];
+            if let Some((name, destination)) = destination {
+                let drive = if is_cross_project {
+                    self.visible_drive(&caller, &destination)?
+                } else {
+                    views[0].drive.clone()
+                };
+                target_action = Some((destination.number, action(destination.role, is_change)));
+                let id_offset = id_offset(&destination);
+                let ProjectHandle { role, usage_audience, .. } = destination;
+                views.push(ProjectView { name, drive, role, id_offset, audience: usage_audience });
+            }
+            self.home_service.with_projects(views)
+        };
+        let services = self.services.clone();
+        let account_check = AccountCheck::new(move || {
+            services.access().still_permits(&caller, source_number, source_action)
+                && target_action
+                    .is_none_or(|(number, action)| services.access().still_permits(&caller, number, action))
+        });
+        Ok(DavHandler { service, user, account_check })
+    }
+
+    /// Returns the service that handles `caller`'s request for deleted files or earlier versions.
+    ///
+    /// # Errors
+    /// `NotFound` if the file is not in any project visible to the caller; errors from the store.
+    pub(crate) async fn history_handler(
+        &self,
+        caller: Caller,
+        target: HistoryTarget,
+        is_change: bool,
+    ) -> Result<DavHandler> {
+        let mut projects = self.api.enter_all(&caller).await?;
+        let select_projects = move |services: &Services, caller: &Caller| {
+            if let Some(id) = target.file_id() {
+                let index = projects.iter().position(|project| {
+                    project.drive.node(node_from_file_id(id, id_offset(project))).is_ok()
+                });
+                let index = index.ok_or_else(|| Error::not_found("there is no such file"))?;
+                projects = vec![projects.swap_remove(index)];
+            }
+            for project in &mut projects {
+                // Owners may delete permanently, but not every token allows that.
+                if project.role == Role::Owner
+                    && services.access().check(caller, &project.id, ProjectAction::Manage).is_err()
+                {
+                    project.role = Role::Editor;
+                }
+            }
+            Ok(projects)
+        };
+        let projects = self.api.run(&caller, select_projects).await?;
+        let actions: Vec<(ProjectNumber, ProjectAction)> =
+            projects.iter().map(|project| (project.number, action(project.role, is_change))).collect();
+        let views =
+            projects.into_iter().map(|handle| self.project_view(&caller, handle)).collect::<Result<_>>()?;
+        let service = self.home_service.with_projects(views).for_history(target);
+        let user = dav_user(&caller, Role::Owner);
+        let services = self.services.clone();
+        let account_check = AccountCheck::new(move || {
+            let is_permitted = |(number, action)| services.access().still_permits(&caller, number, action);
+            services.callers().is_still_valid(&caller) && actions.iter().copied().all(is_permitted)
+        });
+        Ok(DavHandler { service, user, account_check })
+    }
+
+    /// Returns a service that lists the caller's projects.
+    async fn list_handler(&self, caller: Caller) -> Result<DavHandler> {
+        let projects = self.api.enter_all(&caller).await?;
+        let views =
+            projects.into_iter().map(|handle| self.project_view(&caller, handle)).collect::<Result<_>>()?;
+        let service = self.home_service.with_projects(views);
+        Ok(self.handler_without_project(caller, service))
+    }
+
+    /// Returns a project as the caller sees it in a list.
+    fn project_view(&self, caller: &Caller, handle: ProjectHandle) -> Result<ProjectView> {
+        let id_offset = id_offset(&handle);
+        let drive = self.visible_drive(caller, &handle)?;
+        let ProjectHandle { name, role, usage_audience, .. } = handle;
+        Ok(ProjectView { name, drive, role, id_offset, audience: usage_audience })
+    }
+
+    fn handler_without_project(&self, caller: Caller, service: DavService) -> DavHandler {
+        let user = dav_user(&caller, Role::Owner);
+        let services = self.services.clone();
+        DavHandler {
+            service,
+            user,
+            account_check: AccountCheck::new(move || services.callers().is_still_valid(&caller)),
+        }
+    }
+
+    /// Opens the destination project of a COPY or MOVE. Returns `None` if the caller cannot see a project
+    /// with this name, in which case the service responds as if the destination were on another server.
+    async fn open_destination(&self, caller: &Caller, name: String) -> Result<Option<(Name, ProjectHandle)>> {
+        match self.open_project(caller, &name).await {
+            Ok(handle) => Ok(Some((Name::new(name)?, handle))),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Opens the project that the caller sees under `name`, or under another Unicode normalization of it.
+    async fn open_project(&self, caller: &Caller, name: &str) -> Result<ProjectHandle> {
+        let not_found = match self.api.enter(caller, name, ProjectAction::Read).await {
+            Err(error) if error.kind() == ErrorKind::NotFound && !name.is_ascii() => error,
+            handle => return handle,
+        };
+        let others: Vec<Name> = Name::new(name).iter().flat_map(other_normalizations).collect();
+        for other in others {
+            match self.api.enter(caller, &other.to_string_lossy(), ProjectAction::Read).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                handle => return handle,
+            }
+        }
+        Err(not_found)
+    }
+
+    /// Returns the drive of a project. If the caller is a device with selective sync rules, the drive shows
+    /// only the files that the rules include.
+    fn visible_drive(&self, caller: &Caller, project: &ProjectHandle) -> Result<Arc<Drive>> {
+        caller.token().map_or_else(
+            || Ok(project.drive.clone()),
+            |device| self.selective_sync.filtered_drive(project, device),
+        )
+    }
+}
+
+fn dav_user(caller: &Caller, role: Role) -> User {
+    User { name: caller.user.clone(), role, device: caller.device() }
+}
+
+/// Returns the offset that is added to a project's node IDs to make them unique on this server. It is a hash,
+/// so it does not reveal how many projects exist.
+pub(crate) fn id_offset(project: &ProjectHandle) -> u64 {
+    if project.number == ProjectNumber::HOME {
+        return 0;
+    }
+    let hash = blake3::hash(project.id.as_bytes());
+    u64::from_be_bytes(hash.as_bytes()[..8].try_into().expect("the range has 8 bytes"))
+}
+
+/// Returns the action that a request performs on a project. Writes by viewers are rejected by the service
+/// itself.
+fn action(role: Role, is_write: bool) -> ProjectAction {
+    if is_write && role != Role::Viewer { ProjectAction::Write } else { ProjectAction::Read }
+}
