@@ -2,5 +2,5 @@
 //! dependencies, whereas a binary has to wait for all of them.
 
 fn main() -> std::process::ExitCode {
-    larder::main()
+    larder_cli::main()
 }

@@ -1,17 +1,17 @@
-//! The context of a command: the common options, the configuration file, and the search for the drive of a
-//! path.
+//! State shared by all commands: the global options, the configuration file, and the logic that maps a path
+//! to its drive.
 
 use super::output;
 use super::target::{self, DriveTarget};
 use super::{escape, progress};
-use crate::config::data_directory::holds_drive;
-use crate::config::options::Common;
-use crate::config::{Config, StoreSettings, logging};
-use crate::control::client::decoded;
-use crate::control::protocol::ControlRequest;
-use crate::control::publication;
-use crate::drive::mount_table::MountEntry;
 use larder_core::{Error, ErrorKind, Result};
+use larder_daemon::config::data_directory::contains_drive;
+use larder_daemon::config::options::GlobalOptions;
+use larder_daemon::config::{Config, StoreSettings, logging};
+use larder_daemon::control::client::decode;
+use larder_daemon::control::protocol::ControlRequest;
+use larder_daemon::control::publication;
+use larder_daemon::drive::mount_table::MountEntry;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::cell::OnceCell;
@@ -21,32 +21,32 @@ use std::process::ExitCode;
 /// Settings that every command needs.
 #[derive(Default)]
 pub struct CliContext {
-    /// From the command line.
-    pub common: Common,
-    /// From the configuration file.
+    /// The global options from the command line and the environment.
+    pub options: GlobalOptions,
+    /// The contents of the configuration file.
     pub config: Config,
-    /// A PATH argument outside of all mounts. It was taken for a path in the drive.
-    outside: OnceCell<PathBuf>,
+    /// A PATH argument that is not in any mount, and was therefore treated as a path in the drive.
+    unmounted_path: OnceCell<PathBuf>,
 }
 
 impl CliContext {
-    /// Returns true if the command may take chunks from peers.
+    /// Returns true if the command may fetch chunks from peers.
     pub fn has_peers(&self) -> bool {
-        self.config.has_peers(&self.common)
+        self.config.peers_enabled(&self.options)
     }
 
-    /// Loads the configuration file and starts the log.
+    /// Loads the configuration file and initializes logging.
     ///
     /// # Errors
-    /// `Invalid` for a configuration file or a log filter that cannot be parsed.
-    pub fn load(common: Common) -> Result<Self> {
-        let config = Config::load(&common)?;
-        logging::start(config.log(&common).as_deref())?;
-        Ok(Self { common, config, outside: OnceCell::new() })
+    /// `Invalid` for a malformed configuration file or log filter.
+    pub fn load(options: GlobalOptions) -> Result<Self> {
+        let config = Config::load(&options)?;
+        logging::start(config.log_filter(&options).as_deref())?;
+        Ok(Self { options, config, unmounted_path: OnceCell::new() })
     }
 
-    /// Returns the settings of the drives of all projects that are mounted in `folder`. Returns none for any
-    /// other folder, and for a path in a mount.
+    /// Returns the store settings of each project mounted in `folder`. The list is empty for any other
+    /// folder, including a path inside a mount.
     ///
     /// # Errors
     /// Errors from [`target::projects_in`] and [`Config::store`].
@@ -60,23 +60,22 @@ impl CliContext {
     /// # Errors
     /// Errors from [`Config::store`].
     pub fn store(&self) -> Result<StoreSettings> {
-        self.config.store(&self.common)
+        self.config.store(&self.options)
     }
 
-    /// Does the same as [`CliContext::store`]. If there is no default drive, it returns the settings of the
-    /// only mount of a server's project.
+    /// Like [`CliContext::store`], but falls back to the only remote mount if there is no default drive.
     ///
     /// # Errors
-    /// `Invalid` if there are several such mounts; errors from [`Config::store`].
+    /// `Invalid` if there are several remote mounts; errors from [`Config::store`].
     pub fn store_or_mount(&self) -> Result<StoreSettings> {
         let store = self.store()?;
-        if self.common.data.is_some() || holds_drive(&store.data) {
+        if self.options.data.is_some() || contains_drive(&store.data) {
             return Ok(store);
         }
         match target::only_remote() {
             Ok(data) => self.store_in(Some(data)),
             Err(error) if error.kind() == ErrorKind::Invalid => Err(error),
-            // Without such a mount, the error of the default drive says what to do.
+            // With no remote mount either, use the default drive, whose error explains what to do.
             Err(_) => Ok(store),
         }
     }
@@ -86,16 +85,16 @@ impl CliContext {
     /// # Errors
     /// Errors from [`Config::store`].
     pub fn store_in(&self, data: Option<PathBuf>) -> Result<StoreSettings> {
-        self.config.store(&Common { data, ..self.common.clone() })
+        self.config.store(&GlobalOptions { data, ..self.options.clone() })
     }
 
-    /// Finds the drive and path of a PATH argument. With `--data`, it can only be in a mount or in that
+    /// Resolves a PATH argument to a drive and a path. With `--data`, the path must be in a mount or in that
     /// drive.
     ///
     /// # Errors
     /// Errors from [`DriveTarget::resolve`].
     pub fn target(&self, path: &Path) -> Result<DriveTarget> {
-        if self.common.data.is_some() { DriveTarget::resolve(path) } else { DriveTarget::find(path) }
+        if self.options.data.is_some() { DriveTarget::resolve(path) } else { DriveTarget::find(path) }
     }
 
     /// Returns the settings of the store that holds `path`, and the path in its drive.
@@ -105,38 +104,40 @@ impl CliContext {
     pub fn resolve(&self, path: &Path) -> Result<(StoreSettings, Vec<u8>)> {
         let target = self.target(path)?;
         if target.source.is_none() {
-            // Only the first one is needed.
-            let _ = self.outside.set(path.to_path_buf());
+            // Remember the path for `explain`. If a path is already set, keep the first one.
+            let _ = self.unmounted_path.set(path.to_path_buf());
         }
-        let store = self.store_in(target.source.clone().or_else(|| self.common.data.clone()))?;
+        let store = self.store_in(target.source.clone().or_else(|| self.options.data.clone()))?;
         Ok((store, target.bytes()))
     }
 
-    /// Does the same as [`CliContext::resolve`] for a command about a device. Without `path`, it returns the
-    /// top of the drive in `--data`, else the current directory, else the top of the only mount of a server's
-    /// project.
+    /// Like [`CliContext::resolve`], but with an optional path, for commands about a device.
+    ///
+    /// The default is the root of the drive in `--data`, then the current directory if it is in a remote
+    /// mount, then the root of the only remote mount.
     ///
     /// # Errors
     /// Errors from [`CliContext::resolve`] and [`target::only_remote`].
     pub fn resolve_on_device(&self, path: Option<&Path>) -> Result<(StoreSettings, Vec<u8>)> {
-        let here = Path::new(".");
+        let current_dir = Path::new(".");
         match path {
             Some(path) => self.resolve(path),
-            None if self.common.data.is_some() => Ok((self.store()?, Vec::new())),
-            None if target::remote(here).is_ok() => self.resolve(here),
+            None if self.options.data.is_some() => Ok((self.store()?, Vec::new())),
+            None if target::remote(current_dir).is_ok() => self.resolve(current_dir),
             None => Ok((self.store_in(Some(target::only_remote()?))?, Vec::new())),
         }
     }
 
-    /// Does the same as [`CliContext::resolve_on_device`] for a command that can be about several drives. For
-    /// a folder with all projects of a server, it returns the top of each. In place of the only mount of a
-    /// server's project, it returns the top of each one.
+    /// Like [`CliContext::resolve_on_device`], but for commands that can apply to several drives.
+    ///
+    /// A folder with all projects of a server resolves to the root of each project. The final fallback is the
+    /// root of every remote mount.
     ///
     /// # Errors
-    /// `NotFound` if there is none; errors from [`CliContext::resolve`].
+    /// `NotFound` if there is no remote mount to fall back to; errors from [`CliContext::resolve`].
     pub fn resolve_all_on_device(&self, path: Option<&Path>) -> Result<Vec<(StoreSettings, Vec<u8>)>> {
-        let here = Path::new(".");
-        let folder = path.or(self.common.data.is_none().then_some(here));
+        let current_dir = Path::new(".");
+        let folder = path.or(self.options.data.is_none().then_some(current_dir));
         let mut drives = folder.map_or(Ok(Vec::new()), |folder| self.projects_in(folder))?;
         if drives.is_empty() {
             if folder.is_none_or(|folder| path.is_some() || target::remote(folder).is_ok()) {
@@ -148,108 +149,115 @@ impl CliContext {
         Ok(drives.into_iter().map(|store| (store, Vec::new())).collect())
     }
 
-    /// Returns the drives and folders that a command about files applies to: `path`, or without one the
-    /// current directory if it is in a mount, else the top of the drive on this machine, else that of each
-    /// mounted project.
+    /// Returns the drives and folders that a file command applies to.
+    ///
+    /// Without `path`, the default is the current directory if it is in a mount, then the root of the local
+    /// drive, then the root of each mounted project.
     ///
     /// # Errors
     /// Same as [`CliContext::resolve_all_on_device`].
     pub fn resolve_folders(&self, path: Option<&Path>) -> Result<Vec<(StoreSettings, Vec<u8>)>> {
-        let here = Path::new(".");
-        let is_in_mount = || DriveTarget::resolve(here).is_ok_and(|target| target.source.is_some());
+        let current_dir = Path::new(".");
+        let is_in_mount = || DriveTarget::resolve(current_dir).is_ok_and(|target| target.source.is_some());
         if path.is_none() && is_in_mount() {
-            return Ok(vec![self.resolve(here)?]);
+            return Ok(vec![self.resolve(current_dir)?]);
         }
         let store = self.store()?;
-        if path.is_none() && self.projects_in(here)?.is_empty() && holds_drive(&store.data) {
+        if path.is_none() && self.projects_in(current_dir)?.is_empty() && contains_drive(&store.data) {
             return Ok(vec![(store, Vec::new())]);
         }
         self.resolve_all_on_device(path)
     }
 
-    /// Adds advice to the error of a command whose PATH argument was not found in the drive, if it exists on
-    /// this machine, or if there is no drive.
+    /// Improves a `NotFound` error for a PATH argument outside any mount, if the path exists locally or there
+    /// is no drive.
     pub fn explain(&self, error: Error) -> Error {
-        let Some(path) = self.outside.get().filter(|_| error.kind() == ErrorKind::NotFound) else {
+        let Some(path) = self.unmounted_path.get().filter(|_| error.kind() == ErrorKind::NotFound) else {
             return error;
         };
-        let what = format!("{} is not in a Larder mount", path.display());
-        // On a device without a drive of its own, the error would advise to make one.
-        if self.common.data.is_none() && self.store().is_ok_and(|store| !holds_drive(&store.data)) {
-            return Error::not_found(what).advise("mount the project, or name a path in one of its mounts");
+        let message = format!("{} is not in a Larder mount", path.display());
+        // On a device without its own drive, the original error would suggest creating one.
+        if self.options.data.is_none() && self.store().is_ok_and(|store| !contains_drive(&store.data)) {
+            return Error::not_found(message)
+                .with_hint("mount the project, or give a path inside one of its mounts");
         }
         if !path.exists() {
             return error;
         }
-        error.advise(format!("{what}, so it was taken for a path in the drive"))
+        error.with_hint(format!("{message}, so it was treated as a path in the drive"))
     }
 
-    /// Returns the data directories that a command without a path applies to: the one that `--data`
-    /// names, else the default drive if it exists, else all mounts of servers' projects. With
-    /// `of_devices` the default drive is skipped.
+    /// Returns the data directories for a command without a path: `--data` if given, then the default drive
+    /// if it exists, then all remote mounts. `remote_only` skips the default drive.
     ///
     /// # Errors
-    /// `NotFound` if there is none; errors from reading the mount table.
-    pub fn sources(&self, of_devices: bool) -> Result<Vec<PathBuf>> {
-        let usual = self.store()?.data;
-        if self.common.data.is_some() || (holds_drive(&usual) && !of_devices) {
-            return Ok(vec![usual]);
+    /// `NotFound` if there are none; errors from reading the mount table.
+    pub fn sources(&self, remote_only: bool) -> Result<Vec<PathBuf>> {
+        let default_data = self.store()?.data;
+        if self.options.data.is_some() || (contains_drive(&default_data) && !remote_only) {
+            return Ok(vec![default_data]);
         }
         Ok(target::remotes()?.into_iter().map(|(data, _)| data).collect())
     }
 
-    /// Returns the settings of the drive on this machine, if there is one, and those of all that is mounted
-    /// or published here. With `--data` it is only that drive. Scripts expect one drive: with `--json`, there
-    /// are others only if this machine has none.
+    /// Returns the settings of the local drive, if any, and of everything mounted or published on this
+    /// machine.
+    ///
+    /// With `--data`, only that drive is returned. With `--json`, the others are only included if there is no
+    /// local drive, because scripts expect a single drive.
     ///
     /// # Errors
     /// Errors from [`Config::store`], and from reading the mount table.
     pub fn all_drives(&self) -> Result<Vec<StoreSettings>> {
-        let own = self.store()?;
-        let is_chosen = self.common.data.is_some();
-        let has_own = is_chosen || holds_drive(&own.data);
-        let mut others = if is_chosen || (has_own && self.common.json) {
+        let local = self.store()?;
+        let is_explicit = self.options.data.is_some();
+        let has_local = is_explicit || contains_drive(&local.data);
+        let mut others = if is_explicit || (has_local && self.options.json) {
             Vec::new()
         } else {
             [target::all_mounts()?, publication::running()].concat()
         };
-        others.retain(|(data, _)| *data != own.data);
+        others.retain(|(data, _)| *data != local.data);
         let others = others.into_iter().map(|(data, _)| self.store_in(Some(data)));
-        has_own.then_some(Ok(own)).into_iter().chain(others).collect()
+        has_local.then_some(Ok(local)).into_iter().chain(others).collect()
     }
 
-    /// Sends `request` as [`progress::ask`] does, and prints the answer as [`CliContext::show`] does.
+    /// Sends `request` with [`progress::send_request`], and prints the response with [`CliContext::show`].
     ///
     /// # Errors
-    /// Errors from [`progress::ask`] and [`CliContext::show`].
-    pub fn answer<T: DeserializeOwned>(
+    /// Errors from [`progress::send_request`] and [`CliContext::show`].
+    pub fn request_and_show<T: DeserializeOwned>(
         &self,
         store: &StoreSettings,
         request: ControlRequest,
-        text: impl FnOnce(T) -> String,
+        format: impl FnOnce(T) -> String,
     ) -> Result<ExitCode> {
-        self.show(&progress::ask(store, request)?, text)?;
+        self.show(&progress::send_request(store, request)?, format)?;
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Prints an answer as one line of JSON with `--json`, otherwise as the whole lines that `text` returns
-    /// for it.
+    /// Prints a response as one line of JSON with `--json`, and otherwise formatted by `format`, which must
+    /// return complete lines.
     ///
     /// # Errors
-    /// `Unavailable` if a server of another version sent an answer that cannot be read.
-    pub fn show<T: DeserializeOwned>(&self, answer: &Value, text: impl FnOnce(T) -> String) -> Result<()> {
-        let shown = if self.common.json {
-            format!("{answer}\n")
+    /// `Unavailable` if the response cannot be decoded because the server runs a different version.
+    pub fn show<T: DeserializeOwned>(
+        &self,
+        response: &Value,
+        format: impl FnOnce(T) -> String,
+    ) -> Result<()> {
+        let text = if self.options.json {
+            format!("{response}\n")
         } else {
-            escape::lines(&text(decoded(answer)?)).into_owned()
+            escape::lines(&format(decode(response)?)).into_owned()
         };
-        output::print(&shown);
+        output::print(&text);
         Ok(())
     }
 
     /// Prints `line`, or `value` with `--json`.
     pub fn print(&self, line: &str, value: &Value) {
-        let shown = if self.common.json { value.to_string() } else { escape::lines(line).into_owned() };
-        output::print(&format!("{shown}\n"));
+        let text = if self.options.json { value.to_string() } else { escape::lines(line).into_owned() };
+        output::print(&format!("{text}\n"));
     }
 }

@@ -3,36 +3,36 @@
 use std::borrow::Cow;
 use std::fmt::Write;
 
-/// Returns true if `letter` could change how a terminal shows a line: control characters (ECMA-48 § 5.2 and §
-/// 5.3), and characters that change the text direction (Unicode Standard Annex #9 § 2).
-fn is_command(letter: char) -> bool {
-    letter.is_control()
-        || matches!(letter, '\u{200E}' | '\u{200F}' | '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
+/// Returns true if `character` could change how a terminal shows a line: control characters (ECMA-48 § 5.2
+/// and § 5.3), and characters that change the text direction (Unicode Standard Annex #9 § 2).
+fn is_terminal_control(character: char) -> bool {
+    character.is_control()
+        || matches!(character, '\u{200E}' | '\u{200F}' | '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Returns `text` as one line in which control characters are visible, as `\x1b` or `\u{202e}`.
 pub fn line(text: &str) -> Cow<'_, str> {
-    escaped(text, is_command)
+    escape_matching(text, is_terminal_control)
 }
 
-/// Does the same as [`line()`], but keeps line ends.
+/// Like [`line()`], but preserves newlines.
 pub fn lines(text: &str) -> Cow<'_, str> {
-    escaped(text, |letter| letter != '\n' && is_command(letter))
+    escape_matching(text, |character| character != '\n' && is_terminal_control(character))
 }
 
-fn escaped(text: &str, is_meant: impl Fn(char) -> bool) -> Cow<'_, str> {
-    if !text.contains(&is_meant) {
+fn escape_matching(text: &str, should_escape: impl Fn(char) -> bool) -> Cow<'_, str> {
+    if !text.contains(&should_escape) {
         return Cow::Borrowed(text);
     }
-    let mut shown = String::with_capacity(text.len() + 16);
-    for letter in text.chars() {
-        match u32::from(letter) {
-            _ if !is_meant(letter) => shown.push(letter),
-            code @ 0..0x80 => write!(shown, "\\x{code:02x}").expect("a String takes all"),
-            code => write!(shown, "\\u{{{code:x}}}").expect("a String takes all"),
+    let mut output = String::with_capacity(text.len() + 16);
+    for character in text.chars() {
+        match u32::from(character) {
+            _ if !should_escape(character) => output.push(character),
+            code @ 0..0x80 => write!(output, "\\x{code:02x}").expect("writing to a String succeeds"),
+            code => write!(output, "\\u{{{code:x}}}").expect("writing to a String succeeds"),
         }
     }
-    Cow::Owned(shown)
+    Cow::Owned(output)
 }
 
 #[cfg(test)]
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn control_characters_are_escaped_and_letters_are_kept() {
+    fn escapes_only_control_characters() {
         assert_eq!(line("\x1b]0;pwned\x07"), "\\x1b]0;pwned\\x07");
         assert_eq!(
             line("a\nb\tc\u{9b}31m\u{202e}gpj.exe\x7f"),

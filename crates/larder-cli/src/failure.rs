@@ -1,5 +1,6 @@
-//! Reports how a command failed: a message and advice on standard error, or one line of JSON with the fields
-//! of the device API, and an exit code for the kind of error.
+//! Reports a command's failure on standard error, and maps the error kind to an exit code.
+//!
+//! The report is a message with an optional hint, or one line of JSON in the device API's error format.
 
 use super::escape;
 use larder_core::{Error, ErrorKind};
@@ -13,9 +14,9 @@ const EX_TEMPFAIL: u8 = 75;
 /// The meaning of the exit codes, for the man pages.
 pub const EXIT_CODES: [(u8, &str); 4] = [
     (0, "Success."),
-    (1, "The command failed, `doctor` found a problem, or `status` a dead mount."),
-    (2, "Wrong arguments or configuration."),
-    (EX_TEMPFAIL, "The command failed for now: try again later."),
+    (1, "The command failed, `doctor` found a problem, or `status` found a dead mount."),
+    (2, "Invalid arguments or configuration."),
+    (EX_TEMPFAIL, "Temporary failure: try again later."),
 ];
 
 pub fn exit_code(kind: ErrorKind) -> u8 {
@@ -41,29 +42,30 @@ pub fn exit_code(kind: ErrorKind) -> u8 {
     }
 }
 
-/// Prints the error, with advice if there is any, and returns the exit code.
+/// Prints the error and its hint, if any, and returns the exit code.
 pub fn report(error: &Error, as_json: bool) -> ExitCode {
-    let text = if as_json { format!("{}\n", value(error)) } else { text(error) };
-    // Without standard error, the exit code still shows that the command failed.
+    let text = if as_json { format!("{}\n", error_json(error)) } else { text(error) };
+    // If standard error is closed, the exit code still signals the failure.
     let _ = std::io::stderr().write_all(text.as_bytes());
     ExitCode::from(exit_code(error.kind()))
 }
 
 fn text(error: &Error) -> String {
-    let what = error.to_string();
-    let hint = error.hint().filter(|hint| !what.contains(hint));
+    let message = error.to_string();
+    let hint = error.hint().filter(|hint| !message.contains(hint));
     let hint = hint.map_or_else(String::new, |hint| format!("hint: {}\n", escape::lines(hint)));
-    format!("larder: {}\n{hint}", escape::lines(&what))
+    format!("larder: {}\n{hint}", escape::lines(&message))
 }
 
-/// Returns the fields `kind`, `what` and, if there is advice, `hint`. Source:
-/// crates/larder-protocol/PROTOCOL.md.
-fn value(error: &Error) -> Value {
-    let mut value = json!({ "kind": error.kind().as_str(), "what": error.to_string() });
+/// Returns the fields `kind`, `code`, `what` and, if present, `hint`. See
+/// crates/larder-device-proto/PROTOCOL.md.
+fn error_json(error: &Error) -> Value {
+    let mut error_json =
+        json!({ "kind": error.kind().as_str(), "code": error.code(), "what": error.to_string() });
     if let Some(hint) = error.hint() {
-        value["hint"] = hint.into();
+        error_json["hint"] = hint.into();
     }
-    value
+    error_json
 }
 
 #[cfg(test)]
@@ -71,14 +73,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_is_printed_with_its_advice() {
-        let error = Error::conflict("port \x1b4918 is in use").advise("choose another one");
+    fn error_is_printed_with_its_hint() {
+        let error = Error::conflict("port \x1b4918 is in use").with_hint("choose another one");
         assert_eq!(text(&error), "larder: port \\x1b4918 is in use\nhint: choose another one\n");
-        let fields =
-            json!({ "kind": "conflict", "what": "port \x1b4918 is in use", "hint": "choose another one" });
-        assert_eq!(value(&error), fields);
+        let fields = json!({
+            "kind": "conflict",
+            "code": "conflict",
+            "what": "port \x1b4918 is in use",
+            "hint": "choose another one",
+        });
+        assert_eq!(error_json(&error), fields);
         let plain = Error::not_found("/x does not exist");
         assert_eq!(text(&plain), "larder: /x does not exist\n");
-        assert_eq!(value(&plain), json!({ "kind": "not-found", "what": "/x does not exist" }));
+        assert_eq!(
+            error_json(&plain),
+            json!({ "kind": "not-found", "code": "not-found", "what": "/x does not exist" })
+        );
     }
 }

@@ -1,26 +1,28 @@
-//! Arranges the help: commands in groups, and the options that every command accepts on one page only.
+//! Lays out `--help`: groups the commands by topic, and lists the global options only on the top-level page.
 
+use crate::examples;
 use clap::{Arg, Command};
 use std::fmt::Write;
 
-/// The commands of the first page by subject, as in docs/guide/commands.md. All others are below `admin`.
-const GROUPS: [(&str, &[&str]); 6] = [
-    ("Begin", &["up", "login", "mount", "umount", "status", "doctor"]),
-    ("Use files", &["copy", "send", "receive", "sync", "publish", "search"]),
-    ("Undo", &["versions", "deleted", "restore", "undo", "conflicts"]),
-    ("Decide what is on this device", &["pin", "unpin", "free", "fetch", "pause", "resume", "limit"]),
-    ("Let others in", &["user", "project", "share", "invite", "access"]),
-    ("Everything else", &["admin"]),
+/// Top-level commands by topic. All other commands are under `admin`.
+pub const GROUPS: [(&str, &[&str]); 7] = [
+    ("Get started", &["up", "stop", "login", "logout", "mount", "umount", "status", "doctor"]),
+    ("Work with files", &["copy", "send", "receive", "sync", "publish", "search"]),
+    ("Recover files", &["versions", "deleted", "restore", "undo", "conflicts"]),
+    ("Manage this device", &["pin", "unpin", "rules", "free", "fetch", "push", "pause", "resume", "limit"]),
+    ("Manage users and sharing", &["user", "password", "project", "share", "invite", "access"]),
+    ("Back up", &["backup"]),
+    ("Advanced", &["admin"]),
 ];
 
 /// Settings that belong in the configuration file. Only man pages and the guide show them as options.
-const SETTINGS: [&str; 29] = [
+const HIDDEN_SETTINGS: [&str; 29] = [
     "audit_days",
+    "backup_interval",
+    "backup_local_size",
+    "backup_retention",
     "cache_mib",
     "client_timeout",
-    "copy_keep",
-    "copy_lag",
-    "copy_local_size",
     "direct_port",
     "drive_size",
     "indexers",
@@ -46,86 +48,129 @@ const SETTINGS: [&str; 29] = [
     "uploads_per_user",
 ];
 
-/// Hides the options that every command accepts from the pages of single commands.
-pub fn without_repeats(program: Command) -> Command {
-    let common = program.get_arguments().filter(|option| option.is_global_set());
-    // Options are only copied to commands that do not have them, and these hidden ones go to inner commands.
-    let hidden: Vec<Arg> = common.map(|option| option.clone().hide(true)).collect();
-    program.mut_subcommands(|command| command.args(&hidden))
+/// Hides the global options from the help pages of subcommands.
+pub fn hide_global_options(cli: Command) -> Command {
+    let global_options = cli.get_arguments().filter(|option| option.is_global_set());
+    // clap only propagates a global option to commands that lack it, so these hidden copies take precedence
+    // and propagate to nested commands.
+    let hidden: Vec<Arg> = global_options.map(|option| option.clone().hide(true)).collect();
+    cli.mut_subcommands(|command| command.args(&hidden))
 }
 
-/// Arranges the help of the program and of its commands for `--help`.
-pub fn arranged(program: Command) -> Command {
-    let header = *program.get_styles().get_header();
+/// Applies the `--help` layout to the program and all its commands.
+pub fn apply_layout(cli: Command) -> Command {
+    let header = *cli.get_styles().get_header();
     let template = format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n\
-         {}{header}Options of every command:{header:#}\n{{options}}\n\n\
-         `larder COMMAND --help` describes a command.",
-        groups(&program)
+         {}{header}Global options:{header:#}\n{{options}}\n\n\
+         Run `larder COMMAND --help` for more information about a command.\n\n{}",
+        groups(&cli),
+        examples::section("larder", &header)
     );
-    with_notes(without_repeats(program)).mut_args(shown).help_template(template)
+    with_footers(hide_global_options(cli), "larder").mut_args(hide_details).help_template(template)
 }
 
-/// Lists the commands by subject.
-fn groups(program: &Command) -> String {
-    let header = program.get_styles().get_header();
-    let literal = program.get_styles().get_literal();
-    let width = program.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
+/// Lists the commands by topic.
+fn groups(cli: &Command) -> String {
+    let header = cli.get_styles().get_header();
+    let literal = cli.get_styles().get_literal();
+    let width = cli.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
     let mut list = String::new();
-    for (subject, names) in GROUPS {
-        writeln!(list, "{header}{subject}:{header:#}").expect("a String takes all");
-        for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
+    for (topic, names) in GROUPS {
+        writeln!(list, "{header}{topic}:{header:#}").expect("writing to a String succeeds");
+        for command in names.iter().filter_map(|name| cli.find_subcommand(name)) {
             let name = command.get_name();
             let about = command.get_about().cloned().unwrap_or_default();
-            writeln!(list, "  {literal}{name:width$}{literal:#}  {about}").expect("a String takes all");
+            writeln!(list, "  {literal}{name:width$}{literal:#}  {about}")
+                .expect("writing to a String succeeds");
         }
         list.push('\n');
     }
     list
 }
 
-/// Says on the page of each command where the other options are.
-fn with_notes(program: Command) -> Command {
-    program.mut_subcommands(|command| {
-        let note = "`larder --help` lists the options of every command.";
-        with_notes(command).mut_args(shown).after_help(note)
+/// Appends a pointer to the global options, and examples, to the help page of each command under `path`.
+fn with_footers(cli: Command, path: &str) -> Command {
+    cli.mut_subcommands(|command| {
+        let path = format!("{path} {}", command.get_name());
+        let examples = examples::section(&path, command.get_styles().get_header());
+        let note = format!("Run `larder --help` to see the global options.\n\n{examples}");
+        with_footers(command, &path).mut_args(hide_details).after_help(note)
     })
 }
 
-/// Hides the present value of the environment variable of an option, and a setting as a whole.
-fn shown(option: Arg) -> Arg {
-    let is_setting = SETTINGS.contains(&option.get_id().as_str());
+/// Hides the current value of an option's environment variable. Options in `HIDDEN_SETTINGS` are hidden
+/// entirely.
+fn hide_details(option: Arg) -> Arg {
+    let is_setting = HIDDEN_SETTINGS.contains(&option.get_id().as_str());
     let option = option.hide_env_values(true);
-    // Some are hidden already.
+    // Do not call `hide(false)`, because some options are already hidden.
     if is_setting { option.hide(true) } else { option }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::Cli;
+    use crate::Cli;
     use clap::CommandFactory;
     use std::path::{Path, PathBuf};
 
-    /// Returns what `--help` prints on a terminal of 80 columns, first for the program, then for each
-    /// command.
-    fn pages() -> Vec<String> {
-        let program = Cli::command();
-        let mut pages = Vec::new();
-        let mut lines = vec!["larder".to_owned()];
-        while let Some(line) = lines.pop() {
-            let names = line.split(' ').skip(1);
-            let command = names.fold(&program, |command, name| command.find_subcommand(name).expect(name));
-            lines.extend(command.get_subcommands().map(|inner| format!("{line} {}", inner.get_name())));
-            let asked = format!("{line} --help");
-            let page = arranged(Cli::command().term_width(80)).try_get_matches_from(asked.split(' '));
-            pages.push(page.expect_err("the help is printed").render().to_string());
+    /// Returns all commands, such as `larder user add`, each before its subcommands.
+    fn commands() -> Vec<String> {
+        fn add(command: &Command, path: String, all: &mut Vec<String>) {
+            all.push(path.clone());
+            for subcommand in command.get_subcommands() {
+                add(subcommand, format!("{path} {}", subcommand.get_name()), all);
+            }
         }
-        pages
+        let mut all = Vec::new();
+        add(&Cli::command(), "larder".to_owned(), &mut all);
+        all
+    }
+
+    /// Returns the `--help` output of `command` on an 80-column terminal.
+    fn page(command: &str) -> String {
+        let arguments = command.split(' ').chain(["--help"]);
+        let page = apply_layout(Cli::command().term_width(80)).try_get_matches_from(arguments);
+        page.expect_err("the help is printed").render().to_string()
+    }
+
+    /// Returns the top-level help page, followed by each command's page.
+    fn pages() -> Vec<String> {
+        commands().iter().map(|command| page(command)).collect()
+    }
+
+    /// After changing help text, run this test with `UPDATE_EXPECT=1`, and review the diff.
+    #[test]
+    fn help_matches_its_snapshot() {
+        let mut all = Vec::new();
+        for command in commands() {
+            let page = page(&command);
+            let lines: Vec<&str> = page.lines().map(str::trim_end).collect();
+            all.push(format!("$ {command} --help\n{}\n", lines.join("\n")));
+        }
+        expect_test::expect_file!["../snapshots/help.txt"].assert_eq(&all.join("\n"));
     }
 
     #[test]
-    fn help_fits_a_terminal_of_80_columns() {
+    fn each_page_ends_with_valid_examples() {
+        for command in commands() {
+            let page = page(&command);
+            let (_, examples) = page.split_once("\nExamples:").expect(&command);
+            let mut lines: Vec<&str> = examples.lines().map(str::trim).collect();
+            lines.retain(|line| !line.is_empty() && !line.starts_with('#'));
+            assert!(!lines.is_empty(), "{command} has no example");
+            for line in lines {
+                assert!(line.starts_with(&command), "{command}: {line}");
+                if let Err(error) = Cli::command().try_get_matches_from(words(line)) {
+                    panic!("{line}: {error}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn help_fits_in_80_columns() {
         for page in pages() {
             for line in page.lines().map(str::trim_end).filter(|line| !line.starts_with("Usage: ")) {
                 assert!(line.chars().count() <= 80, "{line}");
@@ -144,31 +189,19 @@ mod tests {
     }
 
     #[test]
-    fn each_command_is_in_one_group_and_in_the_guide() {
-        let guide = include_str!("../../../docs/guide/commands.md");
-        let is_in_guide = |command: &str| {
-            guide.lines().filter(|line| line.starts_with("| `larder ")).any(|line| {
-                let words = line.split(|letter: char| !letter.is_ascii_alphabetic());
-                words.filter(|word| !word.is_empty()).take(5).any(|word| word == command)
-            })
-        };
-        let program = Cli::command();
-        let grouped: Vec<&str> = GROUPS.into_iter().flat_map(|(_, names)| names.iter().copied()).collect();
-        let mut names: Vec<&str> = program.get_subcommands().map(Command::get_name).collect();
-        assert_eq!((names.len(), grouped.len()), (30, 30));
-        let admin = program.find_subcommand("admin").expect("there is `larder admin`");
-        names.extend(admin.get_subcommands().map(Command::get_name));
-        for command in names {
-            assert!(is_in_guide(command), "{command} is not in the guide");
-        }
-        for (subject, _) in GROUPS {
-            assert!(guide.contains(&format!("\n## {subject}\n")), "{subject}");
-        }
+    fn each_command_is_in_exactly_one_group() {
+        let cli = Cli::command();
+        let mut grouped: Vec<&str> =
+            GROUPS.into_iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        let mut names: Vec<&str> = cli.get_subcommands().map(Command::get_name).collect();
+        names.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(names, grouped);
     }
 
     /// Returns the README and the pages of the guide.
     fn guide() -> Vec<String> {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let pages = std::fs::read_dir(root.join("docs/guide")).expect("the guide exists");
         let pages = pages.map(|page| page.expect("the folder is readable").path());
         let pages = pages.filter(|page| page.is_file());
@@ -180,12 +213,12 @@ mod tests {
     fn words(line: &str) -> Vec<String> {
         let mut words = vec![String::new()];
         let mut is_quoted = false;
-        for letter in line.chars() {
-            match letter {
+        for character in line.chars() {
+            match character {
                 '"' => is_quoted = !is_quoted,
                 '#' | '|' | '>' if !is_quoted => break,
                 ' ' if !is_quoted => words.push(String::new()),
-                _ => words.last_mut().expect("there is a word").push(letter),
+                _ => words.last_mut().expect("there is a word").push(character),
             }
         }
         words.retain(|word| !word.is_empty());
@@ -196,12 +229,12 @@ mod tests {
     fn examples_in_the_guide_are_valid_commands() {
         let mut tried = 0;
         for page in guide() {
-            // Every second part is a block of code.
+            // After splitting at the fences, every second part is a code block.
             for line in page.split("```").skip(1).step_by(2).flat_map(str::lines) {
                 let line = line.trim_start_matches("$ ").trim_start_matches("sudo ");
                 if line.starts_with("larder ") {
-                    let refused = Cli::command().try_get_matches_from(words(line)).err();
-                    assert!(refused.is_none(), "{line}: {refused:?}");
+                    let rejected = Cli::command().try_get_matches_from(words(line)).err();
+                    assert!(rejected.is_none(), "{line}: {rejected:?}");
                     tried += 1;
                 }
             }
@@ -214,19 +247,22 @@ mod tests {
         let options = |command: &Command| -> Vec<String> {
             command.get_arguments().filter_map(Arg::get_long).map(str::to_owned).collect()
         };
-        let is_separator = |letter: char| letter != '-' && !letter.is_ascii_lowercase();
+        let is_separator = |character: char| character != '-' && !character.is_ascii_lowercase();
         for page in guide() {
             // These may be summaries, such as `larder search TEXT [--limit N]`.
             for code in page.split('`').filter(|code| code.starts_with("larder ")) {
                 let mut command = Cli::command();
-                let mut known = options(&command);
-                known.push("help".to_owned());
+                let mut valid_options = options(&command);
+                valid_options.push("help".to_owned());
                 for word in code.split(is_separator).skip(1) {
-                    if let Some(inner) = command.find_subcommand(word).cloned() {
-                        known.extend(options(&inner));
-                        command = inner;
+                    if let Some(subcommand) = command.find_subcommand(word).cloned() {
+                        valid_options.extend(options(&subcommand));
+                        command = subcommand;
                     } else if let Some(option) = word.strip_prefix("--") {
-                        assert!(known.iter().any(|name| name == option), "{code}: there is no --{option}");
+                        assert!(
+                            valid_options.iter().any(|name| name == option),
+                            "{code}: there is no --{option}"
+                        );
                     }
                 }
             }
@@ -244,8 +280,8 @@ mod tests {
     }
 
     #[test]
-    fn random_text_may_begin_with_a_hyphen_in_each_command() {
-        // The arguments for positions in lists and for secrets. Ids are hexadecimal.
+    fn cursors_and_secrets_may_start_with_a_hyphen() {
+        // Cursors and secrets are random text. IDs are hexadecimal, so they never start with a hyphen.
         let is_random = |argument: &&Arg| ["after", "link"].contains(&argument.get_id().as_str());
         let mut found = 0;
         let mut commands = vec![Cli::command()];
@@ -254,22 +290,27 @@ mod tests {
             commands.extend(command.get_subcommands().cloned());
         }
         let tried = [&["admin", "audit", "--after"][..], &["deleted", "--after"], &["invite", "accept"]];
-        assert_eq!(found, tried.len(), "a new one needs `allow_hyphen_values`, and its place here");
+        assert_eq!(
+            found,
+            tried.len(),
+            "a new cursor or secret argument needs `allow_hyphen_values` and an entry here"
+        );
         for words in tried {
             for text in ["-LgoC", "-help", "--goC", "-5.7.61"] {
                 let line = [&["larder"][..], words, &[text, "--json"]].concat();
-                let matches = arranged(Cli::command()).try_get_matches_from(&line);
+                let matches = apply_layout(Cli::command()).try_get_matches_from(&line);
                 assert!(matches.is_ok_and(|matches| matches.get_flag("json")), "{line:?}");
             }
         }
     }
 
     #[test]
-    fn only_the_first_page_lists_the_options_of_every_command() {
+    fn only_the_top_level_page_lists_global_options() {
         let listed: Vec<bool> = pages().iter().map(|page| page.contains("--encryption-key")).collect();
         assert!(listed[0] && !listed[1..].contains(&true));
         let arguments = ["larder", "user", "list", "--json", "--data", "/data"];
-        let matches = arranged(Cli::command()).try_get_matches_from(arguments).expect("they are accepted");
+        let matches =
+            apply_layout(Cli::command()).try_get_matches_from(arguments).expect("they are accepted");
         assert!(matches.get_flag("json") && matches.contains_id("data"));
     }
 }

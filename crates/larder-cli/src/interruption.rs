@@ -1,28 +1,29 @@
-//! Lets a run end at a signal, so that it can say what it has done.
+//! Stops a command gracefully on a signal, so that it can report what it has done.
 
-use crate::cli::failure::exit_code;
-use crate::daemon::signals::{BlockingSignals, Wake};
+use crate::failure::exit_code;
 use larder_core::{Error, ErrorKind, Result};
+use larder_daemon::signals::{BlockingSignals, WakeReason};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The longest time that a run takes to end. A second signal ends it at once.
-const END_WAIT: Duration = Duration::from_secs(5);
+/// Grace period before the process is forced to exit. A second signal exits immediately.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// Calls `end` at a signal, to end the calls to the server, and so the run. The result is true from then on.
-pub fn end_calls(end: Box<dyn Fn() + Send>) -> Result<Arc<AtomicBool>> {
+/// Calls `cancel` when a stop signal arrives. `cancel` should abort the requests to the server, which stops
+/// the command. The returned flag is set once the signal has arrived.
+pub fn cancel_on_signal(cancel: Box<dyn Fn() + Send>) -> Result<Arc<AtomicBool>> {
     let mut signals = BlockingSignals::listen()?;
     let was_interrupted = Arc::new(AtomicBool::new(false));
-    let is_over = was_interrupted.clone();
+    let flag = was_interrupted.clone();
     let wait = move || {
-        while signals.wait(Duration::MAX) != Wake::Stop {}
-        is_over.store(true, Ordering::Relaxed);
-        end();
-        while signals.wait(END_WAIT) == Wake::Look {}
+        while signals.wait(Duration::MAX) != WakeReason::Stop {}
+        flag.store(true, Ordering::Relaxed);
+        cancel();
+        while signals.wait(GRACE_PERIOD) == WakeReason::Reload {}
         std::process::exit(exit_code(ErrorKind::Unavailable).into());
     };
-    // It ends with the process.
+    // The thread is detached and exits with the process.
     let started = std::thread::Builder::new().name("larder-signals".to_owned()).spawn(wait);
     started.map_err(|e| Error::io("starting a thread", e))?;
     Ok(was_interrupted)

@@ -1,34 +1,50 @@
-//! The command line: parses arguments, and prints answers.
+//! The `larder` command line: parses arguments, sends requests and prints the responses.
 //!
-//! The documentation of commands and arguments is the text of `larder --help`.
+//! Start reading at [`main`]. Note that doc comments on the clap types are the text of `larder --help`.
 //!
-//! - `commands` has a module for each command, with its arguments and implementation; `team` has those about
-//!   people, and `drive_copy` those about the copy of a drive.
-//! - `context` has what all commands share; `target` and `project_path` find the drive or server that they
-//!   use.
-//! - `output`, `progress`, `screen`, `prompt` and `failure` write to the terminal, which `escape` protects
-//!   from names.
-//! - `help` arranges `larder --help`. `systemd` asks about the units of Larder. `interruption` ends a command
-//!   at a signal.
+//! - `commands` has one module per command, with its arguments and implementation. `api` has the commands
+//!   that use a server's REST API, and `backup` has `larder backup`.
+//! - `context` holds the state that all commands share. `target` and `project_path` resolve arguments to a
+//!   drive or server.
+//! - `output`, `progress`, `screen`, `prompt` and `failure` write to the terminal, and `escape` sanitizes
+//!   untrusted text for them.
+//! - `help` and `examples` lay out `larder --help`.
+//! - `systemd` queries and controls Larder's units, and `interruption` stops a command on a signal.
 
-pub mod commands;
-pub mod context;
-pub mod drive_copy;
-pub mod escape;
-pub mod failure;
-pub mod help;
-pub mod interruption;
-pub mod output;
-pub mod progress;
-pub mod project_path;
-pub mod prompt;
-pub mod screen;
-pub mod systemd;
-pub mod target;
-pub mod team;
+mod api;
+mod backup;
+mod commands;
+mod context;
+mod escape;
+mod examples;
+mod failure;
+mod help;
+mod interruption;
+mod output;
+mod progress;
+mod project_path;
+mod prompt;
+#[cfg(test)]
+mod reference;
+mod screen;
+mod systemd;
+mod target;
 
-use crate::config::options::Common;
-use clap::error::ErrorKind;
+use api::audit::AuditArgs;
+use api::copy::CopyArgs;
+use api::invite::InviteArgs;
+use api::password::PasswordArgs;
+use api::project::ProjectArgs;
+use api::rooms::{ReceiveArgs, SendArgs};
+use api::schedule::ScheduleArgs;
+use api::search::SearchArgs;
+use api::share::ShareArgs;
+use api::token::AccessArgs;
+use api::transfers::TransfersArgs;
+use api::undo::UndoArgs;
+use api::user::UserArgs;
+use backup::BackupCommand;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use commands::completions::{CompletionsArgs, ManArgs};
 use commands::conflicts::ConflictsArgs;
@@ -48,6 +64,7 @@ use commands::publish::PublishArgs;
 use commands::push::PushArgs;
 use commands::rules::{PinArgs, RulesArgs, UnpinArgs};
 use commands::status::StatusArgs;
+use commands::stop::StopArgs;
 use commands::store::{GcArgs, RebuildArgs, ScrubArgs, StatsArgs};
 use commands::sync::SyncArgs;
 use commands::unlock::UnlockArgs;
@@ -55,50 +72,40 @@ use commands::up::UpArgs;
 use commands::why::WhyArgs;
 use context::CliContext;
 use larder_core::{Error, Result};
-use larder_drive::fetch::FetchOrder;
+use larder_daemon::config::options::GlobalOptions;
+use larder_drive::fetch::FetchCommand;
 use std::process::ExitCode;
-use team::audit::AuditArgs;
-use team::copy::CopyArgs;
-use team::invite::InviteArgs;
-use team::password::PasswordArgs;
-use team::project::ProjectArgs;
-use team::rooms::{ReceiveArgs, SendArgs};
-use team::schedule::ScheduleArgs;
-use team::search::SearchArgs;
-use team::share::ShareArgs;
-use team::token::AccessArgs;
-use team::transfers::TransfersArgs;
-use team::undo::UndoArgs;
-use team::user::UserArgs;
 
 /// A self-hosted network drive with WebDAV access and a Linux mount
 #[derive(Parser, Debug)]
-#[command(name = "larder", version, about, max_term_width = 100)]
+#[command(name = "larder", version, max_term_width = 100)]
 struct Cli {
     /// Options that every command accepts.
     #[command(flatten)]
-    common: Common,
+    common: GlobalOptions,
     #[command(subcommand)]
     command: Command,
 }
 
-/// The commands. `help` shows those of a household, and those of `admin` below it.
+/// All commands. `help` lists the everyday commands, with the `admin` commands below them.
 #[derive(Subcommand, Debug)]
 #[expect(clippy::large_enum_variant, reason = "a process has only one command")]
 enum Command {
     #[command(flatten)]
-    Household(HouseholdCommand),
-    /// Maintain a server, and see details
+    Household(EverydayCommand),
+    /// Maintenance and diagnostic commands
     #[command(subcommand)]
     Admin(AdminCommand),
 }
 
-/// What a household needs.
+/// Everyday commands.
 #[derive(Subcommand, Debug)]
 #[expect(clippy::large_enum_variant, reason = "a process has one command")]
-enum HouseholdCommand {
+enum EverydayCommand {
     Up(UpArgs),
+    Stop(StopArgs),
     Login(LoginArgs),
+    Logout(LogoutArgs),
     Mount(MountArgs),
     Umount(UmountArgs),
     Status(StatusArgs),
@@ -116,31 +123,33 @@ enum HouseholdCommand {
     Conflicts(ConflictsArgs),
     Pin(PinArgs),
     Unpin(UnpinArgs),
+    Rules(RulesArgs),
     Free(FreeArgs),
     Fetch(FetchArgs),
-    /// Pause fetches and pushes; programs can still read files
+    Push(PushArgs),
+    /// Pause background transfers; applications can still read files
     Pause(TransferSelection),
-    /// Resume paused fetches and pushes
+    /// Resume paused transfers
     Resume(TransferSelection),
     Limit(LimitArgs),
     User(UserArgs),
+    Password(PasswordArgs),
     Project(ProjectArgs),
     Share(ShareArgs),
     Invite(InviteArgs),
     Access(AccessArgs),
+    /// Manage the backup of the drive in an S3 bucket
+    #[command(subcommand)]
+    Backup(BackupCommand),
 }
 
-/// What is rarely needed.
+/// Commands that are rarely needed.
 #[derive(Subcommand, Debug)]
 enum AdminCommand {
-    Logout(LogoutArgs),
-    Password(PasswordArgs),
     Schedule(ScheduleArgs),
-    Push(PushArgs),
-    /// Cancel fetches; data that has arrived stays
+    /// Cancel fetches, keeping the data that was already downloaded
     Cancel(TransferSelection),
     Transfers(TransfersArgs),
-    Rules(RulesArgs),
     Why(WhyArgs),
     Manifest(ManifestArgs),
     Events(EventsArgs),
@@ -154,17 +163,31 @@ enum AdminCommand {
     Man(ManArgs),
 }
 
-/// Runs the command line of this process. Returns its exit code.
-pub fn run() -> ExitCode {
-    let matches = help::arranged(Cli::command()).try_get_matches();
+/// Runs the command given on the command line, and returns its exit status.
+pub fn main() -> ExitCode {
+    // A mount re-executes this binary as its supervisor.
+    if let Some(code) = larder_fuse::supervise(larder_daemon::random::jitter) {
+        return code;
+    }
+    // A server re-executes this binary to decode each image.
+    if let Some(code) = larder_thumbnails::decoder() {
+        return code;
+    }
+    larder_daemon::process::init();
+    run()
+}
+
+/// Parses and runs the command line, and returns the exit code.
+fn run() -> ExitCode {
+    let matches = help::apply_layout(Cli::command()).try_get_matches();
     let Cli { common, command } = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
-        Err(error) => return not_run(&error),
+        Err(error) => return report_parse_outcome(&with_share_tip(error)),
     };
     let as_json = common.json;
     let context = match &command {
-        // Works even if the configuration file is wrong.
-        Command::Admin(admin) if admin.needs_no_settings() => Ok(CliContext::default()),
+        // These commands must work even if the configuration file is invalid.
+        Command::Admin(admin) if admin.ignores_config() => Ok(CliContext::default()),
         _ => CliContext::load(common),
     };
     match context.and_then(|context| command.run(&context).map_err(|error| context.explain(error))) {
@@ -173,16 +196,26 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// Prints the help or the version, or the error in the arguments. Returns the exit code.
-fn not_run(outcome: &clap::Error) -> ExitCode {
+/// Suggests `larder share create PATH` when the user types `larder share PATH`.
+fn with_share_tip(mut error: clap::Error) -> clap::Error {
+    let is_share = error.get(ContextKind::Usage).is_some_and(|usage| usage.to_string().contains(" share "));
+    if is_share && let Some(path) = error.get(ContextKind::InvalidSubcommand) {
+        let tip = format!("to create a share link, run `larder share create {path}`");
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
+}
+
+/// Prints the help, the version or a usage error, and returns the exit code.
+fn report_parse_outcome(outcome: &clap::Error) -> ExitCode {
     if outcome.use_stderr() && std::env::args_os().any(|argument| argument == "--json") {
         let text = outcome.render().to_string();
-        let what = match outcome.kind() {
-            ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => "a command is missing",
-            // The rest is a summary of the arguments.
+        let message = match outcome.kind() {
+            ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => "no command given",
+            // Keep only the first paragraph. The rest is the usage summary.
             _ => text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: "),
         };
-        return failure::report(&Error::invalid(what).advise("`--help` lists the arguments"), true);
+        return failure::report(&Error::invalid(message).with_hint("see `--help` for usage"), true);
     }
     // Fails only if the output is closed.
     let _ = outcome.print();
@@ -198,57 +231,59 @@ impl Command {
     }
 }
 
-impl HouseholdCommand {
+impl EverydayCommand {
     fn run(self, context: &CliContext) -> Result<ExitCode> {
         match self {
-            HouseholdCommand::Up(args) => args.run(context),
-            HouseholdCommand::Login(args) => args.run(context),
-            HouseholdCommand::Mount(args) => args.run(context),
-            HouseholdCommand::Umount(args) => args.run(context),
-            HouseholdCommand::Status(args) => args.run(context),
-            HouseholdCommand::Doctor(args) => args.run(context),
-            HouseholdCommand::Copy(args) => args.run(context),
-            HouseholdCommand::Send(args) => args.run(context),
-            HouseholdCommand::Receive(args) => args.run(context),
-            HouseholdCommand::Sync(args) => args.run(context),
-            HouseholdCommand::Publish(args) => args.run(context),
-            HouseholdCommand::Search(args) => args.run(context),
-            HouseholdCommand::Versions(args) => args.run(context),
-            HouseholdCommand::Deleted(args) => args.run(context),
-            HouseholdCommand::Restore(args) => args.run(context),
-            HouseholdCommand::Undo(args) => args.run(context),
-            HouseholdCommand::Conflicts(args) => args.run(context),
-            HouseholdCommand::Pin(args) => args.run(context),
-            HouseholdCommand::Unpin(args) => args.run(context),
-            HouseholdCommand::Free(args) => args.run(context),
-            HouseholdCommand::Fetch(args) => args.run(context),
-            HouseholdCommand::Pause(transfers) => transfers.run(context, FetchOrder::Pause),
-            HouseholdCommand::Resume(transfers) => transfers.run(context, FetchOrder::Resume),
-            HouseholdCommand::Limit(args) => args.run(context),
-            HouseholdCommand::User(args) => args.run(context),
-            HouseholdCommand::Project(args) => args.run(context),
-            HouseholdCommand::Share(args) => args.run(context),
-            HouseholdCommand::Invite(args) => args.run(context),
-            HouseholdCommand::Access(args) => args.run(context),
+            EverydayCommand::Up(args) => args.run(context),
+            EverydayCommand::Stop(args) => args.run(context),
+            EverydayCommand::Login(args) => args.run(context),
+            EverydayCommand::Logout(args) => args.run(context),
+            EverydayCommand::Mount(args) => args.run(context),
+            EverydayCommand::Umount(args) => args.run(context),
+            EverydayCommand::Status(args) => args.run(context),
+            EverydayCommand::Doctor(args) => args.run(context),
+            EverydayCommand::Copy(args) => args.run(context),
+            EverydayCommand::Send(args) => args.run(context),
+            EverydayCommand::Receive(args) => args.run(context),
+            EverydayCommand::Sync(args) => args.run(context),
+            EverydayCommand::Publish(args) => args.run(context),
+            EverydayCommand::Search(args) => args.run(context),
+            EverydayCommand::Versions(args) => args.run(context),
+            EverydayCommand::Deleted(args) => args.run(context),
+            EverydayCommand::Restore(args) => args.run(context),
+            EverydayCommand::Undo(args) => args.run(context),
+            EverydayCommand::Conflicts(args) => args.run(context),
+            EverydayCommand::Pin(args) => args.run(context),
+            EverydayCommand::Unpin(args) => args.run(context),
+            EverydayCommand::Rules(args) => args.run(context),
+            EverydayCommand::Free(args) => args.run(context),
+            EverydayCommand::Fetch(args) => args.run(context),
+            EverydayCommand::Push(args) => args.run(context),
+            EverydayCommand::Pause(transfers) => transfers.run(context, FetchCommand::Pause),
+            EverydayCommand::Resume(transfers) => transfers.run(context, FetchCommand::Resume),
+            EverydayCommand::Limit(args) => args.run(context),
+            EverydayCommand::User(args) => args.run(context),
+            EverydayCommand::Password(args) => args.run(context),
+            EverydayCommand::Project(args) => args.run(context),
+            EverydayCommand::Share(args) => args.run(context),
+            EverydayCommand::Invite(args) => args.run(context),
+            EverydayCommand::Access(args) => args.run(context),
+            EverydayCommand::Backup(command) => command.run(context),
         }
     }
 }
 
 impl AdminCommand {
-    /// Returns true for a command that also works if the configuration file is wrong.
-    fn needs_no_settings(&self) -> bool {
+    /// Returns true for commands that do not need the configuration file.
+    fn ignores_config(&self) -> bool {
         matches!(self, AdminCommand::Completions(_) | AdminCommand::Man(_))
     }
 
     fn run(self, context: &CliContext) -> Result<ExitCode> {
         match self {
-            AdminCommand::Logout(args) => args.run(context),
-            AdminCommand::Password(args) => args.run(context),
             AdminCommand::Schedule(args) => args.run(context),
-            AdminCommand::Push(args) => args.run(context),
-            AdminCommand::Cancel(transfers) => transfers.run(context, FetchOrder::Cancel),
+            AdminCommand::Cancel(transfers) => transfers.run(context, FetchCommand::Cancel),
             AdminCommand::Transfers(args) => args.run(context),
-            AdminCommand::Rules(args) => args.run(context),
             AdminCommand::Why(args) => args.run(context),
             AdminCommand::Manifest(args) => args.run(context),
             AdminCommand::Events(args) => args.run(context),
@@ -259,7 +294,40 @@ impl AdminCommand {
             AdminCommand::Scrub(args) => args.run(context),
             AdminCommand::Rebuild(args) => args.run(context),
             AdminCommand::Completions(args) => Ok(args.run(Cli::command())),
-            AdminCommand::Man(args) => args.run(help::without_repeats(Cli::command())),
+            AdminCommand::Man(args) => args.run(help::hide_global_options(Cli::command())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str) -> Result<Cli, String> {
+        Cli::try_parse_from(line.split(' ')).map_err(|error| with_share_tip(error).to_string())
+    }
+
+    #[test]
+    fn everyday_commands_are_not_under_admin() {
+        for command in ["logout https://host", "password", "rules", "push"] {
+            assert!(parse(&format!("larder {command}")).is_ok(), "{command}");
+            assert!(parse(&format!("larder admin {command}")).is_err(), "{command}");
+        }
+    }
+
+    #[test]
+    fn share_with_a_path_suggests_create() {
+        let error = parse("larder share photos/2026").expect_err("the subcommand is missing");
+        assert!(error.contains("`larder share create photos/2026`"), "{error}");
+        let other = parse("larder user anna").expect_err("the subcommand is missing");
+        assert!(!other.contains("share"), "{other}");
+    }
+
+    #[test]
+    fn send_and_receive_take_no_authenticator_code() {
+        for command in ["send a", "receive a"] {
+            assert!(parse(&format!("larder {command} --server https://host")).is_ok(), "{command}");
+            assert!(parse(&format!("larder {command} --code 123456")).is_err(), "{command}");
         }
     }
 }

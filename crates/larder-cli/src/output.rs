@@ -1,7 +1,6 @@
-//! Prints answers, and lays them out as text: fields and tables, with sizes, numbers and times as people read
-//! them.
+//! Prints and formats output: labeled fields, tables, and human-readable sizes, numbers and durations.
 //!
-//! Every label and cell is escaped, because names of files may contain control sequences of a terminal.
+//! Every label and cell is escaped, because file names may contain terminal control sequences.
 
 use super::escape;
 use larder_core::{ByteSize, DrivePath, Error, Result};
@@ -16,7 +15,7 @@ pub fn print(text: &str) {
 /// Writes `text`. Returns false if the output is closed.
 ///
 /// # Errors
-/// All other errors of the output.
+/// Any write error other than a broken pipe.
 pub fn write(out: &mut impl Write, text: &str) -> Result<bool> {
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(e) if e.kind() == ErrorKind::BrokenPipe => Ok(false),
@@ -24,7 +23,7 @@ pub fn write(out: &mut impl Write, text: &str) -> Result<bool> {
     }
 }
 
-/// Labelled values, one on each line.
+/// Labeled values, one per line.
 #[derive(Debug, Default)]
 pub struct Fields(Vec<(String, String)>);
 
@@ -35,7 +34,7 @@ impl Fields {
         self.0.push((label, value));
     }
 
-    /// Adds a line for each value, the first of them with the label.
+    /// Adds a line for each value. Only the first line shows the label.
     pub fn add_each<T: Display>(&mut self, label: &str, values: impl IntoIterator<Item = T>) {
         for (index, value) in values.into_iter().enumerate() {
             self.add(if index == 0 { label } else { "" }, value);
@@ -50,14 +49,14 @@ impl Display for Fields {
     }
 }
 
-/// A table of `N` columns, as wide as their content. The last one is not padded.
+/// A table of `N` columns, each as wide as its content. The last column is not padded.
 #[derive(Debug)]
 pub struct Table<const N: usize>(Vec<[String; N]>);
 
 impl<const N: usize> Table<N> {
-    /// Creates a table with the names of its columns.
-    pub fn new(head: [&str; N]) -> Self {
-        Self(vec![head.map(str::to_owned)])
+    /// Creates a table with the given column headers.
+    pub fn new(headers: [&str; N]) -> Self {
+        Self(vec![headers.map(str::to_owned)])
     }
 
     pub fn add(&mut self, row: [String; N]) {
@@ -77,7 +76,7 @@ impl<const N: usize> Display for Table<N> {
     }
 }
 
-/// Formats a path of the REST API from the top of its project.
+/// Formats a REST API path for display, starting at the project's root.
 pub fn path(text: &str) -> String {
     DrivePath::from_text(text).map_or_else(|_| text.to_owned(), |path| path.to_string())
 }
@@ -104,9 +103,10 @@ pub fn count(amount: u64, noun: &str) -> String {
     format!("{} {noun}{}", number(amount), if amount == 1 { "" } else { "s" })
 }
 
-/// Says how many files and folders a drive has. The top folder, which is in `nodes`, is none of the user's.
+/// Formats the number of files and folders in a drive. `nodes` includes the root folder, which is left out of
+/// the result.
 pub fn files(nodes: u64) -> String {
-    format!("{}, with folders and deleted files", number(nodes.saturating_sub(1)))
+    format!("{}, including folders and deleted files", number(nodes.saturating_sub(1)))
 }
 
 /// Formats a duration with its largest two units.
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_easy_to_read() {
+    fn formats_numbers_and_durations() {
         let shown = [0, 999, 1000, 1_234_567].map(number);
         assert_eq!(shown, ["0", "999", "1,000", "1,234,567"]);
         assert_eq!((count(1, "file"), count(2041, "file")), ("1 file".into(), "2,041 files".into()));
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn names_cannot_command_a_terminal() {
+    fn names_cannot_inject_terminal_sequences() {
         let name = "\x1b]0;pwned\x07\nforged";
         let mut fields = Fields::default();
         let mut table = Table::new(["Name"]);

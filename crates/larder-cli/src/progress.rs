@@ -1,34 +1,34 @@
-//! Sends requests that may take long, and shows their progress on terminals. The bar is on standard error,
-//! because standard output is for the answer.
+//! Shows progress bars for long-running requests. The bar is drawn on standard error, which keeps standard
+//! output free for the response.
 
 use super::escape;
-use crate::config::StoreSettings;
-use crate::control::client;
-use crate::control::protocol::ControlRequest;
 use indicatif::{ProgressBar, ProgressStyle};
 use larder_core::Result;
+use larder_daemon::config::StoreSettings;
+use larder_daemon::control::client;
+use larder_daemon::control::protocol::ControlRequest;
 use larder_drive::maintenance::TaskProgress;
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::time::Duration;
 
-/// Sends `request` to the process that has the drive open, or opens the drive here.
+/// Sends `request` to the process that has the drive open, or else opens the drive in this process.
 ///
 /// # Errors
-/// Errors of the request; `NotFound` if there is no drive.
-pub fn ask(store: &StoreSettings, request: ControlRequest) -> Result<Value> {
-    show_during(|report| client::ask(store, request, &|step| report(&step)))
+/// Errors from the request; `NotFound` if there is no drive.
+pub fn send_request(store: &StoreSettings, request: ControlRequest) -> Result<Value> {
+    show_during(|report| client::execute(store, request, &|step| report(&step)))
 }
 
-/// Does `work`, and shows the progress that it reports.
+/// Runs `work`, showing the progress that it reports.
 pub fn show_during<T>(work: impl FnOnce(&(dyn Fn(&TaskProgress) + Sync)) -> T) -> T {
     let bar = Bar::default();
-    let done = work(&|step| bar.show(step));
-    bar.end();
-    done
+    let result = work(&|step| bar.show(step));
+    bar.clear();
+    result
 }
 
-/// A progress bar that appears with the first progress, on a terminal only.
+/// A progress bar that appears on the first update, and only on a terminal.
 #[derive(Default)]
 pub struct Bar(Mutex<Option<ProgressBar>>);
 
@@ -55,8 +55,8 @@ impl Bar {
         bar.set_position(step.done);
     }
 
-    /// Removes the bar, until the next progress.
-    pub fn end(&self) {
+    /// Hides the bar until the next update.
+    pub fn clear(&self) {
         if let Some(bar) = self.0.lock().take() {
             bar.finish_and_clear();
         }

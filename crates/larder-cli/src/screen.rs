@@ -1,4 +1,4 @@
-//! Prints an answer that changes, again and again: in place on a terminal.
+//! Repeatedly prints a changing response, redrawing it in place on a terminal.
 
 use super::output;
 use larder_core::Result;
@@ -9,11 +9,10 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 /// Time between two refreshes.
-const PERIOD: Duration = Duration::from_secs(1);
-/// Rows of a terminal that does not say how many it has.
-const ROWS: usize = 24;
-/// Turns wrapping off, so that each line takes one row, regardless of the width of its letters. Source:
-/// DECAWM.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// Default height if the terminal does not report one.
+const DEFAULT_ROWS: usize = 24;
+/// Disables line wrapping (DECAWM), so that each line takes one row however wide its characters are.
 const NO_WRAP: &str = "\x1b[?7l";
 const WRAP: &str = "\x1b[?7h";
 /// Clears the rest of a row. Source: ECMA-48, EL.
@@ -21,61 +20,64 @@ const CLEAR_ROW: &str = "\x1b[K";
 /// Clears everything below. Source: ECMA-48, ED.
 const CLEAR_BELOW: &str = "\x1b[J";
 
-/// Prints what `ask` returns each second until the output is closed: with `as_json` in one line, otherwise as
-/// the text that `shown` makes of it. On a terminal, `shown` gets how many rows fit there.
+/// Prints the result of `poll` every second until the output is closed, as one line of JSON with `as_json`
+/// and otherwise formatted by `render`. On a terminal, `render` also receives the number of available rows.
 pub fn follow(
     as_json: bool,
-    ask: impl Fn() -> Result<Value>,
-    shown: impl Fn(&Value, Option<usize>) -> Result<String>,
+    poll: impl Fn() -> Result<Value>,
+    render: impl Fn(&Value, Option<usize>) -> Result<String>,
 ) -> Result<()> {
     let mut out = std::io::stdout().lock();
     let mut screen = Screen::default();
     loop {
-        let answer = ask()?;
-        let next = if as_json {
-            format!("{answer}\n")
+        let response = poll()?;
+        let frame = if as_json {
+            format!("{response}\n")
         } else if out.is_terminal() {
             let rows = rows(&out);
-            screen.redraw(&shown(&answer, Some(rows))?, rows)
+            screen.redraw(&render(&response, Some(rows))?, rows)
         } else {
-            shown(&answer, None)?
+            render(&response, None)?
         };
-        if !output::write(&mut out, &next)? {
+        if !output::write(&mut out, &frame)? {
             return Ok(());
         }
         pause();
     }
 }
 
-/// A part of a terminal that is drawn again and again.
+/// A region of the terminal that is redrawn in place.
 #[derive(Debug, Default)]
 struct Screen {
-    /// Rows that the last drawing took.
-    drawn: usize,
+    /// Height of the previous frame, in rows.
+    drawn_rows: usize,
 }
 
 impl Screen {
-    /// Returns what to write to replace the last drawing by `text`, of which the first `rows` lines fit.
+    /// Returns the output that replaces the previous frame with the first `rows` lines of `text`.
     fn redraw(&mut self, text: &str, rows: usize) -> String {
         let lines: Vec<&str> = text.lines().take(rows).collect();
-        // Source: ECMA-48, CPL. Zero would count as one.
-        let back = if self.drawn > 0 { format!("\x1b[{}F", self.drawn) } else { String::new() };
-        self.drawn = lines.len();
-        let drawn: String = lines.iter().map(|line| format!("{line}{CLEAR_ROW}\n")).collect();
-        format!("{back}{NO_WRAP}{drawn}{CLEAR_BELOW}{WRAP}")
+        // CPL from ECMA-48. A count of zero would be treated as one.
+        let move_up = if self.drawn_rows > 0 { format!("\x1b[{}F", self.drawn_rows) } else { String::new() };
+        self.drawn_rows = lines.len();
+        let frame: String = lines.iter().map(|line| format!("{line}{CLEAR_ROW}\n")).collect();
+        format!("{move_up}{NO_WRAP}{frame}{CLEAR_BELOW}{WRAP}")
     }
 }
 
-/// Returns how many lines a drawing on `terminal` may have: one row stays for the cursor.
+/// Returns the maximum height of a frame on `terminal`, leaving one row for the cursor.
 fn rows(terminal: impl AsFd) -> usize {
     let rows = tcgetwinsize(terminal).map_or(0, |size| usize::from(size.ws_row));
-    if rows > 1 { rows - 1 } else { ROWS - 1 }
+    if rows > 1 { rows - 1 } else { DEFAULT_ROWS - 1 }
 }
 
 /// Waits until the next refresh.
-#[expect(clippy::disallowed_methods, reason = "the period of a display, on a thread that does nothing else")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the refresh interval of a display, on a thread that does nothing else"
+)]
 fn pause() {
-    std::thread::sleep(PERIOD);
+    std::thread::sleep(REFRESH_INTERVAL);
 }
 
 #[cfg(test)]
@@ -83,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_drawing_replaces_the_last_one() {
+    fn each_frame_replaces_the_previous_one() {
         let mut screen = Screen::default();
         assert_eq!(screen.redraw("a\nb\nc\n", 2), "\x1b[?7la\x1b[K\nb\x1b[K\n\x1b[J\x1b[?7h");
         assert_eq!(screen.redraw("d\n", 2), "\x1b[2F\x1b[?7ld\x1b[K\n\x1b[J\x1b[?7h");

@@ -1,4 +1,4 @@
-//! Asks systemd about Larder's units. Machines without systemd have no answers.
+//! Queries and controls Larder's systemd units. Without systemd, queries return false or `None`.
 
 use larder_core::{Error, Result};
 use std::process::{Command, Output, Stdio};
@@ -6,7 +6,7 @@ use std::process::{Command, Output, Stdio};
 /// The unit of the system service.
 pub const SERVICE: &str = "larder.service";
 
-/// A unit of the system, or of this user.
+/// A system unit or a user unit.
 #[derive(Clone, Copy)]
 pub enum Unit<'a> {
     System(&'a str),
@@ -29,39 +29,44 @@ impl Unit<'_> {
 
     /// Returns true if systemd has the unit.
     pub fn exists(self) -> bool {
-        self.systemctl(&["cat"]).output().is_ok_and(|done| done.status.success())
+        self.systemctl(&["cat"]).output().is_ok_and(|output| output.status.success())
     }
 
-    /// Lets systemctl do something with the unit.
+    /// Returns true if the unit is running.
+    pub fn is_active(self) -> bool {
+        self.systemctl(&["is-active"]).output().is_ok_and(|output| output.status.success())
+    }
+
+    /// Runs `systemctl` with `arguments` on the unit.
     ///
     /// # Errors
-    /// `Unavailable` if that fails, with the reason that the unit has logged.
+    /// `Unavailable` if `systemctl` fails, with the reason that the unit logged.
     pub fn control(self, arguments: &[&str]) -> Result<()> {
-        let done = self.systemctl(arguments).output().map_err(|e| Error::io("systemctl", e))?;
-        if done.status.success() {
+        let output = self.systemctl(arguments).output().map_err(|e| Error::io("systemctl", e))?;
+        if output.status.success() {
             return Ok(());
         }
-        let why = self.last_error().unwrap_or_else(|| text(&done.stderr).trim().to_owned());
-        Err(Error::unavailable(why))
+        let reason = self.last_error().unwrap_or_else(|| text(&output.stderr).trim().to_owned());
+        Err(Error::unavailable(reason))
     }
 
-    /// Returns why the unit does not run, if it is to run. Without the right to read the log, the reason is
-    /// only that.
+    /// Returns the reason if the unit has failed or is being restarted after a failure. Without permission to
+    /// read the journal, the reason is a generic message.
     pub fn failure(self) -> Option<String> {
         let show = ["show", "--property=ActiveState,SubState", "--value"];
         let state = text(&self.systemctl(&show).output().ok()?.stdout);
-        let fails = state.lines().any(|state| matches!(state, "failed" | "auto-restart"));
-        fails.then(|| self.last_error().unwrap_or_else(|| "its service has failed".to_owned()))
+        let has_failed = state.lines().any(|state| matches!(state, "failed" | "auto-restart"));
+        has_failed.then(|| self.last_error().unwrap_or_else(|| "its service has failed".to_owned()))
     }
 
-    /// Returns the last error that the program has logged.
+    /// Returns the last error message that Larder wrote to the unit's journal.
     fn last_error(self) -> Option<String> {
-        let (of, name) = match self {
+        let (unit_flag, name) = match self {
             Unit::System(name) => ("--unit", name),
             Unit::User(name) => ("--user-unit", name),
         };
         let mut journal = Command::new("journalctl");
-        journal.args(["--quiet", "--output=cat", "--lines=20", of, name]).stdin(Stdio::null());
+        journal.args(["--quiet", "--output=cat", "--lines=20", unit_flag, name]).stdin(Stdio::null());
         let Output { stdout, .. } = journal.output().ok()?;
         text(&stdout).lines().rev().find_map(|line| line.strip_prefix("larder: ")).map(str::to_owned)
     }

@@ -1,16 +1,18 @@
-//! Resolves the arguments of commands: the drive that holds a path and the path in that drive, or the server
-//! at which this machine is logged in.
+//! Resolves command arguments to a drive and a path within it, or to a server that this machine is logged in
+//! to.
+//!
+//! In this crate, a "remote mount" is a mount of a server's project, as opposed to a mount of a local drive.
 
-use crate::actor::name_of;
-use crate::control::fetches::not_remote;
-use crate::control::publication;
-use crate::drive::mount_table::{self, MountEntry};
-use crate::drive::projects_folder::ProjectsFolder;
-use crate::remote::address::RemoteAddress;
-use crate::remote::credentials::{RegisteredServer, server_of};
 use larder_core::{DrivePath, Error, Result};
-use larder_http::tls::FINGERPRINT;
-use larder_team::HOME;
+use larder_daemon::actor::user_name;
+use larder_daemon::control::fetches::not_remote_error;
+use larder_daemon::control::publication;
+use larder_daemon::drive::mount_table::{self, MountEntry};
+use larder_daemon::drive::projects_folder::ProjectsFolder;
+use larder_daemon::remote::credentials::{RegisteredServer, parse_server_url};
+use larder_daemon::remote::project_url::ProjectUrl;
+use larder_server::tls::FINGERPRINT_PREFIX;
+use larder_services::HOME;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
@@ -24,19 +26,19 @@ pub struct DriveTarget {
 }
 
 impl DriveTarget {
-    /// Resolves `argument`: a path in a mount, where the file need not exist any more, or else a path in the
-    /// drive.
+    /// Resolves `argument` as a path in a mount, or else as a path in the drive. The file does not need to
+    /// exist.
     ///
     /// # Errors
-    /// `Invalid` if it is not a valid path, and for a folder with all projects of a server; `Denied` in a
-    /// mount by another user; errors from reading the mount table.
+    /// `Invalid` for a malformed path or a folder with all projects of a server; `Denied` inside another
+    /// user's mount; errors from reading the mount table.
     pub fn resolve(argument: &Path) -> Result<Self> {
-        check_single(argument)?;
-        Self::in_mounts(&mount_table::all()?, argument, &lexical(&absolute(argument)?))
+        reject_projects_folder(argument)?;
+        Self::in_mounts(&mount_table::all()?, argument, &normalize(&absolute(argument)?))
     }
 
-    /// Does the same as [`DriveTarget::resolve`]. In addition, `argument` may begin with the name of a
-    /// project that is mounted on this machine, such as `photos/2026`.
+    /// Like [`DriveTarget::resolve`], but `argument` may also start with the name of a mounted project, such
+    /// as `photos/2026`.
     ///
     /// # Errors
     /// Same as [`DriveTarget::resolve`].
@@ -55,54 +57,56 @@ impl DriveTarget {
     fn in_mounts(mounts: &[MountEntry], argument: &Path, absolute: &Path) -> Result<Self> {
         let inside = |mount: &&MountEntry| absolute.starts_with(&mount.dir);
         let nearest = mounts.iter().filter(inside).max_by_key(|mount| mount.dir.as_os_str().len());
-        let (source, inner) = match nearest {
+        let (source, relative_path) = match nearest {
             Some(mount) if !mount.is_trusted() => {
                 let dir = mount.dir.display();
-                let user = mount.user().map_or("?".into(), name_of);
-                let what = format!("{dir} is a mount of user {user}: run this command as that user");
-                return Err(Error::denied(what));
+                let user = mount.user().map_or("?".into(), user_name);
+                let message = format!("{dir} was mounted by {user}: run this command as that user");
+                return Err(Error::denied(message));
             }
             Some(mount) => {
-                let inner = absolute
+                let relative_path = absolute
                     .strip_prefix(&mount.dir)
                     .map_err(|_| Error::invalid("the path is not below its mount"))?;
-                (Some(mount.source.clone()), inner)
+                (Some(mount.source.clone()), relative_path)
             }
             None if argument
                 .components()
                 .any(|part| matches!(part, Component::CurDir | Component::ParentDir)) =>
             {
-                let what = format!("{} is not in a Larder mount", absolute.display());
-                let advice = "name a path in a mount, or one from the top of the drive, such as /photos";
-                return Err(Error::invalid(what).advise(advice));
+                let message = format!("{} is not in a Larder mount", absolute.display());
+                let hint =
+                    "give a path inside a mount, or a path from the root of the drive, such as /photos";
+                return Err(Error::invalid(message).with_hint(hint));
             }
             None => (None, argument),
         };
-        Ok(Self { source, path: DrivePath::parse(inner.as_os_str().as_bytes())? })
+        Ok(Self { source, path: DrivePath::parse(relative_path.as_os_str().as_bytes())? })
     }
 
-    /// Returns the path in the drive, as requests contain it.
+    /// Returns the path within the drive, in the format that requests use.
     pub fn bytes(&self) -> Vec<u8> {
         let names: Vec<&[u8]> = self.path.names().iter().map(|name| name.as_bytes()).collect();
         names.join(&b'/')
     }
 }
 
-/// Returns true if `mount` shows the project at `address`.
-pub fn shows(mount: &MountEntry, address: &RemoteAddress) -> bool {
-    mirrors(&mount.source, &address.server) && has_project(mount, address.project.as_ref())
+/// Returns true if `mount` is a mount of the project at `project_url`.
+pub fn is_mount_of(mount: &MountEntry, project_url: &ProjectUrl) -> bool {
+    mirrors(&mount.source, &project_url.server) && has_project(mount, project_url.project.as_ref())
 }
 
 /// Returns true if the data directory `data` mirrors a project of the server at `url`.
 pub fn mirrors(data: &Path, url: &str) -> bool {
-    RemoteAddress::read(data).ok().flatten().is_some_and(|address| address.server == url)
+    ProjectUrl::read(data).ok().flatten().is_some_and(|project_url| project_url.server == url)
 }
 
-/// Returns true if `mount` shows the project that the user knows as `name`.
+/// Returns true if `mount` is a mount of the project that the user knows as `name`.
 fn has_project(mount: &MountEntry, name: &OsStr) -> bool {
-    match RemoteAddress::read(&mount.source) {
-        Ok(Some(address)) if name == &*address.project || name == address.lasting_project() => true,
-        // A mount among all projects of a server knows only the id, but its folder has the name.
+    match ProjectUrl::read(&mount.source) {
+        Ok(Some(project_url)) if name == &*project_url.project || name == project_url.stable_id() => true,
+        // When a whole server is mounted, each mount only records the project ID, but its folder carries the
+        // name.
         Ok(Some(_)) => {
             let parent = mount.dir.parent().and_then(ProjectsFolder::find);
             parent.is_some() && mount.dir.file_name() == Some(name)
@@ -112,32 +116,32 @@ fn has_project(mount: &MountEntry, name: &OsStr) -> bool {
     }
 }
 
-/// Returns the mounts in a folder with all projects of a server. Returns none for any other folder, and for a
-/// path in a mount.
+/// Returns the mounts in a folder with all projects of a server. The list is empty for any other folder,
+/// including a path inside a mount.
 ///
 /// # Errors
 /// `Invalid` for an empty path; errors from reading the mount table.
 pub fn projects_in(folder: &Path) -> Result<Vec<MountEntry>> {
-    let path = lexical(&absolute(folder)?);
-    // Looking into a mount would wait for its process.
+    let path = normalize(&absolute(folder)?);
+    // Do not look inside a mount, because that blocks if its process is unresponsive.
     if mount_table::all()?.iter().any(|mount| path.starts_with(&mount.dir)) {
         return Ok(Vec::new());
     }
     ProjectsFolder::find(folder).map_or(Ok(Vec::new()), |folder| folder.mounts())
 }
 
-/// Rejects a folder in which all projects of a server are mounted, and names their folders.
-fn check_single(path: &Path) -> Result<()> {
+/// Rejects a folder with all projects of a server, suggesting the individual project folders instead.
+fn reject_projects_folder(path: &Path) -> Result<()> {
     let mounts = projects_in(path)?;
     if mounts.is_empty() {
         return Ok(());
     }
     let dirs: Vec<String> = mounts.iter().map(|mount| mount.dir.display().to_string()).collect();
-    let what = format!("{} has a folder for each project", path.display());
-    Err(Error::invalid(what).advise(format!("choose one of {}", dirs.join(", "))))
+    let message = format!("{} contains several projects", path.display());
+    Err(Error::invalid(message).with_hint(format!("choose one of {}", dirs.join(", "))))
 }
 
-/// Returns `path` from the root of the file system. The file need not exist.
+/// Makes `path` absolute. The file does not need to exist.
 ///
 /// # Errors
 /// `Invalid` for an empty path; errors from finding the current directory.
@@ -145,14 +149,14 @@ pub fn absolute(path: &Path) -> Result<PathBuf> {
     std::path::absolute(path).map_err(|e| Error::io(path.display().to_string(), e))
 }
 
-/// Checks that a folder can be synchronised: that it is in no mount.
+/// Checks that a folder is outside any mount, and can therefore be synced.
 ///
 /// # Errors
 /// `Invalid` for a folder in a mount; errors from [`DriveTarget::resolve`].
-pub fn check_outside(dir: &Path) -> Result<()> {
+pub fn check_outside_mounts(dir: &Path) -> Result<()> {
     if DriveTarget::resolve(dir)?.source.is_some() {
-        let what = format!("{} is in a Larder mount, which is synchronised already", dir.display());
-        return Err(Error::invalid(what));
+        let message = format!("{} is inside a Larder mount, which is already kept in sync", dir.display());
+        return Err(Error::invalid(message));
     }
     Ok(())
 }
@@ -161,37 +165,36 @@ pub fn check_outside(dir: &Path) -> Result<()> {
 ///
 /// # Errors
 /// `Invalid` if it is in another drive; errors from [`DriveTarget::resolve`].
-pub fn path_beside(argument: &Path, other: &Path) -> Result<DrivePath> {
-    let here = DriveTarget::find(argument)?;
-    let there = DriveTarget::find(other)?;
-    if here.source != there.source {
-        let what = format!("{} and {} are not in the same drive", argument.display(), other.display());
+pub fn resolve_in_same_drive(argument: &Path, other: &Path) -> Result<DrivePath> {
+    let first = DriveTarget::find(argument)?;
+    let second = DriveTarget::find(other)?;
+    if first.source != second.source {
+        let message = format!("{} and {} are not in the same drive", argument.display(), other.display());
         let example = argument.with_file_name(other.file_name().unwrap_or_default());
-        return Err(Error::invalid(what).advise(format!("name a path such as {}", example.display())));
+        return Err(Error::invalid(message).with_hint(format!("use a path such as {}", example.display())));
     }
-    Ok(there.path)
+    Ok(second.path)
 }
 
-/// Returns the data directory of the mount that holds `path`, and the path in its drive.
+/// Returns the data directory of the remote mount that contains `path`, and the path within its drive.
 ///
 /// # Errors
-/// `Invalid` for a path outside of all mounts of servers' projects; errors from reading the mount table.
+/// `Invalid` if the path is not in a remote mount; errors from reading the mount table.
 pub fn remote(path: &Path) -> Result<(PathBuf, DriveTarget)> {
     let target = DriveTarget::find(path)?;
     let Some(source) = target.source.clone() else {
         return Err(Error::invalid(format!("{} is not in a mount of a server's project", path.display())));
     };
-    match RemoteAddress::read(&source)? {
+    match ProjectUrl::read(&source)? {
         Some(_) => Ok((source, target)),
-        None => Err(not_remote(&path.display().to_string())),
+        None => Err(not_remote_error(&path.display().to_string())),
     }
 }
 
-/// Returns the data directory and the mount point of each mount of a server's project, and the data directory
-/// and the folder of each local folder that is published in one.
+/// Returns the data directory and local path of each remote mount and each published folder.
 ///
 /// # Errors
-/// `NotFound` if there is none; errors from reading the mount table.
+/// `NotFound` if there are none; errors from reading the mount table.
 pub fn remotes() -> Result<Vec<(PathBuf, PathBuf)>> {
     let published = publication::running();
     match mounted() {
@@ -200,41 +203,43 @@ pub fn remotes() -> Result<Vec<(PathBuf, PathBuf)>> {
     }
 }
 
-/// Returns the data directory and the mount point of each mount of a server's project.
+/// Returns the data directory and mount point of each remote mount.
 ///
 /// # Errors
-/// `NotFound` if there is none; errors from reading the mount table.
+/// `NotFound` if there are none; errors from reading the mount table.
 pub fn mounted() -> Result<Vec<(PathBuf, PathBuf)>> {
-    let mut all = all_mounts()?;
-    all.retain(|(data, _)| RemoteAddress::read(data).is_ok_and(|address| address.is_some()));
-    if all.is_empty() {
-        return Err(Error::not_found("no server's project is mounted"));
+    let mut mounts = all_mounts()?;
+    mounts.retain(|(data, _)| ProjectUrl::read(data).is_ok_and(|project_url| project_url.is_some()));
+    if mounts.is_empty() {
+        return Err(Error::not_found("no project is mounted from a server"));
     }
-    Ok(all)
+    Ok(mounts)
 }
 
-/// Does the same for all mounts that this user can ask, also for those of local drives.
+/// Returns the data directory and mount point of every mount that this user can query, including mounts of
+/// local drives.
 pub fn all_mounts() -> Result<Vec<(PathBuf, PathBuf)>> {
-    let mut all: Vec<_> = mount_table::list()?.into_iter().map(|mount| (mount.source, mount.dir)).collect();
-    all.sort_unstable();
-    all.dedup_by(|one, other| one.0 == other.0);
-    all.retain(|(data, _)| RemoteAddress::read(data).is_ok());
-    Ok(all)
+    let mut mounts: Vec<_> =
+        mount_table::list()?.into_iter().map(|mount| (mount.source, mount.dir)).collect();
+    mounts.sort_unstable();
+    mounts.dedup_by(|one, other| one.0 == other.0);
+    mounts.retain(|(data, _)| ProjectUrl::read(data).is_ok());
+    Ok(mounts)
 }
 
-/// Calls `act` for each drive, also after one has failed.
-pub fn for_each_drive<T>(drives: Vec<T>, act: impl FnMut(T) -> Result<()>) -> Result<()> {
-    let errors: Vec<Error> = drives.into_iter().map(act).filter_map(Result::err).collect();
+/// Calls `action` for each drive, continuing after failures, and combines the errors.
+pub fn for_each_drive<T>(drives: Vec<T>, action: impl FnMut(T) -> Result<()>) -> Result<()> {
+    let errors: Vec<Error> = drives.into_iter().map(action).filter_map(Result::err).collect();
     let Some(first) = errors.first() else { return Ok(()) };
-    let all: Vec<String> = errors.iter().map(ToString::to_string).collect();
-    let error = Error::new(first.kind(), all.join("\n"));
+    let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+    let error = Error::new(first.kind(), messages.join("\n"));
     Err(match first.hint() {
-        Some(hint) => error.advise(hint.to_owned()),
+        Some(hint) => error.with_hint(hint.to_owned()),
         None => error,
     })
 }
 
-/// Returns the data directory of the only mount of a server's project.
+/// Returns the data directory of the only remote mount.
 ///
 /// # Errors
 /// `Invalid` if there are several, `NotFound` if there is none; errors from reading the mount table.
@@ -248,51 +253,57 @@ pub fn only_remote() -> Result<PathBuf> {
     }
 }
 
-/// Returns the server at `url`, or else the only one at which this machine is logged in. This is for commands
-/// about folders of this machine: a later log-in must not send their files to another server.
+/// Returns the server at `url`, or else the only server that this machine is logged in to.
+///
+/// Commands that handle local folders use this instead of the last login, so that a later login cannot
+/// redirect their files to another server.
 ///
 /// # Errors
-/// `Denied` if this machine is not logged in; `Invalid` for a bad URL, and if none is given but there are
-/// several servers.
+/// `Denied` if this machine is not logged in; `Invalid` for a bad URL, or if there are several servers and no
+/// URL is given.
 pub fn server(url: Option<&str>) -> Result<RegisteredServer> {
     if let Some(url) = url {
-        return RegisteredServer::load(&server_of(url)?);
+        return RegisteredServer::load(&parse_server_url(url)?);
     }
-    match &RegisteredServer::known()[..] {
+    match &RegisteredServer::registered_urls()[..] {
         [] => {
-            let what = "this machine is not logged in at a server";
-            Err(Error::denied(what).advise("log in with `larder login ADDRESS`"))
+            let message = "not logged in to a server";
+            Err(Error::denied(message).with_hint("log in with `larder login ADDRESS`"))
         }
         [url] => RegisteredServer::load(url),
-        [.., first] if are_one_server(&RegisteredServer::known()) => RegisteredServer::load(first),
+        [.., oldest] if are_same_server(&RegisteredServer::registered_urls()) => {
+            RegisteredServer::load(oldest)
+        }
         several => {
-            let what = format!("this machine is logged in at several servers: {}", several.join(", "));
-            Err(Error::invalid(what)
-                .advise("choose one with --server, or end one with `larder admin logout URL`"))
+            let message = format!("logged in to several servers: {}", several.join(", "));
+            Err(Error::invalid(message)
+                .with_hint("choose one with --server, or log out of the others with `larder logout URL`"))
         }
     }
 }
 
-/// Returns true if all URLs lead to one server: only it has the certificate that all of them have.
-fn are_one_server(urls: &[String]) -> bool {
+/// Returns true if all URLs pin the same certificate, and therefore lead to the same server.
+fn are_same_server(urls: &[String]) -> bool {
     let certificate = |url: &String| {
         let ca = RegisteredServer::load(url).ok()?.ca;
-        ca.filter(|ca| ca.starts_with(FINGERPRINT))
+        ca.filter(|ca| ca.starts_with(FINGERPRINT_PREFIX))
     };
     let certificates: Vec<_> = urls.iter().map(certificate).collect();
     certificates.iter().all(|certificate| certificate.is_some() && *certificate == certificates[0])
 }
 
-/// Returns the server at `url`, or else that of the last log-in. If there are several log-ins, standard error
-/// names the server, but not with `as_json`.
+/// Returns the server at `url`, or else the server of the last login. If there are several logins, prints the
+/// choice to standard error unless `as_json` is set.
 ///
 /// # Errors
 /// `Denied` if this machine is not logged in; `Invalid` for a bad URL.
 pub fn last_server(url: Option<&str>, as_json: bool) -> Result<RegisteredServer> {
-    match &RegisteredServer::known()[..] {
+    match &RegisteredServer::registered_urls()[..] {
         [last, _, ..] if url.is_none() => {
             if !as_json {
-                eprintln!("larder: using {last}, where you logged in last; --server chooses another one");
+                eprintln!(
+                    "larder: using {last}, your most recent login; choose another server with --server"
+                );
             }
             RegisteredServer::load(last)
         }
@@ -301,7 +312,7 @@ pub fn last_server(url: Option<&str>, as_json: bool) -> Result<RegisteredServer>
 }
 
 /// Removes `.` and `..` from a path. It does not access the file system, because the file may be gone.
-fn lexical(path: &Path) -> PathBuf {
+fn normalize(path: &Path) -> PathBuf {
     let mut out = PathBuf::new();
     for component in path.components() {
         match component {
@@ -323,18 +334,18 @@ mod tests {
                            /data /home/eve/x fuse.larder rw,user_id=4294967294,group_id=0 0 0\n";
 
     #[test]
-    fn paths_in_mounts_of_other_users_are_refused() {
+    fn paths_in_mounts_of_other_users_are_rejected() {
         let path = Path::new("/home/eve/x/file");
-        let refused = DriveTarget::in_mounts(&mount_table::parse(TABLE), path, path)
-            .expect_err("mounts of other users are refused");
-        assert!(refused.to_string().contains("4294967294"), "{refused}");
+        let rejected = DriveTarget::in_mounts(&mount_table::parse(TABLE), path, path)
+            .expect_err("other users' mounts are rejected");
+        assert!(rejected.to_string().contains("4294967294"), "{rejected}");
     }
 
     #[test]
-    fn nearest_mount_decides_and_the_rest_are_drive_paths() {
+    fn innermost_mount_wins_and_other_paths_are_drive_paths() {
         let find = |path: &str| {
             let path = Path::new(path);
-            DriveTarget::in_mounts(&mount_table::parse(TABLE), path, &lexical(path))
+            DriveTarget::in_mounts(&mount_table::parse(TABLE), path, &normalize(path))
                 .expect("the path is found")
         };
         assert_eq!(find("/mnt/a\\b/x/../y").path.to_string(), "/y");
@@ -344,27 +355,27 @@ mod tests {
     }
 
     #[test]
-    fn a_path_from_the_current_folder_must_be_in_a_mount() {
+    fn dot_relative_paths_must_be_in_a_mount() {
         for relative in [".", "..", "./a", "a/../b"] {
             let absolute = Path::new("/home/anna");
-            let refused = DriveTarget::in_mounts(&mount_table::parse(TABLE), Path::new(relative), absolute);
-            let refused = refused.expect_err(relative).to_string();
-            assert_eq!(refused, "/home/anna is not in a Larder mount");
+            let rejected = DriveTarget::in_mounts(&mount_table::parse(TABLE), Path::new(relative), absolute);
+            let rejected = rejected.expect_err(relative).to_string();
+            assert_eq!(rejected, "/home/anna is not in a Larder mount");
         }
     }
 
     #[test]
-    fn a_drive_that_fails_keeps_no_other_from_changing() {
-        let mut asked = Vec::new();
+    fn one_failing_drive_does_not_stop_the_others() {
+        let mut visited = Vec::new();
         let drives = ["a", "b", "c"].map(PathBuf::from).to_vec();
         let changed = for_each_drive(drives.clone(), |drive| {
-            asked.push(drive.clone());
-            let error = Error::unavailable("it does not respond").advise("start it");
-            if drive.ends_with("b") { Ok(()) } else { Err(error.about(drive.display())) }
+            visited.push(drive.clone());
+            let error = Error::unavailable("it does not respond").with_hint("start it");
+            if drive.ends_with("b") { Ok(()) } else { Err(error.context(drive.display())) }
         });
-        assert_eq!(asked, drives);
+        assert_eq!(visited, drives);
         let error = changed.expect_err("two of them failed");
         assert_eq!((error.kind(), error.hint()), (ErrorKind::Unavailable, Some("start it")));
-        assert_eq!(error.what(), "a: it does not respond\nc: it does not respond");
+        assert_eq!(error.message(), "a: it does not respond\nc: it does not respond");
     }
 }

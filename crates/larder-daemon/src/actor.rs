@@ -1,35 +1,36 @@
-//! The actor on whose behalf this process changes the drive, and the users of this machine.
+//! The actor that this process uses to change the drive, and lookups of local user accounts.
 
 use larder_drive::actor::SERVER_MACHINE;
-use larder_drive::{Actor, Door};
+use larder_drive::{Actor, Frontend};
 use std::path::PathBuf;
 
-/// Returns the actor of the server and of commands: the owner, with the user and group of this process.
+/// Returns the actor for the server and for commands: the drive's owner, with this process's uid and gid.
 pub fn server() -> Actor {
     let (uid, gid) = ids();
     let device = Some(SERVER_MACHINE.to_owned());
-    Actor { is_owner: true, device, ..Actor::new(Door::Api, uid, gid, "larder") }
+    Actor { is_owner: true, device, ..Actor::new(Frontend::Api, uid, gid, "larder") }
 }
 
-/// Returns the user and group of this process. They own files that are created over WebDAV.
+/// Returns this process's uid and gid. Files created over WebDAV are owned by them.
 pub fn ids() -> (u32, u32) {
     (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw())
 }
 
-/// Returns the name of a user of this machine, or the number if it has none.
-pub fn name_of(user: u32) -> String {
-    account(|_, id| id == user.to_string()).map_or_else(|| user.to_string(), |[name, ..]| name)
+/// Returns the name of the local user with this uid, or the uid as a string if it has no name.
+pub fn user_name(uid: u32) -> String {
+    find_account(|_, id| id == uid.to_string()).map_or_else(|| uid.to_string(), |[name, ..]| name)
 }
 
 /// Returns the home directory of the user `name`.
-pub fn home_of(name: &str) -> Option<PathBuf> {
-    account(|other, _| other == name).map(|[_, _, home]| home.into())
+pub fn home_directory(name: &str) -> Option<PathBuf> {
+    find_account(|account_name, _| account_name == name).map(|[_, _, home]| home.into())
 }
 
-/// Returns name, id and home directory of the first user of this machine for whom `is_wanted` is true.
-fn account(is_wanted: impl Fn(&str, &str) -> bool) -> Option<[String; 3]> {
-    let listed = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
-    listed.lines().find_map(|line| {
+/// Returns the name, uid and home directory of the first `/etc/passwd` entry whose name and uid satisfy
+/// `is_wanted`.
+fn find_account(is_wanted: impl Fn(&str, &str) -> bool) -> Option<[String; 3]> {
+    let passwd = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
+    passwd.lines().find_map(|line| {
         // Source: passwd(5).
         let fields: Vec<&str> = line.split(':').collect();
         let [name, _, id, _, _, home, _] = fields[..] else { return None };
@@ -37,6 +38,7 @@ fn account(is_wanted: impl Fn(&str, &str) -> bool) -> Option<[String; 3]> {
     })
 }
 
+/// Returns this machine's host name, as reported by uname(2).
 pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
@@ -46,8 +48,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users_have_names_and_homes() {
-        assert_eq!((name_of(0).as_str(), home_of("root")), ("root", Some("/root".into())));
-        assert_eq!((name_of(u32::MAX).as_str(), home_of("no such user")), ("4294967295", None));
+    fn looks_up_user_names_and_home_directories() {
+        assert_eq!((user_name(0).as_str(), home_directory("root")), ("root", Some("/root".into())));
+        assert_eq!((user_name(u32::MAX).as_str(), home_directory("no such user")), ("4294967295", None));
     }
 }

@@ -1,19 +1,20 @@
-//! Tunes glibc's allocator so that it is fast for chunks and returns memory after a burst of requests.
+//! Tunes glibc's allocator so that allocating chunk-sized buffers is fast, and so that free memory is
+//! returned to the system after a burst of requests.
 //!
-//! See `docs/decisions/0163-the-system-allocator-is-enough.md`, mallopt(3) and malloc_trim(3).
+//! See `docs/decisions/0163-use-the-system-allocator.md`, mallopt(3) and malloc_trim(3).
 
 use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
 
-/// Allocations of at least this size get their own mapping, which is released when they are freed. That suits
-/// a password hash (19 MiB). Chunks (up to 1 MiB) stay below, because a mapping would cost 256 page faults
-/// each.
+/// Allocations of at least this size get their own mapping, which is released on free. Password hashing (19
+/// MiB) is above the threshold. Chunks (up to 1 MiB) are below it, because mapping each chunk would cost 256
+/// page faults.
 const MMAP_THRESHOLD_BYTES: i32 = 4 << 20;
-/// Free memory that a heap may keep at its end. With the default of 128 KiB, nearly every freed chunk shrinks
-/// the heap, and the page faults of the next chunk take a quarter of a server's CPU time.
+/// How much free memory may stay at the top of a heap. With the default of 128 KiB, nearly every freed chunk
+/// shrinks the heap, and the page faults for the next chunk take a quarter of a server's CPU time.
 const TRIM_THRESHOLD_BYTES: i32 = 4 << 20;
 /// Maximum number of arenas. The default of eight per core spreads free memory over too many heaps.
-const ARENAS_MAX: i32 = 4;
+const MAX_ARENAS: i32 = 4;
 /// How often free memory is returned to the system.
 const TRIM_INTERVAL: Duration = Duration::from_secs(5);
 /// A process that has used less CPU time than this since the last trim is idle, and has nothing to return.
@@ -26,9 +27,9 @@ pub fn configure() {
     unsafe {
         libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES);
         libc::mallopt(libc::M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES);
-        libc::mallopt(libc::M_ARENA_MAX, ARENAS_MAX);
+        libc::mallopt(libc::M_ARENA_MAX, MAX_ARENAS);
     }
-    // Without the thread the process still works, but keeps more memory.
+    // The process still works if the thread cannot be spawned. It just holds on to more memory.
     let _ = std::thread::Builder::new().name("malloc-trim".into()).spawn(trim_periodically);
 }
 

@@ -1,9 +1,9 @@
-//! Runs a command in the background: the command starts itself again as a child, waits until the child is
-//! ready, and returns.
+//! Daemonizes a command: the process re-executes itself as a child, waits until the child is ready, and
+//! returns.
 //!
-//! The child's standard output is a pipe to the parent. The child prints the same lines there as a server in
-//! the foreground, and then closes the pipe, which ends the parent's wait. If the child exits before it is
-//! ready, the command fails with the child's exit code.
+//! The child's stdout is a pipe to the parent. The child prints the same lines as a foreground server would,
+//! and then closes the pipe, which unblocks the parent. If the child exits before it is ready, the command
+//! fails with the child's exit code.
 
 use larder_core::{Error, Result};
 use std::ffi::OsStr;
@@ -14,56 +14,56 @@ use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 
 /// Environment variable that marks the child.
-const MARK: &str = "LARDER_DAEMON_CHILD";
+const CHILD_ENV_VAR: &str = "LARDER_DAEMON_CHILD";
 
-/// Returns true in the child.
+/// Returns true if this process is the background child.
 #[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
 pub fn is_child() -> bool {
-    std::env::var_os(MARK).as_deref() == Some(OsStr::new("1"))
+    std::env::var_os(CHILD_ENV_VAR).as_deref() == Some(OsStr::new("1"))
 }
 
 /// Starts the child and waits until it is ready or has exited.
 pub fn start() -> Result<ExitCode> {
-    let failed = |e| Error::io("going to the background", e);
-    let program = std::env::current_exe().map_err(failed)?;
-    let mut child = Command::new(program)
+    let io_error = |e| Error::io("starting the background process", e);
+    let binary = std::env::current_exe().map_err(io_error)?;
+    let mut child = Command::new(binary)
         .args(std::env::args_os().skip(1))
-        .env(MARK, "1")
+        .env(CHILD_ENV_VAR, "1")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()
-        .map_err(failed)?;
-    let mut said = String::new();
+        .map_err(io_error)?;
+    let mut output = String::new();
     if let Some(mut stdout) = child.stdout.take() {
-        stdout.read_to_string(&mut said).map_err(failed)?;
+        stdout.read_to_string(&mut output).map_err(io_error)?;
     }
-    let _ = std::io::stdout().write_all(said.as_bytes());
-    if said.lines().any(says_ready) {
+    let _ = std::io::stdout().write_all(output.as_bytes());
+    if output.lines().any(is_ready_line) {
         return Ok(ExitCode::SUCCESS);
     }
-    let status = child.wait().map_err(failed)?;
+    let status = child.wait().map_err(io_error)?;
     Ok(ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)))
 }
 
-/// Returns true for the last line that a process prints when it is ready: text, or JSON, in which quotes
-/// inside a string are escaped.
-pub fn says_ready(line: &str) -> bool {
+/// Returns true if `line` is the final line that a process prints once it is ready, in text or JSON form. The
+/// JSON check cannot match inside a string value, because quotes are escaped there.
+pub fn is_ready_line(line: &str) -> bool {
     line.starts_with("Ready") || line.contains("\"ready\":true")
 }
 
-/// Starts a new session in the child, so that closing a terminal does not end it. Must run before anything
+/// Moves the child into a new session, so that it survives when the terminal closes. Must run before anything
 /// else.
 pub fn detach() {
     // Fails only for a process group leader, which a child never is.
     let _ = rustix::process::setsid();
 }
 
-/// Closes the pipe to the parent, which then returns. From then on the child logs to the file `log`. Call it
-/// in the child, once it is ready.
+/// Closes the pipe to the parent, which lets the parent return, and redirects stderr to the file `log`. Call
+/// this in the child once it is ready.
 pub fn detach_from_parent(log: &Path) -> Result<()> {
-    let failed = |e| Error::io(format!("log {}", log.display()), e);
-    let file = File::options().create(true).append(true).open(log).map_err(failed)?;
-    let null = File::options().read(true).write(true).open("/dev/null").map_err(failed)?;
-    rustix::stdio::dup2_stderr(file.as_fd()).map_err(|e| failed(e.into()))?;
-    rustix::stdio::dup2_stdout(null.as_fd()).map_err(|e| failed(e.into()))
+    let io_error = |e| Error::io(format!("log {}", log.display()), e);
+    let file = File::options().create(true).append(true).open(log).map_err(io_error)?;
+    let null = File::options().read(true).write(true).open("/dev/null").map_err(io_error)?;
+    rustix::stdio::dup2_stderr(file.as_fd()).map_err(|e| io_error(e.into()))?;
+    rustix::stdio::dup2_stdout(null.as_fd()).map_err(|e| io_error(e.into()))
 }

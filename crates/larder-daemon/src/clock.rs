@@ -1,4 +1,4 @@
-//! Monotonic time as [`Tick`], the unit of larder-policy.
+//! Monotonic time as a [`Tick`], the time type of `larder-policy`.
 
 use larder_policy::Tick;
 use std::sync::LazyLock;

@@ -1,18 +1,18 @@
-//! Knows whether a server is well, for `GET /api/server/status`: what the last scrub found, what an admin has
-//! to deal with, and what happened during the last day.
+//! Tracks a server's health for `GET /api/server/status`: the result of the last scrub, warnings that need an
+//! admin's attention, and the last day's activity.
 //!
-//! It reads counters and one record, and never all files. The samples are in memory only: Prometheus keeps
-//! longer histories.
+//! A report only reads counters and a single record, and never scans files. Samples are kept in memory only.
+//! Use Prometheus for longer histories.
 
 use crate::actor;
-use crate::copy::status::{CopyAnswer, Role, is_disk_full};
+use crate::backup::status::{BackupResponse, Role, is_disk_full};
 use crate::drive::open_drive::OpenDrive;
 use larder_core::{Error, Result, Timestamp};
 use larder_drive::Drive;
 use larder_drive::maintenance::ScrubReport;
-use larder_http::counts::HttpCounts;
-use larder_http::tls::Tls;
-use larder_rest::{ActivitySample, HealthReport, HealthWarning, ScrubSummary};
+use larder_rest_api::{ActivitySample, HealthReport, HealthWarning, ScrubSummary};
+use larder_server::counters::HttpCounters;
+use larder_server::tls::Tls;
 use larder_store::catalog::RawTable;
 use larder_store::catalog::record_keys::settings::LAST_SCRUB;
 use larder_store::{Durability, Op};
@@ -23,56 +23,56 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior};
 
-/// Limit on open files below which a busy server may run out of them.
-pub const OPEN_FILES_MIN: u64 = 4096;
-/// Free space below which a store soon refuses writes.
-pub const FREE_MIN_BYTES: u64 = 1 << 30;
-/// A certificate that ends within this time was not renewed when it was due, in seconds.
-const CERTIFICATE_MIN_S: i64 = 14 * 86_400;
-/// The length of a sample.
+/// With an open file limit below this, a busy server may run out of file descriptors.
+pub const MIN_OPEN_FILES: u64 = 4096;
+/// With less free space than this, the store will soon reject writes.
+pub const MIN_FREE_BYTES: u64 = 1 << 30;
+/// A certificate with fewer seconds than this left has missed its renewal.
+const MIN_CERTIFICATE_VALIDITY_S: i64 = 14 * 86_400;
+/// The time covered by one sample.
 const SAMPLE_PERIOD: Duration = Duration::from_secs(15 * 60);
-/// The most samples, with the one that has not ended: a day.
-const SAMPLES_MAX: usize = 96;
-/// The most damaged files whose paths are recorded. `larder admin scrub` prints all.
-const DAMAGED_MAX: usize = 20;
+/// Maximum number of samples, including the one in progress. Together they cover a day.
+const MAX_SAMPLES: usize = 96;
+/// Maximum number of damaged files whose paths are recorded. `larder admin scrub` prints all of them.
+const MAX_DAMAGED_PATHS: usize = 20;
 
-/// Watches a server.
+/// A server's health monitor.
 pub struct Health {
     opened: Arc<OpenDrive>,
-    counts: Arc<HttpCounts>,
+    counters: Arc<HttpCounters>,
     tls: Option<Arc<Tls>>,
-    started: Timestamp,
+    started_at: Timestamp,
     samples: Mutex<Samples>,
 }
 
-/// The samples that have ended, oldest first, and the counters at the end of the last one.
+/// The completed samples, oldest first, and the counter values at the end of the last one.
 #[derive(Default)]
 struct Samples {
-    ended: VecDeque<ActivitySample>,
-    counted: ActivitySample,
+    completed: VecDeque<ActivitySample>,
+    totals: ActivitySample,
 }
 
 impl Health {
-    /// Begins to watch a server that has just started.
-    pub fn new(opened: Arc<OpenDrive>, counts: Arc<HttpCounts>, tls: Option<Arc<Tls>>) -> Self {
-        Self { started: opened.drive.now(), opened, counts, tls, samples: Mutex::default() }
+    /// Creates the monitor for a server that has just started.
+    pub fn new(opened: Arc<OpenDrive>, counters: Arc<HttpCounters>, tls: Option<Arc<Tls>>) -> Self {
+        Self { started_at: opened.drive.now(), opened, counters, tls, samples: Mutex::default() }
     }
 
-    /// Ends a sample after each period.
+    /// Records a sample at the end of each period. Never returns.
     pub async fn run(self: Arc<Self>) {
-        let mut ends = tokio::time::interval_at(Instant::now() + SAMPLE_PERIOD, SAMPLE_PERIOD);
-        ends.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = tokio::time::interval_at(Instant::now() + SAMPLE_PERIOD, SAMPLE_PERIOD);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            ends.tick().await;
+            ticks.tick().await;
             let health = self.clone();
-            // If the disk does not answer, this period counts towards the next sample.
-            if let Ok(Ok(counted)) = tokio::task::spawn_blocking(move || health.counted()).await {
-                self.samples.lock().end(counted);
+            // If the disk cannot be read, this period is merged into the next sample.
+            if let Ok(Ok(totals)) = tokio::task::spawn_blocking(move || health.totals()).await {
+                self.samples.lock().complete_period(totals);
             }
         }
     }
 
-    /// Returns the present state. Blocks.
+    /// Returns the current health report. Blocks.
     pub fn report(&self) -> Result<HealthReport> {
         let OpenDrive { drive, store, .. } = &*self.opened;
         let available_bytes = drive.quota().free_bytes()?;
@@ -81,93 +81,107 @@ impl Health {
         if let Some(scrub) = &mut scrub
             && !store.has_quarantined()?
         {
-            // Devices or users have stored the damaged chunks again since.
+            // Devices or users have since replaced the damaged chunks.
             scrub.damaged_files = 0;
             scrub.damaged.clear();
         }
         let certificate = self.tls.as_ref().and_then(|tls| tls.validity());
         let now = drive.now();
-        // Some authorities sign for a few days only.
-        let ends_soon = certificate.is_some_and(|valid| {
-            valid.time_until_due(now).is_none() && valid.end.secs() - now.secs() < CERTIFICATE_MIN_S
+        // Only warn once renewal is due, because some CAs issue certificates that are valid for just a few
+        // days.
+        let expires_soon = certificate.is_some_and(|validity| {
+            validity.time_until_due(now).is_none()
+                && validity.end.secs() - now.secs() < MIN_CERTIFICATE_VALIDITY_S
         });
-        let copy = CopyAnswer::read(&self.opened).unwrap_or_default();
-        let is_full = self.opened.copy().is_some() && is_disk_full(self.opened.data());
+        let backup = BackupResponse::read(&self.opened).unwrap_or_default();
+        let is_full = self.opened.backup().is_some() && is_disk_full(self.opened.data());
         let checks = [
-            (HealthWarning::Replaced, copy.role == Role::Replaced),
-            (HealthWarning::PastView, copy.role == Role::View),
+            (HealthWarning::Replaced, backup.role == Role::Replaced),
+            (HealthWarning::PastView, backup.role == Role::View),
             (HealthWarning::MissingSegments, store.missing_segments().is_some()),
             (HealthWarning::DamagedFiles, scrub.as_ref().is_some_and(|scrub| scrub.damaged_files > 0)),
             (HealthWarning::IncompleteScrub, scrub.as_ref().is_some_and(|scrub| !scrub.is_complete)),
             (HealthWarning::NotStored, !drive.unsaved().list().is_empty()),
-            (HealthWarning::CopyLate, copy.role != Role::Replaced && !copy.is_well()),
-            (HealthWarning::LowSpace, available_bytes < FREE_MIN_BYTES || is_full),
-            (HealthWarning::CertificateEnds, ends_soon),
-            (HealthWarning::FewOpenFiles, open_files_max() < OPEN_FILES_MIN),
+            (HealthWarning::BackupLate, backup.role != Role::Replaced && !backup.is_healthy()),
+            (HealthWarning::LowSpace, available_bytes < MIN_FREE_BYTES || is_full),
+            (HealthWarning::CertificateEnds, expires_soon),
+            (HealthWarning::FewOpenFiles, open_file_limit() < MIN_OPEN_FILES),
         ];
-        let warnings = checks.into_iter().filter_map(|(warning, holds)| holds.then_some(warning)).collect();
-        let counted = self.counted()?;
-        let samples = self.samples.lock().until(counted);
-        let used_bytes = counted.used_bytes;
-        Ok(HealthReport { started: self.started, used_bytes, available_bytes, scrub, warnings, samples })
+        let warnings =
+            checks.into_iter().filter_map(|(warning, applies)| applies.then_some(warning)).collect();
+        let totals = self.totals()?;
+        let samples = self.samples.lock().with_current(totals);
+        let used_bytes = totals.used_bytes;
+        Ok(HealthReport {
+            started_at: self.started_at,
+            used_bytes,
+            available_bytes,
+            scrub,
+            warnings,
+            samples,
+        })
     }
 
-    /// Returns all that was counted since the start, as one sample.
-    fn counted(&self) -> Result<ActivitySample> {
-        let answers = || self.counts.methods().flat_map(|(_, of)| of.classes());
+    /// Returns the totals since startup as a single sample.
+    fn totals(&self) -> Result<ActivitySample> {
+        let responses = || self.counters.methods().flat_map(|(_, method_counts)| method_counts.classes());
         Ok(ActivitySample {
-            until: self.opened.drive.now(),
-            received_bytes: self.counts.received_bytes.load(Ordering::Relaxed),
-            sent_bytes: self.counts.sent_bytes.load(Ordering::Relaxed),
-            requests: answers().map(|(_, count)| count).sum(),
-            errors: answers().filter(|(class, _)| *class == "5xx").map(|(_, count)| count).sum(),
+            ends_at: self.opened.drive.now(),
+            received_bytes: self.counters.received_bytes.load(Ordering::Relaxed),
+            sent_bytes: self.counters.sent_bytes.load(Ordering::Relaxed),
+            requests: responses().map(|(_, count)| count).sum(),
+            errors: responses().filter(|(class, _)| *class == "5xx").map(|(_, count)| count).sum(),
             used_bytes: self.opened.maintenance.projects.counts()?.allocated_bytes,
         })
     }
 }
 
 impl Samples {
-    fn end(&mut self, counted: ActivitySample) {
-        self.ended.push_back(self.last(counted));
-        self.counted = counted;
-        if self.ended.len() == SAMPLES_MAX {
-            self.ended.pop_front();
+    fn complete_period(&mut self, totals: ActivitySample) {
+        self.completed.push_back(self.current(totals));
+        self.totals = totals;
+        if self.completed.len() == MAX_SAMPLES {
+            self.completed.pop_front();
         }
     }
 
-    /// Returns all samples, with the one that has not ended.
-    fn until(&self, counted: ActivitySample) -> Vec<ActivitySample> {
-        self.ended.iter().copied().chain([self.last(counted)]).collect()
+    /// Returns all samples, including the one in progress.
+    fn with_current(&self, totals: ActivitySample) -> Vec<ActivitySample> {
+        self.completed.iter().copied().chain([self.current(totals)]).collect()
     }
 
-    fn last(&self, counted: ActivitySample) -> ActivitySample {
+    fn current(&self, totals: ActivitySample) -> ActivitySample {
         ActivitySample {
-            received_bytes: counted.received_bytes.saturating_sub(self.counted.received_bytes),
-            sent_bytes: counted.sent_bytes.saturating_sub(self.counted.sent_bytes),
-            requests: counted.requests.saturating_sub(self.counted.requests),
-            errors: counted.errors.saturating_sub(self.counted.errors),
-            ..counted
+            received_bytes: totals.received_bytes.saturating_sub(self.totals.received_bytes),
+            sent_bytes: totals.sent_bytes.saturating_sub(self.totals.sent_bytes),
+            requests: totals.requests.saturating_sub(self.totals.requests),
+            errors: totals.errors.saturating_sub(self.totals.errors),
+            ..totals
         }
     }
 }
 
-/// Records what a scrub of a server's drive has found.
+/// Saves the result of scrubbing a server's drive, for later health reports.
 pub fn record_scrub(drive: &Drive, scrubbed: &ScrubReport) -> Result<()> {
-    let ScrubReport { found, damaged, .. } = scrubbed;
+    let ScrubReport { stats, damaged, .. } = scrubbed;
     let summary = ScrubSummary {
         ended: drive.now(),
-        checked_bytes: found.bytes,
-        is_complete: found.lost == 0 && found.unreadable == 0,
+        checked_bytes: stats.bytes,
+        is_complete: stats.lost == 0 && stats.unreadable == 0,
         damaged_files: damaged.len(),
-        damaged: damaged.iter().take(DAMAGED_MAX).map(|file| (file.project, file.path.clone())).collect(),
+        damaged: damaged
+            .iter()
+            .take(MAX_DAMAGED_PATHS)
+            .map(|file| (file.project, file.path.clone()))
+            .collect(),
     };
     let value = serde_json::to_vec(&summary).map_err(|e| Error::internal("scrub").with_source(e))?;
     let op = Op::SetRecord { table: RawTable::Settings, key: LAST_SCRUB.to_vec(), value: Some(value) };
     drive.commit(&actor::server(), Vec::new(), vec![op], Durability::Power).map(drop)
 }
 
-/// Returns the most files that this process may open.
-pub fn open_files_max() -> u64 {
+/// Returns this process's limit on open files.
+pub fn open_file_limit() -> u64 {
     rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
@@ -176,12 +190,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_have_what_was_counted_in_their_time() {
-        let counted = |n: u64| ActivitySample { requests: n * n, used_bytes: n, ..ActivitySample::default() };
+    fn each_sample_covers_only_its_own_period() {
+        let totals = |n: u64| ActivitySample { requests: n * n, used_bytes: n, ..ActivitySample::default() };
         let mut samples = Samples::default();
-        (1..200).for_each(|n| samples.end(counted(n)));
-        let all = samples.until(counted(200));
-        let shown: Vec<_> = all.iter().map(|sample| (sample.requests, sample.used_bytes)).collect();
-        assert_eq!(shown, (105..=200).map(|n| (2 * n - 1, n)).collect::<Vec<_>>());
+        (1..200).for_each(|n| samples.complete_period(totals(n)));
+        let all_samples = samples.with_current(totals(200));
+        let actual: Vec<_> = all_samples.iter().map(|sample| (sample.requests, sample.used_bytes)).collect();
+        assert_eq!(actual, (105..=200).map(|n| (2 * n - 1, n)).collect::<Vec<_>>());
     }
 }

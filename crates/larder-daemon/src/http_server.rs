@@ -1,4 +1,4 @@
-//! The HTTP server: binds its address, and assembles the services that answer requests.
+//! The HTTP server: binds its address and assembles the services that handle requests.
 
 use super::sd_notify;
 use crate::actor;
@@ -7,31 +7,31 @@ use crate::config::server::ServerSettings;
 use crate::health::Health;
 use crate::metrics::{HttpMetrics, Metrics};
 use axum::Router;
-use larder_api::{Api, ApiSettings};
+use larder_api_common::{Api, ApiSettings};
 use larder_core::{Error, ErrorKind, Result};
 use larder_dav::DavService;
 use larder_device_api::DeviceApi;
 use larder_drive::Drive;
-use larder_gate::MemoryBudget;
-use larder_http::auth::basic::Auth;
-use larder_http::auth::rates::RequestRates;
-use larder_http::bandwidth::limit_table::LimitTable;
-use larder_http::bandwidth::limiter::Limiter;
-use larder_http::bandwidth::user_limits::user_limiter;
-use larder_http::browser::{Hosts, RequestGuard};
-use larder_http::counts::HttpCounts;
-use larder_http::dav_projects::DavProjects;
-use larder_http::invite_page::{self, InvitePages};
-use larder_http::nextcloud::{self, NextcloudPages};
-use larder_http::openid;
-use larder_http::openid::provider::Provider;
-use larder_http::pages::{self, PagesState};
-use larder_http::router::Web;
-use larder_http::shares::Shares;
-use larder_http::tls::acme::{self, Renewal};
-use larder_http::tls::{CertificateSource, Tls, self_signed};
-use larder_rest::{HealthSource, Rest, RestParts};
-use larder_team::{Team, TeamSettings};
+use larder_http::MemoryBudget;
+use larder_rest_api::{HealthSource, Rest, RestDeps};
+use larder_server::auth::basic::Auth;
+use larder_server::auth::rate_limit::RateLimiter;
+use larder_server::bandwidth::limit_table::LimitTable;
+use larder_server::bandwidth::limiter::Limiter;
+use larder_server::bandwidth::user_limits::user_limiter;
+use larder_server::counters::HttpCounters;
+use larder_server::dav_projects::DavProjects;
+use larder_server::invite_page::{self, InvitePages};
+use larder_server::nextcloud::{self, NextcloudPages};
+use larder_server::openid;
+use larder_server::openid::provider::Provider;
+use larder_server::pages::{self, PagesState};
+use larder_server::request_guard::{AllowedHosts, RequestGuard};
+use larder_server::router::HttpService;
+use larder_server::shares::Shares;
+use larder_server::tls::acme::{self, Renewal};
+use larder_server::tls::{CertificateSource, Tls, self_signed};
+use larder_services::{Services, ServicesSettings};
 use larder_thumbnails::{ThumbnailCipher, Thumbnails};
 use std::io;
 use std::net::SocketAddr;
@@ -40,56 +40,57 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket};
 
-/// The most connections that wait to be accepted. The kernel lowers it to net.core.somaxconn.
+/// Length of the listen backlog. The kernel caps it at `net.core.somaxconn`.
 const BACKLOG: u32 = 4096;
 
-/// A listening socket that is bound but not served yet, and the services for it.
+/// A listening socket that is not being served yet, and the services that will handle its requests.
 pub struct HttpServer {
-    /// URL of the drive.
+    /// The WebDAV URL of the `home` project.
     pub url: String,
     /// The bound socket.
     pub listener: TcpListener,
     /// Certificate and key, for TLS.
     pub tls: Option<Arc<Tls>>,
-    /// The task that renews the certificate, if an authority signs it.
+    /// The task that renews the certificate, if it is issued by an ACME CA.
     pub renewal: Option<Renewal>,
-    /// The services that answer requests.
-    pub web: Web,
+    /// The services that handle requests.
+    pub service: HttpService,
     /// How long a client may be idle or stalled.
     pub client_timeout: Duration,
     /// Bandwidth limits.
     pub limiter: Arc<Limiter>,
     /// Counters of requests and connections.
-    pub counts: Arc<HttpCounts>,
-    /// The metrics of the process, with those of this server.
+    pub counters: Arc<HttpCounters>,
+    /// The process's metrics, including those of this server.
     pub metrics: Arc<Metrics>,
-    /// Watches whether the server is well.
+    /// The health monitor.
     pub health: Arc<Health>,
-    /// The password that was generated for the first user.
-    pub password: Option<String>,
+    /// The password generated for the first user, if this start generated one.
+    pub generated_password: Option<String>,
 }
 
-/// Reserves the address of a server, before its drive is opened or made. Until [`HttpServer::open`], clients
-/// are refused there, and do not wait.
+/// Binds a server's address without listening, so that it is reserved before the drive is opened or created.
+/// Until [`HttpServer::open`] is called, connections are refused rather than left waiting.
 ///
 /// # Errors
-/// `Conflict` if the address is in use; `Unavailable` if this process cannot have it.
+/// `Conflict` if the address is in use, and `Unavailable` if this process cannot bind it.
 pub fn reserve(address: SocketAddr) -> Result<TcpSocket> {
     let bind = || {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        // Closed connections of an earlier server do not keep the address.
+        // Lingering connections from a previous server must not block the address.
         socket.set_reuseaddr(true)?;
         socket.bind(address).map(|()| socket)
     };
-    bind().map_err(|e| cannot_listen(address, e))
+    bind().map_err(|e| listen_error(address, e))
 }
 
 impl HttpServer {
-    /// Listens on `socket`, which [`reserve`] returned for `http`, for the drive of `metrics`. The first
-    /// start creates the user `admin` with `admin_password`, or with a generated one.
+    /// Starts listening on `socket`, which must come from [`reserve`], and assembles the services for the
+    /// drive in `metrics`. On first start, creates the user `admin` with `admin_password` or a generated
+    /// password.
     ///
     /// # Errors
-    /// `Conflict` if another program listens there by now; errors of the store.
+    /// `Conflict` if another process has started listening on the address in the meantime, and store errors.
     pub fn open(
         http: &ServerSettings,
         socket: TcpSocket,
@@ -98,60 +99,64 @@ impl HttpServer {
     ) -> Result<Self> {
         let drive = &metrics.opened.drive.clone();
         let tls = metrics.tls.clone();
-        let listener = socket.listen(BACKLOG).map_err(|e| cannot_listen(http.listen, e))?;
-        let address = listener.local_addr().map_err(|e| Error::io("address of the listener", e))?;
+        let listener = socket.listen(BACKLOG).map_err(|e| listen_error(http.listen, e))?;
+        let address = listener.local_addr().map_err(|e| Error::io("listener address", e))?;
         let scheme = if tls.is_some() { "https" } else { "http" };
-        let url = format!("{scheme}://{}/dav/home/", reachable(address));
+        let url = format!("{scheme}://{}/dav/home/", reachable_host_port(address));
         let public_url = http.public_url.as_ref().map(ToString::to_string).unwrap_or_default();
-        let provider = http.provider.as_ref().map(|provider| provider.label.clone());
-        let settings =
-            TeamSettings { uploads: http.uploads, public_url, provider, ..TeamSettings::default() };
-        let team = metrics.opened.team_with(settings)?;
-        let password = team.accounts().ensure_admin(admin_password)?;
-        let limiter = limiter(http, drive, &team)?;
-        let counts = Arc::<HttpCounts>::default();
+        let oidc_provider_name = http.provider.as_ref().map(|provider| provider.label.clone());
+        let settings = ServicesSettings {
+            uploads: http.uploads,
+            public_url,
+            oidc_provider_name,
+            ..ServicesSettings::default()
+        };
+        let services = metrics.opened.services_with(settings)?;
+        let generated_password = services.accounts().ensure_admin(admin_password)?;
+        let limiter = limiter(http, drive, &services)?;
+        let counters = Arc::<HttpCounters>::default();
         let (uid, gid) = actor::ids();
         let random = crate::random::fill;
-        let auth = Arc::new(Auth::new(team.clone(), random));
-        // Both services share the budget, because request bodies use the same memory.
+        let auth = Arc::new(Auth::new(services.clone(), random));
+        // WebDAV and the API share one budget, because their request bodies use the same memory.
         let budget = MemoryBudget::default();
         let dav = larder_dav::DavSettings {
             budget: budget.clone(),
-            thumbnails: Some(thumbnails(&team, metrics.opened.data())),
+            thumbnails: Some(thumbnails(&services, metrics.opened.data())),
             ..larder_dav::DavSettings::home(uid, gid, random)
         };
-        let user_limiter = Some(user_limiter(limiter.clone(), team.clone()));
-        let health = Arc::new(Health::new(metrics.opened.clone(), counts.clone(), tls.clone()));
+        let user_limiter = Some(user_limiter(limiter.clone(), services.clone()));
+        let health = Arc::new(Health::new(metrics.opened.clone(), counters.clone(), tls.clone()));
         let guard = Arc::new(guard(http, address, tls.is_some()));
-        let api = Api::new(team.clone(), ApiSettings { budget, ..ApiSettings::new(random) })?;
-        let parts = RestParts { user_limiter, health: Some(source(&health)), rooms: http.rooms.clone() };
-        let rest = Rest::new(api.clone(), parts);
-        let of_http = HttpMetrics::new(&counts, limiter.top(), rest.rooms());
-        let metrics = Arc::new(Metrics { http: Some(of_http), ..metrics });
-        let shown = metrics.clone();
-        let shown = PagesState::new(auth.clone(), Arc::new(move |usage| shown.text(usage)));
+        let api = Api::new(services.clone(), ApiSettings { budget, ..ApiSettings::new(random) })?;
+        let deps = RestDeps { user_limiter, health: Some(health_source(&health)), rooms: http.rooms.clone() };
+        let rest = Rest::new(api.clone(), deps);
+        let http_metrics = HttpMetrics::new(&counters, limiter.root(), rest.rooms());
+        let metrics = Arc::new(Metrics { http: Some(http_metrics), ..metrics });
+        let page_source = metrics.clone();
+        let page_source = PagesState::new(auth.clone(), Arc::new(move |usage| page_source.render(usage)));
         let shares = Shares::new(auth.clone(), dav.clone(), guard.clone());
         let invites = InvitePages { auth: auth.clone(), rest: rest.clone(), guard: guard.clone() };
-        let log_ins = provider_pages(http, &auth, &guard)?;
-        let pages = pages::router(shown).merge(invite_page::router(invites)).merge(log_ins);
-        let clients = NextcloudPages {
+        let openid_router = openid_routes(http, &auth, &guard)?;
+        let pages = pages::router(page_source).merge(invite_page::router(invites)).merge(openid_router);
+        let nextcloud_pages = NextcloudPages {
             auth: auth.clone(),
             api: api.clone(),
             guard: guard.clone(),
-            log_ins: Arc::default(),
+            logins: Arc::default(),
         };
         let home = DavService::new(drive.clone(), dav);
-        let web = Web {
+        let service = HttpService {
             auth,
-            rates: RequestRates::new(http.requests_per_user, counts.clone()),
-            dav: DavProjects::new(team, api.clone(), home, metrics.opened.copy_mark()),
+            rate_limiter: RateLimiter::new(http.requests_per_user, counters.clone()),
+            dav: DavProjects::new(services, api.clone(), home, metrics.opened.restore_token()),
             devices: DeviceApi::new(api.clone()),
             rest,
             api,
             shares,
-            pages: pages.merge(nextcloud::pages::router(clients)),
+            pages: pages.merge(nextcloud::pages::router(nextcloud_pages)),
             guard,
-            counts: counts.clone(),
+            counters: counters.clone(),
             gate: metrics.opened.lease_gate(),
         };
         let renewal = renewal(http, tls.as_ref(), metrics.opened.data());
@@ -160,58 +165,58 @@ impl HttpServer {
             listener,
             tls,
             renewal,
-            web,
+            service,
             client_timeout: http.client_timeout,
             limiter,
-            counts,
+            counters,
             metrics,
             health,
-            password,
+            generated_password,
         })
     }
 }
 
-/// Returns the bandwidth limiter, with the saved limits and the configured ones.
-fn limiter(http: &ServerSettings, drive: &Drive, team: &Team) -> Result<Arc<Limiter>> {
-    let all = LimitTable::saved(drive.catalog())?;
-    let saved = all.without_gone(team)?;
-    saved.save(drive, &all, Vec::new())?;
-    Ok(Limiter::new(LimitTable { whole: http.limits.clone().or(saved.whole.clone()), ..saved }))
+/// Creates the bandwidth limiter from the saved limits, overridden by the configured ones.
+fn limiter(http: &ServerSettings, drive: &Drive, services: &Services) -> Result<Arc<Limiter>> {
+    let loaded = LimitTable::load(drive.catalog())?;
+    let saved = loaded.without_deleted(services)?;
+    saved.save(drive, &loaded, Vec::new())?;
+    Ok(Limiter::new(LimitTable { global: http.limits.clone().or(saved.global.clone()), ..saved }))
 }
 
-/// Seals thumbnails with the key of a server, which is encrypted with the drive.
-struct TeamCipher(Arc<Team>);
+/// Encrypts thumbnails with the server's key, which is itself encrypted along with the drive.
+struct SecretCipher(Arc<Services>);
 
-impl ThumbnailCipher for TeamCipher {
-    fn seal(&self, name: &str, plain: &[u8]) -> Result<Vec<u8>> {
-        Ok(self.0.sealer()?.seal_bytes(name, plain))
+impl ThumbnailCipher for SecretCipher {
+    fn encrypt(&self, name: &str, plain: &[u8]) -> Result<Vec<u8>> {
+        Ok(self.0.cipher()?.encrypt_bytes(name, plain))
     }
 
-    fn open(&self, name: &str, sealed: Vec<u8>) -> Result<Option<Vec<u8>>> {
-        Ok(self.0.sealer()?.open_bytes(name, sealed))
+    fn decrypt(&self, name: &str, ciphertext: Vec<u8>) -> Result<Option<Vec<u8>>> {
+        Ok(self.0.cipher()?.decrypt_bytes(name, ciphertext))
     }
 }
 
-/// Returns the thumbnails in a data directory.
-fn thumbnails(team: &Arc<Team>, data: &Path) -> Arc<Thumbnails> {
-    Arc::new(Thumbnails::new(data.join("thumbnails"), Box::new(TeamCipher(team.clone()))))
+/// Opens the thumbnail cache in a data directory.
+fn thumbnails(services: &Arc<Services>, data: &Path) -> Arc<Thumbnails> {
+    Arc::new(Thumbnails::new(data.join("thumbnails"), Box::new(SecretCipher(services.clone()))))
 }
 
-/// Returns the source from which the API gets the health of a server.
-fn source(health: &Arc<Health>) -> HealthSource {
+/// Wraps the health monitor for use by the REST API.
+fn health_source(health: &Arc<Health>) -> HealthSource {
     let health = health.clone();
     HealthSource::new(move || health.report())
 }
 
-/// Returns the pages of log-ins with an OpenID provider, if there is one.
-fn provider_pages(http: &ServerSettings, auth: &Arc<Auth>, guard: &Arc<RequestGuard>) -> Result<Router> {
+/// Returns the routes for OpenID login. The router is empty if no provider is configured.
+fn openid_routes(http: &ServerSettings, auth: &Arc<Auth>, guard: &Arc<RequestGuard>) -> Result<Router> {
     let Some(settings) = http.provider.clone() else { return Ok(Router::new()) };
     Ok(openid::pages::router(Provider::new(settings)?, auth.clone(), guard.clone()))
 }
 
-/// Returns the checks of a server that listens on `address`.
+/// Returns the request guard for a server that listens on `address`.
 fn guard(http: &ServerSettings, address: SocketAddr, has_tls: bool) -> RequestGuard {
-    let hosts = Hosts {
+    let hosts = AllowedHosts {
         is_local_only: address.ip().is_loopback(),
         own_name: actor::host_name(),
         public_url: http.public_url.clone(),
@@ -219,29 +224,31 @@ fn guard(http: &ServerSettings, address: SocketAddr, has_tls: bool) -> RequestGu
     RequestGuard { proxies: http.proxies.clone(), hosts, has_tls, ..RequestGuard::default() }
 }
 
-/// Loads the certificate of a server. If the operator has given none, the first start makes one in the data
-/// directory.
+/// Loads the server's certificate, or returns `None` for plain HTTP. If the operator did not provide
+/// certificate files, the first start generates a certificate in the data directory.
 ///
 /// # Errors
-/// `Invalid` for the files of the operator; errors of the disk.
+/// `Invalid` if the operator's files are unusable, and I/O errors.
 pub fn certificate(http: &ServerSettings, data: &Path) -> Result<Option<Tls>> {
     let loaded = match &http.certificate {
         None => return Ok(None),
         Some(CertificateSource::Files(files)) => Tls::load(files.clone()),
-        Some(CertificateSource::SelfSigned) => Tls::load(self_signed::files(data, known_names(http))?),
+        Some(CertificateSource::SelfSigned) => {
+            Tls::load(self_signed::load_or_generate(data, known_names(http))?)
+        }
         Some(CertificateSource::Acme(settings)) => acme::load(data, settings.domains.clone()),
     };
     loaded.map(Some)
 }
 
-/// Returns what renews the certificate `tls` of a server, if an authority signs it.
+/// Returns the renewal task for `tls`, if the certificate is issued by an ACME CA.
 fn renewal(http: &ServerSettings, tls: Option<&Arc<Tls>>, data: &Path) -> Option<Renewal> {
     let Some(CertificateSource::Acme(settings)) = &http.certificate else { return None };
     let jitter = crate::random::jitter;
-    Some(Renewal { settings: settings.clone(), tls: tls?.clone(), data: data.to_owned(), jitter })
+    Some(Renewal { settings: settings.clone(), tls: tls?.clone(), data_dir: data.to_owned(), jitter })
 }
 
-/// Returns all names and addresses that a server knows of itself.
+/// Returns every host name and IP address that the server knows itself by.
 fn known_names(http: &ServerSettings) -> Vec<String> {
     let listen = Some(http.listen.ip()).filter(|ip| !ip.is_unspecified());
     let public_host = http.public_url.as_ref().map(|url| url.host().host().trim_matches(['[', ']']));
@@ -249,34 +256,39 @@ fn known_names(http: &ServerSettings) -> Vec<String> {
     names.into_iter().flatten().collect()
 }
 
-/// Returns the error for an address on which this process cannot listen.
-fn cannot_listen(address: SocketAddr, error: io::Error) -> Error {
-    let (kind, advice) = match error.kind() {
-        // Only the service can take over a drive that someone tries.
-        io::ErrorKind::AddrInUse if sd_notify::is_listening() => (
+/// Converts a failure to listen on `address` into an error with advice.
+fn listen_error(address: SocketAddr, error: io::Error) -> Error {
+    let (kind, hint) = match error.kind() {
+        // This process is the system service. The port may be held by a drive that the user was trying out,
+        // so the hint explains how to turn that drive into the service's drive.
+        io::ErrorKind::AddrInUse if sd_notify::is_enabled() => (
             ErrorKind::Conflict,
-            "another program uses this port: stop it, or choose another one with --listen. If it is a drive \
-             that you tried, `sudo larder up --service` makes that the drive of the service",
+            "another process is using this port: stop it, or choose another port with --listen. If it is \
+             a drive that you were trying out, `sudo larder up --service` turns it into the service's \
+             drive",
         ),
         io::ErrorKind::AddrInUse if std::path::Path::new(SERVICE_DATA).exists() => (
             ErrorKind::Conflict,
-            "another program uses this port, perhaps the service: `sudo larder status` shows that, and \
-             `larder mount ADDRESS` its files. A second drive needs another port, with --listen",
+            "another process is using this port, possibly the Larder service: check with `sudo larder \
+             status`, and access its files with `larder mount ADDRESS`. To run a second drive, choose \
+             another port with --listen",
         ),
         io::ErrorKind::AddrInUse => (
             ErrorKind::Conflict,
-            "another program uses this port: stop it, or choose another one, such as --listen 127.0.0.1:4919",
+            "another process is using this port: stop it, or choose another port, such as --listen \
+             127.0.0.1:4919",
         ),
         io::ErrorKind::PermissionDenied => {
-            (ErrorKind::Unavailable, "ports below 1024 need a privilege: choose another one with --listen")
+            (ErrorKind::Unavailable, "ports below 1024 require privileges: choose another port with --listen")
         }
         _ => (ErrorKind::Unavailable, "choose an address of this machine with --listen"),
     };
-    Error::new(kind, format!("cannot listen on {address}")).with_source(error).advise(advice)
+    Error::new(kind, format!("cannot listen on {address}")).with_source(error).with_hint(hint)
 }
 
-/// Returns host and port for URLs: the name of this machine if the server listens on all its addresses.
-fn reachable(address: SocketAddr) -> String {
+/// Returns the `host:port` to use in URLs. If the server listens on all interfaces, the host is this
+/// machine's name.
+fn reachable_host_port(address: SocketAddr) -> String {
     if address.ip().is_unspecified() {
         format!("{}:{}", actor::host_name(), address.port())
     } else {
@@ -289,20 +301,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_name_an_address_that_clients_can_reach() {
-        assert_eq!(reachable(([127, 0, 0, 1], 4918).into()), "127.0.0.1:4918");
-        assert_eq!(reachable(([0, 0, 0, 0], 80).into()), format!("{}:80", actor::host_name()));
+    fn urls_use_a_reachable_host() {
+        assert_eq!(reachable_host_port(([127, 0, 0, 1], 4918).into()), "127.0.0.1:4918");
+        assert_eq!(reachable_host_port(([0, 0, 0, 0], 80).into()), format!("{}:80", actor::host_name()));
     }
 
     #[test]
-    fn each_reason_not_to_listen_has_its_remedy() {
-        for (kind, remedy) in [
-            (io::ErrorKind::AddrInUse, "another program uses this port"),
+    fn each_listen_error_has_a_hint() {
+        for (kind, expected_hint) in [
+            (io::ErrorKind::AddrInUse, "another process is using this port"),
             (io::ErrorKind::PermissionDenied, "below 1024"),
             (io::ErrorKind::AddrNotAvailable, "an address of this machine"),
         ] {
-            let error = cannot_listen(([127, 0, 0, 1], 80).into(), kind.into());
-            assert!(error.hint().is_some_and(|hint| hint.contains(remedy)), "{kind}: {error}");
+            let error = listen_error(([127, 0, 0, 1], 80).into(), kind.into());
+            assert!(error.hint().is_some_and(|hint| hint.contains(expected_hint)), "{kind}: {error}");
         }
     }
 }

@@ -1,24 +1,24 @@
-//! Settings of the whole process: the umask, the number of open files, and the allocator.
+//! Process-wide settings: the umask, the open file limit, and the allocator.
 
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
 
 /// Sets up the process. Must run before anything else.
-pub fn begin() {
-    // The files of a store contain users' names and password hashes, and some libraries create files with the
-    // umask alone.
+pub fn init() {
+    // A store's files contain user names and password hashes, and some libraries rely solely on the umask for
+    // the permissions of new files.
     umask(Mode::RWXG | Mode::RWXO);
-    raise_open_files();
+    raise_open_file_limit();
     #[cfg(target_env = "gnu")]
     super::allocator::configure();
 }
 
-/// Raises the limit on open files to its maximum. The usual limit of a shell, 1024, is less than connections
-/// and segments may need.
-fn raise_open_files() {
+/// Raises the open file limit to the hard limit. A shell's usual limit of 1024 can be too low, because every
+/// connection and every open segment needs a file descriptor.
+fn raise_open_file_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current != maximum {
-        // If this fails, the server accepts as many connections as the present limit allows.
+        // If this fails, the server accepts as many connections as the current limit allows.
         let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     }
 }

@@ -1,6 +1,6 @@
-//! Random bytes. Only this module asks the system for them.
+//! Randomness. This is the only module that gets random bytes from the operating system.
 
-/// Fills `bytes` with unpredictable bytes.
+/// Fills `bytes` with cryptographically secure random bytes.
 pub fn fill(bytes: &mut [u8]) {
     getrandom::fill(bytes).expect("getrandom(2) fails only on kernels without it");
 }
@@ -12,7 +12,7 @@ pub fn array<const N: usize>() -> [u8; N] {
     bytes
 }
 
-/// Returns a number that selects the wait before a retry. See [`larder_policy::retry::delay`].
+/// Returns a random number for jittering a retry delay. See [`larder_policy::retry::delay`].
 pub fn jitter() -> u32 {
     u32::from_ne_bytes(array())
 }

@@ -1,64 +1,69 @@
-//! Reports that a long-running process is ready: with text or JSON on standard output, and a status for
-//! systemd. The status must not contain the password, because every user can read it with `systemctl status`.
+//! Announces that a long-running process is ready, as text or JSON on stdout and as a status for systemd.
+//!
+//! The systemd status must not contain the password, because any user can read it with `systemctl status`.
 
 use super::{background, sd_notify};
-use crate::config::copy_record::{DriveCopy, KEY_FILE};
-use crate::time::local;
+use crate::config::backup_record::{DriveBackup, KEY_FILE};
+use crate::time::to_local;
 use larder_core::{Result, hex};
-use larder_http::proxy::public_url::note_on_name;
+use larder_server::proxy::public_url::unqualified_name_warning;
 use serde_json::json;
 use std::io::{IsTerminal, Write};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-/// Facts about a process that is ready.
+/// The information shown when a process becomes ready.
 #[derive(Debug, Default)]
 pub struct Ready {
     /// Password that was generated for the first user.
-    pub password: Option<String>,
+    pub generated_password: Option<String>,
     /// URL at which files are served.
     pub url: Option<String>,
-    /// URL under which people reach the server, if the operator has named it.
+    /// The server's public URL, if one is configured.
     pub public_url: Option<String>,
-    /// Fingerprint of a certificate that the server has made.
+    /// Fingerprint of the server's certificate, if it is self-signed.
     pub fingerprint: Option<String>,
-    /// True if only this machine reaches the server.
+    /// True if the server is only reachable from this machine.
     pub is_local_only: bool,
+    /// The mount point, if the drive is mounted.
     pub mount: Option<PathBuf>,
     /// The local folder that is published.
     pub published: Option<PathBuf>,
-    /// Number of projects that are mounted in folders at the mount point, if it shows all of a server.
+    /// Number of projects mounted under the mount point, if it shows a whole server.
     pub projects: Option<usize>,
     /// True if the mount is read-only.
     pub is_read_only: bool,
     /// True if the mount shows a server's project.
     pub is_remote: bool,
-    /// Why there is no mount.
-    pub no_mount: Option<String>,
+    /// Why the drive could not be mounted.
+    pub mount_error: Option<String>,
+    /// The data directory.
     pub data: PathBuf,
-    /// The copy of the drive in a bucket.
-    pub copy: Option<DriveCopy>,
-    /// The start of commands for this drive, such as `larder --data DIR`.
-    pub command: String,
+    /// The drive's backup, if it has one.
+    pub backup: Option<DriveBackup>,
+    /// The prefix for commands that target this drive, such as `larder --data DIR`.
+    pub command_prefix: String,
 }
 
 impl Ready {
-    /// Prints the facts, notifies systemd, and detaches a background process from its parent. The first
-    /// start of a server at a desktop also opens the web app.
+    /// Prints the startup message, notifies systemd, and detaches a background process from its parent. When
+    /// a server is first started on a desktop, also opens the web app.
     pub fn announce(&self, as_json: bool) -> Result<()> {
         let lines = if as_json {
             vec![self.json().to_string()]
         } else {
-            [self.facts(), self.about_copy(), self.next(), vec![self.last()]].concat()
+            [self.summary_lines(), self.backup_lines(), self.next_steps(), vec![self.ready_line()]].concat()
         };
-        // The reader of the output may close it early, as `head` does; the process goes on.
+        // The reader may close the pipe early, as `head` does. Keep running regardless.
         let _ = std::io::stdout().write_all(format!("{}\n", lines.join("\n")).as_bytes());
         // If this fails, the next start shows the key again.
-        let _ = self.copy.as_ref().map(|copy| copy.record.note_key_shown(&self.data));
-        sd_notify::ready(&self.status());
-        if let Some(app) = self.app().filter(|_| self.password.is_some() && !as_json && is_at_desktop()) {
-            open_in_browser(&format!("{app}/"));
+        let _ = self.backup.as_ref().map(|backup| backup.record.mark_key_shown(&self.data));
+        sd_notify::ready(&self.systemd_status());
+        if let Some(app_url) =
+            self.app_url().filter(|_| self.generated_password.is_some() && !as_json && is_desktop_session())
+        {
+            open_in_browser(&format!("{app_url}/"));
         }
         if background::is_child() {
             background::detach_from_parent(&self.data.join("larder.log"))
@@ -67,19 +72,22 @@ impl Ready {
         }
     }
 
-    fn facts(&self) -> Vec<String> {
-        let user =
-            |password| format!("User     {}, password {password} (shown only now)", larder_team::ADMIN);
+    fn summary_lines(&self) -> Vec<String> {
+        let user = |generated_password| {
+            format!("User     {}, password {generated_password} (shown only once)", larder_services::ADMIN)
+        };
         [
-            self.app().map(|url| format!("Browser  {url}/")),
-            self.password.as_ref().map(user),
+            self.app_url().map(|url| format!("Browser  {url}/")),
+            self.generated_password.as_ref().map(user),
             self.url.as_ref().map(|url| format!("WebDAV   {url}")),
             self.public_url.as_ref().map(|url| format!("Public   {url}")),
             self.fingerprint.as_ref().map(|hash| format!("TLS      self-signed, {hash}")),
             self.mount.as_ref().map(|dir| format!("Mounted  {}", dir.display())),
-            self.published.as_ref().map(|dir| format!("Shows    {}", dir.display())),
+            self.published.as_ref().map(|dir| format!("Folder   {}", dir.display())),
             self.projects.map(|number| format!("Projects {number}")),
-            self.no_mount.as_ref().map(|why| format!("No mount: {why}. Files are still served over WebDAV.")),
+            self.mount_error
+                .as_ref()
+                .map(|reason| format!("No mount: {reason}. Files are still served over WebDAV.")),
             Some(format!("Data     {}", self.data.display())),
         ]
         .into_iter()
@@ -87,143 +95,154 @@ impl Ready {
         .collect()
     }
 
-    fn about_copy(&self) -> Vec<String> {
-        let Some(DriveCopy { record, .. }) = &self.copy else { return Vec::new() };
+    fn backup_lines(&self) -> Vec<String> {
+        let Some(DriveBackup { record, .. }) = &self.backup else { return Vec::new() };
         if let Some(view) = &record.view {
             return vec![
-                format!("Past     the drive as it was at {}, from {}", local(&view.as_of), record.url),
-                "         This is only a view: changes here go nowhere. Do not connect devices.".to_owned(),
+                format!("View     of the drive as of {}, from {}", to_local(&view.as_of), record.url),
+                "         Changes made here are not backed up. Do not connect devices.".to_owned(),
             ];
         }
-        let mut lines = vec![format!("Copy     {}", record.url)];
+        let mut lines = vec![format!("Backup   {}", record.url)];
         if record.has_new_key {
             lines.push(match self.new_key() {
-                Some(key) => format!("Key      {key} (shown only now)"),
+                Some(key) => format!("Key      {key} (shown only once)"),
                 None => format!("Key      in {}", self.data.join(KEY_FILE).display()),
             });
-            lines.push("         Keep it elsewhere, too: without it, no one can restore the drive.".into());
+            lines.push(
+                "         Store the key somewhere safe. Without it, nobody can restore the backup.".into(),
+            );
         }
         lines
     }
 
-    /// Returns the key of the copy if this start has made it, unless the journal of a service would keep it.
+    /// Returns the backup key if it was newly generated, unless printing it would leave it in a service's
+    /// journal.
     fn new_key(&self) -> Option<String> {
-        let copy = self.copy.as_ref().filter(|copy| copy.record.has_new_key && !sd_notify::is_listening());
-        copy.map(|copy| hex::digits(&copy.record.key))
+        let backup =
+            self.backup.as_ref().filter(|backup| backup.record.has_new_key && !sd_notify::is_enabled());
+        backup.map(|backup| hex::encode(&backup.record.key))
     }
 
     /// Suggests what to do next.
-    fn next(&self) -> Vec<String> {
+    fn next_steps(&self) -> Vec<String> {
         if self.published.is_some() {
-            return vec!["Next     leave this running: others read the files from this machine".to_owned()];
+            return vec![
+                "Next     keep this running: other users read the files from this machine".to_owned(),
+            ];
         }
-        if self.copy.as_ref().is_some_and(|copy| copy.record.view.is_some()) {
+        if self.backup.as_ref().is_some_and(|backup| backup.record.view.is_some()) {
             let data = self.data.display();
-            return vec![format!("Next     copy out what you need, end this server, and delete {data}")];
+            return vec![format!("Next     copy out what you need, then stop this server and delete {data}")];
         }
         let verb = if self.projects.is_some() {
             "open the folders in"
         } else if self.is_read_only {
             "read files in"
         } else if self.is_remote {
-            // The user may have become a viewer, which the device learns only from the server.
+            // Do not suggest copying files: the user may have been demoted to viewer, and the device only
+            // learns that from the server.
             "open the files in"
         } else {
             "copy files to"
         };
-        let copy = self.mount.as_ref().map(|dir| format!("{verb} {}", dir.display()));
-        let open = self.url.as_ref().map(|_| "open the first address in a browser".to_string());
-        let uses: Vec<String> = [copy, open].into_iter().flatten().collect();
-        let mut lines = vec![format!("Next     {}", uses.join(", or "))];
+        let mount_suggestion = self.mount.as_ref().map(|dir| format!("{verb} {}", dir.display()));
+        let browser_suggestion = self.url.as_ref().map(|_| "open the first URL in a browser".to_string());
+        let suggestions: Vec<String> = [mount_suggestion, browser_suggestion].into_iter().flatten().collect();
+        let mut lines = vec![format!("Next     {}", suggestions.join(", or "))];
         if self.url.is_some() {
-            lines.push(format!("         `{} user add NAME` adds another user", self.command));
+            lines.push(format!("         add more users with `{} user add NAME`", self.command_prefix));
         }
-        lines.extend(self.way_in().map(|how| format!("         {how}")));
+        lines.extend(self.remote_access_hint().map(|hint| format!("         {hint}")));
         let url = self.url.as_ref().filter(|_| self.public_url.is_none());
-        lines.extend(url.and_then(|url| note_on_name(url)).map(|note| format!("Note     {note}")));
+        lines
+            .extend(url.and_then(|url| unqualified_name_warning(url)).map(|note| format!("Note     {note}")));
         lines
     }
 
-    /// Returns the address of the web app on this machine, without a slash at its end.
-    fn app(&self) -> Option<&str> {
+    /// Returns the web app's URL on this machine, without a trailing slash.
+    fn app_url(&self) -> Option<&str> {
         self.url.as_ref()?.split("/dav/").next()
     }
 
-    /// Says how other machines get the files.
-    fn way_in(&self) -> Option<String> {
-        let own = self.app()?;
-        let start = if self.mount.is_some() || self.no_mount.is_some() { "up" } else { "up --no-mount" };
+    /// Returns a hint on how other machines can access the files.
+    fn remote_access_hint(&self) -> Option<String> {
+        let own_url = self.app_url()?;
+        let up_command =
+            if self.mount.is_some() || self.mount_error.is_some() { "up" } else { "up --no-mount" };
         Some(match &self.public_url {
-            Some(url) => format!("`larder mount {url}` on another Linux machine shows the files there"),
+            Some(url) => format!("on another Linux machine, run `larder mount {url}`"),
             None if !self.is_local_only => {
-                format!("`larder mount {own}` on another Linux machine shows the files there")
+                format!("on another Linux machine, run `larder mount {own_url}`")
             }
-            None if sd_notify::is_listening() => {
-                "`listen = \"0.0.0.0\"` in /etc/larder/larder.toml lets other machines in, with a certificate"
+            None if sd_notify::is_enabled() => {
+                "to allow other machines (over TLS), set `listen = \"0.0.0.0\"` in /etc/larder/larder.toml"
                     .to_owned()
             }
-            None => format!(
-                "`{} {start} --listen 0.0.0.0` lets other machines in, with a certificate",
-                self.command
-            ),
+            None => {
+                format!(
+                    "to allow other machines (over TLS), run `{} {up_command} --listen 0.0.0.0`",
+                    self.command_prefix
+                )
+            }
         })
     }
 
-    /// Says that everything is ready, and what ends the process.
-    fn last(&self) -> String {
-        let end = match (&self.mount, &self.url) {
+    /// Returns the final line, which announces readiness and says how to stop the process.
+    fn ready_line(&self) -> String {
+        let stop_with = match (&self.mount, &self.url) {
             (Some(dir), None) if background::is_child() => format!("`larder umount {}`", dir.display()),
-            _ if background::is_child() => format!("`kill {}`", std::process::id()),
+            _ if background::is_child() => format!("`{} stop`", self.command_prefix),
             _ if std::io::stdin().is_terminal() => "Ctrl-C".to_owned(),
-            // A service manager started it, and ends it.
+            // A service manager started the process and is responsible for stopping it.
             _ => return "Ready.".to_owned(),
         };
-        format!("Ready. {end} ends it.")
+        format!("Ready. Stop with {stop_with}.")
     }
 
     fn json(&self) -> serde_json::Value {
-        // A path that is not UTF-8 does not become JSON.
+        // Paths that are not UTF-8 cannot be serialized to JSON directly.
         let shown = |path: &PathBuf| path.display().to_string();
         json!({
             "ready": true,
             "pid": std::process::id(),
-            "user": self.password.as_ref().map(|_| larder_team::ADMIN),
-            "password": self.password,
-            "app": self.app(),
+            "user": self.generated_password.as_ref().map(|_| larder_services::ADMIN),
+            "password": self.generated_password,
+            "app": self.app_url(),
             "url": self.url,
             "public_url": self.public_url,
             "fingerprint": self.fingerprint,
             "mount": self.mount.as_ref().map(shown),
             "published": self.published.as_ref().map(shown),
             "projects": self.projects,
-            "no_mount": self.no_mount,
+            "no_mount": self.mount_error,
             "data": shown(&self.data),
-            "copy": self.copy.as_ref().map(|copy| &copy.record.url),
-            "copy_key": self.new_key(),
-            "view_of": self.copy.as_ref().and_then(|copy| Some(&copy.record.view.as_ref()?.as_of)),
+            "backup": self.backup.as_ref().map(|backup| &backup.record.url),
+            "backup_key": self.new_key(),
+            "view_of": self.backup.as_ref().and_then(|backup| Some(&backup.record.view.as_ref()?.as_of)),
         })
     }
 
-    fn status(&self) -> String {
+    fn systemd_status(&self) -> String {
         let served = self.url.as_ref().map(|url| format!("WebDAV {url}"));
         let mounted = self.mount.as_ref().map(|dir| format!("mounted at {}", dir.display()));
         [served, mounted].into_iter().flatten().collect::<Vec<_>>().join("; ")
     }
 }
 
-/// Returns true if a person has started this process in a terminal of their own desktop. Under sudo, the
-/// browser would run as root.
+/// Returns true if a user started this process from a terminal on their own desktop. Returns false under
+/// sudo, where the browser would run as root.
 #[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
-fn is_at_desktop() -> bool {
+fn is_desktop_session() -> bool {
     let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    let has_screen = is_set("DISPLAY") || is_set("WAYLAND_DISPLAY");
-    has_screen && !is_set("SSH_CONNECTION") && !is_set("SUDO_USER") && std::io::stdout().is_terminal()
+    let has_display = is_set("DISPLAY") || is_set("WAYLAND_DISPLAY");
+    has_display && !is_set("SSH_CONNECTION") && !is_set("SUDO_USER") && std::io::stdout().is_terminal()
 }
 
-/// Opens an address in the browser of the desktop, which outlives Ctrl-C here. The address is printed, too,
-/// so a failure does no harm.
+/// Opens a URL in the desktop's browser, which survives a Ctrl-C in this terminal. Failures are ignored,
+/// because the URL is also printed.
 fn open_in_browser(url: &str) {
-    // xdg-open may last as long as the browser, so the shell leaves it behind.
+    // xdg-open may run for as long as the browser does, so start it in the background of a shell.
     let mut shell = Command::new("sh");
     shell.args(["-c", "xdg-open \"$0\" &", url]).process_group(0);
     let _ = shell.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
@@ -234,37 +253,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_says_how_the_next_machine_gets_in() {
+    fn explains_how_other_machines_can_connect() {
         let url = |host: &str| Some(format!("https://{host}/dav/home/"));
-        let next = |ready: Ready| Ready { command: "larder".into(), ..ready }.next().concat();
-        let own = next(Ready { url: url("127.0.0.1:4918"), is_local_only: true, ..Ready::default() });
-        assert!(own.contains("`larder up --no-mount --listen 0.0.0.0`"), "{own}");
+        let next_steps =
+            |ready: Ready| Ready { command_prefix: "larder".into(), ..ready }.next_steps().concat();
+        let own_url =
+            next_steps(Ready { url: url("127.0.0.1:4918"), is_local_only: true, ..Ready::default() });
+        assert!(own_url.contains("`larder up --no-mount --listen 0.0.0.0`"), "{own_url}");
         let open = Ready { url: url("drive:4918"), ..Ready::default() };
-        assert!(next(open).contains("`larder mount https://drive:4918`"));
+        assert!(next_steps(open).contains("`larder mount https://drive:4918`"));
         let public_url = Some("https://drive.example".to_owned());
         let proxied =
             Ready { url: url("127.0.0.1:4918"), public_url, is_local_only: true, ..Ready::default() };
-        assert!(next(proxied).contains("`larder mount https://drive.example`"));
+        assert!(next_steps(proxied).contains("`larder mount https://drive.example`"));
     }
 
     #[test]
-    fn the_next_step_promises_no_writes_that_a_server_may_refuse() {
-        let next = |ready: Ready| Ready { mount: Some("/m".into()), ..ready }.next().concat();
-        assert_eq!(next(Ready::default()), "Next     copy files to /m");
+    fn suggests_copying_files_only_for_a_local_drive() {
+        let next_steps = |ready: Ready| Ready { mount: Some("/m".into()), ..ready }.next_steps().concat();
+        assert_eq!(next_steps(Ready::default()), "Next     copy files to /m");
         let is_remote = true;
-        assert_eq!(next(Ready { is_remote, ..Ready::default() }), "Next     open the files in /m");
-        let viewed = Ready { is_remote, is_read_only: true, ..Ready::default() };
-        assert_eq!(next(viewed), "Next     read files in /m");
+        assert_eq!(next_steps(Ready { is_remote, ..Ready::default() }), "Next     open the files in /m");
+        let read_only = Ready { is_remote, is_read_only: true, ..Ready::default() };
+        assert_eq!(next_steps(read_only), "Next     read files in /m");
         let all = Ready { projects: Some(2), ..Ready::default() };
-        assert_eq!(next(all), "Next     open the folders in /m");
+        assert_eq!(next_steps(all), "Next     open the folders in /m");
     }
 
     #[test]
-    fn a_host_name_without_a_domain_gets_a_note() {
+    fn warns_about_a_host_name_without_a_domain() {
         let notes = |url: &str, public_url: Option<&str>| {
             let ready =
                 Ready { url: Some(url.into()), public_url: public_url.map(Into::into), ..Ready::default() };
-            ready.next().iter().filter(|line| line.starts_with("Note ")).count()
+            ready.next_steps().iter().filter(|line| line.starts_with("Note ")).count()
         };
         let public = Some("https://drive.example");
         assert_eq!([notes("https://box:4918/dav/", None), notes("https://box:4918/dav/", public)], [1, 0]);

@@ -1,60 +1,65 @@
-//! Reports the state of a device when its server asks, and carries out the orders that its user has given
-//! there. It sends nothing by itself. An order does what a command does, and none may lose content.
+//! Reports a device's status when its server requests it, and executes the commands that the user issued
+//! through the server.
+//!
+//! The device never sends a report unprompted. A remote command does the same as the corresponding local one,
+//! and must never lose content.
 
 use crate::control::conflicts;
-use crate::control::handlers::Operator;
+use crate::control::handlers::RequestHandler;
 use crate::drive::open_drive::OpenDrive;
 use crate::remote::session::RemoteSession;
 use larder_core::{DrivePath, Error, NodeId, Result};
-use larder_drive::fetch::{FetchOrder, FileFetch, Switches};
-use larder_drive::{Drive, Fetch};
-use larder_messages::{
-    DeviceAction, DeviceOrder, DeviceOrders, DeviceReport, REPORTED_MAX, REPORTED_TEXT_MAX_BYTES,
+use larder_drive::fetch::{FetchCommand, FileFetch, PauseFlags};
+use larder_drive::{Drive, Fetcher};
+use larder_policy::TransferScope;
+use larder_rest_proto::{
+    DeviceAction, DeviceOrder, DeviceOrders, DeviceReport, MAX_REPORTED_FILES, MAX_REPORTED_TEXT_BYTES,
     ReportedConflict, ReportedFetch,
 };
-use larder_policy::TransferScope;
 use larder_sync::conflict::{ConflictPaths, Keep};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// After a report, the pause is this many times as long as it took. With 100,000 fetches, that is seconds.
-const PAUSE_SHARE: u32 = 3;
-/// The most answers with orders that follow one request.
-const ROUNDS_MAX: usize = 16;
-/// Names the operating system. Source: os-release(5).
+/// After a report, pause for this many times as long as the report took. The pause only becomes noticeable
+/// with very many fetches: with 100,000, it lasts seconds.
+const PAUSE_FACTOR: u32 = 3;
+/// Maximum number of rounds of reports and commands per request.
+const MAX_ROUNDS: usize = 16;
+/// The file that names the operating system. Source: os-release(5).
 const OS_RELEASE: &str = "/etc/os-release";
 
-/// Answers the requests of the server. Returns at once if the drive mirrors none.
-pub async fn run(operator: Arc<Operator>) {
-    let Some(mut requests) = operator.opened().sync().map(|sync| sync.http().report_requests()) else {
+/// Responds to the server's requests for reports. Returns immediately if the drive is not a mirror.
+pub async fn run(handler: Arc<RequestHandler>) {
+    let Some(mut requests) = handler.opened().sync().map(|sync| sync.http().report_requests()) else {
         return;
     };
-    // The first one may have come while the drive was being mounted.
+    // The first request may have arrived while the drive was being mounted.
     requests.mark_changed();
     while requests.changed().await.is_ok() {
-        let Some(number) = *requests.borrow_and_update() else { continue };
+        let Some(stream_number) = *requests.borrow_and_update() else { continue };
         let started = Instant::now();
-        let operator = operator.clone();
-        let answered = tokio::task::spawn_blocking(move || answer(operator.opened(), number)).await;
-        if let Ok(Err(error)) = answered {
-            tracing::debug!(%error, "state not reported");
+        let handler = handler.clone();
+        let result =
+            tokio::task::spawn_blocking(move || report_and_execute(handler.opened(), stream_number)).await;
+        if let Ok(Err(error)) = result {
+            tracing::debug!(%error, "failed to report device status");
         }
-        tokio::time::sleep(started.elapsed() * PAUSE_SHARE).await;
+        tokio::time::sleep(started.elapsed() * PAUSE_FACTOR).await;
     }
 }
 
-/// Sends a report. If the answer has orders, carries them out, and reports the result.
-fn answer(opened: &OpenDrive, number: u64) -> Result<()> {
-    let Some((sync, fetch)) = opened.sync().zip(opened.drive.fetching()) else { return Ok(()) };
-    let device = MirroredProject { opened, sync, fetch };
-    for _ in 0..ROUNDS_MAX {
-        let DeviceOrders { orders } = sync.http().report(&device.report(number)?)?;
+/// Sends a report. If the response contains commands, executes them and reports again.
+fn report_and_execute(opened: &OpenDrive, stream_number: u64) -> Result<()> {
+    let Some((sync, fetcher)) = opened.sync().zip(opened.drive.fetcher()) else { return Ok(()) };
+    let device = MirroredProject { opened, sync, fetcher };
+    for _ in 0..MAX_ROUNDS {
+        let DeviceOrders { orders } = sync.http().report(&device.report(stream_number)?)?;
         if orders.is_empty() {
             break;
         }
-        for order in orders {
-            if let Err(error) = device.carry_out(order) {
-                tracing::warn!(%error, action = ?order.action, "request of the user failed");
+        for command in orders {
+            if let Err(error) = device.execute(command) {
+                tracing::warn!(%error, action = ?command.action, "remote command failed");
             }
         }
     }
@@ -65,66 +70,66 @@ fn answer(opened: &OpenDrive, number: u64) -> Result<()> {
 struct MirroredProject<'a> {
     opened: &'a OpenDrive,
     sync: &'a RemoteSession,
-    fetch: &'a Fetch,
+    fetcher: &'a Fetcher,
 }
 
 impl MirroredProject<'_> {
-    fn report(&self, number: u64) -> Result<DeviceReport> {
+    fn report(&self, stream_number: u64) -> Result<DeviceReport> {
         let drive = &*self.opened.drive;
         let conflicts = larder_sync::conflict::conflicts_below(drive, &DrivePath::default())?;
-        let mut fetches = self.fetch.report(NodeId::ROOT);
-        fetches.files.retain(|file| !file.progress.state.has_ended());
+        let mut fetches = self.fetcher.report(NodeId::ROOT);
+        fetches.files.retain(|file| !file.progress.state.is_finished());
         Ok(DeviceReport {
-            number,
-            system: system(&std::fs::read_to_string(OS_RELEASE).unwrap_or_default()).to_owned(),
+            number: stream_number,
+            system: os_name(&std::fs::read_to_string(OS_RELEASE).unwrap_or_default()).to_owned(),
             kept_bytes: self.opened.store.log_bytes()?,
             free_bytes: drive.chunks().available_bytes()?.unwrap_or_default(),
             unsent: self.sync.pusher.status()?.entries,
-            paused: fetches.paused != Switches::default(),
+            paused: fetches.paused != PauseFlags::default(),
             conflicts: conflicts.len() as u64,
-            conflict_files: conflicts.iter().filter_map(conflict).take(REPORTED_MAX).collect(),
+            conflict_files: conflicts.iter().filter_map(reported_conflict).take(MAX_REPORTED_FILES).collect(),
             fetches: fetches.files.len() as u64,
             fetch_files: fetches
                 .files
                 .iter()
-                .take(REPORTED_MAX)
-                .filter_map(|file| fetch(drive, file))
+                .take(MAX_REPORTED_FILES)
+                .filter_map(|file| reported_fetch(drive, file))
                 .collect(),
         })
     }
 
-    fn carry_out(&self, order: DeviceOrder) -> Result<()> {
-        let file = order.file.map(NodeId);
+    fn execute(&self, command: DeviceOrder) -> Result<()> {
+        let file = command.file.map(NodeId);
         let path = || file.map_or_else(|| Ok(DrivePath::default()), |file| self.opened.drive.path_of(file));
-        let settle = |keep| conflicts::resolve(self.opened, &path()?, keep).map(drop);
-        let switch = |order| {
-            self.fetch.order(order, file.map_or(TransferScope::All, TransferScope::Only))?;
-            // The resumed transfers may include some to the server.
+        let resolve = |keep| conflicts::resolve(self.opened, &path()?, keep).map(drop);
+        let control_transfers = |command| {
+            self.fetcher.command(command, file.map_or(TransferScope::All, TransferScope::Only))?;
+            // The resumed transfers may include pushes to the server.
             self.sync.pusher.retry_now();
             Ok(())
         };
-        match order.action {
-            DeviceAction::Pause => switch(FetchOrder::Pause),
-            DeviceAction::Resume => switch(FetchOrder::Resume),
-            DeviceAction::Cancel => switch(FetchOrder::Cancel),
+        match command.action {
+            DeviceAction::Pause => control_transfers(FetchCommand::Pause),
+            DeviceAction::Resume => control_transfers(FetchCommand::Resume),
+            DeviceAction::Cancel => control_transfers(FetchCommand::Cancel),
             DeviceAction::Free => {
                 let evictor =
                     self.opened.evictor().ok_or_else(|| Error::internal("a mirror has no evictor"))?;
                 evictor.free(&path()?).map(drop)
             }
-            DeviceAction::KeepLocal => settle(Keep::Local),
-            DeviceAction::KeepServer => settle(Keep::Server),
-            DeviceAction::KeepBoth => settle(Keep::Both),
+            DeviceAction::KeepLocal => resolve(Keep::Local),
+            DeviceAction::KeepServer => resolve(Keep::Server),
+            DeviceAction::KeepBoth => resolve(Keep::Both),
         }
     }
 }
 
-fn conflict(paths: &ConflictPaths) -> Option<ReportedConflict> {
+fn reported_conflict(paths: &ConflictPaths) -> Option<ReportedConflict> {
     let id = paths.conflict.ours.to_string();
     Some(ReportedConflict { id, path: path_text(&paths.theirs)?, copy: path_text(&paths.ours)? })
 }
 
-fn fetch(drive: &Drive, file: &FileFetch) -> Option<ReportedFetch> {
+fn reported_fetch(drive: &Drive, file: &FileFetch) -> Option<ReportedFetch> {
     Some(ReportedFetch {
         id: file.node.to_string(),
         path: path_text(&drive.path_of(file.node).ok()?)?,
@@ -136,15 +141,15 @@ fn fetch(drive: &Drive, file: &FileFetch) -> Option<ReportedFetch> {
     })
 }
 
-/// Returns a path as the REST API writes it; `None` if it is too long for a report.
+/// Formats a path for the REST API. Returns `None` if it is too long for a report.
 fn path_text(path: &DrivePath) -> Option<String> {
     let names: Vec<_> = path.names().iter().map(|name| name.to_string_lossy()).collect();
-    Some(names.join("/")).filter(|text| text.len() <= REPORTED_TEXT_MAX_BYTES)
+    Some(names.join("/")).filter(|text| text.len() <= MAX_REPORTED_TEXT_BYTES)
 }
 
-/// Returns the name of the operating system in the text of [`OS_RELEASE`].
-fn system(release: &str) -> &str {
+/// Extracts the operating system's name from the contents of [`OS_RELEASE`].
+fn os_name(release: &str) -> &str {
     let name = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
-    name.filter(|name| name.len() <= REPORTED_TEXT_MAX_BYTES)
+    name.filter(|name| name.len() <= MAX_REPORTED_TEXT_BYTES)
         .map_or("Linux", |name| name.trim_matches(['"', '\'']))
 }

@@ -14,13 +14,14 @@ pub fn notify(state: &str) {
 
 /// Reports that the service is ready, with a line that describes it.
 pub fn ready(status: &str) {
-    // A name may contain a line end, which would begin another assignment.
+    // A file name in the status could contain a newline, which systemd would treat as the start of another
+    // `KEY=VALUE` line.
     notify(&format!("READY=1\nSTATUS={}", status.replace('\n', " ")));
 }
 
 /// Returns true if systemd expects notifications.
 #[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
-pub fn is_listening() -> bool {
+pub fn is_enabled() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some()
 }
 
@@ -34,11 +35,12 @@ fn try_notify(state: &str) -> std::io::Result<()> {
     UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address).map(|_| ())
 }
 
-/// Returns the interval of `WATCHDOG=1` messages: half of what systemd allows. Source:
-/// sd_watchdog_enabled(3).
+/// Returns how often to send `WATCHDOG=1`, which is half of systemd's timeout, or `None` if the watchdog is
+/// not enabled. Source: sd_watchdog_enabled(3).
 #[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
 pub fn watchdog_period() -> Option<Duration> {
-    let own = std::env::var("WATCHDOG_PID").ok().is_none_or(|pid| pid == std::process::id().to_string());
-    let limit_us: u64 = std::env::var("WATCHDOG_USEC").ok()?.parse().ok()?;
-    (own && limit_us > 0).then(|| Duration::from_micros(limit_us / 2))
+    let is_for_this_process =
+        std::env::var("WATCHDOG_PID").ok().is_none_or(|pid| pid == std::process::id().to_string());
+    let timeout_us: u64 = std::env::var("WATCHDOG_USEC").ok()?.parse().ok()?;
+    (is_for_this_process && timeout_us > 0).then(|| Duration::from_micros(timeout_us / 2))
 }

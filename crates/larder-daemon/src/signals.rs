@@ -1,4 +1,4 @@
-//! Waits for the signals that end a process, or make it look for changes.
+//! Handles the signals that stop a process or make it check for changes.
 
 use larder_core::{Error, Result};
 use std::time::Duration;
@@ -6,15 +6,15 @@ use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
 
-/// Why the process wakes up.
+/// The reason that a wait ended.
 #[derive(PartialEq, Eq)]
-pub enum Wake {
-    /// It is to end.
+pub enum WakeReason {
+    /// SIGTERM or SIGINT: the process should exit.
     Stop,
-    /// It is to look for changes now.
-    Look,
-    /// The time has passed.
-    Time,
+    /// SIGHUP: the process should check for changes now.
+    Reload,
+    /// The timeout elapsed.
+    Timeout,
 }
 
 /// The signals that the process handles.
@@ -25,7 +25,7 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Handles signals from now on, in the present runtime.
+    /// Installs the signal handlers on the current tokio runtime.
     pub fn listen() -> Result<Self> {
         let listen = |kind| signal(kind).map_err(|e| Error::io("signal handler", e));
         let terminate = listen(SignalKind::terminate())?;
@@ -33,17 +33,17 @@ impl Signals {
         Ok(Self { terminate, interrupt, hangup: listen(SignalKind::hangup())? })
     }
 
-    /// Returns at a signal that ends the process.
-    pub async fn stop(&mut self) {
-        while self.receive().await != Wake::Stop {}
+    /// Waits for SIGTERM or SIGINT, ignoring SIGHUP.
+    pub async fn wait_for_stop(&mut self) {
+        while self.receive().await != WakeReason::Stop {}
     }
 
     /// Waits for a signal.
-    pub async fn receive(&mut self) -> Wake {
+    pub async fn receive(&mut self) -> WakeReason {
         tokio::select! {
-            _ = self.terminate.recv() => Wake::Stop,
-            _ = self.interrupt.recv() => Wake::Stop,
-            _ = self.hangup.recv() => Wake::Look,
+            _ = self.terminate.recv() => WakeReason::Stop,
+            _ = self.interrupt.recv() => WakeReason::Stop,
+            _ = self.hangup.recv() => WakeReason::Reload,
         }
     }
 }
@@ -55,7 +55,7 @@ pub struct BlockingSignals {
 }
 
 impl BlockingSignals {
-    /// Handles signals from now on.
+    /// Installs the signal handlers.
     pub fn listen() -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|e| Error::io("starting a thread", e))?;
@@ -65,8 +65,9 @@ impl BlockingSignals {
         Ok(Self { runtime, signals })
     }
 
-    /// Waits for a signal, at most for `limit`.
-    pub fn wait(&mut self, limit: Duration) -> Wake {
-        self.runtime.block_on(async { timeout(limit, self.signals.receive()).await.unwrap_or(Wake::Time) })
+    /// Waits for a signal, or until `limit` has elapsed.
+    pub fn wait(&mut self, limit: Duration) -> WakeReason {
+        self.runtime
+            .block_on(async { timeout(limit, self.signals.receive()).await.unwrap_or(WakeReason::Timeout) })
     }
 }

@@ -6,51 +6,58 @@ use larder_core::{Error, Result, Timestamp};
 
 const UNITS: [(&str, i64); 5] = [("s", 1), ("m", 60), ("h", 3600), ("d", 86_400), ("w", 604_800)];
 
-/// Formats `at` in UTC, to the second. Source: RFC 3339.
+/// Formats `at` as an RFC 3339 time in UTC, with second precision.
 pub fn rfc3339(at: Timestamp) -> String {
     let second = jiff::Timestamp::from_second(at.secs());
     second.map_or_else(|_| format!("@{}", at.secs()), |second| second.to_string())
 }
 
-/// Does the same to the nanosecond.
-pub fn exact(at: Timestamp) -> String {
-    jiff::Timestamp::from_nanosecond(at.0.into()).expect("it holds 64 bits of nanoseconds").to_string()
+/// Formats `at` as an RFC 3339 time in UTC, with nanosecond precision.
+pub fn rfc3339_nanos(at: Timestamp) -> String {
+    jiff::Timestamp::from_nanosecond(at.0.into())
+        .expect("any i64 of nanoseconds is a valid timestamp")
+        .to_string()
 }
 
 /// Converts an RFC 3339 time to the local time zone. Returns other text unchanged.
-pub fn local(text: &str) -> String {
+pub fn to_local(text: &str) -> String {
     match text.parse::<jiff::Timestamp>() {
         Ok(at) => at.to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S").to_string(),
         Err(_) => text.to_string(),
     }
 }
 
-/// Parses a time: `2026-11-20T18:00:00Z`, `2026-11-20 18:00` or `2026-11-20` in the local time zone, how long
-/// ago, such as `90m`, `2h` or `3d`, or `14:00` for the last time when the local clock showed that.
+/// Parses a point in time, in one of these forms:
+///
+/// - An RFC 3339 time, such as `2026-11-20T18:00:00Z`.
+/// - A local time or date, such as `2026-11-20 18:00` or `2026-11-20`.
+/// - A duration before `now`, such as `90m`, `2h` or `3d`.
+/// - A local time of day, such as `14:00`, which means its most recent occurrence.
 ///
 /// # Errors
 /// `Invalid`, with examples of valid times.
 pub fn parse(text: &str, now: Timestamp) -> Result<Timestamp> {
     let ago = duration_ns(text).map(|ago| Timestamp(now.0.saturating_sub(ago)));
-    ago.or_else(|| point(text)).or_else(|| last_at(text, now)).ok_or_else(|| {
+    ago.or_else(|| parse_absolute(text)).or_else(|| parse_time_of_day(text, now)).ok_or_else(|| {
         Error::invalid(format!(
             "invalid time {text:?}: expected 2026-11-20T18:00:00Z, \"2026-11-20 18:00\", 14:00 or 2h (ago)"
         ))
     })
 }
 
-/// Parses a time in the future: as [`parse`] does, but `90d` means in 90 days.
+/// Parses an expiry time. Accepts the same absolute times as [`parse`], but a duration such as `90d` means
+/// that long after `now`.
 ///
 /// # Errors
 /// `Invalid`, with examples of valid times.
-pub fn parse_end(text: &str, now: Timestamp) -> Result<Timestamp> {
-    let later = duration_ns(text).map(|left| Timestamp(now.0.saturating_add(left)));
-    later.or_else(|| point(text)).ok_or_else(|| {
+pub fn parse_expiry(text: &str, now: Timestamp) -> Result<Timestamp> {
+    let later = duration_ns(text).map(|duration| Timestamp(now.0.saturating_add(duration)));
+    later.or_else(|| parse_absolute(text)).ok_or_else(|| {
         Error::invalid(format!("invalid time {text:?}: expected 2027-11-20, \"2027-11-20 18:00\" or 90d"))
     })
 }
 
-/// Returns the nanoseconds of a duration such as `2h`, or `None` for other text.
+/// Parses a duration such as `2h` into nanoseconds. Returns `None` for any other text.
 pub fn duration_ns(text: &str) -> Option<i64> {
     UNITS.iter().find_map(|(unit, seconds)| {
         let count: i64 = text.trim().strip_suffix(unit)?.parse().ok()?;
@@ -58,8 +65,8 @@ pub fn duration_ns(text: &str) -> Option<i64> {
     })
 }
 
-/// Returns the time that `text` names, or `None` for other text.
-fn point(text: &str) -> Option<Timestamp> {
+/// Parses an absolute time. Returns `None` for any other text.
+fn parse_absolute(text: &str) -> Option<Timestamp> {
     let text = text.trim();
     let at = match text.parse::<jiff::Timestamp>() {
         Ok(at) => at,
@@ -68,13 +75,15 @@ fn point(text: &str) -> Option<Timestamp> {
     i64::try_from(at.as_nanosecond()).ok().map(Timestamp)
 }
 
-/// Returns when the local clock last showed the time of day `text`, or `None` for other text.
-fn last_at(text: &str, now: Timestamp) -> Option<Timestamp> {
+/// Returns the most recent occurrence of the local time of day `text`, or `None` if `text` is not a time of
+/// day.
+fn parse_time_of_day(text: &str, now: Timestamp) -> Option<Timestamp> {
     let time: Time = text.trim().parse().ok()?;
     let now = jiff::Timestamp::from_nanosecond(now.0.into()).ok()?.to_zoned_datetime(TimeZone::system());
     let today = now.date().to_datetime(time).to_zoned_datetime(TimeZone::system()).ok()?;
-    let last = if today <= now { today } else { today.yesterday().ok()?.with().time(time).build().ok()? };
-    i64::try_from(last.timestamp().as_nanosecond()).ok().map(Timestamp)
+    let most_recent =
+        if today <= now { today } else { today.yesterday().ok()?.with().time(time).build().ok()? };
+    i64::try_from(most_recent.timestamp().as_nanosecond()).ok().map(Timestamp)
 }
 
 #[cfg(test)]
@@ -82,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_read_as_people_write_them() {
+    fn parses_absolute_and_relative_times() {
         let now = Timestamp::new(1_800_000_000, 0);
         let read = |text: &str| parse(text, now).expect(text).secs();
         assert_eq!(read("2h"), 1_800_000_000 - 7200);
@@ -92,7 +101,7 @@ mod tests {
         assert!(read("2026-11-20 18:00") > 1_795_000_000);
         let day = 86_400;
         for time in ["00:00", "14:00", "23:59:59"] {
-            assert!((now.secs() - day..=now.secs()).contains(&read(time)), "{time} was within a day");
+            assert!((now.secs() - day..=now.secs()).contains(&read(time)), "{time} is within the last day");
         }
         for bad in ["", "25:00", "yesterday", "-2h", "2026-13-01"] {
             assert!(parse(bad, now).is_err(), "{bad}");
@@ -101,14 +110,14 @@ mod tests {
     }
 
     #[test]
-    fn durations_until_an_end_lie_ahead() {
+    fn expiry_durations_are_in_the_future() {
         let now = Timestamp::new(1_800_000_000, 0);
-        let read = |text: &str| parse_end(text, now).expect(text).secs();
+        let read = |text: &str| parse_expiry(text, now).expect(text).secs();
         assert_eq!(read("90d"), 1_800_000_000 + 90 * 86_400);
         assert_eq!(read(" 2h "), 1_800_000_000 + 7200);
         assert_eq!(read("2026-11-20T18:00:00Z"), 1_795_197_600);
         for bad in ["", "90", "never", "-2h"] {
-            assert!(parse_end(bad, now).is_err(), "{bad}");
+            assert!(parse_expiry(bad, now).is_err(), "{bad}");
         }
     }
 }

@@ -1,48 +1,48 @@
-//! Connections of commands that move the content of files: as a device, or with an app password that exists
-//! only meanwhile.
+//! Connections for commands that transfer file content. They authenticate as a device, or with a temporary
+//! app password.
 
-use super::expiry;
-use super::team_server::{RunningServer, TeamServer};
-use crate::cli::progress;
-use crate::clock::tick;
-use crate::control::client::decoded;
-use crate::random::jitter;
-use crate::remote::certificates::trusted;
-use crate::remote::credentials::RegisteredServer;
+use super::api_server::{ApiServer, RunningServer};
+use super::parse_expiry;
+use crate::progress;
+use larder_client::transfer::TransferDeps;
+use larder_client::{ApiClient, Credentials};
 use larder_core::percent::encoded;
 use larder_core::{Error, Result};
-use larder_messages::{CreatedAppPassword, NewAppPassword};
-use larder_remote::transfer::TransferParts;
-use larder_remote::{ApiClient, Credentials};
-use larder_team::Scopes;
+use larder_daemon::clock::tick;
+use larder_daemon::control::client::decode;
+use larder_daemon::random::jitter;
+use larder_daemon::remote::certificates::parse_trust_anchors;
+use larder_daemon::remote::credentials::RegisteredServer;
+use larder_rest_proto::{CreatedAppPassword, NewAppPassword};
+use larder_services::Scopes;
 use serde_json::json;
 
-/// The lifetime of the app password, in case the command is killed and cannot remove it.
-const PASSWORD_LIFE: &str = "1d";
+/// Lifetime of the app password, in case the command is killed before it can revoke the password.
+const PASSWORD_LIFETIME: &str = "1d";
 
-/// Opens connections for the content of a project.
+/// The credentials with which a command opens connections to transfer a project's content.
 pub(super) enum ProjectAccess<'a> {
-    /// As a device of a server.
+    /// This machine's device login to a server.
     Device(&'a RegisteredServer),
-    /// With an app password for the server on this machine.
+    /// A temporary app password for the server on this machine.
     Password(AppPassword<'a>),
 }
 
 impl<'a> ProjectAccess<'a> {
-    /// Finds a way to `project`. `scopes` says what a new app password may do.
+    /// Gets access to `project`. If an app password has to be created, it is limited to `scopes`.
     ///
     /// # Errors
-    /// `Unavailable` if no server runs for the drive on this machine; `NotFound` if there is no such project,
-    /// or if the user `admin` is not a member of it.
-    pub(super) fn find(server: &'a TeamServer, project: &str, scopes: Scopes) -> Result<Self> {
-        server.known_project(project)?;
+    /// `Unavailable` if no server is running for the local drive; `NotFound` if the project does not exist or
+    /// the user `admin` is not a member.
+    pub(super) fn acquire(server: &'a ApiServer, project: &str, scopes: Scopes) -> Result<Self> {
+        server.resolve_project(project)?;
         match server.login() {
             Some(login) => Ok(Self::Device(login)),
-            None => AppPassword::make(server, project, scopes).map(Self::Password),
+            None => AppPassword::create(server, project, scopes).map(Self::Password),
         }
     }
 
-    /// Opens a connection, which must end before this value.
+    /// Opens a connection, which must not outlive `self`.
     ///
     /// # Errors
     /// `Invalid` for bad certificates; errors from starting a thread.
@@ -54,54 +54,54 @@ impl<'a> ProjectAccess<'a> {
     }
 }
 
-/// Returns the server of the drive on this machine.
+/// Returns the running server of the local drive.
 ///
 /// # Errors
-/// `Unavailable` if none runs.
-pub(super) fn running(server: &TeamServer) -> Result<RunningServer> {
+/// `Unavailable` if no server is running.
+pub(super) fn running(server: &ApiServer) -> Result<RunningServer> {
     server.running().ok_or_else(|| {
         Error::unavailable("no server is running for the drive on this machine")
-            .advise("start one with `larder up --no-mount`, or choose another with --server")
+            .with_hint("start one with `larder up --no-mount`, or choose another with --server")
     })
 }
 
 /// Runs a transfer, and shows its progress.
-pub(super) fn with_progress<T>(transfer: impl FnOnce(TransferParts<'_>) -> T) -> T {
-    progress::show_during(|report| transfer(TransferParts { report, tick, jitter }))
+pub(super) fn with_progress<T>(transfer: impl FnOnce(TransferDeps<'_>) -> T) -> T {
+    progress::show_during(|report| transfer(TransferDeps { report, tick, jitter }))
 }
 
-/// An app password for the server on this machine, which is removed with this value.
+/// A temporary app password for the local server, revoked on drop.
 pub(super) struct AppPassword<'a> {
-    server: &'a TeamServer,
+    server: &'a ApiServer,
     running: RunningServer,
     id: String,
     token: String,
 }
 
 impl<'a> AppPassword<'a> {
-    /// Makes one that opens only `project`.
-    fn make(server: &'a TeamServer, project: &str, scopes: Scopes) -> Result<Self> {
+    /// Creates an app password that is restricted to `project`.
+    fn create(server: &'a ApiServer, project: &str, scopes: Scopes) -> Result<Self> {
         let running = running(server)?;
-        let new = NewAppPassword {
+        let request = NewAppPassword {
             name: "larder command".to_owned(),
             scopes,
             project: Some(project.to_owned()),
-            expires: expiry(Some(PASSWORD_LIFE))?,
+            expires: parse_expiry(Some(PASSWORD_LIFETIME))?,
         };
-        let created = server.ask("POST", "/api/tokens", Some(json!(new)))?;
-        let CreatedAppPassword { entry, token } = decoded(&created)?;
+        let created = server.request("POST", "/api/tokens", Some(json!(request)))?;
+        let CreatedAppPassword { entry, token } = decode(&created)?;
         Ok(Self { server, running, id: entry.id, token })
     }
 
     fn connection(&self) -> Result<ApiClient> {
         let RunningServer { url, fingerprint, .. } = &self.running;
-        ApiClient::new(url, &Credentials::Token(&self.token), trusted(fingerprint.as_deref())?)
+        ApiClient::new(url, &Credentials::Token(&self.token), parse_trust_anchors(fingerprint.as_deref())?)
     }
 }
 
 impl Drop for AppPassword<'_> {
     fn drop(&mut self) {
-        // Otherwise it ends by itself.
-        let _ = self.server.ask("DELETE", &format!("/api/tokens/{}", encoded(&self.id)), None);
+        // If this fails, the password still expires.
+        let _ = self.server.request("DELETE", &format!("/api/tokens/{}", encoded(&self.id)), None);
     }
 }

@@ -1,294 +1,304 @@
-//! Sends the calls of commands about people and projects: over HTTP to a server at which this machine is
-//! logged in, or to the drive on this machine. The same handlers answer both.
+//! Sends REST API requests for the commands that manage users and projects.
+//!
+//! Requests go either over HTTP to a server that this machine is logged in to, or to the local drive. The
+//! same handlers serve both.
 
-use crate::cli::context::CliContext;
-use crate::cli::project_path::{ProjectPath, ProjectSource};
-use crate::cli::{progress, prompt, target};
-use crate::config::StoreSettings;
-use crate::config::data_directory::holds_drive;
-use crate::control::client;
-use crate::control::protocol::ControlRequest;
-use crate::control::status::StatusAnswer;
-use crate::remote::credentials::RegisteredServer;
+use crate::context::CliContext;
+use crate::project_path::{ProjectPath, ProjectSource};
+use crate::{progress, prompt, target};
 use clap::Args;
+use larder_client::Session;
 use larder_core::percent::encoded;
 use larder_core::{Error, ErrorKind, Result};
-use larder_http::proxy::public_url::{is_this_machine, note_on_name};
-use larder_messages::{ListPage, Project};
-use larder_remote::Session;
-use larder_rest::{LogIn, RestCall};
-use larder_team::ADMIN;
+use larder_daemon::config::StoreSettings;
+use larder_daemon::config::data_directory::contains_drive;
+use larder_daemon::control::client;
+use larder_daemon::control::protocol::ControlRequest;
+use larder_daemon::control::status::StatusResponse;
+use larder_daemon::remote::credentials::RegisteredServer;
+use larder_rest_api::{Login, RestCall};
+use larder_rest_proto::{ListPage, Project};
+use larder_server::proxy::public_url::{is_this_machine, unqualified_name_warning};
+use larder_services::ADMIN;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, json};
 use std::cell::{Cell, OnceCell};
 
-/// Entries that one call lists.
-const PAGE: usize = 1000;
+/// Maximum number of entries per list request.
+const PAGE_SIZE: usize = 1000;
 
 /// The server that a command is about.
 #[derive(Args, Clone, Debug, Default)]
 pub struct ServerOption {
-    /// Use this server, at which this machine is logged in [default: the drive on this machine, else the
-    /// server of the last log-in]
+    /// Server to use, which this machine must be logged in to [default: the local drive, or else the server
+    /// of the last login]
     #[arg(long, global = true, value_name = "URL")]
     server: Option<String>,
-    /// Code of your authenticator app, or a recovery code, if you need one where the server asks for your
-    /// password
+    /// Authenticator or recovery code, if the server asks for your password and your account uses two-factor
+    /// authentication
     #[arg(long, global = true, value_name = "CODE")]
     code: Option<String>,
 }
 
-/// A server whose people and projects a command manages.
-pub struct TeamServer {
+/// The server whose users and projects a command manages.
+pub struct ApiServer {
     location: ServerLocation,
-    /// The user on whose behalf calls on this machine are made.
+    /// The user on whose behalf local requests are made.
     user: String,
-    /// The password of the user, if it was read before a call needed it.
+    /// The user's password, if it was read before a request needed it.
     password: OnceCell<String>,
-    /// The code that the user needs beside it. Servers accept each one once.
+    /// The user's two-factor code. Servers accept each code only once.
     code: Cell<Option<String>>,
-    /// The session of the user, once a call needed one.
+    /// The user's session, created when a request first needs one.
     session: OnceCell<Session>,
-    /// Each call needs it.
-    always_with_password: bool,
+    /// Whether every request uses the session.
+    always_use_session: bool,
 }
 
-/// The server that runs for the drive on this machine.
+/// The running server of the local drive.
 pub struct RunningServer {
     pub url: String,
-    /// The URL under which others reach it, if its operator has said that.
+    /// The server's public URL, if the operator has configured one.
     pub public_url: Option<String>,
     /// The fingerprint of its certificate, if it uses TLS.
     pub fingerprint: Option<String>,
 }
 
-/// An object of the REST API, as a server has described it. Fields that an earlier server lacks have their
-/// defaults.
+/// A REST API object as returned by a server. Fields that an older server omits get their default values.
 #[derive(Serialize)]
 #[serde(transparent)]
-pub struct Described<T> {
-    /// What this program acts on.
+pub struct ApiObject<T> {
+    /// The parsed object.
     #[serde(skip)]
     pub entry: T,
-    /// All fields, which `--json` prints. A later release may have more of them, and commands add some.
+    /// The raw fields, which `--json` prints. A newer server may send extra fields, and commands add their
+    /// own.
     pub fields: Map<String, Value>,
 }
 
-impl<'de, T: Default + Serialize + DeserializeOwned> Deserialize<'de> for Described<T> {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let fields: Map<String, Value> = Map::deserialize(from)?;
+impl<'de, T: Default + Serialize + DeserializeOwned> Deserialize<'de> for ApiObject<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let fields: Map<String, Value> = Map::deserialize(deserializer)?;
         let mut filled = Map::deserialize(json!(T::default())).map_err(D::Error::custom)?;
         filled.extend(fields.clone());
         Ok(Self { entry: T::deserialize(&filled).map_err(D::Error::custom)?, fields })
     }
 }
 
-impl<T> Described<T> {
-    /// Returns a text that the command has added.
-    pub fn added(&self, name: &str) -> Option<&str> {
+impl<T> ApiObject<T> {
+    /// Returns a string field that the command added.
+    pub fn added_field(&self, name: &str) -> Option<&str> {
         self.fields.get(name)?.as_str()
     }
 }
 
-/// Where the server of a command is.
+/// Where a command sends its requests.
 enum ServerLocation {
     /// The drive in a data directory.
-    Here(Box<StoreSettings>),
-    /// The same without its accounts, for calls about the history of a path in it. It may be a mirror.
+    Local(Box<StoreSettings>),
+    /// A local drive, for requests about the history of the given path. These requests do not need user
+    /// accounts, so the drive may be a mirror.
     History(Box<StoreSettings>, Vec<u8>),
-    /// A server, by HTTP.
-    There(Box<RegisteredServer>),
+    /// A remote server, reached over HTTP.
+    Remote(Box<RegisteredServer>),
 }
 
-/// Returns a note about a `link` that people elsewhere may not be able to open.
-pub(super) fn note_on(link: &str) -> Option<&'static str> {
-    let note = "the link opens on this machine only: for others, start `larder up --listen 0.0.0.0`";
+/// Returns a warning if people on other machines may be unable to open `link`.
+pub(super) fn link_warning(link: &str) -> Option<&'static str> {
+    let note = "this link only works on this machine; to share it, run `larder up --listen 0.0.0.0`";
     let address: http::Uri = link.parse().ok()?;
-    if is_this_machine(address.host()?) { Some(note) } else { note_on_name(link) }
+    if is_this_machine(address.host()?) { Some(note) } else { unqualified_name_warning(link) }
 }
 
 impl CliContext {
-    /// Prints an object of the REST API: as JSON, or as the text that `text` makes of it.
-    pub fn show_entry<T>(&self, answer: &Value, text: impl FnOnce(T) -> String) -> Result<()>
+    /// Prints a REST API object, either as JSON or formatted by `format`.
+    pub fn show_entry<T>(&self, response: &Value, format: impl FnOnce(T) -> String) -> Result<()>
     where
         T: Default + Serialize + DeserializeOwned,
     {
-        self.show(answer, |one: Described<T>| text(one.entry))
+        self.show(response, |object: ApiObject<T>| format(object.entry))
     }
 
-    /// Does the same for a list.
-    pub fn show_entries<T>(&self, answer: &Value, text: fn(&[T]) -> String) -> Result<()>
+    /// Prints a list of REST API objects, either as JSON or formatted by `format`.
+    pub fn show_entries<T>(&self, response: &Value, format: fn(&[T]) -> String) -> Result<()>
     where
         T: Default + Serialize + DeserializeOwned,
     {
-        self.show(answer, |all: Vec<Described<T>>| {
-            text(&Vec::from_iter(all.into_iter().map(|one| one.entry)))
+        self.show(response, |objects: Vec<ApiObject<T>>| {
+            format(&Vec::from_iter(objects.into_iter().map(|object| object.entry)))
         })
     }
 }
 
 impl ServerOption {
-    /// Names the server at `url`, unless the user has named one.
+    /// Falls back to the server at `url` if the user did not specify one.
     pub fn or(self, url: Option<&str>) -> Self {
         Self { server: self.server.or_else(|| url.map(str::to_owned)), ..self }
     }
 
-    /// Sets the code that a user needs beside the password.
+    /// Sets the two-factor code to send with the password.
     pub fn with_code(self, code: Option<String>) -> Self {
         Self { code, ..self }
     }
 
-    /// Finds the server. The drive on this machine comes first, unless the user has named a server.
+    /// Finds the server, preferring the local drive unless the user specified a server.
     ///
     /// # Errors
     /// Errors from [`target::last_server`] and [`CliContext::store`].
-    pub fn find(&self, context: &CliContext) -> Result<TeamServer> {
-        let drive = if self.server.is_none() { own_drive(context)? } else { None };
+    pub fn find(&self, context: &CliContext) -> Result<ApiServer> {
+        let drive = if self.server.is_none() { local_drive(context)? } else { None };
         Ok(match drive {
             Some(store) => {
-                note_unused(context, &store);
-                self.at(ServerLocation::Here(Box::new(store)))
+                warn_if_ambiguous(context, &store);
+                self.api_server(ServerLocation::Local(Box::new(store)))
             }
             None => {
-                let server = target::last_server(self.server.as_deref(), context.common.json)?;
-                self.at(ServerLocation::There(Box::new(server)))
+                let server = target::last_server(self.server.as_deref(), context.options.json)?;
+                self.api_server(ServerLocation::Remote(Box::new(server)))
             }
         })
     }
 
-    /// Finds the server of a path. A mount knows its own.
+    /// Finds the server for `path`. A path inside a mount defaults to that mount's server.
     ///
     /// # Errors
     /// Same as [`ServerOption::find`].
-    pub fn find_for(&self, context: &CliContext, path: &ProjectPath) -> Result<TeamServer> {
+    pub fn find_for(&self, context: &CliContext, path: &ProjectPath) -> Result<ApiServer> {
         match &path.source {
             Some(ProjectSource::Server(url)) => self.clone().or(Some(url)).find(context),
             Some(ProjectSource::Drive(data)) if self.server.is_none() => {
                 let store = context.store_in(Some(data.clone()))?;
-                Ok(self.at(ServerLocation::Here(Box::new(store))))
+                Ok(self.api_server(ServerLocation::Local(Box::new(store))))
             }
             _ => self.find(context),
         }
     }
 
-    fn at(&self, location: ServerLocation) -> TeamServer {
-        TeamServer {
+    fn api_server(&self, location: ServerLocation) -> ApiServer {
+        ApiServer {
             location,
             user: ADMIN.to_owned(),
             password: OnceCell::new(),
             code: Cell::new(self.code.clone()),
             session: OnceCell::new(),
-            always_with_password: false,
+            always_use_session: false,
         }
     }
 }
 
-/// Says which drive a command uses if another one may be meant: no server runs for this one, but the machine
-/// is logged in at another server.
-fn note_unused(context: &CliContext, store: &StoreSettings) {
-    let is_chosen = context.common.data.is_some() || context.common.json;
-    if let Some(last) = RegisteredServer::known().first().filter(|_| !is_chosen)
-        && client::is_served(store).is_ok_and(|is_served| !is_served)
+/// Tells the user which drive is being used when the choice is ambiguous: the local drive is not being
+/// served, and this machine is also logged in to a server.
+fn warn_if_ambiguous(context: &CliContext, store: &StoreSettings) {
+    let is_chosen = context.options.data.is_some() || context.options.json;
+    if let Some(last) = RegisteredServer::registered_urls().first().filter(|_| !is_chosen)
+        && client::is_running(store).is_ok_and(|is_served| !is_served)
     {
         let data = store.data.display();
         eprintln!(
-            "larder: using the drive in {data}, which is not served; `--server {last}` means that server"
+            "larder: using the drive in {data}, which has no running server; to use your last login \
+             instead, pass `--server {last}`"
         );
     }
 }
 
-/// Returns the drive on this machine, or `None` if there is only a log-in at a server.
-fn own_drive(context: &CliContext) -> Result<Option<StoreSettings>> {
+/// Returns the local drive, or `None` if this machine only has a login to a server.
+fn local_drive(context: &CliContext) -> Result<Option<StoreSettings>> {
     let store = context.store()?;
-    let is_here = context.common.data.is_some() || holds_drive(&store.data);
-    // With neither, the error of the drive says how to make one.
-    Ok((is_here || RegisteredServer::known().is_empty()).then_some(store))
+    let is_local = context.options.data.is_some() || contains_drive(&store.data);
+    // With neither a drive nor a login, pick the drive, because its error explains how to create one.
+    Ok((is_local || RegisteredServer::registered_urls().is_empty()).then_some(store))
 }
 
-impl TeamServer {
-    /// Returns the drive in `store` as a server that answers calls about the history of `path`.
+impl ApiServer {
+    /// Wraps the drive in `store` as a server that handles requests about the history of `path`.
     pub fn for_history(store: StoreSettings, path: Vec<u8>) -> Self {
-        ServerOption::default().at(ServerLocation::History(Box::new(store), path))
+        ServerOption::default().api_server(ServerLocation::History(Box::new(store), path))
     }
 
-    /// Makes calls on behalf of `user`. Over HTTP, this can only be the user who is logged in.
+    /// Makes requests on behalf of `user`. Over HTTP, this must be the logged-in user.
     ///
     /// # Errors
-    /// `Invalid` for another user.
+    /// `Invalid` for any other user.
     pub fn on_behalf_of(self, user: Option<String>) -> Result<Self> {
         let Some(user) = user else { return Ok(self) };
-        if let ServerLocation::There(server) = &self.location
+        if let ServerLocation::Remote(server) = &self.location
             && server.user != user
         {
-            let RegisteredServer { url, user: own, .. } = &**server;
-            return Err(Error::invalid(format!("{url}: this machine is logged in as {own}, not as {user}")));
+            let RegisteredServer { url, user: logged_in_user, .. } = &**server;
+            return Err(Error::invalid(format!(
+                "{url}: this machine is logged in as {logged_in_user}, not as {user}"
+            )));
         }
         Ok(Self { user, ..self })
     }
 
-    /// Makes all calls with the password of the user: what admins may do, their devices may not.
+    /// Authenticates every request with the user's password, because an admin's devices do not have admin
+    /// rights.
     pub fn with_password(self) -> Self {
-        Self { always_with_password: true, ..self }
+        Self { always_use_session: true, ..self }
     }
 
-    /// Returns the server that runs for the drive on this machine, if there is one.
+    /// Returns the running server of the local drive, if any.
     pub fn running(&self) -> Option<RunningServer> {
-        let ServerLocation::Here(store) = &self.location else { return None };
-        let StatusAnswer { url, public_url, fingerprint, .. } = client::status(store).ok()??;
+        let ServerLocation::Local(store) = &self.location else { return None };
+        let StatusResponse { url, public_url, fingerprint, .. } = client::status(store).ok()??;
         let url = url?.strip_suffix("/dav/home/")?.to_owned();
         Some(RunningServer { url, public_url, fingerprint })
     }
 
-    /// Puts the URL of the server before the `link` in `created`, if it has none: a server without a public
-    /// URL does not know under which one others reach it. Returns a note if people elsewhere may not be able
-    /// to open the link.
-    pub fn complete_link(&self, created: &mut Value) -> Option<&'static str> {
+    /// Makes a relative `link` in `created` absolute by prepending the server's URL.
+    ///
+    /// A server without a public URL returns relative links, because it does not know how others reach it.
+    /// Returns a warning if people on other machines may be unable to open the link.
+    pub fn make_link_absolute(&self, created: &mut Value) -> Option<&'static str> {
         let link = created["link"].as_str().filter(|link| link.starts_with('/'))?;
         let url = self.login().map(|server| server.url.clone()).or_else(|| Some(self.running()?.url))?;
         let link = url + link;
-        let note = note_on(&link);
+        let note = link_warning(&link);
         created["link"] = Value::String(link);
         note
     }
 
-    /// Returns the login of this machine at the server, or `None` for the drive on this machine.
+    /// Returns this machine's login to the server, or `None` for the local drive.
     pub fn login(&self) -> Option<&RegisteredServer> {
         match &self.location {
-            ServerLocation::Here(_) | ServerLocation::History(..) => None,
-            ServerLocation::There(server) => Some(server),
+            ServerLocation::Local(_) | ServerLocation::History(..) => None,
+            ServerLocation::Remote(server) => Some(server),
         }
     }
 
-    /// Reads a password for another user from standard input. Over HTTP, that of the caller comes before it.
+    /// Reads a new password for another user from standard input. Over HTTP, the caller's own password is
+    /// read first.
     ///
     /// # Errors
     /// Errors from [`prompt::password_from_stdin`] and [`prompt::password_change`].
     pub fn new_password(&self) -> Result<String> {
-        if matches!(self.location, ServerLocation::Here(_)) {
+        if matches!(self.location, ServerLocation::Local(_)) {
             return prompt::password_from_stdin();
         }
-        let (own, new) = prompt::password_change()?;
-        // No call asks for it again.
-        let _ = self.password.set(own);
+        let (own_password, new) = prompt::password_change()?;
+        // Remember the password so that later requests do not prompt again.
+        let _ = self.password.set(own_password);
         Ok(new)
     }
 
-    /// Makes a call, and returns the JSON of the answer, or `null` if there is none.
+    /// Sends a request and returns the JSON response, or `null` if the response has no body.
     ///
     /// # Errors
-    /// `Denied` for a wrong password; `Unavailable` if the server cannot be reached; errors of the call.
-    pub fn ask(&self, method: &str, path: &str, body: Option<Value>) -> Result<Value> {
+    /// `Denied` for a wrong password; `Unavailable` if the server is unreachable; errors returned by the
+    /// server.
+    pub fn request(&self, method: &str, path: &str, body: Option<Value>) -> Result<Value> {
         let call = RestCall { method: method.to_owned(), path: path.to_owned(), body };
         let server = match &self.location {
-            ServerLocation::Here(store) => {
+            ServerLocation::Local(store) => {
                 let user = self.user.clone();
-                return progress::ask(store, ControlRequest::Rest { call, user });
+                return progress::send_request(store, ControlRequest::Rest { call, user });
             }
-            ServerLocation::History(store, path) => return client::ask_history(store, path, call),
-            ServerLocation::There(server) => server,
+            ServerLocation::History(store, path) => return client::request_history(store, path, call),
+            ServerLocation::Remote(server) => server,
         };
-        if !self.always_with_password && !call.needs_password() {
+        if !self.always_use_session && !call.needs_password() {
             return server.call(&call, None);
         }
         let session = match self.session.get() {
@@ -299,7 +309,7 @@ impl TeamServer {
         server.call(&call, Some(&session))
     }
 
-    /// Returns a session of the user: that of a command some minutes ago, or a new one for the password.
+    /// Reuses the session of a recent command, or logs in with the password.
     fn log_in(&self, server: &RegisteredServer) -> Result<Session> {
         let password = match self.password.get() {
             Some(password) => password.clone(),
@@ -308,26 +318,26 @@ impl TeamServer {
                 None => prompt::password(&server.user, false)?,
             },
         };
-        server.begin_session(&LogIn { user: server.user.clone(), password, code: self.code.take() })
+        server.start_session(&Login { user: server.user.clone(), password, code: self.code.take() })
     }
 
     /// Returns all entries of a list. `path` may have a query.
     ///
     /// # Errors
-    /// Errors from [`TeamServer::ask`].
+    /// Errors from [`ApiServer::request`].
     pub fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>> {
         self.list_up_to(path, usize::MAX)
     }
 
-    /// Does the same for the first `max` entries.
+    /// Returns the first `max` entries of a list.
     ///
     /// # Errors
-    /// Errors from [`TeamServer::ask`].
+    /// Errors from [`ApiServer::request`].
     pub fn list_up_to<T: DeserializeOwned>(&self, path: &str, max: usize) -> Result<Vec<T>> {
         Ok(self.page(path, None, max)?.items)
     }
 
-    /// Does the same from a cursor on, and returns the cursor of the rest, too.
+    /// Returns up to `max` entries following the cursor `after`, and the cursor for the remaining entries.
     pub fn page<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -335,17 +345,19 @@ impl TeamServer {
         max: usize,
     ) -> Result<ListPage<T>> {
         let separator = if path.contains('?') { '&' } else { '?' };
-        let mut all = ListPage { items: Vec::new(), next_cursor: after };
+        let mut combined = ListPage { items: Vec::new(), next_cursor: after };
         loop {
-            let limit = PAGE.min(max - all.items.len());
-            let cursor =
-                all.next_cursor.map(|cursor| format!("&cursor={}", encoded(&cursor))).unwrap_or_default();
-            let page = self.ask("GET", &format!("{path}{separator}limit={limit}{cursor}"), None)?;
-            let ListPage::<T> { items, next_cursor } = client::decoded(&page)?;
-            all.items.extend(items.into_iter().take(limit));
-            all.next_cursor = next_cursor;
-            if all.next_cursor.is_none() || all.items.len() == max {
-                return Ok(all);
+            let limit = PAGE_SIZE.min(max - combined.items.len());
+            let cursor = combined
+                .next_cursor
+                .map(|cursor| format!("&cursor={}", encoded(&cursor)))
+                .unwrap_or_default();
+            let page = self.request("GET", &format!("{path}{separator}limit={limit}{cursor}"), None)?;
+            let ListPage::<T> { items, next_cursor } = client::decode(&page)?;
+            combined.items.extend(items.into_iter().take(limit));
+            combined.next_cursor = next_cursor;
+            if combined.next_cursor.is_none() || combined.items.len() == max {
+                return Ok(combined);
             }
         }
     }
@@ -353,49 +365,51 @@ impl TeamServer {
     /// Returns the id of the only project.
     ///
     /// # Errors
-    /// `Invalid` if there are several; errors from [`TeamServer::list`].
+    /// `Invalid` if there are several; errors from [`ApiServer::list`].
     pub fn only_project(&self) -> Result<String> {
         match &self.list::<Project>("/api/projects")?[..] {
             [only] => Ok(only.id.clone()),
             several => {
                 let names: Vec<&str> = several.iter().map(|project| project.name.as_str()).collect();
-                Err(Error::invalid("which project?").advise(format!("choose one of {}", names.join(", "))))
+                Err(Error::invalid("no project given")
+                    .with_hint(format!("choose one of {}", names.join(", "))))
             }
         }
     }
 
-    /// Returns the path of the calls about a project.
+    /// Returns the API path of a project.
     ///
     /// # Errors
-    /// Same as [`TeamServer::known_project`].
-    pub fn project(&self, project: &str) -> Result<String> {
-        Ok(format!("/api/projects/{}", encoded(&self.known_project(project)?)))
+    /// Same as [`ApiServer::resolve_project`].
+    pub fn project_api_path(&self, project_api_path: &str) -> Result<String> {
+        Ok(format!("/api/projects/{}", encoded(&self.resolve_project(project_api_path)?)))
     }
 
-    /// Returns the name or the id by which the server finds a project. An admin may name one that others see
-    /// under this name.
+    /// Resolves `project` to a name or ID that the server recognizes. An admin can also refer to other users'
+    /// projects by name.
     ///
     /// # Errors
-    /// `Invalid` if there are several, and for an empty name; errors from [`TeamServer::ask`].
-    pub fn known_project(&self, project: &str) -> Result<String> {
+    /// `Invalid` if the name is empty or ambiguous; errors from [`ApiServer::request`].
+    pub fn resolve_project(&self, project: &str) -> Result<String> {
         if project.is_empty() {
-            let what = "expected a project, or a path that begins with one, such as photos/2026";
-            return Err(Error::invalid(what).advise("`larder project list` lists the projects"));
+            let message = "expected a project, or a path that starts with one, such as photos/2026";
+            return Err(Error::invalid(message).with_hint("list projects with `larder project list`"));
         }
-        match self.ask("GET", &format!("/api/projects/{}", encoded(project)), None) {
+        match self.request("GET", &format!("/api/projects/{}", encoded(project)), None) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                let mut named: Vec<Project> = self.list("/api/projects")?;
-                named.extend(self.list::<Project>("/api/projects?deleted=true")?);
-                named.retain(|other| other.name == project);
-                match &named[..] {
+                let mut matches: Vec<Project> = self.list("/api/projects")?;
+                matches.extend(self.list::<Project>("/api/projects?deleted=true")?);
+                matches.retain(|other| other.name == project);
+                match &matches[..] {
                     [] => {
-                        let what = format!("the project {project} does not exist");
-                        Err(Error::not_found(what).advise("`larder project list` lists yours"))
+                        let message = format!("project {project} does not exist");
+                        Err(Error::not_found(message)
+                            .with_hint("list your projects with `larder project list`"))
                     }
-                    [one] => Ok(one.id.clone()),
+                    [only] => Ok(only.id.clone()),
                     several => {
-                        let what = format!("{} projects are named {project}", several.len());
-                        Err(Error::invalid(what).advise("give the id, as shown by `larder project list`"))
+                        let message = format!("{} projects are named {project}", several.len());
+                        Err(Error::invalid(message).with_hint("use the ID shown by `larder project list`"))
                     }
                 }
             }
@@ -404,10 +418,10 @@ impl TeamServer {
     }
 }
 
-/// Reads an object as commands do.
+/// Parses an API object the same way commands do.
 #[cfg(test)]
-pub fn entry<T: Default + Serialize + DeserializeOwned>(answer: Value) -> T {
-    client::decoded::<Described<T>>(&answer).expect("the answer is valid").entry
+pub fn entry<T: Default + Serialize + DeserializeOwned>(response: Value) -> T {
+    client::decode::<ApiObject<T>>(&response).expect("the response is valid").entry
 }
 
 #[cfg(test)]
@@ -415,13 +429,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_that_few_can_open_get_a_note() {
+    fn warns_about_links_that_others_may_not_reach() {
         for (link, start) in [
-            ("http://[::1]:4918/s/SECRET", Some("the link opens on this machine only")),
+            ("http://[::1]:4918/s/SECRET", Some("this link only works on this machine")),
             ("https://box:4918/s/SECRET", Some("phones and other networks may not know")),
             ("https://drive.example/s/SECRET", None),
         ] {
-            let note = note_on(link);
+            let note = link_warning(link);
             assert_eq!(note.is_some(), start.is_some(), "{link}");
             assert!(note.unwrap_or_default().starts_with(start.unwrap_or_default()), "{link}");
         }

@@ -1,40 +1,40 @@
 //! `larder admin audit`: lists who changed users, devices, app passwords and projects.
 
-use super::schedule::summary;
-use super::team_server::{Described, ServerOption, TeamServer};
-use crate::cli::context::CliContext;
-use crate::cli::output::{Table, number};
-use crate::control::client;
-use crate::time::{self, local, rfc3339};
+use super::api_server::{ApiObject, ApiServer, ServerOption};
+use super::schedule::format_run_summary;
+use crate::context::CliContext;
+use crate::output::{Table, number};
 use clap::Args;
 use larder_core::Result;
 use larder_core::percent::encoded;
+use larder_daemon::control::client;
+use larder_daemon::time::{self, rfc3339, to_local};
 use larder_drive::Clock;
-use larder_messages::{Event, ListPage, Project};
+use larder_rest_proto::{Event, ListPage, Project};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-/// Show who changed users, devices, app passwords and projects
+/// Show the audit log of users, devices and projects
 #[derive(Args, Debug)]
 pub struct AuditArgs {
     #[command(flatten)]
     server: ServerOption,
-    /// Only what this user did; "(operator)" stands for commands on the server's machine, "(stranger)" for
-    /// failed log-ins
+    /// Show only events caused by this user. Use "(operator)" for commands run on the server, and
+    /// "(stranger)" for failed logins
     #[arg(long, value_name = "USER")]
     user: Option<String>,
-    /// Only events about this project
+    /// Show only events in this project
     #[arg(long, value_name = "PROJECT")]
     project: Option<String>,
-    /// Only events since this time, such as 2026-11-20, or 7d for the last seven days
+    /// Show only events since this time, such as 2026-11-20, or 7d for the last seven days
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
-    /// Maximum number of events, newest first, up to 1000
+    /// Maximum number of events to show, newest first (up to 1000)
     #[arg(long, value_name = "N", default_value_t = 1000)]
     limit: usize,
-    /// Continue after this position, as printed at the end of the previous list
-    #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
+    /// Continue from this cursor, which is printed at the end of the previous page
+    #[arg(long, value_name = "CURSOR", allow_hyphen_values = true)]
     after: Option<String>,
 }
 
@@ -42,30 +42,29 @@ impl AuditArgs {
     /// Lists one page of the audit log.
     ///
     /// # Errors
-    /// `Invalid` for a time that cannot be parsed, a limit out of bounds, and an unknown position; errors of
-    /// the call.
+    /// `Invalid` for a malformed time, an out-of-range limit or an unknown cursor; errors from the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let Self { server, user, project, since, limit, after } = self;
         let since = since.map(|since| time::parse(&since, Clock::system().now())).transpose()?;
         let server = server.find(context)?;
-        let project = project.map(|project| server.known_project(&project)).transpose()?;
+        let project = project.map(|project| server.resolve_project(&project)).transpose()?;
         let filters =
             [("actor", user), ("project", project), ("since", since.map(rfc3339)), ("cursor", after)];
         let given = filters.into_iter().filter_map(|(name, value)| Some((name, value?)));
         let query: String = given.map(|(name, value)| format!("&{name}={}", encoded(&value))).collect();
-        let page = server.ask("GET", &format!("/api/audit?limit={limit}{query}"), None)?;
+        let page = server.request("GET", &format!("/api/audit?limit={limit}{query}"), None)?;
         let ListPage { items: mut events, next_cursor } =
-            client::decoded::<ListPage<Described<Event>>>(&page)?;
+            client::decode::<ListPage<ApiObject<Event>>>(&page)?;
         add_project_names(&server, &mut events)?;
-        let answer = json!({ "events": events, "next": next_cursor });
-        context.show(&answer, |_: Value| listed(&events, next_cursor.as_deref()))?;
+        let response = json!({ "events": events, "next": next_cursor });
+        context.show(&response, |_: Value| format_events(&events, next_cursor.as_deref()))?;
         Ok(ExitCode::SUCCESS)
     }
 }
 
-/// Adds the names of their projects to `events`. Lists the projects once, and the deleted ones only if one of
-/// them is missing.
-fn add_project_names(server: &TeamServer, events: &mut [Described<Event>]) -> Result<()> {
+/// Adds project names to `events`. The list of deleted projects is only requested if a name is still missing
+/// after the live projects have been listed.
+fn add_project_names(server: &ApiServer, events: &mut [ApiObject<Event>]) -> Result<()> {
     let mut names: BTreeMap<String, String> = BTreeMap::new();
     for path in ["/api/projects", "/api/projects?deleted=true"] {
         let mut ids = events.iter().filter_map(|event| event.entry.project.as_ref());
@@ -75,44 +74,45 @@ fn add_project_names(server: &TeamServer, events: &mut [Described<Event>]) -> Re
         let projects: Vec<Project> = server.list(path)?;
         names.extend(projects.into_iter().map(|project| (project.id, project.name)));
     }
-    for Described { entry, fields } in events {
+    for ApiObject { entry, fields } in events {
         let name = entry.project.as_ref().and_then(|id| names.get(id));
         fields.insert("project_name".to_owned(), json!(name));
     }
     Ok(())
 }
 
-fn listed(events: &[Described<Event>], next: Option<&str>) -> String {
+fn format_events(events: &[ApiObject<Event>], next: Option<&str>) -> String {
     if events.is_empty() {
         return "No events\n".to_owned();
     }
     let mut table = Table::new(["Time", "By", "From", "Event", "About"]);
-    for described in events {
+    for api_event in events {
         let Event { time, actor, address, event, reason, settings, purged_at, result, others, .. } =
-            &described.entry;
+            &api_event.entry;
         let address = address.map_or_else(|| "-".to_owned(), |address| address.to_string());
-        let subject = subject(described);
+        let subject = subject(api_event);
         let mut details = settings.clone();
         details.extend(reason.clone());
-        details.extend(purged_at.as_ref().map(|at| format!("can be undone until {}", local(at))));
-        // A run that found nothing to do has no amounts.
-        details.extend(result.as_ref().map(summary).filter(|result| !result.is_empty()));
+        details.extend(purged_at.as_ref().map(|at| format!("can be undone until {}", to_local(at))));
+        // A run that had nothing to do has an empty summary.
+        details.extend(result.as_ref().map(format_run_summary).filter(|result| !result.is_empty()));
         details.extend((*others > 0).then(|| format!("and {} more", number(*others))));
-        let about = if details.is_empty() { subject } else { format!("{subject} ({})", details.join(", ")) };
-        table.add([local(time), actor.clone(), address, event.clone(), about]);
+        let subject_cell =
+            if details.is_empty() { subject } else { format!("{subject} ({})", details.join(", ")) };
+        table.add([to_local(time), actor.clone(), address, event.clone(), subject_cell]);
     }
-    let more = next.map(|next| format!("\nThere may be more: --after {next}\n"));
+    let more = next.map(|next| format!("\nFor more events, use --after {next}\n"));
     format!("{table}{}", more.unwrap_or_default())
 }
 
-/// Returns what an event is about, with its project.
-fn subject(described: &Described<Event>) -> String {
-    let Event { event, project, object, .. } = &described.entry;
-    // An account belongs to the server, although the owners of `home` may read about it.
+/// Returns the subject of an event, including its project.
+fn subject(api_event: &ApiObject<Event>) -> String {
+    let Event { event, project, object, .. } = &api_event.entry;
+    // Accounts belong to the server rather than a project, even though owners of `home` can see their events.
     let Some(project) = project.as_ref().filter(|_| !event.starts_with("user-")) else {
         return object.clone();
     };
-    let name = described.added("project_name").unwrap_or(project);
+    let name = api_event.added_field("project_name").unwrap_or(project);
     if project == object { name.to_owned() } else { format!("{object} in {name}") }
 }
 
@@ -120,13 +120,13 @@ fn subject(described: &Described<Event>) -> String {
 mod tests {
     use super::*;
 
-    fn described(event: Value) -> Described<Event> {
-        client::decoded(&event).expect("the event is valid")
+    fn api_event(event: Value) -> ApiObject<Event> {
+        client::decode(&event).expect("the event is valid")
     }
 
     #[test]
-    fn events_are_listed_with_the_way_to_the_next_page() {
-        let event = described(json!({
+    fn lists_events_and_the_cursor_for_the_next_page() {
+        let event = api_event(json!({
             "time": "now",
             "actor": "(operator)",
             "address": null,
@@ -134,7 +134,7 @@ mod tests {
             "project": "home",
             "object": "anna",
         }));
-        let joined = described(json!({
+        let joined = api_event(json!({
             "time": "now",
             "actor": "anna",
             "event": "member-set",
@@ -142,7 +142,7 @@ mod tests {
             "project_name": "photos",
             "object": "ben",
         }));
-        let changed = described(json!({
+        let changed = api_event(json!({
             "time": "earlier",
             "actor": "anna",
             "address": "::1",
@@ -153,7 +153,7 @@ mod tests {
             "settings": ["quota", "name"],
             "purged_at": "then",
         }));
-        let purged = described(json!({
+        let purged = api_event(json!({
             "time": "earlier",
             "actor": "(server)",
             "event": "project-purged",
@@ -161,26 +161,26 @@ mod tests {
             "object": "p1",
         }));
         assert_eq!(
-            listed(&[event, joined, changed, purged], Some("67")),
+            format_events(&[event, joined, changed, purged], Some("67")),
             "Time     By          From  Event            About\n\
              now      (operator)  -     user-added       anna\n\
              now      anna        -     member-set       ben in photos\n\
              earlier  anna        ::1   project-changed  photos (quota, name, can be undone until then)\n\
              earlier  (server)    -     project-purged   p1\n\n\
-             There may be more: --after 67\n"
+             For more events, use --after 67\n"
         );
-        assert_eq!(listed(&[], None), "No events\n");
+        assert_eq!(format_events(&[], None), "No events\n");
     }
 
     #[test]
-    fn a_failed_log_in_is_listed_with_its_reason() {
-        let event = described(json!({
+    fn failed_login_is_listed_with_its_reason() {
+        let event = api_event(json!({
             "time": "now",
             "event": "log-in-failed",
             "reason": "wrong-password",
             "object": "anna",
         }));
-        let listed = listed(&[event], None);
-        assert!(listed.ends_with("  log-in-failed  anna (wrong-password)\n"), "{listed}");
+        let output = format_events(&[event], None);
+        assert!(output.ends_with("  log-in-failed  anna (wrong-password)\n"), "{output}");
     }
 }

@@ -1,130 +1,130 @@
 //! `larder copy`: copies files and folders between this machine and a project, without a mount.
 //!
-//! `upload` and `download` copy single files, and continue what was interrupted.
+//! The `upload` and `download` modules transfer individual files and resume interrupted transfers.
 
 use super::access::ProjectAccess;
-use super::download::{connections, receive};
-use super::team_server::{Described, ServerOption, TeamServer};
-use super::upload::{UnfinishedUploads, send};
-use crate::cli::context::CliContext;
-use crate::cli::drive_copy::CopyCommand;
-use crate::cli::escape;
-use crate::cli::project_path::{ProjectPath, is_on_this_machine};
+use super::api_server::{ApiObject, ApiServer, ServerOption};
+use super::download::{connection_count, download_file};
+use super::upload::{UnfinishedUploads, upload_file};
+use crate::context::CliContext;
+use crate::escape;
+use crate::project_path::{ProjectPath, is_local_path};
 use clap::Args;
+use larder_client::ApiClient;
+use larder_client::transfer::{DownloadOptions, RemoteFile, RemoteFolder};
 use larder_core::percent::encoded;
 use larder_core::{Error, ErrorKind, Name, Result};
-use larder_messages::{FileEntry, FileType};
-use larder_remote::ApiClient;
-use larder_remote::transfer::{DownloadOptions, RemoteFile, RemoteFolder};
-use larder_team::Scopes;
+use larder_rest_proto::{FileEntry, FileType};
+use larder_services::Scopes;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Copy files to or from a project; manage the copy in a bucket
+/// Copy files to or from a project without mounting it
 ///
-/// After an interruption, the same command copies only what is missing. The commands below are about the
-/// drive's copy in a bucket: write ./status for a file with such a name.
+/// If a transfer is interrupted, run the same command again to resume it.
 #[derive(Args, Debug)]
-#[command(subcommand_negates_reqs = true, disable_help_subcommand = true)]
 pub struct CopyArgs {
-    #[command(subcommand)]
-    command: Option<CopyCommand>,
     #[command(flatten)]
     server: ServerOption,
     #[command(flatten)]
     unfinished: UnfinishedUploads,
-    /// Files and folders, and where they go. One side is on this machine, the other one in a project, such as
-    /// photos/2026. What comes from a project goes to the current directory if nothing else is given
+    /// Source files and folders, followed by the destination. One side is a local path, and the other is a
+    /// project path such as photos/2026. Downloads go to the current directory by default
     #[arg(value_name = "PATH", required = true, conflicts_with_all = ["list", "cancel"])]
     paths: Vec<String>,
-    /// Priority of what is received, from 1 to 10, the most urgent: it gets more connections
+    /// Download priority, from 1 (lowest) to 10 (highest). A higher priority uses more connections
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=10))]
     priority: u8,
-    /// Wait for the server as long as it takes
+    /// Keep retrying until the server is reachable
     #[arg(long)]
     wait: bool,
 }
 
-/// The side to which a command copies.
+/// The direction of a copy.
 #[derive(Debug, PartialEq, Eq)]
 enum Direction {
-    ToProject,
-    ToThisMachine,
+    Upload,
+    Download,
 }
 
 impl CopyArgs {
-    /// Copies, and prints where each file is. Names what is neither a file nor a folder, and then ends with
-    /// 1.
+    /// Copies the files and prints each destination. Entries that are neither files nor folders are reported
+    /// and skipped, and make the command exit with status 1.
     ///
     /// # Errors
-    /// `Invalid` for a path that is neither on this machine nor in a project; errors from [`send`] and
-    /// [`receive`].
+    /// `Invalid` for a path that is neither local nor in a project; errors from the uploads and downloads.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        if let Some(command) = self.command {
-            if !self.paths.is_empty() {
-                let advice = "write ./ before a file with this name, or / after a project";
-                return Err(
-                    Error::invalid("the last word is a command about the drive's copy").advise(advice)
-                );
-            }
-            return command.run(context);
-        }
-        if self.unfinished.are_meant() {
+        if self.unfinished.is_requested() {
             return self.unfinished.run(context, &self.server.find(context)?);
         }
-        let here = ".".to_owned();
+        let current_dir = ".".to_owned();
         let (to, from) = match &self.paths[..] {
-            [only] => (&here, std::slice::from_ref(only)),
+            [only] => (&current_dir, std::slice::from_ref(only)),
             paths => paths.split_last().expect("clap requires a path"),
         };
-        let mut left_out = 0;
+        let mut skipped = 0;
         match direction(from, to, &|path| path.symlink_metadata().is_ok()) {
-            Direction::ToProject => {
+            Direction::Upload => {
                 let to = ProjectPath::parse(to)?;
                 let server = self.server.find_for(context, &to)?;
-                let access = ProjectAccess::find(&server, &to.project, Scopes::Write)?;
+                let access = ProjectAccess::acquire(&server, &to.project, Scopes::Write)?;
                 let upload = Upload { context, connection: access.connection()?, project: &to.project };
                 for file in from {
-                    left_out += upload.send(Path::new(file), &to.path)?;
+                    skipped += upload.upload(Path::new(file), &to.path)?;
                 }
             }
-            Direction::ToThisMachine => {
+            Direction::Download => {
                 for file in from {
-                    let from = ProjectPath::parse(file)?;
+                    let from =
+                        ProjectPath::parse(file).map_err(|error| explain_bad_source(error, file, to))?;
                     let server = self.server.find_for(context, &from)?;
-                    let access = ProjectAccess::find(&server, &from.project, Scopes::Read);
+                    let access = ProjectAccess::acquire(&server, &from.project, Scopes::Read);
                     let access = access.map_err(|error| match error.kind() {
-                        ErrorKind::NotFound => error.about(format!("{file} is not on this machine")),
+                        ErrorKind::NotFound => explain_bad_source(error, file, to),
                         _ => error,
                     })?;
                     let args = &self;
                     let download =
                         Download { args, context, server: &server, access, project: &from.project };
-                    left_out += download.receive(&from.path, Path::new(to))?;
+                    skipped += download.download(&from.path, Path::new(to))?;
                 }
             }
         }
-        Ok(if left_out == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        Ok(if skipped == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 }
 
-/// Finds out which side is on this machine. `exists` returns whether a file is there.
+/// Determines whether the command uploads or downloads, based on which side is local. `exists` checks whether
+/// a local path exists.
 fn direction(from: &[String], to: &str, exists: &dyn Fn(&Path) -> bool) -> Direction {
-    if !is_on_this_machine(to) && from.iter().all(|path| is_on_this_machine(path) || exists(Path::new(path)))
-    {
-        Direction::ToProject
+    if !is_local_path(to) && from.iter().all(|path| is_local_path(path) || exists(Path::new(path))) {
+        Direction::Upload
     } else {
-        Direction::ToThisMachine
+        Direction::Download
     }
 }
 
-/// Says that a file was left out. Returns how many that are.
-fn left_out(path: &str) -> u64 {
-    eprintln!("larder: {} was left out: it is neither a file nor a folder", escape::line(path));
+/// Explains why `file` cannot be downloaded, given the `error` from looking it up in a project.
+fn explain_bad_source(error: Error, file: &str, to: &str) -> Error {
+    let exists = Path::new(file).symlink_metadata().is_ok();
+    if exists && is_local_path(to) {
+        return Error::invalid(format!("both {file} and {to} are local paths")).with_hint(format!(
+            "to upload the file, name a project: `larder copy {file} home`; to copy it into a mount, use `cp`"
+        ));
+    }
+    if !exists && error.kind() == ErrorKind::NotFound {
+        return error.context(format!("{file} is not on this machine"));
+    }
+    error
+}
+
+/// Reports a skipped file. Returns 1, for the caller's count of skipped entries.
+fn report_skipped(path: &str) -> u64 {
+    eprintln!("larder: skipped {}: not a regular file or folder", escape::line(path));
     1
 }
 
-/// Sends files to a project.
+/// Uploads files to a project.
 struct Upload<'a> {
     context: &'a CliContext,
     connection: ApiClient,
@@ -132,72 +132,73 @@ struct Upload<'a> {
 }
 
 impl Upload<'_> {
-    /// Sends a file, or a folder with all that it contains, into `folder`. Returns how many entries were left
-    /// out. It follows no symbolic links in folders.
-    fn send(&self, path: &Path, folder: &str) -> Result<u64> {
-        let failed = |e| Error::io(path.display().to_string(), e);
-        if !path.metadata().map_err(failed)?.is_dir() {
+    /// Uploads a file, or a folder recursively, into `folder`, and returns the number of skipped entries.
+    /// Symlinks inside folders are not followed.
+    fn upload(&self, path: &Path, folder: &str) -> Result<u64> {
+        let io_error = |e| Error::io(path.display().to_string(), e);
+        if !path.metadata().map_err(io_error)?.is_dir() {
             let to = RemoteFolder { project: self.project, folder };
-            return send(self.context, &self.connection, path, &to).map(|()| 0);
+            return upload_file(self.context, &self.connection, path, &to).map(|()| 0);
         }
         // `.` and `..` have no name of their own.
-        let path = &path.canonicalize().map_err(failed)?;
+        let path = &path.canonicalize().map_err(io_error)?;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let folder = if folder.is_empty() { name.into_owned() } else { format!("{folder}/{name}") };
-        let entries: std::io::Result<Vec<_>> = std::fs::read_dir(path).map_err(failed)?.collect();
-        let mut entries = entries.map_err(failed)?;
+        let entries: std::io::Result<Vec<_>> = std::fs::read_dir(path).map_err(io_error)?.collect();
+        let mut entries = entries.map_err(io_error)?;
         entries.sort_by_key(std::fs::DirEntry::file_name);
         let mut skipped = 0;
         for entry in entries {
-            let kind = entry.file_type().map_err(failed)?;
+            let kind = entry.file_type().map_err(io_error)?;
             skipped += if kind.is_dir() || kind.is_file() {
-                self.send(&entry.path(), &folder)?
+                self.upload(&entry.path(), &folder)?
             } else {
-                left_out(&entry.path().display().to_string())
+                report_skipped(&entry.path().display().to_string())
             };
         }
         Ok(skipped)
     }
 }
 
-/// Receives files of a project.
+/// Downloads files from a project.
 struct Download<'a> {
     args: &'a CopyArgs,
     context: &'a CliContext,
-    server: &'a TeamServer,
+    server: &'a ApiServer,
     access: ProjectAccess<'a>,
     project: &'a str,
 }
 
 impl Download<'_> {
-    /// Receives a file, or a folder with all that it contains. `to` is its new place, or the folder for it.
-    /// Returns how many entries were left out.
-    fn receive(&self, path: &str, to: &Path) -> Result<u64> {
-        let list = format!("{}/files-paginated?path={}", self.server.project(self.project)?, encoded(path));
-        let entries: Vec<Described<FileEntry>> = match self.server.list(&list) {
+    /// Downloads a file, or a folder recursively, and returns the number of skipped entries. `destination` is
+    /// either the destination path or its parent folder.
+    fn download(&self, path: &str, destination: &Path) -> Result<u64> {
+        let list_path =
+            format!("{}/files-paginated?path={}", self.server.project_api_path(self.project)?, encoded(path));
+        let entries: Vec<ApiObject<FileEntry>> = match self.server.list(&list_path) {
             Err(error) if error.kind() == ErrorKind::NotADirectory => {
-                let connections = connections(self.args.priority);
+                let connections = connection_count(self.args.priority);
                 let options = DownloadOptions {
-                    to,
+                    destination,
                     connections,
-                    waits: self.args.wait,
-                    has_peers: self.context.has_peers(),
+                    wait_forever: self.args.wait,
+                    use_peers: self.context.has_peers(),
                 };
                 let from = RemoteFile { project: self.project, path };
-                return receive(self.context, &self.access, &from, options).map(|()| 0);
+                return download_file(self.context, &self.access, &from, options).map(|()| 0);
             }
             listed => listed?,
         };
         let name = path.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or(self.project);
-        let folder = if to.is_dir() { to.join(name) } else { to.to_owned() };
+        let folder = if destination.is_dir() { destination.join(name) } else { destination.to_owned() };
         std::fs::create_dir_all(&folder).map_err(|e| Error::io(folder.display().to_string(), e))?;
         let mut skipped = 0;
-        for Described { entry: FileEntry { path, name, kind, .. }, .. } in entries {
-            // The server chose the name, which must not lead to another folder.
+        for ApiObject { entry: FileEntry { path, name, kind, .. }, .. } in entries {
+            // The name comes from the server, so validate it to prevent path traversal.
             Name::new(name.as_bytes())?;
             skipped += match kind {
-                FileType::File | FileType::Folder => self.receive(&path, &folder)?,
-                FileType::Symlink | FileType::Special => left_out(&path),
+                FileType::File | FileType::Folder => self.download(&path, &folder)?,
+                FileType::Symlink | FileType::Special => report_skipped(&path),
             };
         }
         Ok(skipped)
@@ -210,32 +211,41 @@ mod tests {
     use clap::Parser;
 
     #[derive(Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         copy: CopyArgs,
     }
 
     #[test]
     fn paths_are_required_unless_uploads_are_listed_or_canceled() {
-        let parse = |line: &str| Line::try_parse_from(line.split(' ')).map(|line| line.copy);
+        let parse = |line: &str| TestCli::try_parse_from(line.split(' ')).map(|line| line.copy);
         assert_eq!(parse("copy a b home").expect("the paths are valid").paths, ["a", "b", "home"]);
         for line in ["copy --list", "copy --cancel 7"] {
-            assert!(parse(line).expect("no path is needed").unfinished.are_meant(), "{line}");
+            assert!(parse(line).expect("no path is needed").unfinished.is_requested(), "{line}");
         }
-        for wrong in ["copy", "copy a home --list", "copy --list --cancel 7"] {
-            assert!(parse(wrong).is_err(), "{wrong}");
+        for invalid in ["copy", "copy a home --list", "copy --list --cancel 7"] {
+            assert!(parse(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn one_side_of_a_copy_is_on_this_machine() {
+    fn local_source_is_not_reported_as_missing() {
+        let explain =
+            |file| explain_bad_source(Error::not_found("no such project"), file, "/mount").to_string();
+        // Tests run in the crate's directory.
+        assert_eq!(explain("Cargo.toml"), "both Cargo.toml and /mount are local paths");
+        assert!(explain("film.mkv").starts_with("film.mkv is not on this machine"));
+    }
+
+    #[test]
+    fn infers_the_direction_from_the_paths() {
         let exists = |path: &Path| path == Path::new("film.mkv");
         for (from, to, expected) in [
-            ("film.mkv", "photos/2026", Direction::ToProject),
-            ("/tmp/a", "photos", Direction::ToProject),
-            ("./missing", "photos", Direction::ToProject),
-            ("photos/film.mkv", ".", Direction::ToThisMachine),
-            ("photos/film.mkv", "film.mkv", Direction::ToThisMachine),
+            ("film.mkv", "photos/2026", Direction::Upload),
+            ("/tmp/a", "photos", Direction::Upload),
+            ("./missing", "photos", Direction::Upload),
+            ("photos/film.mkv", ".", Direction::Download),
+            ("photos/film.mkv", "film.mkv", Direction::Download),
         ] {
             assert_eq!(direction(&[from.to_owned()], to, &exists), expected, "{from} {to}");
         }

@@ -1,38 +1,38 @@
 //! Downloads a file of a project for `larder copy`.
 
 use super::access::{ProjectAccess, with_progress};
-use crate::cli::context::CliContext;
+use crate::context::CliContext;
+use larder_client::transfer::{DownloadOptions, DownloadedFile, RemoteFile, download};
 use larder_core::Result;
-use larder_remote::transfer::{DownloadOptions, DownloadedFile, RemoteFile, download};
 use serde_json::json;
 
-/// Receives a file, and prints where it is.
+/// Downloads a file and prints its destination.
 ///
 /// # Errors
 /// Errors from [`download`].
-pub(super) fn receive(
+pub(super) fn download_file(
     context: &CliContext,
     access: &ProjectAccess<'_>,
     from: &RemoteFile<'_>,
     options: DownloadOptions<'_>,
 ) -> Result<()> {
     let connect = || access.connection();
-    let downloaded = with_progress(|parts| download(&connect, from, options, parts));
+    let downloaded = with_progress(|deps| download(&connect, from, options, deps));
     let DownloadedFile { path, size_bytes, received_bytes } = downloaded?;
     let path = path.display().to_string();
-    let answer = json!({
+    let response = json!({
         "project": from.project,
         "path": from.path,
         "file": path,
         "size_bytes": size_bytes,
         "received_bytes": received_bytes,
     });
-    context.print(&format!("Downloaded {}/{} to {path}", from.project, from.path), &answer);
+    context.print(&format!("Downloaded {}/{} to {path}", from.project, from.path), &response);
     Ok(())
 }
 
-/// Returns how many connections a download gets: one to four.
-pub(super) fn connections(priority: u8) -> usize {
+/// Returns the number of connections for a download with this priority, from one to four.
+pub(super) fn connection_count(priority: u8) -> usize {
     (usize::from(priority) * 4).div_ceil(10)
 }
 
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urgent_downloads_get_more_connections() {
-        assert_eq!([1, 2, 3, 5, 7, 8, 10].map(connections), [1, 1, 2, 2, 3, 4, 4]);
+    fn higher_priority_gets_more_connections() {
+        assert_eq!([1, 2, 3, 5, 7, 8, 10].map(connection_count), [1, 1, 2, 2, 3, 4, 4]);
     }
 }

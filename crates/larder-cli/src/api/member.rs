@@ -1,14 +1,14 @@
-//! `larder project member`: manages who sees a project, and what they may do there.
+//! `larder project member`: manages the members of a project and their roles.
 
 use super::RoleArg;
-use super::team_server::TeamServer;
-use crate::cli::context::CliContext;
-use crate::cli::output::Table;
-use crate::time::local;
+use super::api_server::ApiServer;
+use crate::context::CliContext;
+use crate::output::Table;
 use clap::Subcommand;
 use larder_core::percent::encoded;
 use larder_core::{Error, Result, Role};
-use larder_messages::{Member, MemberChange, NewMember};
+use larder_daemon::time::to_local;
+use larder_rest_proto::{Member, MemberChange, NewMember};
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -17,11 +17,11 @@ use std::process::ExitCode;
 pub enum MemberCommand {
     /// Add a user to a project
     Add {
-        /// Name or id of the project
+        /// Project name or ID
         project: String,
         /// User name
         user: String,
-        /// What the user may do: owners manage the project, editors read and write, viewers only read
+        /// Role of the user: owners manage the project, editors read and write, and viewers only read
         #[arg(
             long,
             value_enum,
@@ -33,22 +33,22 @@ pub enum MemberCommand {
     },
     /// List the members of a project
     List {
-        /// Name or id of the project
+        /// Project name or ID
         project: String,
     },
-    /// Give a member another role
+    /// Change the role of a member
     Change {
-        /// Name or id of the project
+        /// Project name or ID
         project: String,
         /// User name
         user: String,
-        /// What the user may do from now on
+        /// New role of the member
         #[arg(long, value_enum, value_name = "owner|editor|viewer", hide_possible_values = true)]
         role: RoleArg,
     },
     /// Remove a member from a project
     Remove {
-        /// Name or id of the project
+        /// Project name or ID
         project: String,
         /// User name
         user: String,
@@ -57,32 +57,34 @@ pub enum MemberCommand {
 
 impl MemberCommand {
     /// Lists or changes the members of a project of `server`.
-    pub fn run(self, context: &CliContext, server: &TeamServer) -> Result<ExitCode> {
-        let members =
-            |project: &str| -> Result<String> { Ok(format!("{}/members", server.project(project)?)) };
+    pub fn run(self, context: &CliContext, server: &ApiServer) -> Result<ExitCode> {
+        let members_path = |project: &str| -> Result<String> {
+            Ok(format!("{}/members", server.project_api_path(project)?))
+        };
         match self {
             MemberCommand::Add { project, user, role } => {
-                let new = json!(NewMember { user: user.clone(), role: role.into() });
-                let added = server.ask("POST", &members(&project)?, Some(new))?;
+                let body = json!(NewMember { user: user.clone(), role: role.into() });
+                let added = server.request("POST", &members_path(&project)?, Some(body))?;
                 context.show(&added, |_: Value| format!("Added {user} to {project}\n"))?;
             }
             MemberCommand::List { project } => {
-                context.show_entries(&Value::Array(server.list(&members(&project)?)?), listed)?;
+                context
+                    .show_entries(&Value::Array(server.list(&members_path(&project)?)?), format_members)?;
             }
             MemberCommand::Change { project, user, role } => {
-                let path = format!("{}/{}", members(&project)?, encoded(&user));
+                let path = format!("{}/{}", members_path(&project)?, encoded(&user));
                 let role = Role::from(role);
-                let changed = server.ask("PATCH", &path, Some(json!(MemberChange { role })))?;
+                let changed = server.request("PATCH", &path, Some(json!(MemberChange { role })))?;
                 context.show(&changed, |_: Value| format!("{user} is now {} of {project}\n", role.name()))?;
             }
             MemberCommand::Remove { project, user } => {
-                let members = members(&project)?;
-                // The call also succeeds for others, so that programs can repeat it.
-                let all: Vec<Member> = server.list(&members)?;
-                if !all.iter().any(|member| member.user == user) {
+                let members_path = members_path(&project)?;
+                // The DELETE request is idempotent and succeeds for non-members too, so check first.
+                let members: Vec<Member> = server.list(&members_path)?;
+                if !members.iter().any(|member| member.user == user) {
                     return Err(Error::not_found(format!("{user} is not a member of {project}")));
                 }
-                server.ask("DELETE", &format!("{members}/{}", encoded(&user)), None)?;
+                server.request("DELETE", &format!("{members_path}/{}", encoded(&user)), None)?;
                 context.print(&format!("Removed {user} from {project}"), &json!({ "user": user }));
             }
         }
@@ -90,10 +92,10 @@ impl MemberCommand {
     }
 }
 
-fn listed(members: &[Member]) -> String {
+fn format_members(members: &[Member]) -> String {
     let mut table = Table::new(["User", "Role", "Joined"]);
     for Member { user, role, joined } in members {
-        table.add([user.clone(), role.name().into(), local(joined)]);
+        table.add([user.clone(), role.name().into(), to_local(joined)]);
     }
     table.to_string()
 }

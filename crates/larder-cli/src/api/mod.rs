@@ -1,9 +1,9 @@
-//! The commands about the people and projects of a server, one module for each. `team_server` sends their
-//! calls.
+//! Commands that use a server's REST API, one module per command. `api_server` sends their requests.
 //!
-//! The REST API answers them, also for the drive on this machine, and decides who may do what.
+//! The REST API handles the requests and enforces permissions, even for the local drive.
 
 mod access;
+pub mod api_server;
 pub mod audit;
 pub mod copy;
 mod download;
@@ -15,17 +15,16 @@ pub mod rooms;
 pub mod schedule;
 pub mod search;
 pub mod share;
-pub mod team_server;
 pub mod token;
 pub mod transfers;
 pub mod undo;
 mod upload;
 pub mod user;
 
-use crate::cli::output::{number, size};
-use crate::time;
+use crate::output::{number, size};
 use clap::ValueEnum;
 use larder_core::{Result, Role};
+use larder_daemon::time;
 use larder_drive::Clock;
 use larder_policy::parse_size;
 
@@ -54,38 +53,38 @@ impl From<RoleArg> for Role {
 ///
 /// # Errors
 /// `Invalid`, with an example of a size.
-fn size_or_none(text: &str) -> Result<Option<u64>> {
+fn parse_quota(text: &str) -> Result<Option<u64>> {
     if text.eq_ignore_ascii_case("off") { Ok(None) } else { parse_size(text).map(Some) }
 }
 
-/// Returns when something ends, as the REST API expects it, for text such as `90d` or `2027-11-20`.
+/// Converts text such as `90d` or `2027-11-20` to an expiration time in the REST API's format.
 ///
 /// # Errors
 /// `Invalid`, with examples of valid times.
-fn expiry(text: Option<&str>) -> Result<Option<String>> {
-    let end = text.map(|text| time::parse_end(text, Clock::system().now())).transpose()?;
-    Ok(end.map(time::rfc3339))
+fn parse_expiry(text: Option<&str>) -> Result<Option<String>> {
+    let expires_at = text.map(|text| time::parse_expiry(text, Clock::system().now())).transpose()?;
+    Ok(expires_at.map(time::rfc3339))
 }
 
-/// Formats a role, which someone may lack.
+/// Formats an optional role.
 fn role(role: Option<Role>) -> String {
     role.map_or("-", Role::name).to_owned()
 }
 
-/// Formats when something ends.
-fn end(expires: Option<&str>) -> String {
-    expires.map_or_else(|| "never".to_owned(), time::local)
+/// Formats an expiration time.
+fn format_expiry(expires: Option<&str>) -> String {
+    expires.map_or_else(|| "never".to_owned(), time::to_local)
 }
 
 /// Formats a quota.
-fn quota(bytes: Option<u64>) -> String {
+fn format_quota(bytes: Option<u64>) -> String {
     bytes.map_or_else(|| "-".to_owned(), size)
 }
 
 /// Formats how many devices and app passwords a user has.
-fn tokens(amount: u64) -> String {
-    if amount == 1 {
+fn format_token_count(count: u64) -> String {
+    if count == 1 {
         return "1 device or app password".to_owned();
     }
-    format!("{} devices and app passwords", number(amount))
+    format!("{} devices and app passwords", number(count))
 }

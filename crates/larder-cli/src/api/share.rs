@@ -1,19 +1,19 @@
-//! `larder share`: gives a file or a folder of a project to people without an account, by a link.
+//! `larder share`: manages share links, which give people without an account access to a file or folder.
 
-use super::team_server::{Described, ServerOption, TeamServer};
-use super::{end, expiry};
-use crate::cli::context::CliContext;
-use crate::cli::output::{Fields, Table, count};
-use crate::cli::project_path::ProjectPath;
+use super::api_server::{ApiObject, ApiServer, ServerOption};
+use super::{format_expiry, parse_expiry};
+use crate::context::CliContext;
+use crate::output::{Fields, Table, count};
+use crate::project_path::ProjectPath;
 use clap::{Args, Subcommand};
 use larder_core::Result;
 use larder_core::percent::encoded;
-use larder_messages::{NewShare, Share, ShareKind};
-use larder_team::generated_password;
+use larder_rest_proto::{NewShare, Share, ShareKind};
+use larder_services::generate_password;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
-/// Share files by links, for people without an account
+/// Share files with a link that works without an account
 #[derive(Args, Debug)]
 pub struct ShareArgs {
     #[command(flatten)]
@@ -25,18 +25,21 @@ pub struct ShareArgs {
 /// Subcommands of `larder share`.
 #[derive(Subcommand, Debug)]
 enum ShareCommand {
-    /// Make a link to a file or folder
+    /// Create a share link for a file or folder
+    ///
+    /// On a device that is logged in to a server, this asks for your password, so that a stolen device cannot
+    /// create links that keep working after the device is removed.
     Create(CreateArgs),
-    /// List the links of a project
+    /// List the share links of a project
     List {
-        /// Name or id of the project [default: the only one]
+        /// Project name or ID [default: your only project]
         project: Option<String>,
     },
-    /// Remove a link, which then opens nothing
+    /// Revoke a share link
     Revoke {
-        /// Name or id of the project
+        /// Project name or ID
         project: String,
-        /// Its id, as shown by `larder share list`
+        /// Link ID, as shown by `larder share list`
         id: String,
     },
 }
@@ -44,66 +47,68 @@ enum ShareCommand {
 /// Arguments of `larder share create`.
 #[derive(Args, Debug)]
 struct CreateArgs {
-    /// File or folder, in a mount or in a project, such as photos/2024
+    /// File or folder to share: a path in a mount, or a project path such as photos/2024
     path: String,
-    /// Let people add files to the folder, but see nothing in it
+    /// Let people upload files to the folder without seeing its contents
     #[arg(long)]
     upload: bool,
-    /// Let people add files to the folder, and see it
+    /// Let people both view the folder and upload files to it
     #[arg(long, conflicts_with = "upload")]
     both: bool,
-    /// When it ends, such as 7d or 2027-11-20 [default: when it is revoked]
-    #[arg(long, value_name = "TIME")]
-    expires: Option<String>,
-    /// Protect it with a password, which is generated and shown only once
-    #[arg(long)]
+    /// When the link expires, such as 7d, 2027-11-20 or never
+    #[arg(long, value_name = "TIME", default_value = "30d")]
+    #[arg(help_heading = "Restrictions")]
+    expires: String,
+    /// Protect the link with a generated password, which is shown only once
+    #[arg(long, help_heading = "Restrictions")]
     password: bool,
-    /// Protect it with a password from standard input
-    #[arg(long, conflicts_with = "password")]
+    /// Protect the link with a password read from standard input
+    #[arg(long, conflicts_with = "password", help_heading = "Restrictions")]
     password_stdin: bool,
     /// Maximum number of downloads [default: no limit]
     #[arg(long, value_name = "N", conflicts_with = "upload")]
+    #[arg(help_heading = "Restrictions")]
     downloads: Option<u64>,
-    /// Maximum number of files that people can add, with --upload or --both [default: 10000]
-    #[arg(long, value_name = "N")]
+    /// Maximum number of uploaded files, with --upload or --both [default: 10000]
+    #[arg(long, value_name = "N", help_heading = "Restrictions")]
     files: Option<u64>,
 }
 
 impl ShareArgs {
-    /// Makes, lists or removes share links.
+    /// Creates, lists or revokes share links.
     ///
     /// # Errors
-    /// `Invalid` for a time that cannot be parsed; errors of the calls, and from reading the password.
+    /// `Invalid` for a malformed time; errors from the requests and from reading the password.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let place = match &self.command {
-            ShareCommand::Create(CreateArgs { path: place, .. })
-            | ShareCommand::Revoke { project: place, .. } => Some(place),
+        let target = match &self.command {
+            ShareCommand::Create(CreateArgs { path: target, .. })
+            | ShareCommand::Revoke { project: target, .. } => Some(target),
             ShareCommand::List { project } => project.as_ref(),
         };
-        let place = place.map(|place| ProjectPath::parse(place)).transpose()?;
-        let (server, project, path) = match place {
-            Some(place) => (self.server.find_for(context, &place)?, place.project, place.path),
+        let target = target.map(|target| ProjectPath::parse(target)).transpose()?;
+        let (server, project, path) = match target {
+            Some(target) => (self.server.find_for(context, &target)?, target.project, target.path),
             None => {
                 let server = self.server.find(context)?;
                 let project = server.only_project()?;
                 (server, project, String::new())
             }
         };
-        let shares = format!("{}/shares", server.project(&project)?);
+        let shares_path = format!("{}/shares", server.project_api_path(&project)?);
         match self.command {
-            ShareCommand::Create(new) => {
-                let mut created = new.create(&server, &shares, &path)?;
-                let note = server.complete_link(&mut created);
-                context.show(&created, |share: Described<Share>| {
-                    created_share(&share.entry, share.added("generated_password"), note)
+            ShareCommand::Create(args) => {
+                let mut created = args.create(&server, &shares_path, &path)?;
+                let note = server.make_link_absolute(&mut created);
+                context.show(&created, |share: ApiObject<Share>| {
+                    format_created(&share.entry, share.added_field("generated_password"), note)
                 })?;
             }
             ShareCommand::List { .. } => {
-                context.show_entries(&Value::Array(server.list(&shares)?), listed)?;
+                context.show_entries(&Value::Array(server.list(&shares_path)?), format_shares)?;
             }
             ShareCommand::Revoke { id, .. } => {
-                server.ask("DELETE", &format!("{shares}/{}", encoded(&id)), None)?;
-                context.print(&format!("Removed {id}"), &json!({ "id": id }));
+                server.request("DELETE", &format!("{shares_path}/{}", encoded(&id)), None)?;
+                context.print(&format!("Revoked {id}"), &json!({ "id": id }));
             }
         }
         Ok(ExitCode::SUCCESS)
@@ -111,18 +116,18 @@ impl ShareArgs {
 }
 
 impl CreateArgs {
-    /// Makes a link to `path` with a call to `shares`.
-    fn create(self, server: &TeamServer, shares: &str, path: &str) -> Result<Value> {
+    /// Creates a link to `path` by posting to the API path `shares_path`.
+    fn create(self, server: &ApiServer, shares_path: &str, path: &str) -> Result<Value> {
         let Self { upload, both, expires, password, password_stdin, downloads, files, .. } = self;
-        let expires = expiry(expires.as_deref())?;
-        let generated = password.then(|| generated_password(crate::random::fill));
+        let expires = if expires == "never" { None } else { parse_expiry(Some(&expires))? };
+        let generated = password.then(|| generate_password(larder_daemon::random::fill));
         let password = if password_stdin { Some(server.new_password()?) } else { generated.clone() };
         let kind = match (upload, both) {
             (true, _) => ShareKind::Upload,
             (_, true) => ShareKind::Both,
             _ => ShareKind::Read,
         };
-        let new = json!(NewShare {
+        let body = json!(NewShare {
             path: path.to_owned(),
             kind: Some(kind),
             expires,
@@ -131,7 +136,7 @@ impl CreateArgs {
             files,
             parcel: None
         });
-        let mut created = server.ask("POST", shares, Some(new))?;
+        let mut created = server.request("POST", shares_path, Some(body))?;
         if let Some(password) = generated {
             created["generated_password"] = json!(password);
         }
@@ -139,36 +144,36 @@ impl CreateArgs {
     }
 }
 
-fn created_share(share: &Share, generated: Option<&str>, note: Option<&str>) -> String {
+fn format_created(share: &Share, generated: Option<&str>, note: Option<&str>) -> String {
     let link = share.link.as_deref().unwrap_or_default();
     let server = if link.starts_with('/') { "https://HOST:PORT" } else { "" };
     let mut fields = Fields::default();
     fields.add("Link", format!("{server}{link}"));
     if let Some(password) = generated {
-        fields.add("Password", format!("{password} (shown only now)"));
+        fields.add("Password", format!("{password} (shown only once)"));
     }
     fields.add("Opens", path(share));
-    fields.add("Allows", abilities(share));
-    fields.add("Expires", end(share.expires.as_deref()));
-    fields.add("Id", &share.id);
+    fields.add("Allows", format_permissions(share));
+    fields.add("Expires", format_expiry(share.expires.as_deref()));
+    fields.add("ID", &share.id);
     fields.add_each("Note", note);
     fields.to_string()
 }
 
-fn listed(shares: &[Share]) -> String {
+fn format_shares(shares: &[Share]) -> String {
     if shares.is_empty() {
-        return "No share links: `larder share create` makes one\n".to_owned();
+        return "No share links. Create one with `larder share create`.\n".to_owned();
     }
-    let mut table = Table::new(["Id", "Opens", "Allows", "Password", "Expires", "Made by"]);
+    let mut table = Table::new(["ID", "Opens", "Allows", "Password", "Expires", "Created by"]);
     for share in shares {
         let password = if share.password { "yes" } else { "no" };
         let Share { id, by, .. } = share;
         table.add([
             id.clone(),
             path(share),
-            abilities(share),
+            format_permissions(share),
             password.into(),
-            end(share.expires.as_deref()),
+            format_expiry(share.expires.as_deref()),
             by.clone(),
         ]);
     }
@@ -179,9 +184,9 @@ fn path(share: &Share) -> String {
     share.path.as_ref().map_or_else(|| "(deleted)".to_owned(), |path| format!("/{path}"))
 }
 
-fn abilities(share: &Share) -> String {
+fn format_permissions(share: &Share) -> String {
     let downloads =
-        share.downloads.map_or_else(|| "downloads".to_owned(), |left| count(left, "more download"));
+        share.downloads.map_or_else(|| "downloads".to_owned(), |remaining| count(remaining, "more download"));
     match share.files.map(|files| format!("up to {}", count(files, "upload"))) {
         Some(uploads) if share.kind == ShareKind::Both => format!("{downloads}, {uploads}"),
         Some(uploads) => uploads,
@@ -192,10 +197,10 @@ fn abilities(share: &Share) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::team::team_server::entry;
+    use crate::api::api_server::entry;
 
     #[test]
-    fn a_share_link_is_listed_without_its_secret() {
+    fn share_list_omits_the_secret() {
         let created: Share = entry(json!({
             "id": "0123",
             "path": "a\u{1b}b",
@@ -206,15 +211,15 @@ mod tests {
             "link": "/s/SECRET",
         }));
         assert_eq!(
-            created_share(&created, Some("hidden"), Some("a")),
-            "Link      https://HOST:PORT/s/SECRET\nPassword  hidden (shown only now)\n\
-             Opens     /a\\x1bb\nAllows    1,000 more downloads\nExpires   never\nId        0123\n\
+            format_created(&created, Some("hidden"), Some("a")),
+            "Link      https://HOST:PORT/s/SECRET\nPassword  hidden (shown only once)\n\
+             Opens     /a\\x1bb\nAllows    1,000 more downloads\nExpires   never\nID        0123\n\
              Note      a\n"
         );
         let upload = Share { files: Some(2000), expires: Some("soon".into()), ..Share::default() };
         assert_eq!(
-            listed(&[created, upload]),
-            "Id    Opens      Allows                Password  Expires  Made by\n\
+            format_shares(&[created, upload]),
+            "ID    Opens      Allows                Password  Expires  Created by\n\
              0123  /a\\x1bb    1,000 more downloads  yes       never    anna\n\
              \x20     (deleted)  up to 2,000 uploads   no        soon\n"
         );

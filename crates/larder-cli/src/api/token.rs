@@ -1,21 +1,20 @@
-//! `larder access`: manages what logs in without the password of a user: devices, and app passwords, with
-//! which programs log in.
+//! `larder access`: manages devices and app passwords, which authenticate without the user's password.
 
-use super::team_server::{Described, ServerOption, TeamServer};
-use super::{end, expiry};
-use crate::cli::context::CliContext;
-use crate::cli::output::{Fields, Table};
-use crate::time::local;
+use super::api_server::{ApiObject, ApiServer, ServerOption};
+use super::{format_expiry, parse_expiry};
+use crate::context::CliContext;
+use crate::output::{Fields, Table};
 use clap::{Args, Subcommand, ValueEnum};
 use larder_core::Result;
 use larder_core::percent::encoded;
-use larder_messages::words::word;
-use larder_messages::{CreatedAppPassword, NewAppPassword, Scopes, TokenChange, TokenEntry, TokenUse};
-use larder_team::TokenKind;
+use larder_daemon::time::to_local;
+use larder_rest_proto::words::json_name;
+use larder_rest_proto::{CreatedAppPassword, NewAppPassword, Scopes, TokenChange, TokenEntry, TokenUse};
+use larder_services::TokenKind;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
-/// Manage what logs in without a password: devices and app passwords
+/// Manage devices and app passwords
 #[derive(Args, Debug)]
 pub struct AccessArgs {
     #[command(flatten)]
@@ -29,14 +28,13 @@ pub struct AccessArgs {
 enum AccessCommand {
     /// Create an app password, which is shown only once
     Create {
-        /// Name in lists, such as that of the program
+        /// Name to show in lists, such as the name of the application
         #[arg(default_value = "app password")]
         name: String,
-        /// User for whom it acts, and whose name the program logs in with [default: admin, or with --server
-        /// the user who is logged in]
+        /// User that the app password belongs to [default: admin, or the logged-in user with --server]
         #[arg(long, value_name = "USER")]
         user: Option<String>,
-        /// What it allows: read files, write them too, or everything that its user may manage
+        /// Permissions: read files, read and write files, or everything that the user can do
         #[arg(
             long,
             value_enum,
@@ -45,49 +43,49 @@ enum AccessCommand {
             default_value_t = ScopeArg::Read
         )]
         scope: ScopeArg,
-        /// Only project that it opens [default: all of its user's]
+        /// Restrict access to this project [default: all of the user's projects]
         #[arg(long, value_name = "PROJECT")]
         project: Option<String>,
-        /// When it ends, such as 90d or 2027-11-20 [default: when it is removed]
+        /// When the app password expires, such as 90d or 2027-11-20 [default: never]
         #[arg(long, value_name = "TIME")]
         expires: Option<String>,
     },
-    /// List app passwords and devices, with their last use
+    /// List app passwords and devices, and when each was last used
     List {
-        /// Only those of this user
+        /// Show only this user's app passwords and devices
         #[arg(long, value_name = "USER")]
         user: Option<String>,
     },
     /// Rename an app password or a device
     Rename {
-        /// Its id, as shown by `larder access list`
+        /// ID of the app password or device, as shown by `larder access list`
         id: String,
-        /// The new name
+        /// New name
         name: String,
     },
-    /// Remove an app password or a device, which can then no longer log in
+    /// Revoke an app password or a device
     Remove {
-        /// Its id, as shown by `larder access list`
+        /// ID of the app password or device, as shown by `larder access list`
         id: String,
     },
 }
 
-/// The most that an app password allows.
+/// The permissions of an app password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum ScopeArg {
     /// Read files
     Read,
     /// Read and write files
     Write,
-    /// Everything that its user may manage
+    /// Everything that the user can do
     Admin,
 }
 
 impl AccessArgs {
-    /// Lists or changes what can log in without the password of a user.
+    /// Creates app passwords, or lists, renames or revokes devices and app passwords.
     ///
     /// # Errors
-    /// `Invalid` for a time that cannot be parsed; errors of the calls.
+    /// `Invalid` for a malformed time; errors from the requests.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let server = self.server.find(context)?;
         match self.command {
@@ -97,17 +95,21 @@ impl AccessArgs {
                     ScopeArg::Write => Scopes::Write,
                     ScopeArg::Admin => Scopes::Admin,
                 };
-                let new =
-                    json!(NewAppPassword { name, scopes, project, expires: expiry(expires.as_deref())? });
-                let created = server.on_behalf_of(user)?.ask("POST", "/api/tokens", Some(new))?;
-                context.show_entry(&created, |token| created_token(&token))?;
+                let body = json!(NewAppPassword {
+                    name,
+                    scopes,
+                    project,
+                    expires: parse_expiry(expires.as_deref())?
+                });
+                let created = server.on_behalf_of(user)?.request("POST", "/api/tokens", Some(body))?;
+                context.show_entry(&created, |token| format_created(&token))?;
             }
             AccessCommand::List { user } => {
                 let tokens = all_tokens(&server, user.as_deref(), None)?;
-                context.show_entries(&json!(tokens), listed)?;
+                context.show_entries(&json!(tokens), format_tokens)?;
             }
             AccessCommand::Rename { id, name } => {
-                let renamed = server.ask("PATCH", &path(&id), Some(json!(TokenChange { name })))?;
+                let renamed = server.request("PATCH", &token_path(&id), Some(json!(TokenChange { name })))?;
                 context.show(&renamed, |_: Value| format!("Renamed {id}\n"))?;
             }
             AccessCommand::Remove { id } => remove(context, &server, &id)?,
@@ -116,72 +118,73 @@ impl AccessArgs {
     }
 }
 
-fn path(id: &str) -> String {
+fn token_path(id: &str) -> String {
     format!("/api/tokens/{}", encoded(id))
 }
 
-/// Returns the devices and app passwords of `user`, or all that the caller may see, the oldest first;
-/// only those of one `kind` if it is given.
+/// Returns the devices and app passwords of `user`, or all that the caller may see, oldest first and
+/// optionally filtered by `kind`.
 pub(super) fn all_tokens(
-    server: &TeamServer,
+    server: &ApiServer,
     user: Option<&str>,
     kind: Option<TokenKind>,
-) -> Result<Vec<Described<TokenEntry>>> {
+) -> Result<Vec<ApiObject<TokenEntry>>> {
     let query = user.map(|user| format!("?user={}", encoded(user))).unwrap_or_default();
-    let mut tokens: Vec<Described<TokenEntry>> = server.list(&format!("/api/tokens{query}"))?;
+    let mut tokens: Vec<ApiObject<TokenEntry>> = server.list(&format!("/api/tokens{query}"))?;
     tokens.retain(|token| kind.is_none_or(|kind| kind == token.entry.kind));
     tokens.sort_by_cached_key(|token| token.entry.made.parse::<jiff::Timestamp>().ok());
     Ok(tokens)
 }
 
-/// Removes a device or an app password.
-fn remove(context: &CliContext, server: &TeamServer, id: &str) -> Result<()> {
-    server.ask("DELETE", &path(id), None)?;
+/// Revokes a device or an app password.
+fn remove(context: &CliContext, server: &ApiServer, id: &str) -> Result<()> {
+    server.request("DELETE", &token_path(id), None)?;
     context.show(&json!({ "id": id }), |_: Value| format!("Removed {id}\n"))
 }
 
-fn created_token(CreatedAppPassword { entry, token }: &CreatedAppPassword) -> String {
+fn format_created(CreatedAppPassword { entry, token }: &CreatedAppPassword) -> String {
     let mut fields = Fields::default();
     fields.add("User", &entry.user);
-    fields.add("Password", format!("{token} (shown only now)"));
-    fields.add("Scope", word(entry.scopes));
-    fields.add("Expires", end(entry.expires.as_deref()));
-    fields.add("Id", &entry.id);
+    fields.add("Password", format!("{token} (shown only once)"));
+    fields.add("Scope", json_name(entry.scopes));
+    fields.add("Expires", format_expiry(entry.expires.as_deref()));
+    fields.add("ID", &entry.id);
     fields.to_string()
 }
 
-fn listed(tokens: &[TokenEntry]) -> String {
+fn format_tokens(tokens: &[TokenEntry]) -> String {
     if tokens.is_empty() {
-        return "No app passwords and no devices: `larder access create` makes an app password\n".to_owned();
+        return "No devices or app passwords. Create an app password with `larder access create`.\n"
+            .to_owned();
     }
-    let mut table = Table::new(["Id", "Name", "User", "Kind", "Scope", "Expires", "Last used"]);
+    let mut table = Table::new(["ID", "Name", "User", "Kind", "Scope", "Expires", "Last used"]);
     for TokenEntry { id, name, user, kind, scopes, expires, last_used, .. } in tokens {
-        let last = last_used.as_ref().map_or_else(|| "never".to_owned(), last_use);
+        let last_use = last_used.as_ref().map_or_else(|| "never".to_owned(), format_last_use);
         table.add([
             id.clone(),
             name.clone(),
             user.clone(),
-            word(kind),
-            word(scopes),
-            end(expires.as_deref()),
-            last,
+            json_name(kind),
+            json_name(scopes),
+            format_expiry(expires.as_deref()),
+            last_use,
         ]);
     }
     table.to_string()
 }
 
-fn last_use(last: &TokenUse) -> String {
-    let address = last.address.as_ref().map(|address| format!(" from {address}"));
-    format!("{}{}", local(&last.time), address.unwrap_or_default())
+fn format_last_use(last_use: &TokenUse) -> String {
+    let address = last_use.address.as_ref().map(|address| format!(" from {address}"));
+    format!("{}{}", to_local(&last_use.time), address.unwrap_or_default())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::team::team_server::entry;
+    use crate::api::api_server::entry;
 
     #[test]
-    fn a_token_is_listed_with_its_last_use_and_without_its_secret() {
+    fn token_list_shows_last_use_and_omits_the_secret() {
         let created: CreatedAppPassword = entry(json!({
             "id": "0123",
             "name": "back\u{1b}up",
@@ -192,17 +195,17 @@ mod tests {
             "token": "SECRET",
         }));
         assert_eq!(
-            created_token(&created),
-            "User      anna\nPassword  SECRET (shown only now)\nScope     read\nExpires   never\n\
-             Id        0123\n"
+            format_created(&created),
+            "User      anna\nPassword  SECRET (shown only once)\nScope     read\nExpires   never\n\
+             ID        0123\n"
         );
-        // Times that are not in the form of RFC 3339 are shown as they are.
+        // Times that are not valid RFC 3339 are shown unchanged.
         let last_used =
             Some(TokenUse { time: "now".into(), address: Some([10, 0, 0, 1].into()), client: String::new() });
         let token = TokenEntry { expires: Some("soon".into()), last_used, ..created.entry };
         assert_eq!(
-            listed(&[token]),
-            "Id    Name        User  Kind  Scope  Expires  Last used\n\
+            format_tokens(&[token]),
+            "ID    Name        User  Kind  Scope  Expires  Last used\n\
              0123  back\\x1bup  anna  app   read   soon     now from 10.0.0.1\n"
         );
     }

@@ -1,28 +1,28 @@
-//! `larder admin transfers`: lists files on their way from a server, and pauses, resumes or cancels one.
+//! `larder admin transfers`: lists, pauses, resumes or cancels downloads from a server.
 
-use super::team_server::{Described, ServerOption, TeamServer};
-use crate::cli::context::CliContext;
-use crate::cli::output::{Table, duration, size};
-use crate::cli::{escape, screen};
-use crate::control::client::decoded;
+use super::api_server::{ApiObject, ApiServer, ServerOption};
+use crate::context::CliContext;
+use crate::output::{Table, duration, size};
+use crate::{escape, screen};
 use clap::Args;
 use larder_core::percent::encoded;
 use larder_core::{Error, ErrorKind, Result};
-use larder_messages::words::word;
-use larder_messages::{Project, TransferAction, TransferChange, TransferEntry};
+use larder_daemon::control::client::decode;
+use larder_rest_proto::words::json_name;
+use larder_rest_proto::{Project, TransferAction, TransferChange, TransferEntry};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::process::ExitCode;
 
-/// The most transfers of a project that are listed.
-const LISTED_MAX: usize = 100;
+/// Maximum number of transfers listed per project.
+const MAX_LISTED: usize = 100;
 
-/// List transfers of files from a server, newest first
+/// List, pause or cancel downloads from a server
 #[derive(Args, Debug)]
 pub struct TransfersArgs {
     #[command(flatten)]
     server: ServerOption,
-    /// Name or id of a project [default: all of yours]
+    /// Project name or ID [default: all your projects]
     project: Option<String>,
     /// Refresh every second
     #[arg(long)]
@@ -30,94 +30,98 @@ pub struct TransfersArgs {
     /// Pause a transfer
     #[arg(long, value_name = "ID", conflicts_with = "watch")]
     pause: Option<String>,
-    /// Let a paused transfer go on
+    /// Resume a paused transfer
     #[arg(long, value_name = "ID", conflicts_with_all = ["watch", "pause"])]
     resume: Option<String>,
-    /// End a transfer; what has arrived stays
+    /// Cancel a transfer, keeping the data that was already downloaded
     #[arg(long, value_name = "ID", conflicts_with_all = ["watch", "pause", "resume"])]
     cancel: Option<String>,
 }
 
 impl TransfersArgs {
-    /// Lists the transfers, once or every second, or changes one.
+    /// Lists the transfers, once or every second, or changes one transfer.
     ///
     /// # Errors
-    /// `NotFound` for an unknown transfer; errors of the calls.
+    /// `NotFound` for an unknown transfer; errors from the requests.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let server = self.server.find(context)?;
-        let orders = [
+        let actions = [
             (TransferAction::Pause, &self.pause),
             (TransferAction::Resume, &self.resume),
             (TransferAction::Cancel, &self.cancel),
         ];
-        for (action, id) in orders {
+        for (action, id) in actions {
             if let Some(id) = id {
                 let changed = self.change(&server, id, action)?;
-                let status = word(decoded::<Described<TransferEntry>>(&changed)?.entry.status);
+                let status = json_name(decode::<ApiObject<TransferEntry>>(&changed)?.entry.status);
                 context.print(&format!("{id} is {status}"), &changed);
                 return Ok(ExitCode::SUCCESS);
             }
         }
         if self.watch {
             let list = || self.list(&server);
-            screen::follow(context.common.json, list, |transfers, _| {
-                let transfers: Vec<Described<TransferEntry>> = decoded(transfers)?;
-                Ok(escape::lines(&listed(&transfers)).into_owned())
+            screen::follow(context.options.json, list, |transfers, _| {
+                let transfers: Vec<ApiObject<TransferEntry>> = decode(transfers)?;
+                Ok(escape::lines(&format_transfers(&transfers)).into_owned())
             })?;
             return Ok(ExitCode::SUCCESS);
         }
-        context.show(&self.list(&server)?, |transfers: Vec<Described<TransferEntry>>| listed(&transfers))?;
+        context.show(&self.list(&server)?, |transfers: Vec<ApiObject<TransferEntry>>| {
+            format_transfers(&transfers)
+        })?;
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Returns the names of the projects that the command is about.
-    fn projects(&self, server: &TeamServer) -> Result<Vec<String>> {
+    /// Returns the names of the projects that the command applies to.
+    fn projects(&self, server: &ApiServer) -> Result<Vec<String>> {
         if let Some(project) = &self.project {
             return Ok(vec![project.clone()]);
         }
         let projects: Vec<Project> = server.list("/api/projects")?;
-        // Admins see all projects, but not their files.
-        let own = projects.into_iter().filter(|project| project.role.is_some());
-        Ok(own.map(|project| project.name).collect())
+        // Admins can list all projects, but can only access the files of projects that they are a member of.
+        let member_of = projects.into_iter().filter(|project| project.role.is_some());
+        Ok(member_of.map(|project| project.name).collect())
     }
 
     /// Returns the transfers, newest first, each with its project.
-    fn list(&self, server: &TeamServer) -> Result<Value> {
-        let mut all = Vec::new();
+    fn list(&self, server: &ApiServer) -> Result<Value> {
+        let mut transfers = Vec::new();
         for project in self.projects(server)? {
             let path = format!("/api/projects/{}/transfers", encoded(&project));
-            for mut transfer in server.list_up_to::<Described<TransferEntry>>(&path, LISTED_MAX)? {
+            for mut transfer in server.list_up_to::<ApiObject<TransferEntry>>(&path, MAX_LISTED)? {
                 transfer.fields.insert("project".to_owned(), json!(project));
-                all.push(transfer);
+                transfers.push(transfer);
             }
         }
-        // Whole seconds sort as text. Those of one second stay in the order of the server.
-        all.sort_by_cached_key(|one| Reverse(one.entry.requested_at.get(..19).map(str::to_owned)));
-        Ok(json!(all))
+        // Compare only the first 19 characters, which end at the seconds, because such timestamps sort
+        // correctly as text. Ties keep the server's order.
+        transfers
+            .sort_by_cached_key(|transfer| Reverse(transfer.entry.requested_at.get(..19).map(str::to_owned)));
+        Ok(json!(transfers))
     }
 
-    /// Changes the transfer with this id, in whichever project it is.
-    fn change(&self, server: &TeamServer, id: &str, action: TransferAction) -> Result<Value> {
+    /// Applies `action` to the transfer `id`, trying each project in turn.
+    fn change(&self, server: &ApiServer, id: &str, action: TransferAction) -> Result<Value> {
         let change = json!(TransferChange::new(action));
         for project in self.projects(server)? {
             let path = format!("/api/projects/{}/transfers/{}", encoded(&project), encoded(id));
-            match server.ask("PATCH", &path, Some(change.clone())) {
+            match server.request("PATCH", &path, Some(change.clone())) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 changed => return changed,
             }
         }
         Err(Error::not_found(format!("there is no transfer {id}"))
-            .advise("`larder admin transfers` lists them"))
+            .with_hint("list transfers with `larder admin transfers`"))
     }
 }
 
-fn listed(transfers: &[Described<TransferEntry>]) -> String {
+fn format_transfers(transfers: &[ApiObject<TransferEntry>]) -> String {
     if transfers.is_empty() {
         return "No transfers\n".to_owned();
     }
-    let mut table = Table::new(["Id", "State", "Done", "Size", "Speed", "Left", "File"]);
+    let mut table = Table::new(["ID", "State", "Done", "Size", "Speed", "Left", "File"]);
     for transfer in transfers {
-        let project = transfer.added("project").unwrap_or_default();
+        let project = transfer.added_field("project").unwrap_or_default();
         let TransferEntry {
             id, path, status, percent_complete, total_bytes, error_message, progress, ..
         } = &transfer.entry;
@@ -125,15 +129,15 @@ fn listed(transfers: &[Described<TransferEntry>]) -> String {
             0 => String::new(),
             speed => format!("{}/s", size(speed)),
         };
-        let why = error_message.as_ref().map_or_else(String::new, |why| format!(": {why}"));
+        let reason = error_message.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
         table.add([
             id.clone(),
-            word(status).replace('_', " "),
+            json_name(status).replace('_', " "),
             format!("{percent_complete} %"),
             size(*total_bytes),
             speed,
             progress.eta_seconds.map_or_else(String::new, duration),
-            format!("{project}/{path}{why}"),
+            format!("{project}/{path}{reason}"),
         ]);
     }
     table.to_string()
@@ -144,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn transfers_are_listed_with_what_is_left() {
+    fn transfers_are_listed_with_time_remaining() {
         let film = json!({
             "id": "7f",
             "project": "home",
@@ -156,14 +160,14 @@ mod tests {
             "eta_seconds": 2,
         });
         let failed = json!({ "id": "80", "status": "failed", "error_message": "no device" });
-        let decoded = |one| serde_json::from_value(one).expect("the transfer is valid");
-        let transfers: [Described<TransferEntry>; 2] = [film, failed].map(decoded);
+        let decoded = |transfer| serde_json::from_value(transfer).expect("the transfer is valid");
+        let transfers: [ApiObject<TransferEntry>; 2] = [film, failed].map(decoded);
         assert_eq!(
-            listed(&transfers),
-            "Id  State        Done  Size     Speed      Left  File\n\
+            format_transfers(&transfers),
+            "ID  State        Done  Size     Speed      Left  File\n\
              7f  in progress  50 %  4.0 MiB  1.0 MiB/s  2 s   home/film\n\
              80  failed       0 %   0 B                       /: no device\n"
         );
-        assert_eq!(listed(&[]), "No transfers\n");
+        assert_eq!(format_transfers(&[]), "No transfers\n");
     }
 }

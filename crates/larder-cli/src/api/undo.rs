@@ -1,149 +1,157 @@
-//! `larder undo`: restores what someone deleted, on a device or in a time, with one command.
+//! `larder undo`: restores all deletions in a time range, optionally filtered by user or device.
 
-use super::team_server::{ServerOption, TeamServer};
-use crate::cli::context::CliContext;
-use crate::cli::output::count;
-use crate::cli::project_path::ProjectPath;
-use crate::cli::{escape, prompt};
-use crate::time;
+use super::api_server::{ApiServer, ServerOption};
+use crate::context::CliContext;
+use crate::output::count;
+use crate::project_path::ProjectPath;
+use crate::{escape, prompt};
 use clap::Args;
 use larder_core::percent::encoded;
 use larder_core::{Error, Result};
+use larder_daemon::time;
 use larder_drive::Clock;
-use larder_messages::{ChangeAuthor, DeletedAgain, DeletedFile, RestoreProblem, RestoredFiles};
+use larder_rest_proto::{ChangeAuthor, DeletedAgain, DeletedFile, RestoreProblem, RestoredFiles};
 use serde_json::{Value, json};
 use std::fmt::Write;
 use std::process::ExitCode;
 
-/// The most deletions that are read to say what will be restored.
-const SHOWN_MAX: usize = 10_000;
-/// The most names in that text.
-const NAMED_MAX: usize = 3;
+/// Maximum number of deletions fetched for the preview.
+const MAX_PREVIEWED: usize = 10_000;
+/// Maximum number of paths that the preview shows per author.
+const MAX_PATHS_PER_AUTHOR: usize = 3;
 
-/// Restore everything that someone deleted
+/// Undo all deletions since a given time
+///
+/// Restores everything that was deleted in that period, optionally only by one user or device. To bring back
+/// a single file or an earlier version, use `larder restore`.
 #[derive(Args, Debug)]
 pub struct UndoArgs {
     #[command(flatten)]
     server: ServerOption,
-    /// Project, or file or folder in it: only what was deleted there
+    /// Restore only deletions in this project, folder or file
     #[arg(default_value = "home")]
     path: String,
-    /// Only what this user deleted
+    /// Restore only deletions by this user
     #[arg(long, value_name = "USER")]
     by: Option<String>,
-    /// Only what was deleted on this device
+    /// Restore only deletions made on this device
     #[arg(long, value_name = "NAME")]
     device: Option<String>,
-    /// Only what was deleted since this time, such as 14:00, or 2h for two hours ago
+    /// Start of the period, such as 14:00, or 2h for two hours ago
     #[arg(long, value_name = "TIME", required_unless_present = "back")]
     since: Option<String>,
-    /// Only what was deleted until this time
+    /// End of the period
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
-    /// Restore without a question
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// Delete again what the last `undo` in the project has restored
+    /// Revert the project's last `undo`, deleting the restored files again
     #[arg(long, conflicts_with_all = ["by", "device", "since", "until"])]
     back: bool,
 }
 
 impl UndoArgs {
-    /// Says what will be restored, asks, and restores it.
+    /// Previews the deletions, asks for confirmation, and restores them.
     ///
     /// # Errors
-    /// `Invalid` for a time that cannot be parsed, and without a terminal unless `--yes` is given; errors of
-    /// the calls.
+    /// `Invalid` for a malformed time, or if there is no terminal and `--yes` is not given; errors from the
+    /// requests.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let place = ProjectPath::parse(&self.path)?;
-        let server = self.server.find_for(context, &place)?;
-        let trash = format!("{}/trash", server.project(&place.project)?);
+        let project_path = ProjectPath::parse(&self.path)?;
+        let server = self.server.find_for(context, &project_path)?;
+        let trash_path = format!("{}/trash", server.project_api_path(&project_path.project)?);
         if self.back {
-            let deleted = server.ask("DELETE", &format!("{trash}/restore"), None)?;
+            let deleted = server.request("DELETE", &format!("{trash_path}/restore"), None)?;
             context.show(&deleted, |DeletedAgain { deleted }| {
                 format!("Deleted {} again\n", count(deleted, "item"))
             })?;
             return Ok(ExitCode::SUCCESS);
         }
         let now = Clock::system().now();
-        let moment = |text: &Option<String>| -> Result<Option<String>> {
+        let parse_time = |text: &Option<String>| -> Result<Option<String>> {
             text.as_ref().map(|text| time::parse(text, now).map(time::rfc3339)).transpose()
         };
         let selection = [
-            ("path", Some(place.path).filter(|path| !path.is_empty())),
+            ("path", Some(project_path.path).filter(|path| !path.is_empty())),
             ("by", self.by.clone()),
             ("device", self.device.clone()),
-            ("since", moment(&self.since)?),
-            ("until", moment(&self.until)?),
+            ("since", parse_time(&self.since)?),
+            ("until", parse_time(&self.until)?),
         ];
-        if !self.yes && !confirmed(&server, &trash, &selection)? {
+        if !self.yes && !confirm_restore(&server, &trash_path, &selection)? {
             return Ok(ExitCode::FAILURE);
         }
         let body: Value =
             selection.into_iter().map(|(name, value)| (name.to_owned(), json!(value))).collect();
-        let undone = server.ask("POST", &format!("{trash}/restore"), Some(body))?;
-        context.show(&undone, |undone: RestoredFiles| shown(&undone))?;
+        let undone = server.request("POST", &format!("{trash_path}/restore"), Some(body))?;
+        context.show(&undone, |undone: RestoredFiles| format_restored(&undone))?;
         Ok(ExitCode::SUCCESS)
     }
 }
 
-/// Says what a selection contains, and asks if that is to be restored.
-fn confirmed(server: &TeamServer, trash: &str, selection: &[(&str, Option<String>)]) -> Result<bool> {
-    let mut query = format!("{trash}?recursive=true");
+/// Previews the selected deletions and asks whether to restore them.
+fn confirm_restore(
+    server: &ApiServer,
+    trash_path: &str,
+    selection: &[(&str, Option<String>)],
+) -> Result<bool> {
+    let mut query = format!("{trash_path}?recursive=true");
     for (name, value) in selection {
         if let Some(value) = value {
-            write!(query, "&{name}={}", encoded(value)).expect("a String takes all");
+            write!(query, "&{name}={}", encoded(value)).expect("writing to a String succeeds");
         }
     }
-    let found: Vec<DeletedFile> = server.list_up_to(&query, SHOWN_MAX)?;
-    if found.is_empty() {
-        return Err(Error::not_found("nothing was deleted that these options select"));
+    let deletions: Vec<DeletedFile> = server.list_up_to(&query, MAX_PREVIEWED)?;
+    if deletions.is_empty() {
+        return Err(Error::not_found("no deletions match these options"));
     }
-    let question = format!("{}Restore that? [y/N] ", summary(&found));
-    if prompt::can_ask() {
+    let question = format!("{}Restore these? [y/N] ", summary(&deletions));
+    if prompt::is_interactive() {
         return prompt::confirm(&question);
     }
-    Err(Error::invalid(summary(&found).trim_end()).advise("`--yes` restores that"))
+    Err(Error::invalid(summary(&deletions).trim_end()).with_hint("pass `--yes` to restore them"))
 }
 
-/// Says who deleted what, the newest first.
-fn summary(found: &[DeletedFile]) -> String {
+/// Summarizes who deleted what, newest first.
+fn summary(deletions: &[DeletedFile]) -> String {
     let mut authors: Vec<(&ChangeAuthor, Vec<&DeletedFile>)> = Vec::new();
-    for deletion in found {
-        match authors.iter_mut().find(|(by, _)| **by == deletion.by) {
-            Some((_, own)) => own.push(deletion),
+    for deletion in deletions {
+        match authors.iter_mut().find(|(author, _)| **author == deletion.by) {
+            Some((_, files)) => files.push(deletion),
             None => authors.push((&deletion.by, vec![deletion])),
         }
     }
     let mut text = String::new();
-    for (by, own) in authors {
-        let who = if *by == ChangeAuthor::default() { "Someone".to_owned() } else { by.to_string() };
-        let more = if own.len() >= SHOWN_MAX { "at least " } else { "" };
-        let names: Vec<_> = own.iter().take(NAMED_MAX).map(|one| escape::line(&one.path)).collect();
-        let rest = if own.len() > NAMED_MAX { ", ..." } else { "" };
+    for (author, files) in authors {
+        let who = if *author == ChangeAuthor::default() { "Someone".to_owned() } else { author.to_string() };
+        let at_least = if files.len() >= MAX_PREVIEWED { "at least " } else { "" };
+        let names: Vec<_> =
+            files.iter().take(MAX_PATHS_PER_AUTHOR).map(|file| escape::line(&file.path)).collect();
+        let ellipsis = if files.len() > MAX_PATHS_PER_AUTHOR { ", ..." } else { "" };
         let [last, first] =
-            [own.first(), own.last()].map(|one| one.map_or("", |one| one.deleted_at.as_str()));
-        let items = count(own.len() as u64, "item");
+            [files.first(), files.last()].map(|file| file.map_or("", |file| file.deleted_at.as_str()));
+        let items = count(files.len() as u64, "item");
         let who = escape::line(&who);
-        let time = format!("from {} to {}", time::local(first), time::local(last));
-        writeln!(text, "{who} deleted {more}{items} {time}: {}{rest}", names.join(", "))
-            .expect("a String takes all");
+        let time = format!("from {} to {}", time::to_local(first), time::to_local(last));
+        writeln!(text, "{who} deleted {at_least}{items} {time}: {}{ellipsis}", names.join(", "))
+            .expect("writing to a String succeeds");
     }
     text
 }
 
-fn shown(undone: &RestoredFiles) -> String {
-    let within = match undone.members {
+fn format_restored(undone: &RestoredFiles) -> String {
+    let contents = match undone.members {
         0 => String::new(),
-        members => format!(", and {} in them", count(members, "item")),
+        members => format!(", and {} inside them", count(members, "item")),
     };
-    let mut text = format!("Restored {}{within}\n", count(undone.restored, "item"));
-    for RestoreProblem { path, what } in &undone.problems {
-        writeln!(text, "{} stays deleted: {}", escape::line(path), escape::line(what))
-            .expect("a String takes all");
+    let mut text = format!("Restored {}{contents}\n", count(undone.restored, "item"));
+    for RestoreProblem { path, what, .. } in &undone.problems {
+        writeln!(text, "Could not restore {}: {}", escape::line(path), escape::line(what))
+            .expect("writing to a String succeeds");
     }
     if undone.restored > 0 {
-        text.push_str("`larder undo --back` deletes that again\n");
+        text.push_str("To revert this, run `larder undo --back`\n");
     }
     text
 }
@@ -153,21 +161,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_summary_names_people_and_some_files() {
+    fn summary_groups_deletions_by_author() {
         let by = |user: &str| ChangeAuthor { user: Some(user.to_owned()), device: Some("laptop".to_owned()) };
-        let gone = |path: &str, at: &str, by: ChangeAuthor| DeletedFile {
+        let deleted_file = |path: &str, at: &str, by: ChangeAuthor| DeletedFile {
             path: path.to_owned(),
             deleted_at: at.to_owned(),
             by,
             ..DeletedFile::default()
         };
-        let found = [
-            gone("a\u{1b}", "15:00", by("anna")),
-            gone("x", "14:30", ChangeAuthor::default()),
-            gone("b", "14:00", by("anna")),
+        let deletions = [
+            deleted_file("a\u{1b}", "15:00", by("anna")),
+            deleted_file("x", "14:30", ChangeAuthor::default()),
+            deleted_file("b", "14:00", by("anna")),
         ];
         assert_eq!(
-            summary(&found),
+            summary(&deletions),
             "anna (laptop) deleted 2 items from 14:00 to 15:00: a\\x1b, b\n\
              Someone deleted 1 item from 14:30 to 14:30: x\n"
         );

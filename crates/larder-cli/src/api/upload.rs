@@ -1,77 +1,77 @@
 //! Uploads files to a project for `larder copy`, and lists and cancels unfinished uploads.
 
 use super::access::with_progress;
-use super::team_server::TeamServer;
-use crate::cli::context::CliContext;
-use crate::cli::output::{Table, size};
-use crate::time::local;
+use super::api_server::ApiServer;
+use crate::context::CliContext;
+use crate::output::{Table, size};
 use clap::Args;
+use larder_client::ApiClient;
+use larder_client::transfer::{RemoteFolder, upload};
 use larder_core::Result;
 use larder_core::percent::encoded;
-use larder_messages::{OpenUpload, PublishedFile};
-use larder_remote::ApiClient;
-use larder_remote::transfer::{RemoteFolder, upload};
+use larder_daemon::time::to_local;
+use larder_rest_proto::{OpenUpload, PublishedFile};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Options about uploads that have not ended. They take the place of all paths.
+/// Options for managing unfinished uploads, which are used instead of paths.
 #[derive(Args, Debug)]
 pub(super) struct UnfinishedUploads {
-    /// List your unfinished uploads, also those of other programs
+    /// List your unfinished uploads, including those of other clients
     #[arg(long)]
     list: bool,
-    /// End an unfinished upload, and forget what has arrived of it
+    /// Cancel an unfinished upload and discard its data
     #[arg(long, value_name = "ID", conflicts_with = "list")]
     cancel: Option<String>,
 }
 
-/// Sends a file, and prints where it is.
+/// Uploads a file and prints its destination.
 ///
 /// # Errors
 /// Errors from [`upload`].
-pub(super) fn send(
+pub(super) fn upload_file(
     context: &CliContext,
     connection: &ApiClient,
     file: &Path,
     to: &RemoteFolder<'_>,
 ) -> Result<()> {
-    let uploaded = with_progress(|parts| upload(connection, file, to, parts));
+    let uploaded = with_progress(|deps| upload(connection, file, to, deps));
     let PublishedFile { path, version, .. } = uploaded?;
     let file = file.display().to_string();
     let line = format!("Uploaded {file} to {}/{path}", to.project);
-    let answer = json!({ "file": file, "project": to.project, "path": path, "version": version });
-    context.print(&line, &answer);
+    let response = json!({ "file": file, "project": to.project, "path": path, "version": version });
+    context.print(&line, &response);
     Ok(())
 }
 
 impl UnfinishedUploads {
-    /// Returns true if one of the options was given.
-    pub(super) fn are_meant(&self) -> bool {
+    /// Returns true if `--list` or `--cancel` was given.
+    pub(super) fn is_requested(&self) -> bool {
         self.list || self.cancel.is_some()
     }
 
-    /// Lists them, or ends one.
-    pub(super) fn run(&self, context: &CliContext, server: &TeamServer) -> Result<ExitCode> {
+    /// Lists the unfinished uploads, or cancels one.
+    pub(super) fn run(&self, context: &CliContext, server: &ApiServer) -> Result<ExitCode> {
         if let Some(id) = &self.cancel {
-            server.ask("DELETE", &format!("/api/uploads/{}", encoded(id)), None)?;
-            context.print(&format!("Cancelled {id}"), &json!({ "cancelled": id }));
+            server.request("DELETE", &format!("/api/uploads/{}", encoded(id)), None)?;
+            context.print(&format!("Canceled {id}"), &json!({ "cancelled": id }));
         } else {
-            context.show_entries(&Value::Array(server.list("/api/uploads")?), listed)?;
+            context.show_entries(&Value::Array(server.list("/api/uploads")?), format_uploads)?;
         }
         Ok(ExitCode::SUCCESS)
     }
 }
 
-fn listed(uploads: &[OpenUpload]) -> String {
+fn format_uploads(uploads: &[OpenUpload]) -> String {
     if uploads.is_empty() {
         return "No unfinished uploads\n".to_owned();
     }
-    let mut table = Table::new(["Id", "Project", "Path", "Received", "Size", "Ends"]);
+    let mut table = Table::new(["ID", "Project", "Path", "Received", "Size", "Expires"]);
     for OpenUpload { upload_id, project, path, total_size, received_size, expires_at, .. } in uploads {
         let project = project.clone().unwrap_or_else(|| "-".to_owned());
         let [received, total] = [*received_size, *total_size].map(size);
-        table.add([upload_id.clone(), project, path.clone(), received, total, local(expires_at)]);
+        table.add([upload_id.clone(), project, path.clone(), received, total, to_local(expires_at)]);
     }
     table.to_string()
 }
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unfinished_uploads_are_listed_with_what_has_arrived() {
+    fn unfinished_uploads_are_listed_with_bytes_received() {
         let upload = OpenUpload {
             upload_id: "7f".into(),
             project: Some("home".into()),
@@ -92,10 +92,10 @@ mod tests {
             ..OpenUpload::default()
         };
         assert_eq!(
-            listed(&[upload]),
-            "Id  Project  Path  Received  Size     Ends\n\
+            format_uploads(&[upload]),
+            "ID  Project  Path  Received  Size     Expires\n\
              7f  home     film  1.0 MiB   4.0 MiB  then\n"
         );
-        assert_eq!(listed(&[]), "No unfinished uploads\n");
+        assert_eq!(format_uploads(&[]), "No unfinished uploads\n");
     }
 }

@@ -1,19 +1,19 @@
 //! `larder user`: manages the users of a server. Passwords are generated or read from standard input, never
 //! taken from an argument.
 
-use super::team_server::{Described, ServerOption, TeamServer};
+use super::api_server::{ApiObject, ApiServer, ServerOption};
 use super::token::all_tokens;
-use super::{RoleArg, quota, size_or_none, tokens};
-use crate::cli::context::CliContext;
-use crate::cli::output::{self, Table};
-use crate::cli::{escape, prompt};
-use crate::control::client::decoded;
+use super::{RoleArg, format_quota, format_token_count, parse_quota};
+use crate::context::CliContext;
+use crate::output::{self, Table};
+use crate::{escape, prompt};
 use clap::{Args, Subcommand};
 use larder_core::Result;
 use larder_core::percent::encoded;
-use larder_messages::words::word;
-use larder_messages::{AccountState, AddedUser, NewUser, ServerRole, User, UserChange};
-use larder_team::generated_password;
+use larder_daemon::control::client::decode;
+use larder_rest_proto::words::json_name;
+use larder_rest_proto::{AccountState, AddedUser, NewUser, ServerRole, User, UserChange};
+use larder_services::generate_password;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
@@ -31,10 +31,10 @@ pub struct UserArgs {
 enum UserCommand {
     /// Add a user
     Add {
-        /// User name: letters, digits and . _ - @, at most 64 bytes
+        /// User name, made of letters, digits and . _ - @ (at most 64 bytes)
         name: String,
-        /// What the user may do in the project home: owners do everything, also on the whole server, editors
-        /// read and write, viewers only read
+        /// Role in the home project: owners manage it and also become server admins, editors read and write,
+        /// and viewers only read
         #[arg(
             long,
             value_enum,
@@ -43,58 +43,57 @@ enum UserCommand {
             default_value_t = RoleArg::Editor
         )]
         role: RoleArg,
-        /// Do not let the user see the project home
+        /// Do not add the user to the home project
         #[arg(long, conflicts_with = "role")]
         no_home: bool,
-        /// Let the user manage the whole server, with all users and projects
+        /// Make the user an admin, who can manage all users and projects
         #[arg(long)]
         admin: bool,
-        /// Most bytes in the projects that the user pays for, such as 50GiB
+        /// Storage quota for the user's own projects, such as 50GiB
         #[arg(long, value_name = "SIZE")]
         quota: Option<String>,
-        /// E-mail address, which no other user has
+        /// Email address, which must be unique
         #[arg(long, value_name = "ADDRESS")]
         email: Option<String>,
-        /// Read the password from standard input, in place of a generated one
+        /// Read the password from standard input instead of generating one
         #[arg(long)]
         password_stdin: bool,
     },
     /// List users
     List,
-    /// Change what a user may do
+    /// Change a user's permissions, quota or email address
     Change {
         /// User name
         name: String,
-        /// Whether the user manages the whole server
+        /// Grant or revoke admin rights
         #[arg(long, value_name = "true|false")]
         admin: Option<bool>,
-        /// Whether the user is kept from logging in
+        /// Disable or enable the account
         #[arg(long, value_name = "true|false")]
         disabled: Option<bool>,
-        /// Most bytes in the projects that the user pays for, such as 50GiB, or off
+        /// Storage quota for the user's own projects, such as 50GiB, or off
         #[arg(long, value_name = "SIZE")]
         quota: Option<String>,
-        /// E-mail address, or off
+        /// Email address, or off to remove it
         #[arg(long, value_name = "ADDRESS")]
         email: Option<String>,
-        /// Let the user log in without the authenticator app, which was lost
+        /// Turn off two-factor authentication, for a user who lost their authenticator
         #[arg(long)]
         no_totp: bool,
-        /// Remove the passkeys of the user, which were lost
+        /// Remove all of the user's passkeys
         #[arg(long)]
         no_passkeys: bool,
     },
-    /// Change a user's password
+    /// Reset a user's password
     Password {
         /// User name
         name: String,
-        /// Read the password from standard input, in place of a generated one
+        /// Read the password from standard input instead of generating one
         #[arg(long)]
         password_stdin: bool,
-        /// Remove the user's devices and app passwords too, as the old password may have been used to add
-        /// some
+        /// Also revoke the user's devices and app passwords, in case the old password was compromised
         #[arg(long)]
-        end_devices: bool,
+        revoke_devices: bool,
     },
     /// Remove a user
     Remove {
@@ -104,71 +103,72 @@ enum UserCommand {
 }
 
 impl UserArgs {
-    /// Lists or changes the users.
+    /// Lists or changes users.
     ///
     /// # Errors
-    /// `Invalid` for a size that cannot be parsed; errors of the calls, and from reading the password.
+    /// `Invalid` for a malformed size; errors from the requests and from reading the password.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let server = self.server.find(context)?;
         match self.command {
             UserCommand::List => {
-                context.show_entries(&Value::Array(server.list("/api/users")?), listed)?;
+                context.show_entries(&Value::Array(server.list("/api/users")?), format_users)?;
             }
             UserCommand::Add { name, role, no_home, admin, quota, email, password_stdin } => {
-                // An owner of the first project has always managed the whole server, too.
+                // Owners of the home project have always been server admins too.
                 let is_admin = admin || (role == RoleArg::Owner && !no_home);
-                let new = NewUser {
+                let new_user = NewUser {
                     name: name.clone(),
                     role: (!no_home).then_some(role.into()),
                     server_role: Some(server_role(is_admin)),
-                    quota: quota.as_deref().map(size_or_none).transpose()?.flatten(),
+                    quota: quota.as_deref().map(parse_quota).transpose()?.flatten(),
                     email,
                     password: password_stdin.then(|| server.new_password()).transpose()?,
                 };
-                let added = server.ask("POST", "/api/users", Some(json!(new)))?;
-                let done = format!("Added {name}");
-                context.show_entry(&added, |added: AddedUser| with_password(done, added.password))?;
+                let added = server.request("POST", "/api/users", Some(json!(new_user)))?;
+                let confirmation = format!("Added {name}");
+                context
+                    .show_entry(&added, |added: AddedUser| append_password(confirmation, added.password))?;
             }
             UserCommand::Change { name, admin, disabled, quota, email, no_totp, no_passkeys } => {
                 let change = UserChange {
                     server_role: admin.map(server_role),
                     disabled,
-                    quota: quota.as_deref().map(size_or_none).transpose()?,
+                    quota: quota.as_deref().map(parse_quota).transpose()?,
                     email: email.map(|email| (email != "off").then_some(email)),
                     end_totp: no_totp,
                     end_passkeys: no_passkeys,
                     ..UserChange::default()
                 };
-                let changed = server.ask("PATCH", &path(&name), Some(json!(change)))?;
-                context.show_entry(&changed, |user| listed(&[user]))?;
+                let changed = server.request("PATCH", &user_path(&name), Some(json!(change)))?;
+                context.show_entry(&changed, |user| format_users(&[user]))?;
             }
-            UserCommand::Password { name, password_stdin, end_devices } => {
-                let is_quiet = context.common.json;
-                let end_devices = end_devices || (!is_quiet && agrees_to_end_tokens(&server, &name)?);
-                let generated = (!password_stdin).then(|| generated_password(crate::random::fill));
+            UserCommand::Password { name, password_stdin, revoke_devices } => {
+                let is_quiet = context.options.json;
+                let revoke_devices = revoke_devices || (!is_quiet && confirm_revoke_tokens(&server, &name)?);
+                let generated = (!password_stdin).then(|| generate_password(larder_daemon::random::fill));
                 let password = match &generated {
                     Some(password) => password.clone(),
                     None => server.new_password()?,
                 };
                 let change = json!(UserChange {
                     password: Some(password),
-                    end_tokens: end_devices,
+                    end_tokens: revoke_devices,
                     ..UserChange::default()
                 });
-                let changed = server.ask("PATCH", &path(&name), Some(change))?;
-                let amount = decoded::<Described<User>>(&changed)?.entry.tokens;
-                let mut answer = json!({ "name": name, "devices": amount });
+                let changed = server.request("PATCH", &user_path(&name), Some(change))?;
+                let token_count = decode::<ApiObject<User>>(&changed)?.entry.tokens;
+                let mut response = json!({ "name": name, "devices": token_count });
                 if let Some(password) = &generated {
-                    answer["password"] = json!(password);
+                    response["password"] = json!(password);
                 }
-                let done = format!("Changed the password of {name}");
-                context.show(&answer, |_: Value| with_password(done, generated))?;
-                if !is_quiet && amount > 0 {
-                    output::print(&note_on_tokens(&name, amount));
+                let confirmation = format!("Changed the password for {name}");
+                context.show(&response, |_: Value| append_password(confirmation, generated))?;
+                if !is_quiet && token_count > 0 {
+                    output::print(&remaining_tokens_note(&name, token_count));
                 }
             }
             UserCommand::Remove { name } => {
-                let removed = server.ask("DELETE", &path(&name), None)?;
+                let removed = server.request("DELETE", &user_path(&name), None)?;
                 context.show(&removed, |_: Value| format!("Removed {name}\n"))?;
             }
         }
@@ -180,65 +180,69 @@ fn server_role(is_admin: bool) -> ServerRole {
     if is_admin { ServerRole::Admin } else { ServerRole::User }
 }
 
-/// Returns the path of the calls about a user.
-fn path(name: &str) -> String {
+/// Returns the API path of a user.
+fn user_path(name: &str) -> String {
     format!("/api/users/{}", encoded(name))
 }
 
-/// Returns `done`, followed by the password if one was generated.
-fn with_password(done: String, generated: Option<String>) -> String {
+/// Returns `confirmation`, followed by the password if one was generated.
+fn append_password(confirmation: String, generated: Option<String>) -> String {
     match generated {
-        Some(password) => format!("{done}\nPassword {password} (shown only now)\n"),
-        None => done + "\n",
+        Some(password) => format!("{confirmation}\nPassword {password} (shown only once)\n"),
+        None => confirmation + "\n",
     }
 }
 
-fn listed(users: &[User]) -> String {
+fn format_users(users: &[User]) -> String {
     let mut table = Table::new(["Name", "Role", "Server", "Used", "Quota"]);
     for User { name, role, server_role, state, used, quota: quota_bytes, .. } in users {
-        let server = if *state == AccountState::Disabled { word(state) } else { word(server_role) };
-        // What is in `home` belongs to no user: 0 B would say that the user has no files.
+        let server = if *state == AccountState::Disabled { json_name(state) } else { json_name(server_role) };
+        // Files in `home` do not count against any user's quota, so "0 B" would wrongly suggest that the user
+        // has no files.
         let used = if *used == 0 { "-".to_owned() } else { output::size(*used) };
-        table.add([name.clone(), super::role(*role), server, used, quota(*quota_bytes)]);
+        table.add([name.clone(), super::role(*role), server, used, format_quota(*quota_bytes)]);
     }
     table.to_string()
 }
 
-/// Asks whether the change of a password should also remove the user's devices and app passwords, because the
-/// new one does not lock them out. Returns false without a terminal, and for a user who has none.
+/// Asks whether a password reset should also revoke the user's devices and app passwords, which would
+/// otherwise keep working. Returns false if there is no terminal or nothing to revoke.
 ///
-/// This comes before the change, so that one call makes both: the next one would need another code, or the
-/// new password.
-fn agrees_to_end_tokens(server: &TeamServer, name: &str) -> Result<bool> {
-    if !prompt::can_ask() {
+/// The question is asked up front so that a single request can do both. A second request would need another
+/// two-factor code, or the new password.
+fn confirm_revoke_tokens(server: &ApiServer, name: &str) -> Result<bool> {
+    if !prompt::is_interactive() {
         return Ok(false);
     }
-    let amount = all_tokens(server, Some(name), None)?.len();
-    if amount == 0 {
+    let token_count = all_tokens(server, Some(name), None)?.len();
+    if token_count == 0 {
         return Ok(false);
     }
     let name = escape::line(name);
-    output::print(&format!("{} of {name} can log in without the password.\n", tokens(amount as u64)));
-    prompt::confirm("Remove them, too? Devices must log in again [y/N] ")
+    output::print(&format!(
+        "{} belonging to {name} can log in without the password.\n",
+        format_token_count(token_count as u64)
+    ));
+    prompt::confirm("Revoke them too? Devices will have to log in again. [y/N] ")
 }
 
-/// Returns what to do about devices and app passwords that a new password of `name` does not lock out.
-fn note_on_tokens(name: &str, amount: u64) -> String {
+/// Explains how to revoke the devices and app passwords of `name` that still work after a password reset.
+fn remaining_tokens_note(name: &str, token_count: u64) -> String {
     let name = escape::line(name);
     format!(
-        "{} of {name} can still log in, without this password.\n\
-         `larder user password {name} --end-devices` removes them, `larder access list` lists them.\n",
-        tokens(amount)
+        "{} belonging to {name} can still log in without this password.\nList them with `larder access \
+         list`, or revoke them with `larder user password {name} --revoke-devices`.\n",
+        format_token_count(token_count)
     )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::team::team_server::entry;
+    use crate::api::api_server::entry;
 
     #[test]
-    fn users_are_listed_with_what_they_may_do() {
+    fn users_are_listed_with_their_roles() {
         let anna = json!({
             "name": "anna",
             "role": "editor",
@@ -249,7 +253,7 @@ mod tests {
         let ben = json!({ "name": "ben", "role": null, "server_role": "admin", "state": "disabled" });
         let users: [User; 2] = [anna, ben].map(entry);
         assert_eq!(
-            listed(&users),
+            format_users(&users),
             "Name  Role    Server    Used  Quota\n\
              anna  editor  user      5 B   1.0 GiB\n\
              ben   -       disabled  -     -\n"
@@ -257,9 +261,9 @@ mod tests {
     }
 
     #[test]
-    fn a_generated_password_is_shown_once() {
-        let shown = |password| with_password("Added anna".to_owned(), password);
-        assert_eq!(shown(Some("x".to_owned())), "Added anna\nPassword x (shown only now)\n");
+    fn generated_password_is_shown_once() {
+        let shown = |password| append_password("Added anna".to_owned(), password);
+        assert_eq!(shown(Some("x".to_owned())), "Added anna\nPassword x (shown only once)\n");
         assert_eq!(shown(None), "Added anna\n");
     }
 }

@@ -1,72 +1,79 @@
-//! `larder versions`, `deleted` and `restore`. The REST API answers them: on a drive of this machine, which
-//! may be a mirror, or at the server of a project that is not mounted here.
+//! `larder versions`, `larder deleted` and `larder restore`.
+//!
+//! These commands use the REST API, either on a local drive (which may be a mirror) or, for a project that is
+//! not mounted here, on its server.
 
-use crate::cli::context::CliContext;
-use crate::cli::output::{self, Table, count, size};
-use crate::cli::project_path::{ProjectPath, is_on_this_machine};
-use crate::cli::team::team_server::{ServerOption, TeamServer};
-use crate::cli::{escape, progress, prompt, target};
-use crate::config::StoreSettings;
-use crate::config::data_directory::holds_drive;
-use crate::control::client;
-use crate::control::protocol::StoreRequest;
-use crate::control::store::GcAnswer;
-use crate::time::{self, local};
+use crate::api::api_server::{ApiServer, ServerOption};
+use crate::context::CliContext;
+use crate::output::{self, Table, count, size};
+use crate::project_path::{ProjectPath, is_local_path};
+use crate::{escape, progress, prompt, target};
 use clap::Args;
 use larder_core::percent::encoded;
 use larder_core::{DrivePath, Error, ErrorKind, Result};
+use larder_daemon::config::StoreSettings;
+use larder_daemon::config::data_directory::contains_drive;
+use larder_daemon::control::client;
+use larder_daemon::control::protocol::StoreRequest;
+use larder_daemon::control::store::GcResponse;
+use larder_daemon::time::{self, to_local};
 use larder_drive::Clock;
-use larder_messages::{DeletedFile, FileType, FileVersion, RestoredFile, VersionToRestore};
-use larder_team::HOME;
+use larder_rest_proto::{DeletedFile, FileType, FileVersion, RestoredFile, VersionToRestore};
+use larder_services::HOME;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// The most versions that are listed.
-const VERSIONS_MAX: usize = 2000;
+/// Maximum number of versions listed.
+const MAX_VERSIONS: usize = 2000;
 
-/// List the versions of a file or folder, also of deleted ones
+/// List the versions of a file or folder, even a deleted one
 #[derive(Args, Debug)]
 pub struct VersionsArgs {
-    /// File or folder, in a mount or in a project, such as photos/2026
+    /// A path in a mount, or a project path such as photos/2026
     path: PathBuf,
 }
 
 /// List deleted files and folders that can be restored
 #[derive(Args, Debug)]
 pub struct DeletedArgs {
-    /// Folder, which may itself be deleted [default: the current one if it is in a mount, else the
-    /// top of the drive on this machine, else that of each mounted project]
+    /// Folder to list, which may itself be deleted [default: the current directory if it is in a mount, or
+    /// else the root of the local drive or of each mounted project]
     path: Option<PathBuf>,
     /// Maximum number of entries
     #[arg(long, value_name = "N", default_value_t = 1000)]
     limit: usize,
-    /// Continue after this position, as printed at the end of the previous list
-    #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
+    /// Continue from this cursor, which is printed at the end of the previous page
+    #[arg(long, value_name = "CURSOR", allow_hyphen_values = true)]
     after: Option<String>,
-    /// Delete for good what was deleted at or below PATH, or in all projects without PATH, and free its space
+    /// Permanently remove deleted files at or below PATH to free their space. Without PATH, this applies to
+    /// all projects
     #[arg(long, conflicts_with_all = ["limit", "after"])]
     purge: bool,
 }
 
-/// Restore an earlier version, or a deleted file or folder
+/// Restore one file or folder from its history
+///
+/// Brings back an earlier version, or a deleted file or folder. To recover many files that were deleted in
+/// different places, use `larder undo`.
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
-    /// File or folder, in a mount or in a project; a folder comes back with what was deleted with it
+    /// A path in a mount, or a project path. A folder is restored together with the files that were deleted
+    /// with it
     path: PathBuf,
-    /// Number of the version, as shown by `larder versions`
+    /// Version number, as shown by `larder versions`
     #[arg(long, value_name = "N", conflicts_with = "at")]
     version: Option<u64>,
     /// Restore the state at this time, such as 2026-11-20T18:00:00Z, or 2h for two hours ago
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
-    /// Restore to this path, where nothing may exist yet
+    /// Restore to this path instead, which must not exist yet
     #[arg(long, value_name = "PATH")]
     to: Option<PathBuf>,
 }
 
-/// A page of what was deleted from a folder.
+/// One page of a folder's deleted entries.
 #[derive(Deserialize)]
 struct DeletedPage {
     path: String,
@@ -74,30 +81,31 @@ struct DeletedPage {
     next: Option<String>,
 }
 
-/// A path, and who knows its history.
+/// A path, together with the server that holds its history.
 struct PathHistory {
-    server: TeamServer,
-    /// The address of the calls about its project.
-    address: String,
-    /// The project as the user has named it; `None` for a drive on this machine.
+    server: ApiServer,
+    /// The API path of the project.
+    api_path: String,
+    /// The project as the user specified it, or `None` for a local drive.
     project: Option<String>,
-    /// The path in the project, as the REST API takes it.
+    /// The path within the project, in the REST API's format.
     path: String,
 }
 
 impl VersionsArgs {
-    /// Lists the versions, the oldest first.
+    /// Lists the versions, oldest first.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let history = PathHistory::find(context, &self.path)?;
-        let versions: Vec<Value> = history.server.list_up_to(&history.list("versions"), VERSIONS_MAX)?;
-        context
-            .show(&versions.into_iter().rev().collect(), |versions: Vec<FileVersion>| listed(&versions))?;
+        let versions: Vec<Value> = history.server.list_up_to(&history.list_path("versions"), MAX_VERSIONS)?;
+        context.show(&versions.into_iter().rev().collect(), |versions: Vec<FileVersion>| {
+            format_versions(&versions)
+        })?;
         Ok(ExitCode::SUCCESS)
     }
 }
 
 impl DeletedArgs {
-    /// Lists one page of what was deleted.
+    /// Lists one page of deleted entries, or purges them with `--purge`.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         if self.purge {
             return purge(context, self.path);
@@ -110,13 +118,13 @@ impl DeletedArgs {
             return self.list(context, &history, "").map(|()| ExitCode::SUCCESS);
         }
         let folders = context.resolve_folders(path)?;
-        let are_several = folders.len() > 1;
-        if are_several && self.after.is_some() {
-            return Err(Error::invalid("--after needs the folder of the previous list"));
+        let has_several = folders.len() > 1;
+        if has_several && self.after.is_some() {
+            return Err(Error::invalid("--after requires the folder from the previous listing"));
         }
         let mounts = target::mounted().unwrap_or_default();
         target::for_each_drive(folders, |(store, path)| {
-            let mount = mounts.iter().find(|(data, _)| are_several && *data == store.data);
+            let mount = mounts.iter().find(|(data, _)| has_several && *data == store.data);
             let title = mount.map_or_else(String::new, |(_, dir)| format!("{}:\n", dir.display()));
             self.list(context, &PathHistory::in_drive(store, path)?, &title)
         })?;
@@ -124,23 +132,25 @@ impl DeletedArgs {
     }
 
     fn list(&self, context: &CliContext, folder: &PathHistory, title: &str) -> Result<()> {
-        let page = folder.server.page::<Value>(&folder.list("trash"), self.after.clone(), self.limit)?;
-        let answer =
+        let page = folder.server.page::<Value>(&folder.list_path("trash"), self.after.clone(), self.limit)?;
+        let response =
             json!({ "path": output::path(&folder.path), "deleted": page.items, "next": page.next_cursor });
-        context.show(&answer, |page| format!("{title}{}", deleted(&page)))
+        context.show(&response, |page| format!("{title}{}", deleted(&page)))
     }
 }
 
 impl RestoreArgs {
-    /// Restores, and prints where.
+    /// Restores the file or folder and prints its path.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let at = self.at.map(|at| time::parse(&at, Clock::system().now())).transpose()?.map(time::exact);
+        let at =
+            self.at.map(|at| time::parse(&at, Clock::system().now())).transpose()?.map(time::rfc3339_nanos);
         let history = PathHistory::find(context, &self.path)?;
-        let to = self.to.map(|to| history.path_beside(&self.path, &to)).transpose()?;
-        let PathHistory { server, address, path, .. } = history;
+        let to = self.to.map(|to| history.resolve_in_same_project(&self.path, &to)).transpose()?;
+        let PathHistory { server, api_path, path, .. } = history;
         let version = VersionToRestore { path, number: self.version, at, to };
-        let answer = server.ask("POST", &format!("{address}/versions/restore"), Some(json!(version)))?;
-        context.show(&answer, |answer| restored(&answer))?;
+        let response =
+            server.request("POST", &format!("{api_path}/versions/restore"), Some(json!(version)))?;
+        context.show(&response, |response| format_restored(&response))?;
         Ok(ExitCode::SUCCESS)
     }
 }
@@ -156,73 +166,83 @@ impl PathHistory {
 
     fn in_drive(store: StoreSettings, path: Vec<u8>) -> Result<Self> {
         let text = DrivePath::parse(&path)?.to_text();
-        let server = TeamServer::for_history(store, path);
-        Ok(Self { server, address: format!("/api/projects/{HOME}"), project: None, path: text })
+        let server = ApiServer::for_history(store, path);
+        Ok(Self { server, api_path: format!("/api/projects/{HOME}"), project: None, path: text })
     }
 
-    /// Returns `None` for a path in a mount, and for one that begins with no project: earlier versions looked
-    /// for it in `home`.
+    /// Interprets `argument` as `PROJECT/PATH`.
+    ///
+    /// Returns `None` for a local path or a path in a mount. Also returns `None` if the first component is
+    /// not a project and there is a local drive, because earlier releases looked up such paths in `home`, and
+    /// that should keep working.
     fn in_project(context: &CliContext, argument: &Path) -> Result<Option<Self>> {
-        let Some(text) = argument.to_str().filter(|text| !is_on_this_machine(text)) else { return Ok(None) };
+        let Some(text) = argument.to_str().filter(|text| !is_local_path(text)) else { return Ok(None) };
         if context.target(argument)?.source.is_some() {
             return Ok(None);
         }
         let ProjectPath { project, path, .. } = ProjectPath::parse(text)?;
         let server = ServerOption::default().find(context)?;
-        match server.project(&project) {
-            Err(error) if error.kind() == ErrorKind::NotFound && holds_drive(&context.store()?.data) => {
+        match server.project_api_path(&project) {
+            Err(error) if error.kind() == ErrorKind::NotFound && contains_drive(&context.store()?.data) => {
                 Ok(None)
             }
-            address => Ok(Some(Self { address: address?, server, project: Some(project), path })),
+            api_path => Ok(Some(Self { api_path: api_path?, server, project: Some(project), path })),
         }
     }
 
-    /// Returns the address of a list about the path.
-    fn list(&self, name: &str) -> String {
-        format!("{}/{name}?path={}", self.address, encoded(&self.path))
+    /// Returns the API path that lists `name` (`versions` or `trash`) for this path.
+    fn list_path(&self, name: &str) -> String {
+        format!("{}/{name}?path={}", self.api_path, encoded(&self.path))
     }
 
-    /// Returns the path of `other`, which must be in the same project. `own` is the argument for this path.
-    fn path_beside(&self, own: &Path, other: &Path) -> Result<String> {
-        let Some(project) = &self.project else { return Ok(target::path_beside(own, other)?.to_text()) };
-        let there = ProjectPath::parse(&other.to_string_lossy())?;
-        if there.project != *project {
-            let what = format!("{} is not in the project {project}", other.display());
-            return Err(Error::invalid(what).advise(format!("name a path such as {project}/{}", self.path)));
+    /// Resolves `destination_path`, which must be in the same project. `original` is the argument that `self`
+    /// was created from.
+    fn resolve_in_same_project(&self, original: &Path, destination_path: &Path) -> Result<String> {
+        let Some(project) = &self.project else {
+            return Ok(target::resolve_in_same_drive(original, destination_path)?.to_text());
+        };
+        let destination = ProjectPath::parse(&destination_path.to_string_lossy())?;
+        if destination.project != *project {
+            let message = format!("{} is not in project {project}", destination_path.display());
+            return Err(
+                Error::invalid(message).with_hint(format!("use a path such as {project}/{}", self.path))
+            );
         }
-        Ok(there.path)
+        Ok(destination.path)
     }
 }
 
-/// Deletes for good what was deleted, and frees its space. Asks first if that concerns all projects.
+/// Permanently removes deleted files and frees their space. Asks for confirmation on a terminal if this
+/// affects all projects.
 fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
     let (store, path) = match path {
         Some(path) => context.resolve(&path).map(|(store, path)| (store, Some(path)))?,
         None => (context.store()?, None),
     };
-    let question = "Delete all deleted files of all projects for good? No one can restore them then. [y/N] ";
-    if path.is_none() && prompt::can_ask() && !prompt::confirm(question)? {
+    let question = "Permanently remove all deleted files from all projects? This cannot be undone. [y/N] ";
+    if path.is_none() && prompt::is_interactive() && !prompt::confirm(question)? {
         return Ok(ExitCode::FAILURE);
     }
-    let purged: u64 = client::decoded(&progress::ask(&store, StoreRequest::Purge { path }.into())?)?;
-    let collected = progress::ask(&store, StoreRequest::Gc { accept_clock: false }.into())?;
-    let freed_bytes = client::decoded::<GcAnswer>(&collected)?.freed_bytes;
-    // The space at the end of the log is freed once the disk is nearly full.
-    let freed = if freed_bytes == 0 { String::new() } else { format!(", and freed {}", size(freed_bytes)) };
-    let line = format!("Deleted {} for good{freed}", count(purged, "item"));
+    let purged: u64 = client::decode(&progress::send_request(&store, StoreRequest::Purge { path }.into())?)?;
+    let collected = progress::send_request(&store, StoreRequest::Gc { accept_clock: false }.into())?;
+    let freed_bytes = client::decode::<GcResponse>(&collected)?.freed_bytes;
+    // Nothing may have been freed yet, because space at the end of the log is only reclaimed once the disk is
+    // nearly full.
+    let freed = if freed_bytes == 0 { String::new() } else { format!(" and freed {}", size(freed_bytes)) };
+    let line = format!("Permanently removed {}{freed}", count(purged, "item"));
     context.print(&line, &json!({ "purged": purged, "freed_bytes": freed_bytes }));
     Ok(ExitCode::SUCCESS)
 }
 
-fn listed(versions: &[FileVersion]) -> String {
+fn format_versions(versions: &[FileVersion]) -> String {
     let mut table = Table::new(["Version", "Modified", "Size", "Kind", "Until", "By", "Now at"]);
     for version in versions {
         table.add([
             version.number.to_string(),
-            local(&version.modified_at),
+            to_local(&version.modified_at),
             size(version.size),
-            version.kind.word().to_owned(),
-            version.until.as_deref().map_or_else(|| "current".to_owned(), local),
+            version.kind.as_str().to_owned(),
+            version.until.as_deref().map_or_else(|| "current".to_owned(), to_local),
             version.by.to_string(),
             version.now_at.as_deref().map(output::path).unwrap_or_default(),
         ]);
@@ -235,33 +255,33 @@ fn deleted(page: &DeletedPage) -> String {
         return format!("No deleted files in {}\n", escape::line(&page.path));
     }
     let mut table = Table::new(["Deleted", "Size", "Kind", "By", "Name"]);
-    for gone in &page.deleted {
+    for entry in &page.deleted {
         table.add([
-            local(&gone.deleted_at),
-            // What was in a folder is listed there.
-            if gone.kind == FileType::Folder { String::new() } else { size(gone.size) },
-            gone.kind.word().to_owned(),
-            gone.by.to_string(),
-            output::path(&gone.name).trim_start_matches('/').to_owned(),
+            to_local(&entry.deleted_at),
+            // A folder has no size here, because its contents are listed separately.
+            if entry.kind == FileType::Folder { String::new() } else { size(entry.size) },
+            entry.kind.as_str().to_owned(),
+            entry.by.to_string(),
+            output::path(&entry.name).trim_start_matches('/').to_owned(),
         ]);
     }
-    let more = page.next.as_ref().map(|next| format!("\nThere may be more: --after {next}\n"));
+    let more = page.next.as_ref().map(|next| format!("\nFor more entries, use --after {next}\n"));
     format!("{table}{}", more.unwrap_or_default())
 }
 
-fn restored(answer: &RestoredFile) -> String {
-    let path = escape::line(&output::path(&answer.file.path)).into_owned();
-    let members = match answer.members {
+fn format_restored(response: &RestoredFile) -> String {
+    let path = escape::line(&output::path(&response.file.path)).into_owned();
+    let members = match response.members {
         0 => String::new(),
-        1 => ", with one file or folder in it".to_owned(),
-        members => format!(", with {members} files and folders in it"),
+        1 => ", including 1 file or folder".to_owned(),
+        members => format!(", including {members} files and folders"),
     };
-    let left = match answer.left {
+    let not_restored = match response.left {
         0 => String::new(),
-        left => format!(
-            "{left} files and folders deleted at other times stay deleted: `larder deleted {path}` lists \
-             them\n"
+        not_restored => format!(
+            "{not_restored} files and folders that were deleted at other times were not restored: list them with \
+             `larder deleted {path}`\n"
         ),
     };
-    format!("Restored {path}{members}\n{left}")
+    format!("Restored {path}{members}\n{not_restored}")
 }

@@ -1,73 +1,77 @@
-//! `larder limit`: shows or changes bandwidth limits and the network mode. `control::limits` answers it, also
-//! without a running server.
+//! `larder limit`: shows or changes bandwidth limits and the network mode. Handled by `control::limits`, even
+//! if no server is running.
 
-use crate::cli::context::CliContext;
-use crate::cli::output::{self, Fields};
-use crate::cli::{escape, progress, target};
-use crate::control::limits::LimitsAnswer;
-use crate::control::protocol::ControlRequest;
+use crate::context::CliContext;
+use crate::output::{self, Fields};
+use crate::{escape, progress, target};
 use clap::Args;
 use larder_core::{Result, existing};
-use larder_http::bandwidth::accounts::LimitedAccount;
-use larder_http::bandwidth::limit_table::LimitTexts;
+use larder_daemon::control::limits::LimitsResponse;
+use larder_daemon::control::protocol::ControlRequest;
 use larder_policy::NetworkMode;
+use larder_server::bandwidth::accounts::LimitedAccount;
+use larder_server::bandwidth::limit_table::LimitTexts;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Show or change bandwidth limits of a server or a mount
+/// Show or change the bandwidth limits of a server or a mount
 #[derive(Args, Debug)]
 pub struct LimitArgs {
-    /// Mount of a server's project [default: the drive in --data, else all mounts of servers' projects]
+    /// Mount point of a project [default: the drive in --data, or else all mounted projects]
     mount: Option<PathBuf>,
-    /// Limit from the server to devices: 2MiB/s or off, also with times: "2MiB/s mon-fri 08:00-18:00"
-    /// or "08:00,2M 18:00,off"
-    #[arg(long, value_name = "RATE")]
+    /// Download limit (server to devices), such as 2MiB/s or off. It can include a schedule: "2MiB/s mon-fri
+    /// 08:00-18:00" or "08:00,2M 18:00,off"
+    #[arg(long, value_name = "RATE", help_heading = "Limits")]
     down: Option<String>,
-    /// Limit from devices to the server, in the same form. With 0, a device sends nothing at the times of
-    /// --window
-    #[arg(long, value_name = "RATE")]
+    /// Upload limit (devices to server), in the same format. With 0, a device uploads nothing during --window
+    #[arg(long, value_name = "RATE", help_heading = "Limits")]
     up: Option<String>,
-    /// Limit for both directions together, in the same form
+    /// Combined limit for both directions, in the same format
     #[arg(long, value_name = "RATE", conflicts_with_all = ["user", "device"])]
+    #[arg(help_heading = "Limits")]
     total: Option<String>,
-    /// Times at which the given limits apply, such as "mon-fri 08:00-18:00" in local time [default: always]
-    #[arg(long, value_name = "TIMES")]
+    /// Apply the limits only during these local times, such as "mon-fri 08:00-18:00" [default: always]
+    #[arg(long, value_name = "TIMES", help_heading = "Limits")]
     window: Option<String>,
-    /// Limit this user of the server, on all devices together
+    /// Set the limit for this user, across all their devices
     #[arg(long, value_name = "NAME", conflicts_with_all = ["mount", "device"])]
+    #[arg(help_heading = "Scope (on a server)")]
     user: Option<String>,
-    /// Limit this device of the server, by its id as shown by `larder access list`
+    /// Set the limit for this device, as shown by `larder access list`
     #[arg(long, value_name = "ID", conflicts_with = "mount")]
+    #[arg(help_heading = "Scope (on a server)")]
     device: Option<String>,
-    /// Stop all traffic with the server: only local data can be read, and changes wait
+    /// Stop all traffic to the server. Only cached data can be read, and changes are queued
     #[arg(long, conflicts_with_all = ["metered", "online", "user", "device"])]
+    #[arg(help_heading = "Network mode")]
     offline: bool,
-    /// Transfer only what programs read: no background fetches, and changes wait
+    /// Download only what applications read. Background fetches stop, and changes are queued
     #[arg(long, conflicts_with_all = ["online", "user", "device"])]
+    #[arg(help_heading = "Network mode")]
     metered: bool,
-    /// End --offline or --metered
-    #[arg(long, conflicts_with_all = ["user", "device"])]
+    /// Return to normal after --offline or --metered
+    #[arg(long, conflicts_with_all = ["user", "device"], help_heading = "Network mode")]
     online: bool,
 }
 
 impl LimitArgs {
-    /// Shows or changes limits of a drive, of a mount, or of all mounts of servers' projects.
+    /// Shows or changes the limits of a drive, one mount, or all remote mounts.
     ///
     /// # Errors
-    /// `Invalid` for a path outside of all mounts of servers' projects; errors of the request.
+    /// `Invalid` if the path is not in a remote mount; errors from the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let modes = [
             (self.offline, NetworkMode::Offline),
             (self.metered, NetworkMode::Metered),
             (self.online, NetworkMode::Online),
         ];
-        let link = modes.into_iter().find_map(|(is_given, mode)| is_given.then_some(mode));
+        let network_mode = modes.into_iter().find_map(|(is_given, mode)| is_given.then_some(mode));
         let mut sources = match &self.mount {
             Some(mount) => vec![target::remote(mount)?.0],
-            None => context.sources(link.is_some())?,
+            None => context.sources(network_mode.is_some())?,
         };
-        let is_plain = self.is_plain();
-        let who = self.user.map(LimitedAccount::User).or(self.device.map(LimitedAccount::Device));
+        let is_plain = self.has_no_arguments();
+        let account = self.user.map(LimitedAccount::User).or(self.device.map(LimitedAccount::Device));
         let limits = LimitTexts {
             down: self.down,
             up: self.up,
@@ -75,44 +79,46 @@ impl LimitArgs {
             window: self.window,
             is_own: false,
         };
-        let request = ControlRequest::Limit { who, limits, link };
+        let request = ControlRequest::Limit { who: account, limits, link: network_mode };
         let mounts = existing(target::remotes())?.unwrap_or_default();
-        // Scripts expect the limits of one drive.
-        if is_plain && context.common.data.is_none() && !context.common.json {
+        // Without arguments, also show the limits of all mounted projects. Skip this with `--json`, because
+        // scripts expect the limits of a single drive.
+        if is_plain && context.options.data.is_none() && !context.options.json {
             let others = mounts.iter().map(|(data, _)| data).filter(|data| !sources.contains(data));
             let others: Vec<PathBuf> = others.cloned().collect();
             sources.extend(others);
         }
-        let are_several = sources.len() > 1;
-        let mut space = "";
-        // A device must not stay online in part.
+        let has_several = sources.len() > 1;
+        let mut separator = "";
+        // Continue after a failure, so that one broken mount does not leave the others online.
         target::for_each_drive(sources, |source| {
             let mount = mounts.iter().find(|(data, _)| *data == source).map(|(_, dir)| dir);
-            let place = mount.unwrap_or(&source).display().to_string();
+            let location = mount.unwrap_or(&source).display().to_string();
             let store = context.store_in(Some(source))?;
-            let answer = progress::ask(&store, request.clone());
-            let mut answer = answer.map_err(|error| if are_several { error.about(&place) } else { error })?;
-            if are_several && !context.common.json {
-                output::print(&format!("{space}{}\n", escape::line(&place)));
-                space = "\n";
+            let response = progress::send_request(&store, request.clone());
+            let mut response =
+                response.map_err(|error| if has_several { error.context(&location) } else { error })?;
+            if has_several && !context.options.json {
+                output::print(&format!("{separator}{}\n", escape::line(&location)));
+                separator = "\n";
             }
-            if let Some((fields, dir)) = answer.as_object_mut().zip(mount) {
+            if let Some((fields, dir)) = response.as_object_mut().zip(mount) {
                 fields.insert("mount".to_owned(), dir.display().to_string().into());
             }
-            context.show(&answer, |limits: LimitsAnswer| text(&limits))
+            context.show(&response, |limits: LimitsResponse| format_limits(&limits))
         })?;
         Ok(ExitCode::SUCCESS)
     }
 
     /// Returns true if the command has no arguments, and so shows all limits.
-    fn is_plain(&self) -> bool {
+    fn has_no_arguments(&self) -> bool {
         let texts = [&self.down, &self.up, &self.total, &self.window, &self.user, &self.device];
         let has_mode = self.offline || self.metered || self.online;
         self.mount.is_none() && !has_mode && texts.into_iter().all(Option::is_none)
     }
 }
 
-fn text(limits: &LimitsAnswer) -> String {
+fn format_limits(limits: &LimitsResponse) -> String {
     let mut fields = Fields::default();
     for (label, limit, now) in directions(limits) {
         fields.add(label, with_rate(limit, now));
@@ -129,7 +135,7 @@ fn text(limits: &LimitsAnswer) -> String {
     fields.to_string()
 }
 
-fn directions(limits: &LimitsAnswer) -> [(&'static str, &str, &str); 3] {
+fn directions(limits: &LimitsResponse) -> [(&'static str, &str, &str); 3] {
     [
         ("Down", &limits.down, &limits.down_now),
         ("Up", &limits.up, &limits.up_now),
@@ -137,33 +143,34 @@ fn directions(limits: &LimitsAnswer) -> [(&'static str, &str, &str); 3] {
     ]
 }
 
-/// Returns a limit as it was set and, if it depends on the time, the rate that applies now.
-fn with_rate(limit: &str, now: &str) -> String {
-    match now {
+/// Formats a limit as configured, adding the current rate if the limit has a schedule.
+fn with_rate(limit: &str, current: &str) -> String {
+    match current {
         _ if !limit.contains([' ', ',']) => limit.to_owned(),
-        // `now off` would read as if nothing moved.
-        "off" => format!("{limit} (no limit now)"),
-        "0" => format!("{limit} (paused now)"),
-        _ => format!("{limit} (now {now})"),
+        // Avoid "currently off", which would suggest that transfers are stopped.
+        "off" => format!("{limit} (currently unlimited)"),
+        "0" => format!("{limit} (currently paused)"),
+        _ => format!("{limit} (currently {current})"),
     }
 }
 
-/// Returns the limits that are set in one line, or `None` if there are none.
-pub fn summary(limits: &LimitsAnswer) -> Option<String> {
-    let set = directions(limits).into_iter().filter(|(_, limit, _)| !matches!(*limit, "" | "off"));
-    let set = set.map(|(label, limit, now)| format!("{} {}", label.to_lowercase(), with_rate(limit, now)));
-    let set: Vec<String> = set.collect();
-    (!set.is_empty()).then(|| set.join(", "))
+/// Summarizes the configured limits in one line, or returns `None` if there are none.
+pub fn summary(limits: &LimitsResponse) -> Option<String> {
+    let configured = directions(limits).into_iter().filter(|(_, limit, _)| !matches!(*limit, "" | "off"));
+    let configured =
+        configured.map(|(label, limit, now)| format!("{} {}", label.to_lowercase(), with_rate(limit, now)));
+    let configured: Vec<String> = configured.collect();
+    (!configured.is_empty()).then(|| configured.join(", "))
 }
 
-/// Says how a device may use the network.
+/// Describes a network mode.
 pub fn mode(link: NetworkMode) -> &'static str {
     match link {
         NetworkMode::Online => "online",
         NetworkMode::Metered => {
-            "metered, only what programs read is moved: `larder limit --online` ends this"
+            "metered, downloading only what applications read; undo with `larder limit --online`"
         }
-        NetworkMode::Offline => "offline, nothing is moved: `larder limit --online` ends this",
+        NetworkMode::Offline => "offline, nothing is transferred; undo with `larder limit --online`",
     }
 }
 
@@ -173,27 +180,27 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn limits_and_names_are_shown_as_they_were_typed() {
-        let typed = |down: &str, now: &str| LimitsAnswer {
+    fn limits_and_names_are_shown_as_typed() {
+        let typed = |down: &str, now: &str| LimitsResponse {
             down: down.into(),
             down_now: now.into(),
             up: "off".into(),
             total: "off".into(),
-            ..LimitsAnswer::default()
+            ..LimitsResponse::default()
         };
-        let limits = LimitsAnswer {
+        let limits = LimitsResponse {
             users: BTreeMap::from([("anna_b".to_owned(), typed("1M", "1MiB/s"))]),
             link: Some(NetworkMode::Online),
             server_trouble: Some("https://h cannot be reached".to_owned()),
             ..typed("2M mon-fri 08:00-18:00", "off")
         };
         assert_eq!(
-            text(&limits),
-            "Down         2M mon-fri 08:00-18:00 (no limit now)\nUp           off\nTotal        off\n\
+            format_limits(&limits),
+            "Down         2M mon-fri 08:00-18:00 (currently unlimited)\nUp           off\nTotal        off\n\
              User anna_b  down 1M\nNetwork      online\nServer       https://h cannot be reached\n"
         );
         assert_eq!(summary(&typed("off", "off")), None);
-        let paused = "down 0 mon-fri 08:00-18:00 (paused now)";
+        let paused = "down 0 mon-fri 08:00-18:00 (currently paused)";
         assert_eq!(summary(&typed("0 mon-fri 08:00-18:00", "0")).as_deref(), Some(paused));
     }
 }

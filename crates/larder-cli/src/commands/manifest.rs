@@ -1,32 +1,32 @@
 //! `larder admin manifest`: lists the files that are on this device.
 
-use crate::cli::context::CliContext;
-use crate::cli::output::{self, size};
-use crate::cli::{escape, progress};
-use crate::control::client::decoded;
-use crate::control::manifest::{LocalFile, ManifestAnswer};
-use crate::control::protocol::ControlRequest;
+use crate::context::CliContext;
+use crate::output::{self, size};
+use crate::{escape, progress};
 use clap::Args;
 use larder_core::Result;
+use larder_daemon::control::client::decode;
+use larder_daemon::control::manifest::{LocalFile, ManifestResponse};
+use larder_daemon::control::protocol::ControlRequest;
 use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// List the files that are on this device, with their hashes
+/// List the files stored on this device, with their hashes
 #[derive(Args, Debug)]
 pub struct ManifestArgs {
-    /// File or folder in a mount [default: the current one, else the top of the only mount]
+    /// File or folder in a mount [default: the current directory, or else the root of the only mount]
     path: Option<PathBuf>,
-    /// Read files of more than about 100 KiB, too, because their hash is not stored
+    /// Also hash files larger than about 100 KiB, which requires reading them
     #[arg(long)]
     hash: bool,
 }
 
 impl ManifestArgs {
-    /// Prints the files as they are found: a line for each, and with `--json` one array.
+    /// Prints files as they are found, one per line. With `--json`, the lines form a single array.
     ///
     /// # Errors
-    /// `NotFound`; errors of the request.
+    /// `NotFound`; errors from the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let (store, path) = context.resolve_on_device(self.path.as_deref())?;
         let mut out = std::io::stdout().lock();
@@ -34,11 +34,11 @@ impl ManifestArgs {
         let mut after = None;
         loop {
             let request = ControlRequest::Manifest { path: path.clone(), after, reads: self.hash };
-            let ManifestAnswer { files, next } = decoded(&progress::ask(&store, request)?)?;
-            let text = if context.common.json {
-                part_of_array(&files, is_first, next.is_none())
+            let ManifestResponse { files, next } = decode(&progress::send_request(&store, request)?)?;
+            let text = if context.options.json {
+                json_array_fragment(&files, is_first, next.is_none())
             } else {
-                files.iter().map(line).collect()
+                files.iter().map(format_file).collect()
             };
             if !output::write(&mut out, &text)? || next.is_none() {
                 return Ok(ExitCode::SUCCESS);
@@ -49,13 +49,13 @@ impl ManifestArgs {
     }
 }
 
-fn line(file: &LocalFile) -> String {
+fn format_file(file: &LocalFile) -> String {
     let hash = file.hash.as_deref().unwrap_or("-");
     format!("{hash:64}  {:>9}  {}\n", size(file.size), escape::line(&file.path))
 }
 
-/// Returns the next part of a JSON array with one element in a line.
-fn part_of_array(files: &[LocalFile], is_first: bool, is_last: bool) -> String {
+/// Formats the next part of a streamed JSON array, with one element per line.
+fn json_array_fragment(files: &[LocalFile], is_first: bool, is_last: bool) -> String {
     let mut text = String::new();
     for (index, file) in files.iter().enumerate() {
         text.push_str(if is_first && index == 0 { "[" } else { ",\n" });
@@ -72,15 +72,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_one_array() {
+    fn fragments_form_one_json_array() {
         let file = |path: &str| LocalFile { path: path.to_owned(), ..LocalFile::default() };
         let parts = [
-            part_of_array(&[file("/a"), file("/b")], true, false),
-            part_of_array(&[file("/c")], false, false),
-            part_of_array(&[], false, true),
+            json_array_fragment(&[file("/a"), file("/b")], true, false),
+            json_array_fragment(&[file("/c")], false, false),
+            json_array_fragment(&[], false, true),
         ];
         let all: Vec<LocalFile> = serde_json::from_str(&parts.concat()).expect("the text is valid JSON");
         assert_eq!(all.iter().map(|file| file.path.as_str()).collect::<Vec<_>>(), ["/a", "/b", "/c"]);
-        assert_eq!(part_of_array(&[], true, true), "[]\n");
+        assert_eq!(json_array_fragment(&[], true, true), "[]\n");
     }
 }

@@ -1,7 +1,8 @@
-//! The implementation of the commands, one module for each. Commands about people are in `team`.
+//! Command implementations, one module per command. Most commands that use the REST API are in `api`.
 //!
-//! A command parses arguments and prints answers. The process that has the drive open does the work:
-//! `control` reaches it, and `daemon` becomes such a process.
+//! A command only parses arguments and prints the response. The work is done by the process that has the
+//! drive open: `larder_daemon::control` talks to that process, and `larder_daemon` can turn the current
+//! process into one.
 
 pub mod completions;
 pub mod conflicts;
@@ -21,6 +22,7 @@ pub mod push;
 pub mod rules;
 pub mod serve;
 pub mod status;
+pub mod stop;
 pub mod store;
 pub mod sync;
 pub mod unlock;

@@ -1,16 +1,16 @@
-//! `larder pause`, `resume` and `cancel`. `control::fetches` answers them. Without a path, the process of
-//! each mount gets a request.
+//! `larder pause`, `larder resume` and `larder admin cancel`, handled by `control::fetches`. Without a path,
+//! the request goes to every mount's process.
 
-use super::fetch::ask_mount;
-use crate::cli::context::CliContext;
-use crate::cli::output::count;
-use crate::cli::target::{for_each_drive, remote, remotes};
-use crate::control::client::decoded;
-use crate::control::fetches::OrderAnswer;
-use crate::control::protocol::ControlRequest;
+use super::fetch::send_to_mount;
+use crate::context::CliContext;
+use crate::output::count;
+use crate::target::{for_each_drive, remote, remotes};
 use clap::Args;
 use larder_core::{Error, Result};
-use larder_drive::fetch::FetchOrder;
+use larder_daemon::control::client::decode;
+use larder_daemon::control::fetches::TransferCommandResponse;
+use larder_daemon::control::protocol::ControlRequest;
+use larder_drive::fetch::FetchCommand;
 use larder_policy::TransferScope;
 use serde_json::json;
 use std::path::PathBuf;
@@ -20,73 +20,77 @@ use std::process::ExitCode;
 #[derive(Args, Debug)]
 #[group(multiple = false)]
 pub struct TransferSelection {
-    /// File or folder in a mount of a server's project
+    /// File or folder in a mounted project
     path: Option<PathBuf>,
-    /// All fetches and pushes of your mounts [default, except for cancel]
+    /// Apply to all fetches and pushes in your mounts (the default, except for cancel)
     #[arg(long)]
     all: bool,
-    /// All fetches of your mounts
+    /// Apply to all fetches (downloads) in your mounts
     #[arg(long)]
     down: bool,
-    /// All pushes of your mounts
+    /// Apply to all pushes (uploads) in your mounts
     #[arg(long)]
     up: bool,
 }
 
 impl TransferSelection {
-    /// Applies `order` to them, and prints how many files it concerns in each mount.
+    /// Applies `command` to the selected transfers, and prints the number of affected files in each mount.
     ///
     /// # Errors
-    /// `Invalid` for a path outside of all mounts of servers' projects, and to cancel pushes; errors from
-    /// [`ask_mount`].
-    pub fn run(self, context: &CliContext, order: FetchOrder) -> Result<ExitCode> {
+    /// `Invalid` if the path is not in a remote mount, or when trying to cancel pushes; errors from
+    /// [`send_to_mount`].
+    pub fn run(self, context: &CliContext, command: FetchCommand) -> Result<ExitCode> {
         if let Some(path) = self.path {
             let (data, target) = remote(&path)?;
-            let request = ControlRequest::Order { order, scope: TransferScope::Only(target.bytes()) };
-            let answer = ask_mount(context, data, &request)?;
-            let OrderAnswer { files, .. } = decoded(&answer)?;
-            context.print(&format!("{} {}", done(order), count(files, "file")), &answer);
+            let request =
+                ControlRequest::Order { order: command, scope: TransferScope::Only(target.bytes()) };
+            let response = send_to_mount(context, data, &request)?;
+            let TransferCommandResponse { files, .. } = decode(&response)?;
+            context.print(&format!("{} {}", past_tense(command), count(files, "file")), &response);
             return Ok(ExitCode::SUCCESS);
         }
-        if self.up && order == FetchOrder::Cancel {
-            let error = Error::invalid("changes that are not sent yet cannot be cancelled");
-            return Err(error.advise("`larder pause --up` holds them back"));
+        if self.up && command == FetchCommand::Cancel {
+            let error = Error::invalid("unsent changes cannot be canceled");
+            return Err(error.with_hint("to hold them back, run `larder pause --up`"));
         }
         let scope = match (self.down, self.up) {
             (true, _) => TransferScope::Down,
             (_, true) => TransferScope::Up,
-            _ if order == FetchOrder::Cancel && !self.all => {
-                return Err(Error::invalid("what to cancel is missing").advise("name a path, or give --all"));
+            _ if command == FetchCommand::Cancel && !self.all => {
+                return Err(
+                    Error::invalid("nothing selected to cancel").with_hint("give a path, or pass --all")
+                );
             }
             _ => TransferScope::All,
         };
-        let data = context.common.data.clone();
+        let data = context.options.data.clone();
         let mounts = data.map_or_else(remotes, |data| Ok(vec![(data.clone(), data)]))?;
-        for_each_drive(mounts, |(data, shown)| {
-            let request = ControlRequest::Order { order, scope: scope.clone() };
-            let answer: OrderAnswer = decoded(&ask_mount(context, data.clone(), &request)?)?;
-            let done = done(order);
-            let shown = shown.display();
-            let files = count(answer.files, "file");
-            let answer = json!(OrderAnswer { data: Some(data.display().to_string()), ..answer });
+        for_each_drive(mounts, |(data, location)| {
+            let request = ControlRequest::Order { order: command, scope: scope.clone() };
+            let response: TransferCommandResponse = decode(&send_to_mount(context, data.clone(), &request)?)?;
+            let verb = past_tense(command);
+            let location = location.display();
+            let files = count(response.files, "file");
+            let response =
+                json!(TransferCommandResponse { data: Some(data.display().to_string()), ..response });
             let line = match &scope {
-                TransferScope::Up => format!("{done} all pushes of {shown}"),
-                TransferScope::All if order != FetchOrder::Cancel => {
-                    format!("{done} all fetches and pushes of {shown}: {files}")
+                TransferScope::Up => format!("{verb} all pushes in {location}"),
+                TransferScope::All if command != FetchCommand::Cancel => {
+                    format!("{verb} all fetches and pushes in {location}: {files}")
                 }
-                _ => format!("{done} all fetches of {shown}: {files}"),
+                _ => format!("{verb} all fetches in {location}: {files}"),
             };
-            context.print(&line, &answer);
+            context.print(&line, &response);
             Ok(())
         })?;
         Ok(ExitCode::SUCCESS)
     }
 }
 
-fn done(order: FetchOrder) -> &'static str {
-    match order {
-        FetchOrder::Pause => "Paused",
-        FetchOrder::Resume => "Resumed",
-        FetchOrder::Cancel => "Cancelled",
+fn past_tense(command: FetchCommand) -> &'static str {
+    match command {
+        FetchCommand::Pause => "Paused",
+        FetchCommand::Resume => "Resumed",
+        FetchCommand::Cancel => "Canceled",
     }
 }

@@ -1,42 +1,42 @@
-//! `larder publish`: shows a local folder in a project, and sends its content only to those who read it.
+//! `larder publish`: makes a local folder visible in a project, and uploads content only when someone reads
+//! it.
 
 use super::serve::plan;
-use crate::cli::context::CliContext;
-use crate::cli::target;
-use crate::config::{StoreSettings, paths};
-use crate::control::publication;
-use crate::daemon;
-use crate::daemon::run::DaemonPlan;
-use crate::drive::mount_table;
-use crate::remote::address::RemoteAddress;
-use crate::remote::credentials::RegisteredServer;
+use crate::context::CliContext;
+use crate::target;
 use clap::{Args, ValueEnum};
 use larder_core::percent::encoded;
-use larder_core::{ChunkId, DrivePath, Error, ErrorKind, KeepHeld, Result};
+use larder_core::{ChunkId, DrivePath, Error, ErrorKind, KeepHosted, Result};
+use larder_daemon::config::{StoreSettings, paths};
+use larder_daemon::control::publication;
+use larder_daemon::drive::mount_table;
+use larder_daemon::remote::credentials::RegisteredServer;
+use larder_daemon::remote::project_url::ProjectUrl;
+use larder_daemon::run::DaemonPlan;
 use larder_policy::folder_sync::MaxDelete;
 use larder_sync::PublishSettings;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Show a folder of this machine in a project, without uploading it
+/// Make a local folder available in a project without uploading it
 ///
-/// Members of the project see all files at once. When one of them opens a file, its content comes from this
-/// machine, as long as this command runs.
+/// Members of the project see all files immediately. When someone opens a file, its content is streamed from
+/// this machine, so this command has to keep running.
 #[derive(Args, Debug)]
 pub struct PublishArgs {
-    /// Folder on this machine
+    /// Local folder to publish
     dir: PathBuf,
-    /// Name or id of the project, and a folder in it, such as team/footage
+    /// Project and optional folder in which the files appear, such as team/footage
     #[arg(value_name = "PROJECT[/FOLDER]")]
     to: String,
-    /// Server at which this machine is logged in [default: the only one]
+    /// Server to use, which this machine must be logged in to [default: the only such server]
     #[arg(long, value_name = "URL")]
     server: Option<String>,
-    /// What the server keeps of the content that others have read
+    /// Whether the server stores the content that others have read
     #[arg(long, value_name = "WHAT", value_enum, default_value = "cache")]
     keep_at_server: KeepAtServer,
-    /// Change nothing if the folder is empty or another one than before, and lacks more than this percentage
-    /// of the published files: its disk may not be mounted [default: 50, and at most 1000 files]
+    /// Change nothing if the folder is empty or was replaced, and more than this percentage of the published
+    /// files is missing. This guards against an unmounted disk [default: 50, and at most 1000 files]
     #[arg(long, value_name = "PCT", value_parser = clap::value_parser!(u8).range(0..=100))]
     max_delete: Option<u8>,
     /// Run in the background
@@ -44,71 +44,76 @@ pub struct PublishArgs {
     daemon: bool,
 }
 
-/// What a server keeps of the content.
+/// How much of the content the server stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum KeepAtServer {
-    /// Nothing
+    /// Store nothing on the server
     Never,
-    /// What fits into its cache
+    /// Store as much as fits in the server's cache
     Cache,
-    /// All of it
+    /// Store everything that was read
     Always,
 }
 
-impl From<KeepAtServer> for KeepHeld {
+impl From<KeepAtServer> for KeepHosted {
     fn from(keep: KeepAtServer) -> Self {
         match keep {
-            KeepAtServer::Never => KeepHeld::Never,
-            KeepAtServer::Cache => KeepHeld::Cache,
-            KeepAtServer::Always => KeepHeld::Always,
+            KeepAtServer::Never => KeepHosted::Never,
+            KeepAtServer::Cache => KeepHosted::Cache,
+            KeepAtServer::Always => KeepHosted::Always,
         }
     }
 }
 
 impl PublishArgs {
-    /// Publishes the folder until this process ends.
+    /// Publishes the folder until this process exits.
     ///
     /// # Errors
-    /// `Invalid` for a folder in a mount of Larder, and if it is not clear which server is meant; `Denied` if
-    /// this machine is not logged in there, or its user may only read; `Conflict` if the folder is published
-    /// already; errors from opening the drive and from the server.
+    /// `Invalid` if the folder is inside a Larder mount or the server is ambiguous; `Denied` if this machine
+    /// is not logged in or the user has read-only access; `Conflict` if the folder is already published;
+    /// errors from opening the drive and from the server.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let dir = local_folder(&self.dir)?;
         let RegisteredServer { url: server, token, .. } = target::server(self.server.as_deref())?;
         let (project, folder) = self.to.split_once('/').unwrap_or((&self.to, ""));
         let folder = DrivePath::parse(folder)?;
-        let address = RemoteAddress::parse(Path::new(&format!("{server}/{}", encoded(project))))?;
-        let address = address.ok_or_else(|| Error::invalid(format!("invalid project {project:?}")))?;
-        let usual = || publication::data_directory(&server, &self.to, &dir);
-        let data = context.common.data.clone().or_else(usual).ok_or_else(paths::no_home)?;
-        let data = address.prepare(Some(data))?;
-        if publication::running_in(&data).as_ref() == Some(&dir) {
-            let what = format!("{} is published already", dir.display());
-            return Err(Error::conflict(what).advise("end that `larder publish` to change its options"));
+        let project_url = ProjectUrl::parse(Path::new(&format!("{server}/{}", encoded(project))))?;
+        let project_url =
+            project_url.ok_or_else(|| Error::invalid(format!("invalid project {project:?}")))?;
+        let default_data = || publication::data_directory(&server, &self.to, &dir);
+        let data = context.options.data.clone().or_else(default_data).ok_or_else(paths::no_home_error)?;
+        let data = project_url.prepare(Some(data))?;
+        if publication::published_folder(&data).as_ref() == Some(&dir) {
+            let message = format!("{} is already published", dir.display());
+            return Err(Error::conflict(message)
+                .with_hint("to change its options, stop the running `larder publish` first"));
         }
-        publication::note(&data, &dir)?;
-        let login = ChunkId::from_body(token.as_bytes());
+        publication::record_folder(&data, &dir)?;
+        let login_hash = ChunkId::from_body(token.as_bytes());
         let max_delete = MaxDelete { percent: self.max_delete };
         let keep = self.keep_at_server.into();
-        // With its own data directory, each change would be followed by another one.
-        let left_out = paths::private_folders(&dir, data.canonicalize().ok());
-        let settings = PublishSettings { dir, left_out, folder, keep, login, max_delete };
-        // Otherwise it would fetch its own files through the server, if a rule of this device pins them.
-        let store = StoreSettings { keeps_pinned: false, ..context.store_in(Some(data))? };
+        // Exclude private folders, including our own data directory. Publishing a change writes to that
+        // directory, which would in turn count as another change.
+        let excluded = paths::private_folders(&dir, data.canonicalize().ok());
+        let settings = PublishSettings { dir, excluded, folder, keep, login_hash, max_delete };
+        // Do not fetch pinned files, or a pin rule would make this device fetch its own files through the
+        // server.
+        let store = StoreSettings { fetch_pinned: false, ..context.store_in(Some(data))? };
         let plan = DaemonPlan { publish: Some(settings), ..plan(context, store, None, None) };
-        daemon::start(plan, self.daemon)
+        larder_daemon::start(plan, self.daemon)
     }
 }
 
-/// Returns the path of a folder without symlinks.
+/// Canonicalizes `dir`, and checks that it is a folder outside any Larder mount.
 fn local_folder(dir: &Path) -> Result<PathBuf> {
     let dir = dir.canonicalize().map_err(|e| Error::io(dir.display().to_string(), e))?;
     if !dir.is_dir() {
         return Err(Error::new(ErrorKind::NotADirectory, format!("{} is not a folder", dir.display())));
     }
     if mount_table::all()?.iter().any(|mount| dir.starts_with(&mount.dir)) {
-        let what = format!("{} is in a mount of Larder: its files are at a server already", dir.display());
-        return Err(Error::invalid(what));
+        let message =
+            format!("{} is inside a Larder mount, so its files are already on a server", dir.display());
+        return Err(Error::invalid(message));
     }
     Ok(dir)
 }

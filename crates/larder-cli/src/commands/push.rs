@@ -1,28 +1,28 @@
-//! `larder admin push`: shows what a device has not sent yet, and can wait for it. `control::status` answers
-//! it.
+//! `larder push`: shows a device's unsent changes, and optionally waits for their upload. Handled by
+//! `control::status`.
 
-use crate::cli::context::CliContext;
-use crate::cli::output::{Fields, count, number, size};
-use crate::cli::{escape, progress, target};
-use crate::clock::tick;
-use crate::config::StoreSettings;
-use crate::control::client;
-use crate::control::protocol::ControlRequest;
-use crate::control::status::{PushAnswer, UnsentChanges};
+use crate::context::CliContext;
+use crate::output::{Fields, count, number, size};
+use crate::{escape, progress, target};
 use clap::Args;
 use larder_core::Result;
+use larder_daemon::clock::tick;
+use larder_daemon::config::StoreSettings;
+use larder_daemon::control::client;
+use larder_daemon::control::protocol::ControlRequest;
+use larder_daemon::control::status::{PushResponse, UnsentChanges};
 use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Send local changes of a mount now, and show which are waiting
+/// Upload pending changes now, and show what is still waiting
 #[derive(Args, Debug)]
 pub struct PushArgs {
-    /// Mount point of a server's project or of all of them, or a path in a project [default: the current
-    /// directory if it is in such a mount, else all of them]
+    /// Mount point, or a path in a mounted project [default: the current directory if it is in a mounted
+    /// project, or else all mounts]
     path: Option<PathBuf>,
-    /// Wait until all changes are sent
+    /// Wait until all changes are uploaded
     #[arg(long)]
     wait: bool,
     /// Maximum time to wait, in seconds
@@ -31,46 +31,48 @@ pub struct PushArgs {
 }
 
 impl PushArgs {
-    /// Sends the changes, and prints what is left in all these projects together.
+    /// Uploads pending changes, and prints what remains across all selected projects.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let drives = context.resolve_all_on_device(self.path.as_deref())?;
         let timeout = if self.wait { Duration::from_secs(self.timeout) } else { Duration::ZERO };
         let started = tick();
-        let mut all = PushAnswer::default();
+        let mut combined = PushResponse::default();
         let mounts = target::mounted().unwrap_or_default();
-        let are_several = drives.len() > 1;
+        let has_several = drives.len() > 1;
         target::for_each_drive(drives, |(store, _)| {
-            if self.wait && !context.common.json {
-                say_why(&store)?;
+            if self.wait && !context.options.json {
+                announce_wait(&store)?;
             }
-            // The last one still gets the time to answer. Zero would not wait at all.
-            let left = timeout.saturating_sub(tick().since(started)).as_millis().max(1);
-            let wait_ms = if self.wait { u64::try_from(left).unwrap_or(u64::MAX) } else { 0 };
-            let mount = mounts.iter().find(|(data, _)| are_several && *data == store.data);
-            let answer = progress::ask(&store, ControlRequest::Push { wait_ms });
-            let answer = answer.map_err(|error| match mount {
-                Some((_, dir)) => error.about(dir.display()),
+            // Use at least 1 ms even after the timeout, because zero means not to wait at all.
+            let remaining_ms = timeout.saturating_sub(tick().since(started)).as_millis().max(1);
+            let wait_ms = if self.wait { u64::try_from(remaining_ms).unwrap_or(u64::MAX) } else { 0 };
+            let mount = mounts.iter().find(|(data, _)| has_several && *data == store.data);
+            let response = progress::send_request(&store, ControlRequest::Push { wait_ms });
+            let response = response.map_err(|error| match mount {
+                Some((_, dir)) => error.context(dir.display()),
                 None => error,
             });
-            all = together(std::mem::take(&mut all), client::decoded(&answer?)?);
+            combined = merge(std::mem::take(&mut combined), client::decode(&response?)?);
             Ok(())
         })?;
-        context.show(&json!(all), |answer: PushAnswer| text(&answer, context.common.verbose))?;
+        context.show(&json!(combined), |response: PushResponse| {
+            format_response(&response, context.options.verbose)
+        })?;
         Ok(ExitCode::SUCCESS)
     }
 }
 
-/// Returns the answers of two projects as one.
-fn together(one: PushAnswer, other: PushAnswer) -> PushAnswer {
-    let a = one.unsent;
-    let b = other.unsent;
-    let not_stored: Vec<String> = one.not_stored.into_iter().chain(other.not_stored).flatten().collect();
-    PushAnswer {
+/// Merges the responses of two projects.
+fn merge(first: PushResponse, second: PushResponse) -> PushResponse {
+    let a = first.unsent;
+    let b = second.unsent;
+    let not_stored: Vec<String> = first.not_stored.into_iter().chain(second.not_stored).flatten().collect();
+    PushResponse {
         unsent: UnsentChanges {
             changes: a.changes + b.changes,
             trouble: a.trouble.or(b.trouble),
             sent_bytes: a.sent_bytes + b.sent_bytes,
-            refused: a.refused + b.refused,
+            rejected: a.rejected + b.rejected,
             conflicts: a.conflicts + b.conflicts,
             recovered: a.recovered + b.recovered,
         },
@@ -78,48 +80,48 @@ fn together(one: PushAnswer, other: PushAnswer) -> PushAnswer {
     }
 }
 
-/// Says what the command is about to wait for.
-fn say_why(store: &StoreSettings) -> Result<()> {
-    let Some(answer) = client::ask_running(store, &ControlRequest::Push { wait_ms: 0 })? else {
+/// Prints what the command is about to wait for.
+fn announce_wait(store: &StoreSettings) -> Result<()> {
+    let Some(response) = client::send_to_running(store, &ControlRequest::Push { wait_ms: 0 })? else {
         return Ok(());
     };
-    let UnsentChanges { changes, trouble, .. } = client::decoded::<PushAnswer>(&answer)?.unsent;
+    let UnsentChanges { changes, trouble, .. } = client::decode::<PushResponse>(&response)?.unsent;
     if changes > 0 {
-        let why = trouble.map_or_else(String::new, |why| format!(": {why}"));
-        eprintln!("larder: waiting for {}{}", count(changes, "change"), escape::line(&why));
+        let reason = trouble.map_or_else(String::new, |reason| format!(": {reason}"));
+        eprintln!("larder: waiting for {}{}", count(changes, "change"), escape::line(&reason));
     }
     Ok(())
 }
 
-fn text(answer: &PushAnswer, verbose: bool) -> String {
+fn format_response(response: &PushResponse, verbose: bool) -> String {
     let mut fields = Fields::default();
-    add_changes(&mut fields, &answer.unsent, verbose);
-    fields.add_each("Not stored", answer.not_stored.iter().flatten());
-    let is_sent = answer.unsent.changes == 0 && answer.not_stored.is_none();
-    format!("{}{fields}", if is_sent { "Everything is sent\n" } else { "" })
+    add_changes(&mut fields, &response.unsent, verbose);
+    fields.add_each("Not stored", response.not_stored.iter().flatten());
+    let is_sent = response.unsent.changes == 0 && response.not_stored.is_none();
+    format!("{}{fields}", if is_sent { "All changes sent\n" } else { "" })
 }
 
-/// Adds what the server does not have yet, and what became of changes that it refused.
+/// Adds fields for unsent changes, and for the outcome of changes that the server rejected.
 pub fn add_changes(fields: &mut Fields, unsent: &UnsentChanges, verbose: bool) {
-    let UnsentChanges { changes, trouble, sent_bytes, refused, conflicts, recovered } = unsent;
-    let why = trouble.as_ref().map_or_else(String::new, |why| format!(": {why}"));
+    let UnsentChanges { changes, trouble, sent_bytes, rejected, conflicts, recovered } = unsent;
+    let reason = trouble.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
     if *changes > 0 {
-        fields.add("Not sent", format!("{}{why}", count(*changes, "change")));
+        fields.add("Not sent", format!("{}{reason}", count(*changes, "change")));
     }
     if *conflicts > 0 {
         let conflicts = count(*conflicts, "conflict");
-        let what = format!("{conflicts} since the start: `larder conflicts` lists those that are left");
-        fields.add("Conflicts", what);
+        let description = format!("{conflicts} since startup: list unresolved ones with `larder conflicts`");
+        fields.add("Conflicts", description);
     }
     if *recovered > 0 {
-        let what = "in a folder at the top of the drive: `larder conflicts` lists them";
-        let what = format!("{} {what}", number(*recovered));
-        fields.add("Recovered", what);
+        let description = "moved to a folder at the top of the drive: list them with `larder conflicts`";
+        let description = format!("{} {description}", number(*recovered));
+        fields.add("Recovered", description);
     }
     if verbose {
-        fields.add("Sent", format!("{} since the start", size(*sent_bytes)));
+        fields.add("Sent", format!("{} since startup", size(*sent_bytes)));
     }
-    if verbose && *refused > 0 {
-        fields.add("Refused", format!("{} since the start, all resolved", count(*refused, "change")));
+    if verbose && *rejected > 0 {
+        fields.add("Rejected", format!("{} since startup, all resolved", count(*rejected, "change")));
     }
 }

@@ -1,93 +1,109 @@
-//! Starts the server for `larder up`. `daemon` carries out the plan that is made here. `larder mount` and
-//! `larder publish` use `plan`, too.
+//! Builds the plan for `larder up`, which `larder-daemon` then runs. `larder mount` and `larder publish` also
+//! use `plan`.
 
-use crate::cli::context::CliContext;
-use crate::cli::prompt;
-use crate::config::options::{Common, ServerOptions};
-use crate::config::paths::{self, SERVICE_DATA};
-use crate::config::server::ServerSettings;
-use crate::config::{Config, StoreSettings};
-use crate::control::client;
-use crate::control::status::StatusAnswer;
-use crate::copy::start;
-use crate::daemon::run::{DaemonPlan, MountPlan, run};
-use crate::daemon::{self, http_server};
-use crate::drive::seat;
-use crate::remote::address::RemoteAddress;
+use crate::context::CliContext;
+use crate::prompt;
 use larder_core::{Error, Result};
+use larder_daemon::backup::start;
+use larder_daemon::config::options::{GlobalOptions, ServerOptions};
+use larder_daemon::config::paths::{self, SERVICE_DATA};
+use larder_daemon::config::server::ServerSettings;
+use larder_daemon::config::{Config, StoreSettings};
+use larder_daemon::control::client;
+use larder_daemon::control::status::StatusResponse;
+use larder_daemon::drive::instance_lock;
+use larder_daemon::http_server;
+use larder_daemon::remote::project_url::ProjectUrl;
+use larder_daemon::run::{DaemonPlan, MountPlan, run};
 use std::path::Path;
 use std::process::ExitCode;
 
 /// Serves the drive, and mounts it if `mount` is given.
 ///
 /// # Errors
-/// `Invalid` for a data directory that mirrors a server's project; errors from opening the drive, its
-/// copy and the listening socket.
+/// `Invalid` if the data directory mirrors a remote project; errors from opening the drive, its backup and
+/// the listening socket.
 pub fn serve(context: &CliContext, options: &ServerOptions, mount: Option<MountPlan>) -> Result<ExitCode> {
     let http = context.config.server(options)?;
-    let copy = context.config.copy(&options.copy)?;
+    let backup = context.config.backup(&options.backup)?;
     let store = context.store()?;
-    if RemoteAddress::read(&store.data)?.is_some() {
+    if ProjectUrl::read(&store.data)?.is_some() {
         return Err(Error::invalid(format!(
-            "{} mirrors a server's project: use `larder mount` for it, or choose a drive to serve \
-             with --data DIR",
+            "{} mirrors a server's project: mount it with `larder mount`, or choose a drive to serve with \
+             --data DIR",
             store.data.display()
         )));
     }
     if let Ok(Some(running)) = client::status(&store) {
-        return Err(runs_already(&running));
+        return Err(already_running_error(&running, &command_prefix(&store)));
     }
-    if let Some(database) = context.config.database(options, &copy)? {
+    if let Some(database) = context.config.database(options, &backup)? {
         if mount.is_some_and(|mount| Some(mount.dir) != paths::home().map(|home| home.join("Larder"))) {
-            return Err(seat::no_mounts());
+            return Err(instance_lock::mounts_unsupported_error());
         }
         let plan = DaemonPlan { admin_password: admin_password(), ..plan(context, store, Some(http), None) };
-        return daemon::turns::run(plan, copy, database).map(|()| ExitCode::SUCCESS);
+        return larder_daemon::cluster::run(plan, backup, database).map(|()| ExitCode::SUCCESS);
     }
-    seat::check_alone(&store.data)?;
-    if copy.url.is_some() {
-        // A server that cannot listen must not take a copy from another one.
+    instance_lock::check_standalone(&store.data)?;
+    if backup.url.is_some() {
+        // Check the port first: a server that cannot listen must not take over the backup from another
+        // server.
         drop(http_server::reserve(http.listen)?);
     }
-    let at = options.copy.at.as_deref();
-    if context.config.restores(&options.copy) {
-        // This comes before the background, where no terminal could ask for the key.
-        start::restore(&store, &copy, at, prompt::copy_key)?;
+    let at = options.backup.at.as_deref();
+    if context.config.should_restore(&options.backup) {
+        // Restore before moving to the background, while the terminal can still prompt for the key.
+        start::restore(&store, &backup, at, prompt::backup_key)?;
     } else if at.is_some() {
-        return Err(Error::invalid("--at needs --from"));
+        return Err(Error::invalid("--at requires --restore-from"));
     }
-    daemon::start_work(options.daemon, || {
-        let store = StoreSettings { copy: start::prepare(&store, &copy)?, ..store };
+    larder_daemon::start_with(options.daemon, || {
+        let store = StoreSettings { backup: start::prepare(&store, &backup)?, ..store };
         run(DaemonPlan { admin_password: admin_password(), ..plan(context, store, Some(http), mount) })
     })
 }
 
-/// Returns the error for a drive that is served or mounted already.
-fn runs_already(status: &StatusAnswer) -> Error {
+/// Returns the error for a drive that is already served or mounted.
+fn already_running_error(status: &StatusResponse, command: &str) -> Error {
     let mounts = status.mounts.iter().map(|dir| dir.display().to_string());
-    let places: Vec<String> = mounts.chain(status.url.clone()).collect();
+    let locations: Vec<String> = mounts.chain(status.url.clone()).collect();
     let pid = status.pid.unwrap_or_default();
-    let what = format!("Larder runs already, as process {pid}: {}", places.join(", "));
-    Error::conflict(what).advise(format!("`kill {pid}` ends it"))
+    let message = format!("Larder is already running (process {pid}): {}", locations.join(", "));
+    Error::conflict(message).with_hint(format!("stop it with `{command} stop`"))
 }
 
-/// Returns the plan of a process that keeps running.
+/// Builds the plan for a long-running process.
 pub fn plan(
     context: &CliContext,
     store: StoreSettings,
     http: Option<ServerSettings>,
     mount: Option<MountPlan>,
 ) -> DaemonPlan {
-    // The user may type the suggested commands without the options and variables of this one.
-    let usual = Config::load(&Common::default()).and_then(|config| config.store(&Common::default()));
-    let is_usual = usual.is_ok_and(|usual| usual.data == store.data);
-    let command = match store.data.display() {
-        // People run its commands as root.
+    let command_prefix = command_prefix(&store);
+    DaemonPlan {
+        store,
+        http,
+        mount,
+        publish: None,
+        admin_password: None,
+        command_prefix,
+        json: context.options.json,
+    }
+}
+
+/// Returns the prefix for suggested commands about this drive, such as `larder --data DIR`.
+fn command_prefix(store: &StoreSettings) -> String {
+    // Compare with the drive that a plain `larder` command would use, because the user may run a suggested
+    // command without the current options and environment variables.
+    let default_store =
+        Config::load(&GlobalOptions::default()).and_then(|config| config.store(&GlobalOptions::default()));
+    let is_default = default_store.is_ok_and(|default_store| default_store.data == store.data);
+    match store.data.display() {
+        // The system service is managed as root.
         _ if store.data == Path::new(SERVICE_DATA) => "sudo larder".into(),
-        _ if is_usual => "larder".into(),
+        _ if is_default => "larder".into(),
         data => format!("larder --data {data}"),
-    };
-    DaemonPlan { store, http, mount, publish: None, admin_password: None, command, json: context.common.json }
+    }
 }
 
 #[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]

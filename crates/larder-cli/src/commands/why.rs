@@ -1,18 +1,19 @@
-//! `larder admin why`: explains what a device stores of a file. `control::residency` answers it.
+//! `larder admin why`: explains which rule applies to a file and how much of it is stored locally. Handled by
+//! `control::residency`.
 
-use crate::cli::context::CliContext;
-use crate::cli::output::{Fields, count, size};
-use crate::control::protocol::ControlRequest;
-use crate::control::residency::WhyAnswer;
+use crate::context::CliContext;
+use crate::output::{Fields, count, size};
 use clap::Args;
 use larder_core::Result;
+use larder_daemon::control::protocol::ControlRequest;
+use larder_daemon::control::residency::WhyResponse;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Show which rule applies to a file, and what pinning would move
+/// Explain which rule applies to a file, and what pinning would transfer
 #[derive(Args, Debug)]
 pub struct WhyArgs {
-    /// File or folder, which may be hidden by a rule
+    /// File or folder, even one that a rule hides
     path: PathBuf,
 }
 
@@ -20,12 +21,15 @@ impl WhyArgs {
     /// Prints the rule and the sizes.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let (store, path) = context.resolve(&self.path)?;
-        context.answer(&store, ControlRequest::Why { path }, |answer: WhyAnswer| text(&answer))
+        context.request_and_show(&store, ControlRequest::Why { path }, |response: WhyResponse| {
+            format_why(&response)
+        })
     }
 }
 
-fn text(answer: &WhyAnswer) -> String {
-    let WhyAnswer { path, placement, rule, rule_number, by, on, files, total_bytes, here_bytes, .. } = answer;
+fn format_why(response: &WhyResponse) -> String {
+    let WhyResponse { path, placement, rule, rule_number, by, on, files, total_bytes, here_bytes, .. } =
+        response;
     let mut fields = Fields::default();
     fields.add("Path", path);
     fields.add("State", placement);
@@ -36,9 +40,9 @@ fn text(answer: &WhyAnswer) -> String {
         }
         _ => fields.add("Rule", "none applies"),
     }
-    let of = format!("{} of {} in {}", size(*here_bytes), size(*total_bytes), count(*files, "file"));
-    fields.add("Stored here", of);
-    fields.add("larder pin", format!("would fetch {}", size(answer.pin_would_fetch_bytes)));
-    fields.add("larder free", format!("would free {}", size(answer.free_would_give_bytes)));
+    let stored = format!("{} of {} in {}", size(*here_bytes), size(*total_bytes), count(*files, "file"));
+    fields.add("Stored here", stored);
+    fields.add("larder pin", format!("would fetch {}", size(response.pin_would_fetch_bytes)));
+    fields.add("larder free", format!("would free {}", size(response.free_would_give_bytes)));
     fields.to_string()
 }

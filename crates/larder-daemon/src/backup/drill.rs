@@ -1,15 +1,17 @@
-//! Tries a restore: gets the drive from its copy into a folder of its own, counts all files and folders,
-//! reads some files of each project, and removes the folder. It only reads in the bucket, so the server goes
-//! on, and it never uses what the server has on its disk.
+//! Restore drills, which test that a backup is usable.
+//!
+//! A drill restores the drive into a scratch folder, counts all files and folders, reads a sample of files
+//! from each project, and removes the folder. It only reads from the bucket, so the server keeps running, and
+//! it never uses data on the server's disk.
 
 use crate::config::StoreSettings;
-use crate::config::copy_record::DriveCopy;
-use crate::drive::open_drive::{OpenDrive, log_parts};
+use crate::config::backup_record::DriveBackup;
+use crate::drive::open_drive::{OpenDrive, log_deps};
 use crate::time::rfc3339;
 use larder_core::{Error, Node, NodeId, Result, name, stop};
 use larder_drive::maintenance::TaskProgress;
 use larder_drive::{Drive, LocalState};
-use larder_store::log::copy::{Restore, restore};
+use larder_store::log::backup::{RestoreMode, restore};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
@@ -17,115 +19,131 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The folder in the data directory. /tmp is often small, and is not as private.
-const FOLDER: &str = "drill";
-/// The number of times that a file is picked in each project.
-const PICKS: usize = 16;
-/// The most files that are read in all projects.
-const FILES_MAX: u64 = 256;
-/// The most entries of a folder from which one is picked.
-const ENTRIES_MAX: usize = 1000;
-/// The most bytes that are read at the beginning of a file, and at its end.
-const READ_MAX_BYTES: u64 = 256 << 10;
+/// Name of the scratch folder inside the data directory. `/tmp` is often small, and is less private.
+const SCRATCH_FOLDER: &str = "drill";
+/// Number of attempts to pick a random file in each project.
+const SAMPLES_PER_PROJECT: usize = 16;
+/// Maximum number of files read across all projects.
+const MAX_FILES: u64 = 256;
+/// Maximum number of entries per folder to pick from.
+const MAX_ENTRIES: usize = 1000;
+/// Maximum number of bytes read at each end of a file.
+const MAX_READ_BYTES: u64 = 256 << 10;
 
-/// Lets one drill at a time use the folder.
+/// Ensures that only one drill at a time uses the scratch folder.
 static RUNNING: Mutex<()> = Mutex::new(());
 
-/// The answer to `larder copy drill`.
+/// The response to `larder backup drill`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct DrillAnswer {
-    /// The time of the newest state in the copy.
+pub struct DrillResponse {
+    /// The time of the newest restore point in the backup.
     pub as_of: String,
-    /// Bytes that were received before the drive could be opened.
+    /// Bytes downloaded before the drive could be opened.
     pub received_bytes: u64,
-    /// The time until it was open.
+    /// How long it took to restore and open the drive, in milliseconds.
     pub opened_ms: u64,
-    /// The time of the whole drill.
+    /// How long the whole drill took, in milliseconds.
     pub took_ms: u64,
+    /// Number of projects checked.
     pub projects: u64,
-    /// Files, folders and others, also deleted ones that the history still has.
+    /// Number of files, folders and other nodes, including deleted ones that are still in the history.
     pub nodes: u64,
+    /// Number of files sampled.
     pub read_files: u64,
+    /// Bytes read from the sampled files.
     pub read_bytes: u64,
 }
 
-/// Runs a drill for the drive with these settings.
+/// Runs a restore drill for the drive with the settings `live_settings`.
 ///
 /// # Errors
-/// `NotFound` if the copy cannot be restored yet; `Corrupt` if it is damaged; `Conflict` if a drill runs
-/// already; `Unavailable` from the bucket; `NoSpace`.
-pub fn drill(own: &StoreSettings, copy: &DriveCopy, progress: &dyn Fn(TaskProgress)) -> Result<DrillAnswer> {
-    let _running = RUNNING.try_lock().ok_or_else(|| Error::conflict("a drill runs already"))?;
-    let copy = DriveCopy { tail: None, ..copy.clone() };
-    let settings = StoreSettings { data: own.data.join(FOLDER), copy: Some(copy.clone()), ..own.clone() };
-    // A process may have died during the last one.
-    remove(&settings.data)?;
-    let answer = try_restore(&settings, &copy, progress);
-    let removed = remove(&settings.data);
-    answer.and_then(|answer| removed.map(|()| answer))
+/// - `NotFound` if the backup cannot be restored yet.
+/// - `Corrupt` if the backup is damaged.
+/// - `Conflict` if a drill is already running.
+/// - `Unavailable` if the bucket is unreachable.
+/// - `NoSpace` if the disk is full.
+pub fn drill(
+    live_settings: &StoreSettings,
+    backup: &DriveBackup,
+    progress: &dyn Fn(TaskProgress),
+) -> Result<DrillResponse> {
+    let _running = RUNNING.try_lock().ok_or_else(|| Error::conflict("a restore drill is already running"))?;
+    let backup = DriveBackup { primary_lease: None, ..backup.clone() };
+    let settings = StoreSettings {
+        data: live_settings.data.join(SCRATCH_FOLDER),
+        backup: Some(backup.clone()),
+        ..live_settings.clone()
+    };
+    // Clean up in case a process died during the previous drill.
+    remove_scratch_folder(&settings.data)?;
+    let response = restore_and_check(&settings, &backup, progress);
+    let removed = remove_scratch_folder(&settings.data);
+    response.and_then(|response| removed.map(|()| response))
 }
 
-fn remove(folder: &Path) -> Result<()> {
+fn remove_scratch_folder(folder: &Path) -> Result<()> {
     match std::fs::remove_dir_all(folder) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-            Err(Error::io("remove the folder of a drill", e))
+            Err(Error::io("remove the drill's scratch folder", e))
         }
         _ => Ok(()),
     }
 }
 
-fn try_restore(
+fn restore_and_check(
     settings: &StoreSettings,
-    copy: &DriveCopy,
+    backup: &DriveBackup,
     progress: &dyn Fn(TaskProgress),
-) -> Result<DrillAnswer> {
-    let step = |what: &str| progress(TaskProgress { what: what.into(), ..TaskProgress::default() });
+) -> Result<DrillResponse> {
+    let report_step = |what: &str| progress(TaskProgress { what: what.into(), ..TaskProgress::default() });
     let started = Instant::now();
-    step("Restoring");
-    let restored = restore(&settings.data, &log_parts(settings)?, &copy.parts, Restore::Look { at: None })?;
+    report_step("Restoring");
+    let restored =
+        restore(&settings.data, &log_deps(settings)?, &backup.deps, RestoreMode::Inspect { at: None })?;
     let opened = OpenDrive::open(settings)?;
-    let mut answer = DrillAnswer {
+    let mut response = DrillResponse {
         as_of: rfc3339(restored.as_of),
         received_bytes: restored.received_bytes,
         opened_ms: started.elapsed().as_millis() as u64,
-        ..DrillAnswer::default()
+        ..DrillResponse::default()
     };
-    step("Checking");
-    let checked = check(&opened, &mut answer);
+    report_step("Checking");
+    let checked = check(&opened, &mut response);
     checked.and(opened.close())?;
-    Ok(DrillAnswer { took_ms: started.elapsed().as_millis() as u64, ..answer })
+    Ok(DrillResponse { took_ms: started.elapsed().as_millis() as u64, ..response })
 }
 
-fn check(opened: &OpenDrive, answer: &mut DrillAnswer) -> Result<()> {
+fn check(opened: &OpenDrive, response: &mut DrillResponse) -> Result<()> {
     opened.store.check_complete()?;
     let projects = &opened.maintenance.projects;
     if !projects.recount(opened.drive.now())?.is_empty() {
-        let what = "the restored drive does not have as many files as it has counted";
-        return Err(Error::corrupt(what).advise("run `larder admin scrub` and `larder copy verify`"));
+        let message = "the restored drive's file count does not match its counters";
+        return Err(Error::corrupt(message).with_hint("run `larder admin scrub` and `larder backup verify`"));
     }
-    answer.nodes = projects.counts()?.nodes;
-    opened.team()?.drives().each(|drive| {
-        answer.projects += 1;
+    response.nodes = projects.counts()?.nodes;
+    opened.services()?.drives().for_each_drive(|drive| {
+        response.projects += 1;
         let mut seen = HashSet::new();
-        for _ in 0..PICKS {
+        for _ in 0..SAMPLES_PER_PROJECT {
             stop::check()?;
-            if answer.read_files < FILES_MAX
-                && let Some(file) = pick(drive)?.filter(|file| seen.insert(file.id))
+            if response.read_files < MAX_FILES
+                && let Some(file) = pick_random_file(drive)?.filter(|file| seen.insert(file.id))
             {
-                answer.read_bytes += read(drive, &file)?;
-                answer.read_files += 1;
+                response.read_bytes += read_both_ends(drive, &file)?;
+                response.read_files += 1;
             }
         }
         Ok(())
     })
 }
 
-/// Goes down from the top folder by chance. Returns the file at which that ends, unless only a device has it.
-fn pick(drive: &Drive) -> Result<Option<Node>> {
+/// Takes a random walk down from the root folder, and returns the file where it ends. Returns `None` if the
+/// walk does not end at a file, or if the file's content is only on a device.
+fn pick_random_file(drive: &Drive) -> Result<Option<Node>> {
     let mut folder = NodeId::ROOT;
-    for _ in 0..name::DEPTH_MAX {
-        let mut entries = drive.tree().list(folder, None, ENTRIES_MAX)?;
+    for _ in 0..name::MAX_PATH_DEPTH {
+        let mut entries = drive.tree().list(folder, None, MAX_ENTRIES)?;
         let Some(index) = (crate::random::jitter() as usize).checked_rem(entries.len()) else { break };
         let node = entries.swap_remove(index).node;
         if !node.is_folder() {
@@ -137,18 +155,19 @@ fn pick(drive: &Drive) -> Result<Option<Node>> {
     Ok(None)
 }
 
-/// Reads the beginning and the end of a file, which verifies these chunks. Returns the number of bytes.
-fn read(drive: &Arc<Drive>, file: &Node) -> Result<u64> {
+/// Reads the start and end of a file, which verifies those chunks. Returns the number of bytes read.
+fn read_both_ends(drive: &Arc<Drive>, file: &Node) -> Result<u64> {
     let reader = drive.reader(file)?;
     let size_bytes = reader.size_bytes();
-    let first = size_bytes.min(READ_MAX_BYTES);
+    let first_range_end = size_bytes.min(MAX_READ_BYTES);
     let mut read_bytes = 0;
-    for (mut offset, end) in [(0, first), (size_bytes.saturating_sub(READ_MAX_BYTES).max(first), size_bytes)]
+    for (mut offset, end) in
+        [(0, first_range_end), (size_bytes.saturating_sub(MAX_READ_BYTES).max(first_range_end), size_bytes)]
     {
         while offset < end {
             let length = reader.read(offset, (end - offset) as usize)?.len() as u64;
             if length == 0 {
-                return Err(Error::corrupt("a restored file is shorter than its size"));
+                return Err(Error::corrupt("a restored file is truncated"));
             }
             offset += length;
             read_bytes += length;

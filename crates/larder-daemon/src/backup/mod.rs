@@ -1,9 +1,9 @@
-//! The copy of a drive in an S3 bucket, as far as the program deals with it. The store decides what is sent,
-//! evicted and deleted.
+//! The daemon's part in backing up a drive to an S3 bucket. The store decides what to upload, offload and
+//! delete.
 //!
-//! - `start` checks the settings of a start against the data directory and the bucket, and restores a drive.
-//! - `status` says how far the copy is, and what it costs.
-//! - `drill` tries a restore.
+//! - `start` validates the startup settings against the data directory and the bucket, and restores a drive.
+//! - `status` reports the backup's progress and estimated cost.
+//! - `drill` tests a restore.
 
 pub mod drill;
 pub mod start;

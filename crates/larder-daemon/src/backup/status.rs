@@ -1,132 +1,142 @@
-//! The state of a copy, for `larder copy status`, `doctor` and the health of a server. It has no secret.
+//! The status of a backup, for `larder backup status`, `doctor` and the server's health check. It contains no
+//! secrets.
 
-use crate::config::copy_record::{DriveCopy, KEY_FILE};
+use crate::config::backup_record::{DriveBackup, KEY_FILE};
 use crate::drive::open_drive::OpenDrive;
 use crate::time::rfc3339;
 use larder_core::SECOND_NS;
-use larder_store::log::copy::CopyRole;
+use larder_store::log::backup::BackupRole;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-/// A copy is late if its oldest unsent byte has waited this much longer than it should, in seconds. A large
-/// upload or a short fault takes less.
-const LATE_S: u64 = 300;
-/// List price of a GiB for a month, in US dollars. Source: Amazon S3 Standard in us-east-1.
-pub const GIB_USD: f64 = 0.023;
-/// The same for a thousand objects that are stored.
-pub const THOUSAND_PUTS_USD: f64 = 0.005;
-/// A small change takes one object, and two reads that cost a twelfth each. Some take a whole state.
-const PUTS_PER_LAG: f64 = 1.2;
-/// Eviction keeps more than this free, or more than a tenth of a small disk.
-const FREE_MIN_BYTES: u64 = 512 << 20;
-/// Seconds of a month.
+/// A backup counts as late once its oldest unsent byte has waited this many seconds beyond the backup
+/// interval. A large upload or a brief outage takes less than that.
+const LATE_THRESHOLD_S: u64 = 300;
+/// List price per GiB-month, in US dollars. Source: Amazon S3 Standard in us-east-1.
+pub const USD_PER_GIB_MONTH: f64 = 0.023;
+/// List price per thousand PUT requests, in US dollars, from the same source as [`USD_PER_GIB_MONTH`].
+pub const USD_PER_THOUSAND_PUTS: f64 = 0.005;
+/// The request cost of one backup interval, expressed as a number of PUTs. Backing up a small change takes
+/// one PUT and two reads, and a read costs a twelfth as much as a PUT. Some changes also upload a full backup
+/// manifest.
+const PUTS_PER_INTERVAL: f64 = 1.2;
+/// Offloading keeps more than this many bytes free. On a small disk, it keeps more than a tenth of the disk
+/// free instead.
+const MIN_FREE_BYTES: u64 = 512 << 20;
+/// Seconds in a month.
 const MONTH_S: f64 = 30.0 * 86_400.0;
 
-/// The state of a copy.
+/// The status of a backup.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct CopyAnswer {
+pub struct BackupResponse {
+    /// The S3 URL of the backup.
     pub url: String,
-    /// The file with the key.
+    /// Path of the key file.
     pub key_file: String,
+    /// This server's role with respect to the backup.
     pub role: Role,
-    /// The machine that has continued the drive.
+    /// The host that has taken over the drive, if this server was replaced.
     pub replaced_by: Option<String>,
-    /// The time at which the drive was as a view shows it.
+    /// For a point-in-time view, the time that it shows.
     pub view_of: Option<String>,
+    /// The backup's epoch, which increases whenever another server takes over the drive.
     pub generation: u32,
-    /// True if the drive can be restored from it.
+    /// True if the drive can be restored from the backup.
     pub is_complete: bool,
-    /// The time after which changes are sent.
+    /// The backup interval, in seconds.
     pub lag_s: u64,
-    /// The age of the oldest byte that is not sent.
+    /// Age of the oldest byte that is not yet backed up, in seconds.
     pub late_s: u64,
+    /// Bytes that are not yet backed up.
     pub unsent_bytes: u64,
-    /// The size of the present drive in the bucket.
+    /// Bytes in the bucket that the current drive needs.
     pub copied_bytes: u64,
-    /// The size of what only its past needs.
+    /// Bytes in the bucket that only older restore points need.
     pub kept_bytes: u64,
-    /// What the log occupies on the disk.
+    /// Bytes that the log occupies on the local disk.
     pub local_bytes: u64,
-    /// The oldest time that `--at` finds.
+    /// The oldest restore point available to `--at`.
     pub oldest: Option<String>,
-    /// Why the last attempt failed.
+    /// The error from the last backup attempt, if it failed.
     pub error: Option<String>,
-    /// What the bytes in the bucket cost in a month, at [`GIB_USD`].
+    /// Estimated monthly storage cost, at [`USD_PER_GIB_MONTH`].
     pub storage_usd: f64,
-    /// What small changes at all times cost in a month, at [`THOUSAND_PUTS_USD`].
+    /// Estimated monthly request cost if there are small changes around the clock, at
+    /// [`USD_PER_THOUSAND_PUTS`].
     pub requests_usd: f64,
 }
 
-/// What a server is to its copy.
+/// A server's role with respect to its backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// It has not reached the bucket since it opened the drive.
+    /// The server has not reached the bucket since it opened the drive.
     #[default]
     Unknown,
-    /// It sends its changes.
+    /// The server is the primary, and backs up its changes.
     Owner,
-    /// Another server has continued the drive.
+    /// Another server has taken over the drive.
     Replaced,
-    /// It shows the past.
+    /// The server shows a point-in-time view.
     View,
 }
 
-impl CopyAnswer {
-    /// Returns the state of the copy of a drive, if it has one. Needs no network.
+impl BackupResponse {
+    /// Returns the status of a drive's backup, if it has one. Does not access the network.
     pub fn read(opened: &OpenDrive) -> Option<Self> {
-        let (copy, DriveCopy { record, parts, .. }) = opened.copy()?;
-        let status = copy.status();
-        let lag_s = (parts.settings.lag_ns / SECOND_NS).max(1) as u64;
+        let (backup, DriveBackup { record, deps, .. }) = opened.backup()?;
+        let status = backup.status();
+        let interval_s = (deps.settings.interval_ns / SECOND_NS).max(1) as u64;
         let (role, replaced_by) = match status.role {
-            CopyRole::Unknown => (Role::Unknown, None),
-            CopyRole::Owner => (Role::Owner, None),
-            CopyRole::Replaced { host } => (Role::Replaced, Some(host)),
-            CopyRole::Detached => (Role::View, None),
+            BackupRole::Unknown => (Role::Unknown, None),
+            BackupRole::Primary => (Role::Owner, None),
+            BackupRole::Replaced { host } => (Role::Replaced, Some(host)),
+            BackupRole::Detached => (Role::View, None),
         };
-        let stored_gib = (status.copied_bytes + status.kept_bytes) as f64 / f64::from(1 << 30);
+        let stored_gib = (status.current_bytes + status.retained_bytes) as f64 / f64::from(1 << 30);
         Some(Self {
             url: record.url.clone(),
             key_file: opened.data().join(KEY_FILE).display().to_string(),
             role,
             replaced_by,
             view_of: record.view.as_ref().map(|view| view.as_of.clone()),
-            generation: status.generation,
+            generation: status.epoch,
             is_complete: status.is_complete,
-            lag_s,
-            late_s: (status.late_ns / SECOND_NS).max(0) as u64,
+            lag_s: interval_s,
+            late_s: (status.lag_ns / SECOND_NS).max(0) as u64,
             unsent_bytes: status.unsent_bytes,
-            copied_bytes: status.copied_bytes,
-            kept_bytes: status.kept_bytes,
+            copied_bytes: status.current_bytes,
+            kept_bytes: status.retained_bytes,
             local_bytes: status.local_bytes,
-            oldest: status.oldest.map(rfc3339),
+            oldest: status.oldest_restore_point.map(rfc3339),
             error: status.error,
-            storage_usd: stored_gib * GIB_USD,
-            requests_usd: MONTH_S / lag_s as f64 * PUTS_PER_LAG * THOUSAND_PUTS_USD / 1000.0,
+            storage_usd: stored_gib * USD_PER_GIB_MONTH,
+            requests_usd: MONTH_S / interval_s as f64 * PUTS_PER_INTERVAL * USD_PER_THOUSAND_PUTS / 1000.0,
         })
     }
 
-    /// Returns true if changes wait much longer than they should.
+    /// Returns true if changes have been waiting much longer than the backup interval.
     pub fn is_late(&self) -> bool {
-        matches!(self.role, Role::Unknown | Role::Owner) && self.late_s > self.lag_s + LATE_S
+        matches!(self.role, Role::Unknown | Role::Owner) && self.late_s > self.lag_s + LATE_THRESHOLD_S
     }
 
-    /// Returns true if an admin has nothing to deal with.
-    pub fn is_well(&self) -> bool {
+    /// Returns true if the backup is healthy and needs no attention from an admin.
+    pub fn is_healthy(&self) -> bool {
         self.role != Role::Replaced && self.error.is_none() && !self.is_late()
     }
 }
 
-/// Returns the free bytes of the disk of `data`, which users of a drive with a copy do not see.
+/// Returns the free space on the disk that holds `data`. This is not the free space that users see, which for
+/// a drive with a backup is based on the configured drive size.
 pub fn disk_free_bytes(data: &Path) -> Option<u64> {
     rustix::fs::statvfs(data).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Returns true if the disk of `data` is fuller than eviction lets it get.
+/// Returns true if the disk that holds `data` has less free space than offloading normally maintains.
 pub fn is_disk_full(data: &Path) -> bool {
     rustix::fs::statvfs(data).is_ok_and(|disk| {
-        let least_bytes = FREE_MIN_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 10);
-        disk.f_bavail.saturating_mul(disk.f_frsize) < least_bytes
+        let min_free_bytes = MIN_FREE_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 10);
+        disk.f_bavail.saturating_mul(disk.f_frsize) < min_free_bytes
     })
 }

@@ -1,40 +1,47 @@
-//! What a data directory remembers of its copy, so that it opens without any setting. The files hold secrets:
-//! only their owner can read them, and they are never part of the copy or of a message.
+//! The backup configuration saved in a data directory, which lets the drive be opened without any flags.
+//!
+//! These files contain secrets. Only their owner can read them, and their contents never appear in the backup
+//! or in a message.
 
 use super::key_file::read_key;
 use crate::actor::host_name;
+use larder_backends::postgres::PrimaryLease;
+use larder_backends::s3::{S3, S3Credentials, S3Url};
 use larder_core::{Error, Result, hex};
 use larder_drive::Clock;
-use larder_engines::postgres::Ownership;
-use larder_engines::s3::{S3, S3Credentials, S3Url};
-use larder_http::tls::{acme, self_signed};
+use larder_server::tls::{acme, self_signed};
 use larder_store::log::Disk;
-use larder_store::log::copy::{CopyParts, CopySettings, has_copy};
+use larder_store::log::backup::{BackupDeps, BackupSettings, has_backup};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The file with the key, as `--copy-key` reads it.
+/// Name of the key file, in the format that `--backup-key` accepts. Existing drives rely on this name.
 pub const KEY_FILE: &str = "copy-key";
-/// The file with the [`CopyRecord`].
+/// Name of the file that stores the [`BackupRecord`].
 const RECORD_FILE: &str = "copy.json";
-/// The files besides the log without which a restored server would be another one for its clients.
-const FILES: [&str; 4] = [self_signed::CERT, self_signed::KEY, acme::CERTIFICATE, acme::RECORD];
+/// Files that are backed up along with the log, so that a restored server presents the same TLS identity to
+/// its clients.
+const TLS_FILES: [&str; 4] =
+    [self_signed::CERT_FILE, self_signed::KEY_FILE, acme::CERTIFICATE_FILE, acme::RECORD_FILE];
 
-/// Where a copy is, and how it is kept.
+/// The saved location and settings of a backup.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyRecord {
+pub struct BackupRecord {
+    /// The S3 URL of the backup.
     pub url: String,
+    /// The credentials for the bucket.
     pub credentials: Credentials,
-    pub numbers: CopyNumbers,
-    /// Set if the data directory only shows the past.
-    pub view: Option<PastView>,
-    /// True until a start has shown the key that Larder has made.
+    /// The backup interval, retention and size limits.
+    pub numbers: BackupTuning,
+    /// Set if the data directory is only a point-in-time view of the drive.
+    pub view: Option<PointInTimeView>,
+    /// True if Larder generated the key and has not yet shown it at startup.
     #[serde(default)]
     pub has_new_key: bool,
-    /// It has a file of its own.
+    /// The backup's encryption key. It is stored in a separate file, [`KEY_FILE`].
     #[serde(skip)]
     pub key: [u8; 32],
 }
@@ -42,47 +49,56 @@ pub struct CopyRecord {
 /// The credentials for a bucket.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credentials {
+    /// The access key ID.
     pub id: String,
+    /// The secret access key.
     pub secret: String,
+    /// The session token, for temporary credentials.
     pub session_token: Option<String>,
 }
 
-/// The numbers that an operator has set. Others have the defaults of the store.
+/// Numeric backup settings chosen by the operator. Unset values use the store's defaults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopyNumbers {
+pub struct BackupTuning {
+    /// How long changes may wait before they are backed up, in nanoseconds.
     pub lag_ns: Option<i64>,
+    /// How long restore points are retained, in nanoseconds.
     pub keep_ns: Option<i64>,
+    /// The drive's capacity in bytes, as reported to `df` and to devices.
     pub drive_bytes: Option<u64>,
-    /// `u64::MAX` ends an earlier limit.
+    /// Local disk usage in bytes above which data is offloaded. `u64::MAX` removes a previously saved limit.
     pub local_bytes: Option<u64>,
 }
 
-/// The past that a data directory shows.
+/// The point in time that a data directory shows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PastView {
-    /// The argument of `--at`, which may be relative.
+pub struct PointInTimeView {
+    /// The `--at` argument as given, which may be a relative time.
     pub asked: String,
-    /// The time of the state that was found.
+    /// The time of the restore point that was selected.
     pub as_of: String,
 }
 
-/// A copy with its client, ready for the store.
+/// A backup configuration together with its S3 client, ready to be passed to the store.
 #[derive(Clone)]
-pub struct DriveCopy {
-    pub record: CopyRecord,
-    pub parts: CopyParts,
-    /// Holds the end of the log, if this server has just taken the drive over.
-    pub tail: Option<Arc<Ownership>>,
+pub struct DriveBackup {
+    /// The backup's location and settings.
+    pub record: BackupRecord,
+    /// The S3 client, key and settings in the form that the store needs.
+    pub deps: BackupDeps,
+    /// The primary's lease, which also stores the WAL tail. Set only if this server has just become the
+    /// primary of a cluster.
+    pub primary_lease: Option<Arc<PrimaryLease>>,
 }
 
-impl CopyRecord {
-    /// Reads the record of a drive that has a copy. Returns `None` for any other directory, and if the file
-    /// is missing.
+impl BackupRecord {
+    /// Reads the saved backup configuration. Returns `None` if `data` does not contain a drive with a backup,
+    /// or if the record or key file is missing.
     ///
     /// # Errors
     /// `Invalid` if the record or the key cannot be read.
     pub fn read(data: &Path) -> Result<Option<Self>> {
-        if !has_copy(data) {
+        if !has_backup(data) {
             return Ok(None);
         }
         let path = data.join(RECORD_FILE);
@@ -90,91 +106,94 @@ impl CopyRecord {
             Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
             read => read.map_err(|e| Error::io(path.display().to_string(), e))?,
         };
-        // The message of the parser could quote a secret.
+        // Drop the parser's error message, because it could quote a secret.
         let record: Self = serde_json::from_slice(&bytes).map_err(|_| {
-            let advice = "delete it, and start once with --copy and the credentials";
-            Error::invalid(format!("{} is damaged", path.display())).advise(advice)
+            let hint = "delete it, and start once with --backup and the credentials";
+            Error::invalid(format!("{} is damaged", path.display())).with_hint(hint)
         })?;
         if !data.join(KEY_FILE).exists() {
             return Ok(None);
         }
-        Ok(Some(Self { key: read_key(&data.join(KEY_FILE), "the key of the copy")?, ..record }))
+        Ok(Some(Self { key: read_key(&data.join(KEY_FILE), "the backup key")?, ..record }))
     }
 
     /// Saves the record and the key.
     pub fn save(&self, data: &Path) -> Result<()> {
         let folder = Disk::new(data.to_owned(), None);
-        folder.replace(KEY_FILE, format!("{}\n", hex::digits(&self.key)).as_bytes())?;
-        folder.replace(RECORD_FILE, &serde_json::to_vec_pretty(self).expect("text becomes JSON"))
+        folder.replace(KEY_FILE, format!("{}\n", hex::encode(&self.key)).as_bytes())?;
+        folder.replace(RECORD_FILE, &serde_json::to_vec_pretty(self).expect("the record serializes to JSON"))
     }
 
-    /// Notes that the key was shown.
-    pub fn note_key_shown(&self, data: &Path) -> Result<()> {
+    /// Records that the generated key has been shown to the user.
+    pub fn mark_key_shown(&self, data: &Path) -> Result<()> {
         if self.has_new_key { Self { has_new_key: false, ..self.clone() }.save(data) } else { Ok(()) }
     }
 
-    /// Removes the record with its credentials. The key stays, because the objects in the bucket do.
+    /// Removes the record, including the credentials. The key is kept, because the encrypted objects remain
+    /// in the bucket.
     pub fn remove(data: &Path) -> Result<()> {
         std::fs::remove_file(data.join(RECORD_FILE)).map_err(|e| Error::io(RECORD_FILE, e))
     }
 
-    /// Makes the client of the bucket. That needs no network.
+    /// Creates the S3 client. Does not access the network.
     ///
     /// # Errors
-    /// `Invalid` for a URL that cannot be parsed.
-    pub fn connect(self) -> Result<DriveCopy> {
+    /// `Invalid` if the URL cannot be parsed.
+    pub fn connect(self) -> Result<DriveBackup> {
         let Credentials { id, secret, session_token } = self.credentials.clone();
         let objects = S3::new(&self.url.parse::<S3Url>()?, S3Credentials { id, secret, session_token })?;
-        let usual = CopySettings::default();
-        let settings = CopySettings {
-            lag_ns: self.numbers.lag_ns.unwrap_or(usual.lag_ns),
-            keep_ns: self.numbers.keep_ns.unwrap_or(usual.keep_ns),
-            drive_bytes: self.numbers.drive_bytes.unwrap_or(usual.drive_bytes),
+        let defaults = BackupSettings::default();
+        let settings = BackupSettings {
+            interval_ns: self.numbers.lag_ns.unwrap_or(defaults.interval_ns),
+            retention_ns: self.numbers.keep_ns.unwrap_or(defaults.retention_ns),
+            drive_bytes: self.numbers.drive_bytes.unwrap_or(defaults.drive_bytes),
             local_bytes: self.numbers.local_bytes.filter(|bytes| *bytes < u64::MAX),
-            files: FILES.map(str::to_owned).to_vec(),
+            files: TLS_FILES.map(str::to_owned).to_vec(),
         };
         let clock = Clock::system();
-        let parts = CopyParts {
+        let deps = BackupDeps {
             objects: Arc::new(objects),
             key: self.key,
             host: host_name(),
             now: Arc::new(move || clock.now()),
             settings,
         };
-        Ok(DriveCopy { record: self, parts, tail: None })
+        Ok(DriveBackup { record: self, deps, primary_lease: None })
     }
 }
 
-impl CopyNumbers {
-    /// Returns these numbers, and those of `earlier` where there is none.
-    pub fn or(self, earlier: Self) -> Self {
+impl BackupTuning {
+    /// Fills in any unset values from `fallback`.
+    pub fn or(self, fallback: Self) -> Self {
         Self {
-            lag_ns: self.lag_ns.or(earlier.lag_ns),
-            keep_ns: self.keep_ns.or(earlier.keep_ns),
-            drive_bytes: self.drive_bytes.or(earlier.drive_bytes),
-            local_bytes: self.local_bytes.or(earlier.local_bytes),
+            lag_ns: self.lag_ns.or(fallback.lag_ns),
+            keep_ns: self.keep_ns.or(fallback.keep_ns),
+            drive_bytes: self.drive_bytes.or(fallback.drive_bytes),
+            local_bytes: self.local_bytes.or(fallback.local_bytes),
         }
     }
 }
 
-impl DriveCopy {
-    /// Returns the copy that a data directory remembers, if its drive has one.
+impl DriveBackup {
+    /// Loads the backup configuration saved in a data directory. Returns `None` if the drive has no backup.
     ///
     /// # Errors
-    /// `Invalid` if it has one, but does not know where.
-    pub fn remembered(data: &Path) -> Result<Option<Self>> {
-        match CopyRecord::read(data)? {
-            None if has_copy(data) => {
-                let what = format!("the drive in {} has a copy, but does not know where", data.display());
-                Err(Error::invalid(what).advise("start it once with --copy, --copy-key and the credentials"))
+    /// `Invalid` if the drive has a backup but its saved configuration is missing.
+    pub fn load(data: &Path) -> Result<Option<Self>> {
+        match BackupRecord::read(data)? {
+            None if has_backup(data) => {
+                let message =
+                    format!("the drive in {} has a backup, but its location is unknown", data.display());
+                Err(Error::invalid(message)
+                    .with_hint("start it once with --backup, --backup-key and the credentials"))
             }
-            record => record.map(CopyRecord::connect).transpose(),
+            record => record.map(BackupRecord::connect).transpose(),
         }
     }
 }
 
-impl fmt::Debug for DriveCopy {
+impl fmt::Debug for DriveBackup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DriveCopy").field("url", &self.record.url).finish_non_exhaustive()
+        f.debug_struct("DriveBackup").field("url", &self.record.url).finish_non_exhaustive()
     }
 }

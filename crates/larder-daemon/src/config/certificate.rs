@@ -1,61 +1,63 @@
-//! Settings of a server's certificate, which comes from files, from the server itself, or from an authority.
-//! Only one of these sources may be set. `larder-http` reads or obtains the certificate later.
+//! TLS certificate settings. A certificate is loaded from files, self-signed, or issued by an ACME CA, and
+//! only one of these sources may be configured. `larder-server` loads or obtains the certificate later.
 
 use super::Config;
 use super::options::ServerOptions;
 use http::Uri;
+use larder_client::TrustAnchor;
 use larder_core::{Error, Result};
-use larder_http::tls::acme::AcmeSettings;
-use larder_http::tls::{CertificateSource, TlsFiles, certificates};
-use larder_remote::TrustAnchor;
+use larder_server::tls::acme::AcmeSettings;
+use larder_server::tls::{CertificateSource, TlsFiles, certificates};
 use rustls::pki_types::DnsName;
 
 /// Default of `--tls-acme-directory`.
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
-/// The most names in a certificate, as at Let's Encrypt.
-const DOMAINS_MAX: usize = 100;
+/// Maximum number of names in a certificate. Let's Encrypt has the same limit.
+const MAX_DOMAINS: usize = 100;
 
 impl Config {
-    /// Returns where the certificate of a server comes from, or `None` if it has none.
+    /// Returns the source of the server's certificate, or `None` if no source is configured.
     ///
     /// # Errors
-    /// `Invalid`, naming the flag, or the file and the key.
+    /// `Invalid`, naming the offending flag or configuration key.
     pub(super) fn certificate(&self, options: &ServerOptions) -> Result<Option<CertificateSource>> {
         let is_self_signed = options.tls_self_signed.or(self.file.tls_self_signed).unwrap_or(false);
         let self_signed = is_self_signed.then_some(CertificateSource::SelfSigned);
         let sources = [
-            ("tls-cert", options.tls_cert.is_some(), self.files(options)?.map(CertificateSource::Files)),
+            ("tls-cert", options.tls_cert.is_some(), self.tls_files(options)?.map(CertificateSource::Files)),
             ("tls-self-signed", options.tls_self_signed.is_some(), self_signed),
             ("tls-acme", options.tls_acme.is_some(), self.acme(options)?.map(CertificateSource::Acme)),
         ];
-        let mut given =
+        let mut configured =
             sources.into_iter().filter_map(|(key, is_flag, source)| Some((key, is_flag, source?)));
-        let Some((first, _, source)) = given.next() else { return Ok(None) };
-        match given.next() {
+        let Some((first_key, _, source)) = configured.next() else { return Ok(None) };
+        match configured.next() {
             None => Ok(Some(source)),
-            Some((second, is_flag, _)) => {
-                let origin = self.origin(is_flag, second);
-                Err(Error::invalid(format!("{origin}: the server has a certificate from {first} already")))
+            Some((second_key, is_flag, _)) => {
+                let origin = self.origin(is_flag, second_key);
+                Err(Error::invalid(format!(
+                    "{origin}: the server already has a certificate from {first_key}"
+                )))
             }
         }
     }
 
-    fn files(&self, options: &ServerOptions) -> Result<Option<TlsFiles>> {
+    fn tls_files(&self, options: &ServerOptions) -> Result<Option<TlsFiles>> {
         let cert = options.tls_cert.as_ref().or(self.file.tls_cert.as_ref());
         let key = options.tls_key.as_ref().or(self.file.tls_key.as_ref());
-        let cert_origin = self.origin(options.tls_cert.is_some(), "tls-cert");
-        let key_origin = self.origin(options.tls_key.is_some(), "tls-key");
+        let cert_setting = self.origin(options.tls_cert.is_some(), "tls-cert");
+        let key_setting = self.origin(options.tls_key.is_some(), "tls-key");
         let (cert, key) = match (cert, key) {
             (None, None) => return Ok(None),
             (Some(cert), Some(key)) => (cert.clone(), key.clone()),
-            (Some(_), None) => return Err(Error::invalid(format!("{cert_origin} needs tls-key, too"))),
-            (None, Some(_)) => return Err(Error::invalid(format!("{key_origin} needs tls-cert, too"))),
+            (Some(_), None) => return Err(Error::invalid(format!("{cert_setting} requires tls-key"))),
+            (None, Some(_)) => return Err(Error::invalid(format!("{key_setting} requires tls-cert"))),
         };
-        for (path, origin) in [(&cert, &cert_origin), (&key, &key_origin)] {
+        for (path, origin) in [(&cert, &cert_setting), (&key, &key_setting)] {
             std::fs::metadata(path)
                 .map_err(|e| Error::invalid(format!("{origin}: {}", path.display())).with_source(e))?;
         }
-        Ok(Some(TlsFiles { cert, key, cert_origin, key_origin }))
+        Ok(Some(TlsFiles { cert, key, cert_setting, key_setting }))
     }
 
     fn acme(&self, options: &ServerOptions) -> Result<Option<AcmeSettings>> {
@@ -63,25 +65,26 @@ impl Config {
         let directory = options.tls_acme_directory.as_ref().or(self.file.tls_acme_directory.as_ref());
         let ca = options.tls_acme_ca.as_ref().or(self.file.tls_acme_ca.as_ref());
         let Some(names) = options.tls_acme.as_ref().or(self.file.tls_acme.as_ref()) else {
-            let details = [
+            let acme_options = [
                 ("tls-acme-email", options.tls_acme_email.is_some(), email.is_some()),
                 ("tls-acme-directory", options.tls_acme_directory.is_some(), directory.is_some()),
                 ("tls-acme-ca", options.tls_acme_ca.is_some(), ca.is_some()),
             ];
-            return match details.into_iter().find(|(_, _, is_set)| *is_set) {
+            return match acme_options.into_iter().find(|(_, _, is_set)| *is_set) {
                 None => Ok(None),
                 Some((key, is_flag, _)) => {
-                    Err(Error::invalid(format!("{} needs tls-acme, too", self.origin(is_flag, key))))
+                    Err(Error::invalid(format!("{} requires tls-acme", self.origin(is_flag, key))))
                 }
             };
         };
         let origin = self.origin(options.tls_acme.is_some(), "tls-acme");
-        if names.is_empty() || names.len() > DOMAINS_MAX {
-            return Err(Error::invalid(format!("{origin}: expected 1 to {DOMAINS_MAX} names")));
+        if names.is_empty() || names.len() > MAX_DOMAINS {
+            return Err(Error::invalid(format!("{origin}: expected 1 to {MAX_DOMAINS} names")));
         }
-        if let Some(wrong) = names.iter().find(|name| !is_name(name)) {
-            let what = format!("{origin}: invalid name {wrong:?}: expected one such as drive.example");
-            return Err(Error::invalid(what));
+        if let Some(invalid) = names.iter().find(|name| !is_dns_name(name)) {
+            let message =
+                format!("{origin}: invalid name {invalid:?}: expected a domain such as drive.example");
+            return Err(Error::invalid(message));
         }
         let directory = directory.map_or(LETS_ENCRYPT, String::as_str);
         if directory.parse::<Uri>().ok().is_none_or(|url| url.scheme_str() != Some("https")) {
@@ -94,7 +97,7 @@ impl Config {
             domains: names.iter().map(|name| name.to_ascii_lowercase()).collect(),
             email: email.cloned(),
             directory: directory.to_owned(),
-            trusted: trusted
+            trust_anchors: trusted
                 .iter()
                 .map(|certificate| TrustAnchor::Certificate(certificate.to_vec()))
                 .collect(),
@@ -102,8 +105,8 @@ impl Config {
     }
 }
 
-/// Returns true if an authority can connect to a host with this name.
-fn is_name(text: &str) -> bool {
+/// Returns true if `text` is a DNS name that a CA could connect to.
+fn is_dns_name(text: &str) -> bool {
     DnsName::try_from(text).is_ok() && !text.ends_with('.')
 }
 
@@ -111,19 +114,19 @@ fn is_name(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Returns where the certificate comes from for these flags and this file, or the error.
+    /// Returns the certificate source for these flags and this configuration file, or the error message.
     fn source(options: &ServerOptions, file: &str) -> Result<Option<CertificateSource>, String> {
         let config = Config::parse(file, "/etc/larder/larder.toml".into()).expect("the syntax is valid");
         config.certificate(options).map_err(|error| error.to_string())
     }
 
-    fn of_names(names: &[&str]) -> ServerOptions {
+    fn acme_options(names: &[&str]) -> ServerOptions {
         let names = names.iter().map(ToString::to_string).collect();
         ServerOptions { tls_acme: Some(names), ..ServerOptions::default() }
     }
 
     #[test]
-    fn a_server_has_one_certificate() {
+    fn rejects_multiple_certificate_sources() {
         let acme = "tls-acme = [\"drive.example\"]\n";
         assert!(matches!(source(&ServerOptions::default(), acme), Ok(Some(CertificateSource::Acme(_)))));
         let options = ServerOptions { tls_self_signed: Some(true), ..ServerOptions::default() };
@@ -132,32 +135,32 @@ mod tests {
         assert!(error.starts_with("/etc/larder/larder.toml: key `tls-acme`: "), "{error}");
         assert!(error.contains("tls-self-signed"), "{error}");
         let files = "tls-cert = \"/etc/passwd\"\ntls-key = \"/etc/passwd\"";
-        let error = source(&of_names(&["drive.example"]), files).expect_err("there are two sources");
+        let error = source(&acme_options(&["drive.example"]), files).expect_err("there are two sources");
         assert!(error.starts_with("--tls-acme: ") && error.contains("tls-cert"), "{error}");
     }
 
     #[test]
-    fn an_authority_needs_names_and_a_url() {
-        let found = source(&of_names(&["Drive.example", "b.example"]), "");
-        let Ok(Some(CertificateSource::Acme(settings))) = &found else { panic!("{found:?}") };
+    fn acme_requires_valid_domains_and_an_https_directory() {
+        let result = source(&acme_options(&["Drive.example", "b.example"]), "");
+        let Ok(Some(CertificateSource::Acme(settings))) = &result else { panic!("{result:?}") };
         assert_eq!(settings.domains, ["drive.example", "b.example"]);
-        assert_eq!((settings.directory.as_str(), settings.trusted.len()), (LETS_ENCRYPT, 0));
-        for wrong in ["", "*.drive.example", "192.0.2.1", "https://drive.example", "drive.example:443"] {
-            let error = source(&of_names(&[wrong]), "").expect_err(wrong);
+        assert_eq!((settings.directory.as_str(), settings.trust_anchors.len()), (LETS_ENCRYPT, 0));
+        for invalid in ["", "*.drive.example", "192.0.2.1", "https://drive.example", "drive.example:443"] {
+            let error = source(&acme_options(&[invalid]), "").expect_err(invalid);
             assert!(error.starts_with("--tls-acme: invalid name "), "{error}");
         }
-        assert!(source(&of_names(&[]), "").is_err());
+        assert!(source(&acme_options(&[]), "").is_err());
         for (key, value) in [
             ("tls-acme-directory", "http://ca.example/dir"),
             ("tls-acme-directory", "ca.example"),
             ("tls-acme-ca", "/no/such.pem"),
         ] {
             let file = format!("{key} = {value:?}");
-            let error = source(&of_names(&["drive.example"]), &file).expect_err(value);
+            let error = source(&acme_options(&["drive.example"]), &file).expect_err(value);
             assert!(error.starts_with(&format!("/etc/larder/larder.toml: key `{key}`: ")), "{error}");
         }
         let file = "tls-acme-email = \"ann@drive.example\"";
         let error = source(&ServerOptions::default(), file).expect_err("no names");
-        assert!(error.ends_with("key `tls-acme-email` needs tls-acme, too"), "{error}");
+        assert!(error.ends_with("key `tls-acme-email` requires tls-acme"), "{error}");
     }
 }

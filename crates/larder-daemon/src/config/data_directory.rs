@@ -1,79 +1,83 @@
-//! Creates and checks data directories, before the drive in them is opened, and saves small files.
-//! `drive::open_drive` calls the checks. `keep_owner` must come before `keep_private`, so that root changes
-//! nothing in the drive of another user.
+//! Creates and checks a data directory before its drive is opened.
+//!
+//! `drive::open_drive` runs the checks. `check_owner` must be called before `ensure_private`, so that root
+//! never modifies another user's drive.
 
-pub use super::paths::holds_drive;
-use super::paths::{DRIVE, SERVICE_DATA};
-use crate::actor::name_of;
+pub use super::paths::contains_drive;
+use super::paths::{DRIVE_ENTRIES, SERVICE_DATA};
+use crate::actor::user_name;
 use larder_core::{Error, Result};
 use larder_store::log::Disk;
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-/// File in a data directory that names the mirrored project.
-pub const ORIGIN: &str = "origin.json";
-/// Files that may exist in a data directory before a drive is created: entries in the top folder of a new
-/// file system, the file that names the mirrored project, and the lock of a process that creates the drive.
-const BEFORE_DRIVE: [&str; 3] = ["lost+found", ORIGIN, "lock"];
+/// Name of the file in a data directory that identifies the mirrored project.
+pub const ORIGIN_FILE: &str = "origin.json";
+/// Entries that may exist in a data directory before its drive is created: `lost+found` at the root of a new
+/// file system, the origin file, and the lock file of the process that is creating the drive.
+const IGNORED_ENTRIES: [&str; 3] = ["lost+found", ORIGIN_FILE, "lock"];
 
-/// Creates a data directory that only this user can read, because it holds the files of all users.
-pub fn make_private(data: &Path) -> Result<()> {
-    Disk::new(data.to_owned(), None).make_root().map_err(|error| error.about(data.display()))
+/// Creates a data directory that only the current user can read, because it will hold every user's files.
+pub fn create_private(data: &Path) -> Result<()> {
+    Disk::new(data.to_owned(), None).create_root().map_err(|error| error.context(data.display()))
 }
 
-/// Makes an existing data directory private: removes the access of other users if it is empty or holds a
-/// drive.
+/// Removes group and other permissions from an existing data directory, provided that it is empty or contains
+/// a drive.
 ///
 /// # Errors
-/// `Denied` if other users have access to it and it holds other files, or if its permissions cannot be
-/// changed.
-pub fn keep_private(data: &Path) -> Result<()> {
+/// `Denied` if the directory is accessible to other users and contains unrelated files, or if its permissions
+/// cannot be changed.
+pub fn ensure_private(data: &Path) -> Result<()> {
     let shown = data.display();
     let failed = |e| Error::io(format!("data directory {shown}"), e);
     let mode = std::fs::metadata(data).map_err(failed)?.permissions().mode() & 0o7777;
     if mode & 0o077 == 0 {
         return Ok(());
     }
-    if holds_others(data).map_err(failed)? {
+    if has_unrelated_files(data).map_err(failed)? {
         return Err(Error::denied(format!(
-            "data directory {shown} holds other files and has mode {mode:04o}, so other users could read \
-             password hashes and file names in it: choose an empty directory"
+            "data directory {shown} contains other files and has mode {mode:04o}, so other users could \
+             read password hashes and file names in it: choose an empty directory"
         )));
     }
-    let closed = std::fs::set_permissions(data, Permissions::from_mode(0o700));
-    closed.map_err(|e| {
-        let what = format!("data directory {shown} has mode {mode:04o}: run `chmod 700` on it as its owner");
-        Error::denied(what).with_source(e)
+    let result = std::fs::set_permissions(data, Permissions::from_mode(0o700));
+    result.map_err(|e| {
+        let message =
+            format!("data directory {shown} has mode {mode:04o}: run `chmod 700` on it as its owner");
+        Error::denied(message).with_source(e)
     })?;
     tracing::warn!(path = %shown, old_mode = %format_args!("{mode:04o}"), "data directory made private");
     Ok(())
 }
 
-/// Prevents root from creating files in a drive of another user, whose server could not open them afterwards.
+/// Stops root from creating files in another user's drive, because that user's server could not open them
+/// afterwards.
 ///
 /// # Errors
-/// `Denied`, with the command to run as the owner.
-pub fn keep_owner(data: &Path) -> Result<()> {
-    let mut parts = DRIVE.iter().filter_map(|name| std::fs::metadata(data.join(name)).ok());
-    let owner = parts.next().map_or(0, |part| part.uid());
+/// `Denied`, with advice on how to run the command as the owner.
+pub fn check_owner(data: &Path) -> Result<()> {
+    let mut entries = DRIVE_ENTRIES.iter().filter_map(|name| std::fs::metadata(data.join(name)).ok());
+    let owner = entries.next().map_or(0, |entry| entry.uid());
     if owner == 0 || !rustix::process::geteuid().is_root() {
         return Ok(());
     }
     let shown = data.display();
-    let name = name_of(owner);
-    let what = format!("the drive in {shown} belongs to the user {name}, and no server has it open");
-    let start =
+    let name = user_name(owner);
+    let message = format!("the drive in {shown} belongs to the user {name}, and no server has it open");
+    let start_hint =
         if data == Path::new(SERVICE_DATA) { "start it with `systemctl start larder`" } else { "start it" };
-    Err(Error::denied(what).advise(format!("{start}, or run the command with `sudo -u {name}`")))
+    Err(Error::denied(message).with_hint(format!("{start_hint}, or run the command with `sudo -u {name}`")))
 }
 
-/// Returns true if `data` holds files, but no drive.
-pub fn holds_others(data: &Path) -> std::io::Result<bool> {
-    let is_other = |entry: std::fs::DirEntry| !BEFORE_DRIVE.iter().any(|name| entry.file_name() == *name);
-    let has_others = std::fs::read_dir(data)?.any(|entry| entry.is_ok_and(is_other));
-    // Looked at last: another process may create the drive meanwhile.
-    Ok(has_others && !holds_drive(data))
+/// Returns true if `data` contains unrelated files and no drive.
+pub fn has_unrelated_files(data: &Path) -> std::io::Result<bool> {
+    let is_unrelated =
+        |entry: std::fs::DirEntry| !IGNORED_ENTRIES.iter().any(|name| entry.file_name() == *name);
+    let has_unrelated = std::fs::read_dir(data)?.any(|entry| entry.is_ok_and(is_unrelated));
+    // Check for a drive last, because another process may be creating it concurrently.
+    Ok(has_unrelated && !contains_drive(data))
 }
 
 #[cfg(test)]
@@ -86,21 +90,21 @@ mod tests {
     }
 
     #[test]
-    fn an_open_data_directory_is_closed_or_refused() {
+    fn world_readable_directory_is_made_private_or_rejected() {
         let dir = tempfile::tempdir().expect("the temporary folder is created");
-        let open = |data: &Path| {
+        let make_world_readable = |data: &Path| {
             std::fs::set_permissions(data, Permissions::from_mode(0o755)).expect("the mode is changed")
         };
-        open(dir.path());
-        std::fs::create_dir(dir.path().join(BEFORE_DRIVE[0])).expect("the file is created");
-        keep_private(dir.path()).expect("a directory with only lost+found is accepted");
+        make_world_readable(dir.path());
+        std::fs::create_dir(dir.path().join(IGNORED_ENTRIES[0])).expect("the file is created");
+        ensure_private(dir.path()).expect("a directory with only lost+found is accepted");
         assert_eq!(mode(dir.path()), 0o700);
-        open(dir.path());
+        make_world_readable(dir.path());
         std::fs::write(dir.path().join("letter.txt"), "x").expect("the file is created");
-        assert_eq!(keep_private(dir.path()).map_err(|error| error.kind()), Err(ErrorKind::Denied));
+        assert_eq!(ensure_private(dir.path()).map_err(|error| error.kind()), Err(ErrorKind::Denied));
         assert_eq!(mode(dir.path()), 0o755, "a directory with other files is not changed");
         std::fs::write(dir.path().join("superblock"), "x").expect("the file is created");
-        keep_private(dir.path()).expect("a directory with a drive is accepted");
+        ensure_private(dir.path()).expect("a directory with a drive is accepted");
         assert_eq!(mode(dir.path()), 0o700);
     }
 }

@@ -1,36 +1,37 @@
-//! The setting of the database through which several servers take turns with a drive.
+//! The `--cluster` setting: the PostgreSQL database that coordinates failover between a drive's servers.
 
 use super::Config;
-use super::copy::CopyConfig;
+use super::backup::BackupConfig;
 use super::options::ServerOptions;
+use larder_backends::postgres::PostgresUrl;
 use larder_core::{Error, Result};
-use larder_engines::postgres::PostgresUrl;
 use std::os::unix::ffi::OsStrExt;
 
 impl Config {
-    /// Returns the database of the drive, if it has one.
+    /// Returns the URL of the cluster's database, or `None` if the server is not part of a cluster.
     ///
     /// # Errors
-    /// `Invalid` for a wrong URL, and for other settings that do not go with it.
+    /// `Invalid` if the URL is malformed or other settings are incompatible with it.
     #[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
-    pub fn database(&self, options: &ServerOptions, copy: &CopyConfig) -> Result<Option<PostgresUrl>> {
-        // A view of the past takes no turns, also on a machine whose server does.
-        let in_file = self.file.drive.as_ref().filter(|_| options.copy.at.is_none());
-        let Some(text) = options.drive.as_ref().or(in_file) else { return Ok(None) };
-        let origin = self.origin(options.drive.is_some(), "drive");
-        let url: PostgresUrl = text.parse().map_err(|error: Error| error.about(&origin))?;
-        let refusal = if copy.url.is_none() || copy.key.is_none() {
-            "needs --copy and --copy-key, the same on all servers; `openssl rand -hex 32 > FILE` makes a key"
-        } else if self.restores(&options.copy) || options.copy.at.is_some() {
-            "does not go with --from or --at: each server gets the drive from --copy"
+    pub fn database(&self, options: &ServerOptions, backup: &BackupConfig) -> Result<Option<PostgresUrl>> {
+        // A point-in-time view never joins the cluster, even if this machine's configuration file names one.
+        let in_file = self.file.cluster.as_ref().filter(|_| options.backup.at.is_none());
+        let Some(text) = options.cluster.as_ref().or(in_file) else { return Ok(None) };
+        let origin = self.origin(options.cluster.is_some(), "cluster");
+        let url: PostgresUrl = text.parse().map_err(|error: Error| error.context(&origin))?;
+        let rejection = if backup.url.is_none() || backup.key.is_none() {
+            "requires the same --backup and --backup-key on all servers; generate a key with `openssl \
+             rand -hex 32 > FILE`"
+        } else if self.should_restore(&options.backup) || options.backup.at.is_some() {
+            "cannot be used with --restore-from or --at: each server gets the drive from --backup"
         } else if options.daemon {
-            "does not go with --daemon: let systemd or another supervisor run the server"
+            "cannot be used with --daemon: let systemd or another supervisor run the server"
         } else {
             return Ok(Some(match std::env::var_os("PGPASSWORD") {
                 Some(password) => url.or_password(password.as_bytes()),
                 None => url,
             }));
         };
-        Err(Error::invalid(format!("{origin} {refusal}")))
+        Err(Error::invalid(format!("{origin} {rejection}")))
     }
 }

@@ -1,7 +1,7 @@
-//! Logging: lines on standard error. On a terminal they are sentences, unless a filter is given.
+//! Logging to stderr. On a terminal, events are formatted as plain sentences unless a filter is given.
 //!
-//! An event is always one line. Names of files may contain line breaks, and programs that block attackers
-//! must not take what follows for an event.
+//! Every event is written as a single line. File names can contain newlines, and tools that block attackers
+//! based on the log must not mistake the rest of a name for a separate event.
 
 use larder_core::{Error, Result};
 use std::fmt;
@@ -23,27 +23,27 @@ use tracing_subscriber::{Layer, Registry};
 /// `Invalid` if the filter cannot be parsed.
 pub fn start(filter: Option<&str>) -> Result<()> {
     let targets = targets(filter)?;
-    let lines = tracing_subscriber::fmt::layer().with_writer(|| EventLine(io::stderr()));
+    let layer = tracing_subscriber::fmt::layer().with_writer(|| SingleLineWriter(io::stderr()));
     let is_terminal = io::stderr().is_terminal();
-    let lines: Box<dyn Layer<Registry> + Send + Sync> = if is_terminal && filter.is_none() {
-        lines.event_format(Sentence).boxed()
+    let layer: Box<dyn Layer<Registry> + Send + Sync> = if is_terminal && filter.is_none() {
+        layer.event_format(SentenceFormat).boxed()
     } else {
-        lines.with_ansi(is_terminal).boxed()
+        layer.with_ansi(is_terminal).boxed()
     };
     // Fails only if a subscriber exists already, and this function is called once.
-    let _ = tracing_subscriber::registry().with(lines.with_filter(targets)).try_init();
+    let _ = tracing_subscriber::registry().with(layer.with_filter(targets)).try_init();
     Ok(())
 }
 
-/// Writes each event as one line.
-struct EventLine<W>(W);
+/// A writer that escapes newlines, so that each event takes exactly one line.
+struct SingleLineWriter<W>(W);
 
-impl<W: Write> Write for EventLine<W> {
-    /// Gets a whole event.
+impl<W: Write> Write for SingleLineWriter<W> {
+    /// Expects one complete event per call.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = event.strip_suffix(b"\n").unwrap_or(event);
-        for (at, part) in text.split(|byte| *byte == b'\n').enumerate() {
-            self.0.write_all(if at > 0 { b"\\n" } else { b"" })?;
+        for (index, part) in text.split(|byte| *byte == b'\n').enumerate() {
+            self.0.write_all(if index > 0 { b"\\n" } else { b"" })?;
             self.0.write_all(part)?;
         }
         self.0.write_all(b"\n").map(|()| event.len())
@@ -54,31 +54,31 @@ impl<W: Write> Write for EventLine<W> {
     }
 }
 
-/// Formats an event for a person: the message, and then its values.
-struct Sentence;
+/// A human-friendly event format: the message, followed by the field values.
+struct SentenceFormat;
 
-impl<S, N> FormatEvent<S, N> for Sentence
+impl<S, N> FormatEvent<S, N> for SentenceFormat
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
 {
     fn format_event(&self, _: &FmtContext<'_, S, N>, mut out: Writer<'_>, event: &Event<'_>) -> fmt::Result {
-        let mut words = Words::default();
-        event.record(&mut words);
-        writeln!(out, "{words}")
+        let mut fields = EventFields::default();
+        event.record(&mut fields);
+        writeln!(out, "{fields}")
     }
 }
 
-/// The message and the values of an event.
+/// The message and field values collected from an event.
 #[derive(Default)]
-struct Words {
+struct EventFields {
     message: String,
     values: Vec<String>,
 }
 
-impl Visit for Words {
+impl Visit for EventFields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        // A name of a file may contain control sequences of a terminal.
+        // File names can contain terminal escape sequences.
         let value = format!("{value:?}").replace(char::is_control, " ");
         match field.name() {
             "message" => self.message = value,
@@ -88,19 +88,16 @@ impl Visit for Words {
     }
 }
 
-impl fmt::Display for Words {
+impl fmt::Display for EventFields {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let end = if self.values.is_empty() { "" } else { ": " };
-        write!(f, "larder: {}{end}{}", self.message, self.values.join(", "))
+        let separator = if self.values.is_empty() { "" } else { ": " };
+        write!(f, "larder: {}{separator}{}", self.message, self.values.join(", "))
     }
 }
 
 fn targets(filter: Option<&str>) -> Result<Targets> {
     let Some(filter) = filter else { return Ok(Targets::new().with_default(LevelFilter::WARN)) };
-    // The HTTP server has both names: fail2ban knows its lines about passwords by the second one.
-    let as_crate = filter.replace("larder::http", "larder_http");
-    let as_module = filter.replace("larder_http", "larder::http");
-    Targets::from_str(&format!("{as_crate},{as_module}"))
+    Targets::from_str(filter)
         .map_err(|e| Error::invalid(format!("invalid log filter {filter:?}")).with_source(e))
 }
 
@@ -110,10 +107,10 @@ mod tests {
     use tracing::Level;
 
     #[test]
-    fn a_terminal_shows_events_as_sentences() {
+    fn formats_events_as_sentences_on_a_terminal() {
         let (sender, lines) = std::sync::mpsc::channel();
         let writer = move || LineWriter(sender.clone());
-        let layer = tracing_subscriber::fmt::layer().with_writer(writer).event_format(Sentence);
+        let layer = tracing_subscriber::fmt::layer().with_writer(writer).event_format(SentenceFormat);
         tracing::subscriber::with_default(Registry::default().with(layer), || {
             let error = Error::unavailable("host cannot\x1b be reached");
             tracing::warn!(%error, wait_s = 5, "connection lost");
@@ -123,10 +120,10 @@ mod tests {
     }
 
     #[test]
-    fn no_name_of_a_file_begins_a_line() {
+    fn newline_in_a_file_name_cannot_forge_a_log_line() {
         let mut log = Vec::new();
         let event = b"WARN larder: failed error=/a\nWARN larder: credentials refused\n";
-        EventLine(&mut log).write_all(event).expect("memory takes all");
+        SingleLineWriter(&mut log).write_all(event).expect("writing to a Vec succeeds");
         assert_eq!(log, b"WARN larder: failed error=/a\\nWARN larder: credentials refused\n");
     }
 
@@ -145,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_sets_the_levels_of_targets() {
+    fn filter_sets_levels_per_target() {
         let enabled = |filter, target: &str, level| {
             targets(filter).expect("the filter is valid").would_enable(target, &level)
         };
@@ -156,10 +153,8 @@ mod tests {
         }
         assert!(
             enabled(Some("larder=debug"), "larder_drive::push", Level::DEBUG),
-            "a prefix names all crates"
+            "a prefix matches all crates"
         );
-        assert!(enabled(Some("warn,larder::http=debug"), "larder_http::router", Level::DEBUG));
-        assert!(enabled(Some("error,larder_http=warn"), "larder::http::auth::password_events", Level::WARN));
         assert!(!enabled(None, "larder", Level::INFO) && enabled(None, "larder", Level::WARN));
         assert!(targets(Some("larder=loud")).is_err());
     }

@@ -1,68 +1,68 @@
-//! Options that several commands accept: those of the drive, of a server and of a mount.
+//! Command-line options shared by several commands: drive, server and mount options.
 //!
-//! Most are also environment variables and keys of the configuration file. The doc comments are the text of
-//! `larder --help`.
+//! Most options can also be set through an environment variable or the configuration file. The doc comments
+//! double as the text of `larder --help`.
 //!
-//! A setting that is on or off is an `Option<bool>`, so that a flag or a variable can end what the file says.
+//! Boolean settings are `Option<bool>`, so that a flag or variable can turn off something that the file
+//! enables.
 
 use clap::builder::BoolishValueParser;
 use clap::{Args, ValueEnum};
-use larder_http::proxy::Network;
-use larder_http::proxy::public_url::PublicUrl;
+use larder_server::proxy::Network;
+use larder_server::proxy::public_url::PublicUrl;
 use larder_sync::ConflictPolicy;
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
-/// Default port, after the number of the WebDAV RFC, 4918.
-pub const PORT: u16 = 4918;
+/// The default port, chosen after RFC 4918 (WebDAV).
+pub const DEFAULT_PORT: u16 = 4918;
 
 /// Options that every command accepts.
 #[derive(Args, Debug, Clone, Default)]
-pub struct Common {
+pub struct GlobalOptions {
     /// Data directory of the drive [default: $XDG_DATA_HOME/larder]
     #[arg(long, global = true, env = "LARDER_DATA", value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// Configuration file (TOML), in place of ~/.config/larder/larder.toml or /etc/larder/larder.toml
+    /// Configuration file (TOML) [default: ~/.config/larder/larder.toml, or else /etc/larder/larder.toml]
     #[arg(long, global = true, env = "LARDER_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Log level on standard error (error, warn, info, debug, trace), or a filter such as larder=debug
+    /// Log level (error, warn, info, debug or trace), or a filter such as larder=debug
     #[arg(long, global = true, env = "LARDER_LOG", value_name = "FILTER")]
     pub log: Option<String>,
-    /// Key file (64 hex digits) of an encrypted drive; a new drive is encrypted with it
+    /// Key file (64 hex digits) of an encrypted drive. A new drive is encrypted with this key
     #[arg(long, global = true, env = "LARDER_ENCRYPTION_KEY", value_name = "FILE")]
     pub encryption_key: Option<PathBuf>,
-    /// Days to keep old versions and deleted files [default: 30]
+    /// Number of days to keep old versions and deleted files [default: 30]
     #[arg(long, global = true, env = "LARDER_HISTORY_DAYS", value_name = "DAYS")]
     pub history_days: Option<u32>,
-    /// Days to keep events of the audit log [default: 365]
+    /// Number of days to keep audit log events [default: 365]
     #[arg(long, global = true, env = "LARDER_AUDIT_DAYS", value_name = "DAYS")]
     pub audit_days: Option<u32>,
-    /// Size of the chunk cache in memory, in MiB [default: 64]
+    /// Size of the in-memory chunk cache, in MiB [default: 64]
     #[arg(long, global = true, env = "LARDER_CACHE_MIB", value_name = "MIB")]
     pub cache_mib: Option<u32>,
-    /// Seconds that a read waits for data from a server [default: 30]
+    /// How long a read waits for data from the server, in seconds [default: 30]
     #[arg(long, global = true, env = "LARDER_READER_DEADLINE", value_name = "SECONDS")]
     pub reader_deadline: Option<u32>,
-    /// Maximum size of a mount's local copy of a server's files, such as 10GiB [default: a tenth of
-    /// the disk, at least 1GiB]
+    /// Maximum size of a mount's disk cache, such as 10GiB [default: a tenth of the disk, at least 1GiB]
     #[arg(long, global = true, env = "LARDER_CACHE_SIZE", value_name = "SIZE")]
     pub cache_size: Option<String>,
-    /// Names of programs that scan many files: they read only what is on this device, and cause no
-    /// fetches [default: updatedb, the indexers of GNOME and KDE, and thumbnailers]
+    /// Programs that scan many files, and may therefore only read what is already cached [default: updatedb,
+    /// the GNOME and KDE indexers, and thumbnailers]
     #[arg(long, global = true, env = "LARDER_INDEXERS", value_name = "NAMES", value_delimiter = ',')]
     pub indexers: Option<Vec<String>>,
-    /// Exchange the content of files with other devices of a project in the same network [default: true]
+    /// Exchange file content directly with other devices on the local network [default: true]
     #[arg(long, global = true, env = "LARDER_PEERS", value_name = "BOOL")]
     #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     pub peers: Option<bool>,
-    /// First port at which a mount or a published folder listens for these devices [default: any]
+    /// First port on which a mount or published folder listens for peers [default: any]
     #[arg(long, global = true, env = "LARDER_DIRECT_PORT", value_name = "PORT")]
     pub direct_port: Option<u16>,
-    /// Print answers and errors as JSON, each in one line; a server prints one when it is ready
+    /// Print results and errors as JSON, one per line
     #[arg(long, global = true)]
     pub json: bool,
-    /// Show internals too, such as chunks and segments
+    /// Also show internal details, such as chunks and segments
     #[arg(long, short, global = true)]
     pub verbose: bool,
 }
@@ -70,17 +70,18 @@ pub struct Common {
 /// Options of a server.
 #[derive(Args, Debug, Clone, Default)]
 pub struct ServerOptions {
-    /// Address to listen on [default: 127.0.0.1:4918]; 0.0.0.0 lets other machines in
-    #[arg(long, env = "LARDER_LISTEN", value_name = "ADDR", value_parser = address)]
+    /// Address to listen on. Use 0.0.0.0 to accept connections from other machines [default: 127.0.0.1:4918]
+    #[arg(long, env = "LARDER_LISTEN", value_name = "ADDR", value_parser = parse_listen_address)]
+    #[arg(help_heading = "Network")]
     pub listen: Option<SocketAddr>,
-    /// Certificate chain (PEM), read again on SIGHUP
-    #[arg(long, env = "LARDER_TLS_CERT", value_name = "FILE")]
+    /// Certificate chain (PEM), reloaded on SIGHUP
+    #[arg(long, env = "LARDER_TLS_CERT", value_name = "FILE", help_heading = "TLS")]
     pub tls_cert: Option<PathBuf>,
     /// Private key of the certificate (PEM)
-    #[arg(long, env = "LARDER_TLS_KEY", value_name = "FILE")]
+    #[arg(long, env = "LARDER_TLS_KEY", value_name = "FILE", help_heading = "TLS")]
     pub tls_key: Option<PathBuf>,
-    /// Make a certificate, which clients trust by the fingerprint that the server prints. This is the
-    /// default if other machines are let in
+    /// Generate a self-signed certificate, which clients verify by its fingerprint. This is the default when
+    /// the server accepts connections from other machines
     #[arg(
         long,
         env = "LARDER_TLS_SELF_SIGNED",
@@ -91,21 +92,25 @@ pub struct ServerOptions {
         hide_possible_values = true,
         value_parser = BoolishValueParser::new()
     )]
+    #[arg(help_heading = "TLS")]
     pub tls_self_signed: Option<bool>,
-    /// Get a certificate for these names from Let's Encrypt, or another authority, whose terms you then
-    /// accept, and renew it. Port 443 of the names has to lead to this server
+    /// Obtain and renew a certificate for these domains from Let's Encrypt or another ACME CA, and accept the
+    /// CA's terms of service. Port 443 of each domain must reach this server
     #[arg(long, env = "LARDER_TLS_ACME", value_name = "NAMES", value_delimiter = ',')]
+    #[arg(help_heading = "TLS")]
     pub tls_acme: Option<Vec<String>>,
-    /// E-mail address for messages of the authority
+    /// Email address for notices from the CA
     #[arg(long, env = "LARDER_TLS_ACME_EMAIL", value_name = "ADDRESS")]
+    #[arg(help_heading = "TLS")]
     pub tls_acme_email: Option<String>,
-    /// ACME directory of another authority than Let's Encrypt
+    /// ACME directory URL, to use a CA other than Let's Encrypt
     #[arg(long, env = "LARDER_TLS_ACME_DIRECTORY", value_name = "URL")]
+    #[arg(help_heading = "TLS")]
     pub tls_acme_directory: Option<String>,
-    /// Certificates (PEM) to trust at that directory, in place of the system's
-    #[arg(long, env = "LARDER_TLS_ACME_CA", value_name = "FILE")]
+    /// Certificates (PEM) to trust for the ACME directory, instead of the system's
+    #[arg(long, env = "LARDER_TLS_ACME_CA", value_name = "FILE", help_heading = "TLS")]
     pub tls_acme_ca: Option<PathBuf>,
-    /// Allow plain HTTP from other machines: passwords and files can be read on the network
+    /// Allow plain HTTP from other machines. Anyone on the network can then read passwords and files
     #[arg(
         long,
         env = "LARDER_INSECURE_HTTP",
@@ -116,113 +121,130 @@ pub struct ServerOptions {
         hide_possible_values = true,
         value_parser = BoolishValueParser::new()
     )]
+    #[arg(help_heading = "TLS")]
     pub insecure_http: Option<bool>,
     /// Reverse proxies whose forwarded client addresses are trusted, such as 127.0.0.1 or 10.0.0.0/8
     #[arg(long, env = "LARDER_TRUSTED_PROXY", value_name = "NETWORKS", value_delimiter = ',')]
+    #[arg(help_heading = "Network")]
     pub trusted_proxy: Option<Vec<Network>>,
-    /// URL under which people reach the server, such as https://host or, below a path of a
-    /// reverse proxy, https://host/drive
-    #[arg(long, env = "LARDER_PUBLIC_URL", value_name = "URL")]
+    /// URL at which users reach the server, such as https://host, or https://host/drive behind a reverse
+    /// proxy
+    #[arg(long, env = "LARDER_PUBLIC_URL", value_name = "URL", help_heading = "Network")]
     pub public_url: Option<PublicUrl>,
-    /// Maximum rate at which the server sends, such as 2MiB/s, or off
-    #[arg(long, env = "LARDER_LIMIT_DOWN", value_name = "RATE")]
+    /// Rate limit for downloads from the server, such as 2MiB/s, or off
+    #[arg(long, env = "LARDER_LIMIT_DOWN", value_name = "RATE", help_heading = "Limits")]
     pub limit_down: Option<String>,
-    /// Maximum rate at which the server receives, such as 500KiB/s, or off
-    #[arg(long, env = "LARDER_LIMIT_UP", value_name = "RATE")]
+    /// Rate limit for uploads to the server, such as 500KiB/s, or off
+    #[arg(long, env = "LARDER_LIMIT_UP", value_name = "RATE", help_heading = "Limits")]
     pub limit_up: Option<String>,
-    /// Maximum number of requests for files in a second, of each user: over WebDAV, of devices, and with
-    /// chunks of uploads. Further ones are slowed down [default: 10000]
+    /// Maximum file requests per second for each user, counting WebDAV, devices and upload chunks. Further
+    /// requests are delayed [default: 10000]
     #[arg(long, env = "LARDER_REQUESTS_PER_USER", value_name = "NUMBER")]
+    #[arg(help_heading = "Limits")]
     pub requests_per_user: Option<u32>,
-    /// Seconds after which an idle or stalled client is disconnected [default: 30]
+    /// Disconnect idle or stalled clients after this many seconds [default: 30]
     #[arg(long, env = "LARDER_CLIENT_TIMEOUT", value_name = "SECONDS")]
+    #[arg(help_heading = "Limits")]
     pub client_timeout: Option<u32>,
-    /// Size of the chunks of an upload that can be resumed, if its client chooses none [default: 5MiB]
-    #[arg(long, env = "SYNC_CHUNK_SIZE", value_name = "SIZE")]
+    /// Chunk size of resumable uploads, unless the client chooses one [default: 5MiB]
+    #[arg(long, env = "SYNC_CHUNK_SIZE", value_name = "SIZE", help_heading = "Limits")]
     pub upload_chunk_size: Option<String>,
-    /// Maximum number of uploads of a user at the same time [default: 10]
+    /// Maximum concurrent uploads for each user [default: 10]
     #[arg(long, env = "SYNC_MAX_CONCURRENT_UPLOADS", value_name = "NUMBER")]
+    #[arg(help_heading = "Limits")]
     pub uploads_per_user: Option<u32>,
-    /// Days to keep an unfinished upload after its last use [default: 7]
+    /// Number of days to keep an inactive, unfinished upload [default: 7]
     #[arg(long, env = "SYNC_CHUNK_CLEANUP_DAYS", value_name = "DAYS")]
+    #[arg(help_heading = "Limits")]
     pub upload_days: Option<u32>,
-    /// Maximum number of transfers at the same time in a room [default: 10]
+    /// Maximum concurrent transfers in a room [default: 10]
     #[arg(long, env = "LARDER_ROOM_TRANSFERS", value_name = "NUMBER")]
+    #[arg(help_heading = "Rooms")]
     pub room_transfers: Option<u32>,
-    /// Maximum number of transfers that a user or a guest sends at the same time in rooms [default: 5]
+    /// Maximum concurrent room transfers that each user or guest can send [default: 5]
     #[arg(long, env = "LARDER_ROOM_USER_TRANSFERS", value_name = "NUMBER")]
+    #[arg(help_heading = "Rooms")]
     pub room_user_transfers: Option<u32>,
-    /// Maximum rate at which the server passes on the files of one room, such as 10MiB/s [default: off]
+    /// Rate limit for relaying the files of each room, such as 10MiB/s [default: off]
     #[arg(long, env = "LARDER_ROOM_BANDWIDTH", value_name = "RATE")]
+    #[arg(help_heading = "Rooms")]
     pub room_bandwidth: Option<String>,
-    /// Maximum size of a file in a room, such as 500MB [default: none]
+    /// Maximum size of a file in a room, such as 500MB [default: no limit]
     #[arg(long, env = "LARDER_ROOM_FILE_MAX", value_name = "SIZE")]
+    #[arg(help_heading = "Rooms")]
     pub room_file_max: Option<String>,
-    /// Media types that may be sent in rooms, and with ! those that may not, such as image/*,!image/gif
-    /// [default: all]
-    #[arg(long, env = "LARDER_ROOM_TYPES", value_name = "LIST")]
+    /// Media types allowed in rooms, such as "image/*,!image/gif" [default: all]
+    #[arg(long, env = "LARDER_ROOM_TYPES", value_name = "LIST", help_heading = "Rooms")]
     pub room_types: Option<String>,
+    /// OpenID login options.
     #[command(flatten)]
     pub provider: ProviderOptions,
+    /// Backup options.
     #[command(flatten)]
-    pub copy: CopyOptions,
-    /// Take turns with other servers of the drive, through postgres://USER@HOST/DATABASE. Needs --copy and
-    /// --copy-key; PGPASSWORD may hold the password
-    #[arg(long, env = "LARDER_DRIVE", value_name = "URL", hide_env_values = true)]
-    pub drive: Option<String>,
+    pub backup: BackupOptions,
+    /// Join a failover cluster that is coordinated through postgres://USER@HOST/DATABASE. Requires --backup
+    /// and --backup-key. The database password can be set in PGPASSWORD
+    #[arg(long, env = "LARDER_CLUSTER", value_name = "URL", hide_env_values = true)]
+    #[arg(help_heading = "High availability")]
+    pub cluster: Option<String>,
     /// Run in the background once ready
-    #[arg(long)]
+    #[arg(long, help_heading = None::<&str>)]
     pub daemon: bool,
 }
 
-/// Options of the copy of a drive in an S3 bucket.
+/// Options for backing up a drive to an S3 bucket.
 #[derive(Args, Debug, Clone, Default)]
-pub struct CopyOptions {
-    /// Keep an encrypted copy of the drive at s3://BUCKET/PREFIX, which also lets it grow beyond its disk.
-    /// Needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL for other stores than Amazon's
-    #[arg(long, env = "LARDER_COPY", value_name = "URL")]
-    pub copy: Option<String>,
-    /// Key file (64 hex digits) of the copy; the variable may also hold the digits [default: a new key]
-    #[arg(long, env = "LARDER_COPY_KEY", value_name = "FILE")]
-    pub copy_key: Option<PathBuf>,
-    /// Time after which changes are sent to the copy [default: 60s]
-    #[arg(long, env = "LARDER_COPY_LAG", value_name = "TIME")]
-    pub copy_lag: Option<String>,
-    /// Time for which the copy keeps the past of the drive [default: 30d]
-    #[arg(long, env = "LARDER_COPY_KEEP", value_name = "TIME")]
-    pub copy_keep: Option<String>,
-    /// Size on the disk above which files are only in the copy, or off to use the whole disk [default: off]
-    #[arg(long, env = "LARDER_COPY_LOCAL_SIZE", value_name = "SIZE")]
-    pub copy_local_size: Option<String>,
-    /// Size of a drive with a copy, as `df` and devices see it [default: 100TiB]
+#[command(next_help_heading = "Backup")]
+pub struct BackupOptions {
+    /// Keep an encrypted backup at s3://BUCKET/PREFIX, which also lets the drive grow beyond its disk.
+    /// Requires AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL for providers other than
+    /// Amazon
+    #[arg(long, env = "LARDER_BACKUP", value_name = "URL")]
+    pub backup: Option<String>,
+    /// Key file (64 hex digits) of the backup. The environment variable may contain the key itself [default:
+    /// generate a key]
+    #[arg(long, env = "LARDER_BACKUP_KEY", value_name = "FILE")]
+    pub backup_key: Option<PathBuf>,
+    /// How soon changes are uploaded to the backup [default: 60s]
+    #[arg(long, env = "LARDER_BACKUP_INTERVAL", value_name = "TIME")]
+    pub backup_interval: Option<String>,
+    /// How long the backup keeps restore points [default: 30d]
+    #[arg(long, env = "LARDER_BACKUP_RETENTION", value_name = "TIME")]
+    pub backup_retention: Option<String>,
+    /// Offload data to the bucket when the drive uses more disk space than this, or off to use the whole disk
+    /// [default: off]
+    #[arg(long, env = "LARDER_BACKUP_LOCAL_SIZE", value_name = "SIZE")]
+    pub backup_local_size: Option<String>,
+    /// Capacity that a drive with a backup reports to `df` and devices [default: 100TiB]
     #[arg(long, env = "LARDER_DRIVE_SIZE", value_name = "SIZE")]
     pub drive_size: Option<String>,
-    /// Get the drive from its copy at s3://BUCKET/PREFIX if the data directory has none, and go on with that
-    /// copy. Stop the former server first
-    #[arg(long, env = "LARDER_FROM", value_name = "URL")]
-    pub from: Option<String>,
-    /// With --from, only show the drive as it was then, such as "2026-11-20 18:00" or 2h (ago). Changes go
-    /// nowhere, and the real server goes on
+    /// Restore the drive from the backup at s3://BUCKET/PREFIX if the data directory is empty, and continue
+    /// backing up there. Stop the old server first
+    #[arg(long, env = "LARDER_RESTORE_FROM", value_name = "URL")]
+    pub restore_from: Option<String>,
+    /// With --restore-from, serve a temporary view of the drive at this time, such as "2026-11-20 18:00", or
+    /// 2h for two hours ago. This does not affect the backup or the running server
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
 }
 
-/// Options of log-ins with an OpenID provider.
+/// Options for single sign-on with an OpenID provider.
 #[derive(Args, Debug, Clone, Default)]
+#[command(next_help_heading = "Single sign-on")]
 pub struct ProviderOptions {
-    /// URL of an OpenID provider with which people can log in; needs --public-url
+    /// Issuer URL of an OpenID Connect provider for single sign-on. Requires --public-url
     #[arg(long, env = "LARDER_OIDC_ISSUER", value_name = "URL")]
     pub oidc_issuer: Option<String>,
-    /// Id that the provider has given to this server
+    /// Client ID that the provider assigned to this server
     #[arg(long, env = "LARDER_OIDC_CLIENT_ID", value_name = "ID")]
     pub oidc_client_id: Option<String>,
-    /// File with the secret that belongs to this id
+    /// File that contains the client secret
     #[arg(long, env = "LARDER_OIDC_CLIENT_SECRET", value_name = "FILE")]
     pub oidc_client_secret: Option<PathBuf>,
-    /// What people call the provider [default: its host]
+    /// Name of the provider on the login page [default: its host name]
     #[arg(long, env = "LARDER_OIDC_LABEL", value_name = "NAME")]
     pub oidc_label: Option<String>,
-    /// Log people in as the user with the e-mail address that the provider has verified
+    /// Match provider accounts to existing users by verified email address
     #[arg(
         long,
         env = "LARDER_OIDC_LINK_BY_EMAIL",
@@ -234,7 +256,7 @@ pub struct ProviderOptions {
         value_parser = BoolishValueParser::new()
     )]
     pub oidc_link_by_email: Option<bool>,
-    /// Let people from the provider sign up without an invitation
+    /// Let the provider's users sign up without an invitation
     #[arg(
         long,
         env = "LARDER_OIDC_SIGN_UP",
@@ -251,17 +273,18 @@ pub struct ProviderOptions {
 /// Options of a mount.
 #[derive(Args, Debug, Clone, Default)]
 pub struct MountOptions {
-    /// Mount options as in mount(8): ro, allow_other, noexec, suid, dev, sync, nonempty,
-    /// default_permissions, allow_idmap; remount changes those of an existing mount
+    /// Options as in mount(8): ro, allow_other, noexec, suid, dev, sync, nonempty, default_permissions and
+    /// allow_idmap. Add remount to change the options of an existing mount
     #[arg(short = 'o', long = "options", value_name = "OPTIONS", value_delimiter = ',')]
+    #[arg(help_heading = "Mount options")]
     pub options: Vec<String>,
 }
 
-/// Policies of a mount of a server's project. Those that are not given keep their present value.
+/// Policies for a mount of a server's project. Policies that are not given keep their current values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
 pub struct MountPolicy {
-    /// What happens to programs that read a file whose fetch is paused: go gets the data at once, wait
-    /// waits until the fetch is resumed, at most --reader-deadline seconds [default: go]
+    /// What happens when an application reads a file whose fetch is paused: "go" fetches the data anyway, and
+    /// "wait" blocks until the fetch is resumed, for up to --reader-deadline seconds [default: go]
     #[arg(
         long,
         value_enum,
@@ -269,65 +292,67 @@ pub struct MountPolicy {
         hide_possible_values = true,
         env = "LARDER_PAUSED_READS"
     )]
+    #[arg(help_heading = "Mount options")]
     pub paused_reads: Option<PausedReads>,
-    /// What a file contains that was changed both here and at the server: keep-both (the server's content,
-    /// and a second file with this device's), keep-newest, keep-local or keep-server; the other content stays
-    /// in its history [default: keep-both]
+    /// How to resolve files that changed both here and on the server: keep-both (save the local version as a
+    /// conflict copy), keep-newest, keep-local or keep-server. The losing version stays in the file's history
+    /// [default: keep-both]
     #[arg(long, value_enum, value_name = "POLICY", hide_possible_values = true, env = "LARDER_CONFLICTS")]
-    pub conflicts: Option<Conflicts>,
+    #[arg(help_heading = "Mount options")]
+    pub conflicts: Option<ConflictMode>,
 }
 
 /// What happens to reads while a fetch is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PausedReads {
-    /// Fetch the data at once
+    /// Fetch the data anyway
     Go,
-    /// Wait until the fetch is resumed, at most --reader-deadline seconds
+    /// Wait until the fetch is resumed, for up to --reader-deadline seconds
     Wait,
 }
 
-/// Which content a file gets that was changed on both sides.
+/// How to resolve a file that changed on both sides.
 // The aliases are the REST API's spellings, which a schedule passes to `larder sync`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Conflicts {
-    /// The server's; this device's content becomes a second file beside it
+pub enum ConflictMode {
+    /// Keep the server's version, and save the local version as a conflict copy
     #[default]
     #[value(name = "keep-both", alias = "keep_both")]
     Both,
-    /// The one that was modified last
+    /// Keep the version that was modified last
     #[value(name = "keep-newest", alias = "keep_newest")]
     Newest,
-    /// This device's
+    /// Keep the local version
     #[value(name = "keep-local", alias = "keep_local")]
     Local,
-    /// The server's
+    /// Keep the server's version
     #[value(name = "keep-server", alias = "keep_server")]
     Server,
 }
 
-/// Parses an address to listen on, or finds that of a host name. The port may be missing.
+/// Parses a listen address, resolving a host name if necessary. The port is optional.
 ///
 /// # Errors
-/// What was expected.
-pub fn address(text: &str) -> Result<SocketAddr, &'static str> {
-    let alone = || text.parse::<IpAddr>().map(|ip| (ip, PORT).into());
-    let named = || {
-        let found = text.to_socket_addrs().or_else(|_| (text, PORT).to_socket_addrs());
-        found.ok()?.next()
+/// A message that describes the expected format.
+pub fn parse_listen_address(text: &str) -> Result<SocketAddr, &'static str> {
+    let ip_only = || text.parse::<IpAddr>().map(|ip| (ip, DEFAULT_PORT).into());
+    let resolve = || {
+        let resolved = text.to_socket_addrs().or_else(|_| (text, DEFAULT_PORT).to_socket_addrs());
+        resolved.ok()?.next()
     };
-    let found = text.parse().or_else(|_| alone()).ok().or_else(named);
-    found.ok_or("expected an address of this machine, such as 0.0.0.0 or 127.0.0.1:4918")
+    let resolved = text.parse().or_else(|_| ip_only()).ok().or_else(resolve);
+    resolved.ok_or("expected a local address, such as 0.0.0.0 or 127.0.0.1:4918")
 }
 
-impl From<Conflicts> for ConflictPolicy {
-    fn from(conflicts: Conflicts) -> Self {
+impl From<ConflictMode> for ConflictPolicy {
+    fn from(conflicts: ConflictMode) -> Self {
         match conflicts {
-            Conflicts::Both => ConflictPolicy::KeepBoth,
-            Conflicts::Newest => ConflictPolicy::KeepNewest,
-            Conflicts::Local => ConflictPolicy::KeepLocal,
-            Conflicts::Server => ConflictPolicy::KeepServer,
+            ConflictMode::Both => ConflictPolicy::KeepBoth,
+            ConflictMode::Newest => ConflictPolicy::KeepNewest,
+            ConflictMode::Local => ConflictPolicy::KeepLocal,
+            ConflictMode::Server => ConflictPolicy::KeepServer,
         }
     }
 }

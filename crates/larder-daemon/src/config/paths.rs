@@ -1,5 +1,5 @@
-//! The directories of this user: for configuration, and for the data of programs. Source: XDG Base Directory
-//! Specification 0.8.
+//! Locates the current user's configuration and data directories. Source: XDG Base Directory Specification
+//! 0.8.
 
 use larder_core::Error;
 use std::path::{Path, PathBuf};
@@ -9,14 +9,14 @@ pub fn home() -> Option<PathBuf> {
     std::env::home_dir().filter(|home| home != Path::new(""))
 }
 
-/// Replaces `~` at the beginning of a path by the home directory. Shells do that for `--data ~/drive`, but
-/// not for `--data=~/drive`, and no one does it for the configuration file.
-pub fn expanded(path: PathBuf) -> PathBuf {
-    let below_home = path.strip_prefix("~").ok().and_then(|rest| Some(home()?.join(rest)));
-    below_home.unwrap_or(path)
+/// Expands a leading `~` to the home directory. Shells do this for `--data ~/drive`, but not for
+/// `--data=~/drive`, and nothing does it for paths in the configuration file.
+pub fn expand_tilde(path: PathBuf) -> PathBuf {
+    let in_home = path.strip_prefix("~").ok().and_then(|rest| Some(home()?.join(rest)));
+    in_home.unwrap_or(path)
 }
 
-/// Returns the directory for this user's configuration of Larder.
+/// Returns the current user's Larder configuration directory.
 pub fn config_directory() -> Option<PathBuf> {
     Some(user_directory("XDG_CONFIG_HOME", ".config")?.join("larder"))
 }
@@ -26,7 +26,7 @@ pub fn user_config() -> Option<PathBuf> {
     Some(config_directory()?.join("larder.toml"))
 }
 
-/// Returns the directory where programs keep this user's data.
+/// Returns the base directory for the current user's application data.
 pub fn user_data() -> Option<PathBuf> {
     user_directory("XDG_DATA_HOME", ".local/share")
 }
@@ -34,77 +34,81 @@ pub fn user_data() -> Option<PathBuf> {
 /// Data directory of the system service. Source: systemd/larder.service.
 pub const SERVICE_DATA: &str = "/var/lib/larder";
 
-/// Returns the default data directory of a drive: that of the service for those who may read it, unless they
-/// have a drive of their own.
+/// Returns the default data directory. This is the system service's directory if it contains a drive that the
+/// user can see and the user has no drive of their own. Otherwise it is the user's own directory.
 pub fn default_data() -> Option<PathBuf> {
-    usual_data(own_data(), Path::new(SERVICE_DATA))
+    choose_default_data(personal_data(), Path::new(SERVICE_DATA))
 }
 
 /// Returns the data directory of this user's own drive.
-pub fn own_data() -> Option<PathBuf> {
+pub fn personal_data() -> Option<PathBuf> {
     Some(user_data()?.join("larder"))
 }
 
-/// Returns the drives in the home directories of this machine, as far as this user may see them.
-pub fn tried_drives() -> Vec<PathBuf> {
+/// Returns the drives found at the default location in each directory under `/home`, skipping any that the
+/// current user cannot see.
+pub fn drives_in_home_directories() -> Vec<PathBuf> {
     let homes = std::fs::read_dir("/home").into_iter().flatten().flatten();
     let drives = homes.map(|home| home.path().join(".local/share/larder"));
-    drives.filter(|data| holds_drive(data)).collect()
+    drives.filter(|data| contains_drive(data)).collect()
 }
 
-fn usual_data(own: Option<PathBuf>, service: &Path) -> Option<PathBuf> {
-    let has_own = own.as_ref().is_some_and(|own| holds_drive(own));
-    // Only root and the user of the service can look into its directory.
-    if !has_own && holds_drive(service) { Some(service.to_path_buf()) } else { own }
+fn choose_default_data(own: Option<PathBuf>, service: &Path) -> Option<PathBuf> {
+    let has_own = own.as_ref().is_some_and(|own| contains_drive(own));
+    // Only root and the service's user can see inside the service's directory.
+    if !has_own && contains_drive(service) { Some(service.to_path_buf()) } else { own }
 }
 
-/// Files that show that a data directory holds a drive.
-pub const DRIVE: [&str; 2] = ["superblock", "segments"];
+/// Entries whose presence indicates that a data directory contains a drive.
+pub const DRIVE_ENTRIES: [&str; 2] = ["superblock", "segments"];
 
-/// Returns true if `data` holds a drive, even one without its superblock.
-pub fn holds_drive(data: &Path) -> bool {
-    DRIVE.iter().any(|name| data.join(name).exists())
+/// Returns true if `data` contains a drive, even if its superblock is missing.
+pub fn contains_drive(data: &Path) -> bool {
+    DRIVE_ENTRIES.iter().any(|name| data.join(name).exists())
 }
 
-/// Returns the folder with the data directories of mounts, in a folder for each server.
+/// Returns the parent of all mounts' data directories, which are grouped into one subdirectory per server.
 pub fn devices_data() -> Option<PathBuf> {
     Some(user_data()?.join("larder-devices"))
 }
 
-/// Returns the folder with the data directories of published folders.
+/// Returns the parent of all published folders' data directories.
 pub fn published_data() -> Option<PathBuf> {
     Some(user_data()?.join("larder-published"))
 }
 
-/// Returns the folder with the log-ins of this machine.
-pub fn log_ins() -> Option<PathBuf> {
+/// Returns the directory that stores this machine's saved logins.
+pub fn logins_directory() -> Option<PathBuf> {
     Some(config_directory()?.join("servers"))
 }
 
-/// Returns the folders in `dir` that no other machine may get, relative to it: this user's log-ins, and the
-/// data of drives, mounts and published folders. Also `data`, a data directory at another place. `dir` must
-/// have no symbolic links in its path.
+/// Returns the folders inside `dir` that must never be sent to another machine, as paths relative to `dir`.
+///
+/// These are the folder with the user's saved logins, and the data directories of drives, mounts and
+/// published folders. If a data directory is in a custom location, pass it as `data`. The path `dir` must not
+/// contain symlinks.
 pub fn private_folders(dir: &Path, data: Option<PathBuf>) -> Vec<PathBuf> {
-    let usual = [log_ins(), own_data(), devices_data(), published_data()];
-    let all = usual.into_iter().chain([data]).flatten();
-    let inner = all.filter_map(|folder| {
+    let standard = [logins_directory(), personal_data(), devices_data(), published_data()];
+    let candidates = standard.into_iter().chain([data]).flatten();
+    let relative_paths = candidates.filter_map(|folder| {
         let folder = folder.canonicalize().unwrap_or(folder);
         folder.strip_prefix(dir).ok().map(Path::to_path_buf)
     });
-    inner.filter(|folder| folder != Path::new("")).collect()
+    relative_paths.filter(|folder| folder != Path::new("")).collect()
 }
 
-/// Returns the error for a user without a default data directory.
-pub fn no_home() -> Error {
-    Error::invalid("--data is needed: this user has no home directory")
+/// Returns the error for a user who has no home directory, and therefore no default data directory.
+pub fn no_home_error() -> Error {
+    Error::invalid("--data is required: this user has no home directory")
 }
 
-/// Returns the directory that the XDG variable `variable` names, else `below_home` in the home directory.
+/// Returns the directory named by the XDG variable `variable`, falling back to `in_home` under the home
+/// directory.
 #[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
-fn user_directory(variable: &str, below_home: &str) -> Option<PathBuf> {
-    let set =
+fn user_directory(variable: &str, in_home: &str) -> Option<PathBuf> {
+    let from_env =
         std::env::var_os(variable).map(PathBuf::from).and_then(|path| path.is_absolute().then_some(path));
-    set.or_else(|| home().map(|home| home.join(below_home)))
+    from_env.or_else(|| home().map(|home| home.join(in_home)))
 }
 
 #[cfg(test)]
@@ -112,33 +116,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_drive_of_the_service_is_meant_unless_there_is_an_own_one() {
-        let place = tempfile::tempdir().expect("the temporary folder is created");
-        let [own, service] = ["own", "service"].map(|name| place.path().join(name));
-        let usual = || usual_data(Some(own.clone()), &service).expect("there is a home directory");
-        assert_eq!(usual(), own, "the first start makes one");
+    fn defaults_to_the_service_drive_unless_the_user_has_one() {
+        let temp_dir = tempfile::tempdir().expect("the temporary folder is created");
+        let [own, service] = ["own", "service"].map(|name| temp_dir.path().join(name));
+        let default_data =
+            || choose_default_data(Some(own.clone()), &service).expect("there is a home directory");
+        assert_eq!(default_data(), own, "the first start creates a drive there");
         std::fs::create_dir_all(service.join("segments")).expect("the folder is created");
-        assert_eq!(usual(), service);
+        assert_eq!(default_data(), service);
         std::fs::create_dir_all(own.join("segments")).expect("the folder is created");
-        assert_eq!(usual(), own);
+        assert_eq!(default_data(), own);
     }
 
     #[test]
-    fn only_a_leading_tilde_is_the_home_directory() {
+    fn expands_only_a_leading_tilde() {
         let home = home().expect("this user has a home directory");
-        assert_eq!(expanded("~/drive".into()), home.join("drive"));
+        assert_eq!(expand_tilde("~/drive".into()), home.join("drive"));
         for path in ["/srv/~/drive", "~anna/drive", "./~/drive", "drive"] {
-            assert_eq!(expanded(path.into()), Path::new(path));
+            assert_eq!(expand_tilde(path.into()), Path::new(path));
         }
     }
 
     #[test]
     fn private_folders_are_found_at_any_depth() {
-        let place = tempfile::tempdir().expect("the temporary folder is created");
-        let dir = place.path().canonicalize().expect("the folder exists");
+        let temp_dir = tempfile::tempdir().expect("the temporary folder is created");
+        let dir = temp_dir.path().canonicalize().expect("the folder exists");
         let found = |data: &str| private_folders(&dir, Some(dir.join(data)));
         assert_eq!(found("in/data"), [Path::new("in/data")]);
-        assert!(found("").is_empty(), "the folder itself is what the user wants");
+        assert!(found("").is_empty(), "the user chose the folder itself");
         assert_eq!(private_folders(Path::new("/"), None).len(), 4);
     }
 }

@@ -1,18 +1,18 @@
-//! Settings of log-ins with an OpenID provider. The provider gets only a part of them.
+//! Settings for logging in through an OpenID provider.
 
 use super::Config;
 use super::options::ProviderOptions;
 use http::Uri;
 use larder_core::{Error, Result};
-use larder_http::openid::pages::RETURN;
-use larder_http::openid::provider::{ClientSecret, ProviderSettings};
-use larder_http::proxy::public_url::{PublicUrl, is_this_machine};
+use larder_server::openid::pages::CALLBACK_PATH;
+use larder_server::openid::provider::{ClientSecret, ProviderSettings};
+use larder_server::proxy::public_url::{PublicUrl, is_this_machine};
 
 impl Config {
-    /// Returns the settings of log-ins with a provider, if there is one.
+    /// Returns the OpenID login settings, or `None` if no provider is configured.
     ///
     /// # Errors
-    /// `Invalid`, naming the flag, or the file and the key.
+    /// `Invalid`, naming the offending flag or configuration key.
     pub(super) fn provider(
         &self,
         options: &ProviderOptions,
@@ -23,23 +23,24 @@ impl Config {
         let id_origin = self.origin(options.oidc_client_id.is_some(), "oidc-client-id");
         let issuer = options.oidc_issuer.as_ref().or(file.oidc_issuer.as_ref());
         let client_id = options.oidc_client_id.as_ref().or(file.oidc_client_id.as_ref());
-        let needs = |origin: &str, what: &str| Error::invalid(format!("{origin} needs {what}"));
+        let requires = |origin: &str, setting: &str| Error::invalid(format!("{origin} requires {setting}"));
         let (issuer, client_id) = match (issuer, client_id) {
             (None, None) => return Ok(None),
             (Some(issuer), Some(client_id)) => (issuer, client_id.clone()),
-            (Some(_), None) => return Err(needs(&issuer_origin, "oidc-client-id, too")),
-            (None, Some(_)) => return Err(needs(&id_origin, "oidc-issuer, too")),
+            (Some(_), None) => return Err(requires(&issuer_origin, "oidc-client-id")),
+            (None, Some(_)) => return Err(requires(&id_origin, "oidc-issuer")),
         };
-        let missing = || needs(&issuer_origin, "public-url, too: the provider sends browsers back there");
+        let missing =
+            || requires(&issuer_origin, "public-url, because the provider redirects browsers there");
         let public_url = public_url.ok_or_else(missing)?;
         let host = issuer_host(issuer).ok_or_else(|| {
-            let expected = "expected https://id.example, as the provider writes it";
+            let expected = "expected the provider's exact issuer URL, such as https://id.example";
             Error::invalid(format!("{issuer_origin}: invalid URL {issuer:?}: {expected}"))
         })?;
         Ok(Some(ProviderSettings {
             client_id,
             client_secret: self.client_secret(options)?,
-            redirect: format!("{public_url}{RETURN}"),
+            redirect_url: format!("{public_url}{CALLBACK_PATH}"),
             label: options.oidc_label.clone().or_else(|| file.oidc_label.clone()).unwrap_or(host),
             links_by_email: options.oidc_link_by_email.or(file.oidc_link_by_email).unwrap_or(false),
             allows_sign_up: options.oidc_sign_up.or(file.oidc_sign_up).unwrap_or(false),
@@ -58,15 +59,15 @@ impl Config {
     }
 }
 
-/// Returns the host of a provider, if `issuer` is a valid URL for one. Plain HTTP is only allowed for a
-/// provider on this machine.
+/// Returns the provider's host, or `None` if `issuer` is not a valid issuer URL. Plain HTTP is only allowed
+/// for a provider on this machine.
 fn issuer_host(issuer: &str) -> Option<String> {
     let url: Uri = issuer.parse().ok()?;
     let host = url.host().filter(|host| !host.is_empty())?.to_ascii_lowercase();
     let is_safe =
         url.scheme_str() == Some("https") || (url.scheme_str() == Some("http") && is_this_machine(&host));
-    let is_plain = !url.authority()?.as_str().contains('@') && !issuer.contains(['?', '#']);
-    (is_safe && is_plain).then_some(host)
+    let has_no_extra_parts = !url.authority()?.as_str().contains('@') && !issuer.contains(['?', '#']);
+    (is_safe && has_no_extra_parts).then_some(host)
 }
 
 #[cfg(test)]
@@ -83,12 +84,12 @@ mod tests {
     }
 
     #[test]
-    fn a_provider_has_a_safe_url_and_leads_to_the_public_one() {
+    fn requires_a_secure_issuer_and_a_public_url() {
         for issuer in ["https://id.example/realms/home", "http://127.0.0.1:8080", "http://localhost/"] {
             let settings = provider(issuer, "https://drive.example/drive").expect(issuer);
             let settings = settings.expect("there is a provider");
             assert_eq!(settings.issuer.as_str(), issuer);
-            assert_eq!(settings.redirect.as_str(), "https://drive.example/drive/oidc/callback");
+            assert_eq!(settings.redirect_url.as_str(), "https://drive.example/drive/oidc/callback");
             assert!(!settings.links_by_email && !settings.allows_sign_up);
         }
         for issuer in [
@@ -103,7 +104,12 @@ mod tests {
             assert!(error.starts_with("--oidc-issuer: invalid URL"), "{error}");
         }
         let error = provider("https://id.example", "").expect_err("there is no public URL").to_string();
-        assert!(error.starts_with("--oidc-issuer needs public-url"), "{error}");
-        assert!(Config::default().provider(&ProviderOptions::default(), None).expect("no mistake").is_none());
+        assert!(error.starts_with("--oidc-issuer requires public-url"), "{error}");
+        assert!(
+            Config::default()
+                .provider(&ProviderOptions::default(), None)
+                .expect("the settings are valid")
+                .is_none()
+        );
     }
 }

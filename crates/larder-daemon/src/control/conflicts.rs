@@ -1,5 +1,5 @@
-//! Answers `larder conflicts`: files that were changed both on this device and at the server, of which both
-//! sides were kept.
+//! Implements `larder conflicts`, which handles files that changed both on this device and on the server, and
+//! for which both versions were kept.
 
 use crate::drive::open_drive::OpenDrive;
 use crate::remote::session::RemoteSession;
@@ -9,30 +9,32 @@ use larder_drive::conflict::ConflictSubject;
 use larder_sync::conflict::{ConflictPaths, Keep};
 use serde::{Deserialize, Serialize};
 
+/// One conflict, as reported by `larder conflicts`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ConflictAnswer {
-    /// The mount point at which the paths begin. The command adds it. There is none for a synchronised
-    /// folder, whose paths are complete.
+pub struct ConflictResponse {
+    /// The mount point that the paths are relative to, filled in by the command. `None` for a synced folder,
+    /// which reports full paths.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mount: Option<String>,
-    /// Path of the file that has the server's content. For a file in the recovery folder, its old path.
+    /// Path of the file with the server's content. For a file in the recovery folder, this is its original
+    /// path.
     pub path: String,
     /// Path of the conflict copy.
     pub copy: String,
-    /// The subject of the conflict: content, name or folder.
+    /// What the conflict is about: `content`, `name` or `folder`.
     pub over: String,
-    /// When the conflict was found.
+    /// When the conflict was detected.
     pub at: String,
-    /// The files that were kept, if the conflict is resolved.
+    /// Which files were kept, if the conflict has been resolved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept: Option<Keep>,
 }
 
-impl ConflictAnswer {
+impl ConflictResponse {
     fn from_paths(paths: &ConflictPaths, kept: Option<Keep>) -> Self {
         let (path, over) = match (&paths.conflict.old, paths.conflict.over) {
-            // The folder was deleted at the server, so the file is in a recovery folder at the top.
+            // The folder was deleted on the server, so the file is now in a top-level recovery folder.
             (Some(old), _) => (old.clone(), "folder"),
             (None, ConflictSubject::Content) => (paths.theirs.to_string(), "content"),
             (None, ConflictSubject::Name) => (paths.theirs.to_string(), "name"),
@@ -48,30 +50,28 @@ impl ConflictAnswer {
     }
 }
 
-/// Lists the conflicts at and below `path`.
+/// Lists the conflicts at or under `path`.
 ///
 /// # Errors
-/// `Invalid` for a drive that mirrors no server; `NotFound` if there is nothing at `path`; errors of the
-/// index.
-pub fn list(opened: &OpenDrive, path: &DrivePath) -> Result<Vec<ConflictAnswer>> {
-    session(opened)?;
-    // A mistyped path has no conflicts, either, which would look like good news.
+/// `Invalid` if the drive is not a mirror, `NotFound` if `path` does not exist, and index errors.
+pub fn list(opened: &OpenDrive, path: &DrivePath) -> Result<Vec<ConflictResponse>> {
+    require_session(opened)?;
+    // Fail on a mistyped path, which would otherwise misleadingly report no conflicts.
     opened.drive.resolve(path)?;
-    let all = larder_sync::conflict::conflicts_below(&opened.drive, path)?;
-    Ok(all.iter().map(|paths| ConflictAnswer::from_paths(paths, None)).collect())
+    let conflicts = larder_sync::conflict::conflicts_below(&opened.drive, path)?;
+    Ok(conflicts.iter().map(|paths| ConflictResponse::from_paths(paths, None)).collect())
 }
 
-/// Resolves the conflict that has `path` as one of its sides.
+/// Resolves the conflict that `path` is one side of.
 ///
 /// # Errors
-/// `Invalid` for a drive that mirrors no server; errors of
-/// [`larder_sync::conflict::resolve_conflict`].
-pub fn resolve(opened: &OpenDrive, path: &DrivePath, keep: Keep) -> Result<ConflictAnswer> {
-    session(opened)?;
-    let settled = larder_sync::conflict::resolve_conflict(&opened.drive, &actor::server(), path, keep)?;
-    Ok(ConflictAnswer::from_paths(&settled, Some(keep)))
+/// `Invalid` if the drive is not a mirror, and errors from [`larder_sync::conflict::resolve_conflict`].
+pub fn resolve(opened: &OpenDrive, path: &DrivePath, keep: Keep) -> Result<ConflictResponse> {
+    require_session(opened)?;
+    let resolved = larder_sync::conflict::resolve_conflict(&opened.drive, &actor::server(), path, keep)?;
+    Ok(ConflictResponse::from_paths(&resolved, Some(keep)))
 }
 
-fn session(opened: &OpenDrive) -> Result<&RemoteSession> {
-    opened.sync().ok_or_else(|| Error::invalid("only a mount of a server's project has conflicts"))
+fn require_session(opened: &OpenDrive) -> Result<&RemoteSession> {
+    opened.sync().ok_or_else(|| Error::invalid("conflicts only occur in a mount of a server's project"))
 }

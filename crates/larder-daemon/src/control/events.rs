@@ -1,14 +1,13 @@
-//! Streams events for `larder admin events`: changes in a drive, and the progress of fetches and pushes.
+//! Streams events for `larder admin events`: changes to the drive, and the progress of fetches and pushes.
 //!
-//! Each commit puts its changes into a bounded queue. The listener's own thread looks up their paths and
-//! sends them, as fast as the client reads. A client that is too slow gets the number of changes that it
-//! missed.
+//! Each commit appends its changes to a bounded queue. The subscriber's own thread resolves their paths and
+//! sends them as fast as the client reads. A client that falls behind is told how many changes it missed.
 
-use super::fetches::{self, TransferAnswer};
+use super::fetches::{self, TransferResponse};
 use crate::drive::open_drive::OpenDrive;
 use larder_core::{DrivePath, Name, NodeId, Result};
 use larder_drive::fetch::FileFetch;
-use larder_drive::{Door, Drive};
+use larder_drive::{Drive, Frontend};
 use larder_policy::NetworkMode;
 use larder_store::CatalogChange;
 use larder_sync::PushStatus;
@@ -18,125 +17,137 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum number of changes in the queue of a slow listener. Further ones are only counted.
-const CHANGES_MAX: usize = 4096;
-/// Interval at which the progress of fetches and pushes is checked.
-const LOOK: Duration = Duration::from_millis(500);
-/// Maximum number of fetches that one check reports. The next check reports the others.
-const FETCHES_MAX: usize = 10_000;
+/// Maximum number of changes queued for a slow subscriber. Further changes are counted and dropped.
+const MAX_QUEUED_CHANGES: usize = 4096;
+/// How often the progress of fetches and pushes is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of fetches reported per poll. The rest are reported by the next poll.
+const MAX_FETCHES_PER_POLL: usize = 10_000;
 
-/// An event, as `larder admin events` prints it.
+/// An event, as printed by `larder admin events`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
 pub enum DriveEvent {
-    /// The subscription is active: no later change is missed.
+    /// The subscription is active, and covers every change from this point on.
     Ready,
-    /// The client was too slow and missed this number of changes.
-    Missed { changes: u64 },
-    /// A name leads to a node now.
+    /// The client fell behind, and `changes` changes were dropped.
+    Missed {
+        /// Number of changes that were dropped.
+        changes: u64,
+    },
+    /// A directory entry was added for a node.
     Named(NodeEvent),
-    /// A name is gone.
+    /// A directory entry was removed.
     Unnamed(NodeEvent),
     /// The content of a node changed.
     Content(NodeEvent),
     /// Attributes of a node changed.
     Attributes(NodeEvent),
     /// The progress of a fetch changed.
-    Fetch(Box<TransferAnswer>),
+    Fetch(Box<TransferResponse>),
     /// The outbox changed.
     Push(PushEvent),
     /// The network mode changed.
-    Link { link: NetworkMode },
+    Link {
+        /// The new network mode.
+        link: NetworkMode,
+    },
 }
 
+/// The node affected by a change, and where the change came from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeEvent {
+    /// The affected path in the drive.
     pub path: String,
-    /// The id of the node, decimal.
+    /// The node ID, in decimal.
     pub node: String,
-    /// The door through which the change came.
+    /// The frontend that the change came through: `mount`, `webdav` or `server`.
     pub through: String,
 }
 
 /// The state of the outbox.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PushEvent {
-    /// Changes that are not sent.
+    /// Number of changes not yet sent to the server.
     pub changes: u64,
-    /// Bytes sent since the start.
+    /// Bytes sent since the process started.
     pub sent_bytes: u64,
-    /// Why the changes wait.
+    /// Why the changes cannot currently be sent, if there is a problem.
     pub trouble: Option<String>,
 }
 
+/// One client's event subscription: a bounded queue that commits fill and [`send_events`] drains.
 #[derive(Default)]
 pub struct EventSubscription {
     pending: Mutex<EventQueue>,
-    arrived: Condvar,
+    wakeup: Condvar,
 }
 
 #[derive(Default)]
 struct EventQueue {
-    changes: VecDeque<(Door, CatalogChange)>,
+    changes: VecDeque<(Frontend, CatalogChange)>,
     missed: u64,
-    ended: bool,
+    is_closed: bool,
 }
 
 impl EventSubscription {
-    /// Makes [`send_events`] return.
-    pub fn end(&self) {
-        self.pending.lock().ended = true;
-        self.arrived.notify_all();
+    /// Closes the subscription, which makes [`send_events`] return.
+    pub fn close(&self) {
+        self.pending.lock().is_closed = true;
+        self.wakeup.notify_all();
     }
 
-    fn enqueue(&self, door: Door, changes: &[CatalogChange]) {
+    fn enqueue(&self, frontend: Frontend, changes: &[CatalogChange]) {
         let mut pending = self.pending.lock();
         for change in changes {
-            if pending.changes.len() < CHANGES_MAX {
-                pending.changes.push_back((door, change.clone()));
+            if pending.changes.len() < MAX_QUEUED_CHANGES {
+                pending.changes.push_back((frontend, change.clone()));
             } else {
                 pending.missed += 1;
             }
         }
-        self.arrived.notify_all();
+        self.wakeup.notify_all();
     }
 
-    /// Waits for changes, at most until the next progress check is due. Returns `None` at the end.
-    fn next(&self) -> Option<(VecDeque<(Door, CatalogChange)>, u64)> {
+    /// Waits until there are changes or the next progress poll is due. Returns the queued changes and the
+    /// number of changes that were dropped, or `None` once the subscription is closed.
+    fn next_batch(&self) -> Option<(VecDeque<(Frontend, CatalogChange)>, u64)> {
         let mut pending = self.pending.lock();
-        let idle = |pending: &mut EventQueue| pending.changes.is_empty() && !pending.ended;
-        self.arrived.wait_while_for(&mut pending, idle, LOOK);
+        let idle = |pending: &mut EventQueue| pending.changes.is_empty() && !pending.is_closed;
+        self.wakeup.wait_while_for(&mut pending, idle, POLL_INTERVAL);
         let missed = std::mem::take(&mut pending.missed);
-        (!pending.ended).then(|| (std::mem::take(&mut pending.changes), missed))
+        (!pending.is_closed).then(|| (std::mem::take(&mut pending.changes), missed))
     }
 }
 
-/// Sends events at and below `top`, until `listener` is ended or `send` returns false because the client is
-/// gone.
+/// Streams the events at or under `root` to `send`. Returns when `subscription` is closed, or when `send`
+/// returns false because the client has disconnected.
 ///
 /// # Errors
-/// `NotFound` if the path does not exist; errors of the index.
+/// `NotFound` if the path does not exist, and index errors.
 pub fn send_events(
     opened: &OpenDrive,
-    top: &DrivePath,
-    listener: &Arc<EventSubscription>,
+    root: &DrivePath,
+    subscription: &Arc<EventSubscription>,
     send: &mut dyn FnMut(DriveEvent) -> bool,
 ) -> Result<()> {
-    opened.drive.resolve(top)?;
-    let subscriber = listener.clone();
-    let enqueue = move |event: &larder_drive::CommitEvent<'_>| subscriber.enqueue(event.door, event.changes);
+    opened.drive.resolve(root)?;
+    let subscriber = subscription.clone();
+    let enqueue =
+        move |event: &larder_drive::CommitEvent<'_>| subscriber.enqueue(event.frontend, event.changes);
     let _subscription = opened.drive.subscribers().subscribe(Box::new(enqueue), None);
-    let mut going = ReportedState::read(opened, top);
-    // The subscription is active, so no later change is missed.
+    let mut reported = ReportedState::read(opened, root);
+    // Only announce readiness after subscribing, so that the client misses no later change.
     if !send(DriveEvent::Ready) {
         return Ok(());
     }
-    while let Some((changes, missed)) = listener.next() {
-        let changes =
-            changes.into_iter().filter_map(|(door, change)| changed(&opened.drive, top, door, &change));
-        let left_out = (missed > 0).then_some(DriveEvent::Missed { changes: missed });
-        let all = changes.chain(left_out).chain(going.poll(opened, top));
-        for event in all {
+    while let Some((changes, missed)) = subscription.next_batch() {
+        let changes = changes
+            .into_iter()
+            .filter_map(|(frontend, change)| change_to_event(&opened.drive, root, frontend, &change));
+        let missed_event = (missed > 0).then_some(DriveEvent::Missed { changes: missed });
+        let events = changes.chain(missed_event).chain(reported.poll(opened, root));
+        for event in events {
             if !send(event) {
                 return Ok(());
             }
@@ -145,87 +156,100 @@ pub fn send_events(
     Ok(())
 }
 
-/// Describes a change. Returns `None` if it is outside `top`, or if its folder no longer exists.
-fn changed(drive: &Drive, top: &DrivePath, door: Door, change: &CatalogChange) -> Option<DriveEvent> {
-    let below = |folder: NodeId, name: &Name| {
+/// Converts a catalog change to an event. Returns `None` if the change is outside `root`, or if its folder no
+/// longer exists.
+fn change_to_event(
+    drive: &Drive,
+    root: &DrivePath,
+    frontend: Frontend,
+    change: &CatalogChange,
+) -> Option<DriveEvent> {
+    let child_path = |folder: NodeId, name: &Name| {
         let mut names = drive.path_of(folder).ok()?.names().to_vec();
         names.push(name.clone());
         Some(DrivePath::from(names))
     };
-    let (kind, node, path): (fn(NodeEvent) -> DriveEvent, _, _) = match change {
-        CatalogChange::Named { parent, name, node } => (DriveEvent::Named, node, below(*parent, name)?),
-        CatalogChange::Unnamed { parent, name, node } => (DriveEvent::Unnamed, node, below(*parent, name)?),
+    let (make_event, node, path): (fn(NodeEvent) -> DriveEvent, _, _) = match change {
+        CatalogChange::Linked { parent, name, node } => (DriveEvent::Named, node, child_path(*parent, name)?),
+        CatalogChange::Unlinked { parent, name, node } => {
+            (DriveEvent::Unnamed, node, child_path(*parent, name)?)
+        }
         CatalogChange::Content(node) => (DriveEvent::Content, node, drive.path_of(*node).ok()?),
         CatalogChange::Attrs(node) => (DriveEvent::Attributes, node, drive.path_of(*node).ok()?),
         CatalogChange::Record { .. } | CatalogChange::Lock(_) => return None,
     };
-    let through = match door {
-        Door::Mount => "mount",
-        Door::Dav => "webdav",
-        Door::Api => "server",
+    let through = match frontend {
+        Frontend::Mount => "mount",
+        Frontend::Dav => "webdav",
+        Frontend::Api => "server",
     };
     let event = NodeEvent { path: path.to_string(), node: node.0.to_string(), through: through.to_owned() };
-    path.names().starts_with(top.names()).then(|| kind(event))
+    path.names().starts_with(root.names()).then(|| make_event(event))
 }
 
-/// The state of transfers that was reported last.
+/// The transfer state that was last reported to the client.
 #[derive(Default)]
 struct ReportedState {
     fetches: HashMap<NodeId, FileFetch>,
     push: Option<PushEvent>,
-    link: Option<NetworkMode>,
+    network_mode: Option<NetworkMode>,
 }
 
 impl ReportedState {
-    /// Returns the state at the start. Fetches that ended earlier are not news.
-    fn read(opened: &OpenDrive, top: &DrivePath) -> Self {
-        let mut files = fetches::below(&opened.drive, top).unwrap_or_default();
-        files.retain(|file| file.progress.state.has_ended());
+    /// Returns the initial state. Fetches that have already finished count as reported.
+    fn read(opened: &OpenDrive, root: &DrivePath) -> Self {
+        let mut files = fetches::list_under(&opened.drive, root).unwrap_or_default();
+        files.retain(|file| file.progress.state.is_finished());
         let fetches = files.into_iter().map(|file| (file.node, file)).collect();
         Self { fetches, ..Self::default() }
     }
 
     /// Returns events for the changes since the last call.
-    fn poll(&mut self, opened: &OpenDrive, top: &DrivePath) -> Vec<DriveEvent> {
+    fn poll(&mut self, opened: &OpenDrive, root: &DrivePath) -> Vec<DriveEvent> {
         let mut events = Vec::new();
         let Some(sync) = opened.sync() else { return events };
-        if let Ok(files) = fetches::below(&opened.drive, top) {
+        if let Ok(files) = fetches::list_under(&opened.drive, root) {
             let files = files.into_iter().map(|file| (file.node, file)).collect();
-            let news = unreported(&mut self.fetches, files);
+            let updates = take_unreported(&mut self.fetches, files);
             events.extend(
-                news.iter().map(|file| DriveEvent::Fetch(Box::new(fetches::progress(&opened.drive, file)))),
+                updates
+                    .iter()
+                    .map(|file| DriveEvent::Fetch(Box::new(fetches::progress(&opened.drive, file)))),
             );
         }
-        if let Ok(PushStatus { entries, sent_bytes, trouble, .. }) = sync.pusher.status() {
-            let push = Some(PushEvent { changes: entries, sent_bytes, trouble });
+        if let Ok(PushStatus { entries, sent_bytes, stall_reason, .. }) = sync.pusher.status() {
+            let push = Some(PushEvent { changes: entries, sent_bytes, trouble: stall_reason });
             if push != self.push {
                 events.extend(push.clone().map(DriveEvent::Push));
                 self.push = push;
             }
         }
-        let link = sync.network_mode();
-        if self.link.replace(link) != Some(link) {
-            events.push(DriveEvent::Link { link });
+        let network_mode = sync.network_mode();
+        if self.network_mode.replace(network_mode) != Some(network_mode) {
+            events.push(DriveEvent::Link { link: network_mode });
         }
         events
     }
 }
 
-/// Returns the states in `now` that differ from those in `reported`, at most [`FETCHES_MAX`], and adds them
-/// there.
-fn unreported<T: Clone + PartialEq>(reported: &mut HashMap<NodeId, T>, now: Vec<(NodeId, T)>) -> Vec<T> {
-    let mut before = std::mem::take(reported);
-    let mut news = Vec::new();
-    for (node, state) in now {
-        let old = before.remove(&node);
-        if old.as_ref() == Some(&state) || news.len() == FETCHES_MAX {
+/// Returns up to [`MAX_FETCHES_PER_POLL`] states from `current` that differ from `reported`, and records them
+/// in `reported`.
+fn take_unreported<T: Clone + PartialEq>(
+    reported: &mut HashMap<NodeId, T>,
+    current: Vec<(NodeId, T)>,
+) -> Vec<T> {
+    let mut previously_reported = std::mem::take(reported);
+    let mut updates = Vec::new();
+    for (node, state) in current {
+        let old = previously_reported.remove(&node);
+        if old.as_ref() == Some(&state) || updates.len() == MAX_FETCHES_PER_POLL {
             reported.extend(old.map(|old| (node, old)));
         } else {
-            news.push(state.clone());
+            updates.push(state.clone());
             reported.insert(node, state);
         }
     }
-    news
+    updates
 }
 
 #[cfg(test)]
@@ -233,29 +257,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_listener_gets_the_number_of_missed_changes() {
-        let listener = EventSubscription::default();
-        (0..CHANGES_MAX as u64 + 17)
-            .for_each(|id| listener.enqueue(Door::Dav, &[CatalogChange::Content(NodeId(id))]));
-        let (changes, missed) = listener.next().expect("the listener is open");
-        assert_eq!((changes.len(), missed), (CHANGES_MAX, 17));
-        listener.enqueue(Door::Dav, &[CatalogChange::Content(NodeId(1))]);
-        let (changes, missed) = listener.next().expect("the listener is open");
-        assert_eq!((changes.len(), missed), (1, 0), "later changes arrive again");
-        listener.end();
-        assert!(listener.next().is_none());
+    fn slow_subscriber_is_told_how_many_changes_it_missed() {
+        let subscription = EventSubscription::default();
+        (0..MAX_QUEUED_CHANGES as u64 + 17)
+            .for_each(|id| subscription.enqueue(Frontend::Dav, &[CatalogChange::Content(NodeId(id))]));
+        let (changes, missed) = subscription.next_batch().expect("the listener is open");
+        assert_eq!((changes.len(), missed), (MAX_QUEUED_CHANGES, 17));
+        subscription.enqueue(Frontend::Dav, &[CatalogChange::Content(NodeId(1))]);
+        let (changes, missed) = subscription.next_batch().expect("the listener is open");
+        assert_eq!((changes.len(), missed), (1, 0), "later changes are delivered");
+        subscription.close();
+        assert!(subscription.next_batch().is_none());
     }
 
     #[test]
-    fn each_change_of_a_fetch_is_reported_once() {
+    fn fetch_updates_are_reported_once() {
         let mut reported = HashMap::new();
         for state in ["queued", "done"] {
             let counts = [(); 4].map(|()| {
-                let now = (0..2 * FETCHES_MAX as u64 + 1).map(|id| (NodeId(id), state)).collect();
-                unreported(&mut reported, now).len()
+                let current =
+                    (0..2 * MAX_FETCHES_PER_POLL as u64 + 1).map(|id| (NodeId(id), state)).collect();
+                take_unreported(&mut reported, current).len()
             });
-            assert_eq!(counts, [FETCHES_MAX, FETCHES_MAX, 1, 0], "{state}");
+            assert_eq!(counts, [MAX_FETCHES_PER_POLL, MAX_FETCHES_PER_POLL, 1, 0], "{state}");
         }
-        assert!(unreported(&mut reported, Vec::new()).is_empty() && reported.is_empty(), "all are forgotten");
+        assert!(
+            take_unreported(&mut reported, Vec::new()).is_empty() && reported.is_empty(),
+            "finished fetches are forgotten"
+        );
     }
 }

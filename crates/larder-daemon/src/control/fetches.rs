@@ -1,227 +1,235 @@
-//! Implements `fetch`, `pause`, `resume` and `cancel`, and the part of `status` that shows fetches. `Fetch`
-//! of `larder-drive` does the work. Only the drive of a mirror has one.
+//! Implements `fetch`, `pause`, `resume` and `cancel`, and the fetch section of `status`. The work is done by
+//! `larder_drive::Fetcher`, which only exists for mirrored drives.
 
 use larder_core::{DrivePath, Error, NodeId, Result};
-use larder_drive::fetch::{FetchOrder, FetchReason, FetchSummary, FileFetch, Switches};
-use larder_drive::{Drive, Fetch};
-use larder_messages::FileProgress;
+use larder_drive::fetch::{FetchCommand, FetchReason, FetchSummary, FileFetch, PauseFlags};
+use larder_drive::{Drive, Fetcher};
 use larder_policy::plan::Priority;
 use larder_policy::transfer::percent_of;
 use larder_policy::{TransferProgress, TransferScope, TransferState};
+use larder_rest_proto::FileProgress;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::time::Duration;
 
-/// Maximum number of files that `status` lists. It counts the others.
-const LISTED_MAX: usize = 1000;
+/// Maximum number of files listed by `status`. Any further files are only counted.
+const MAX_LISTED: usize = 1000;
 
 /// Returns the error for a path that is not in a mount of a server's project.
-pub fn not_remote(path: &str) -> Error {
+pub fn not_remote_error(path: &str) -> Error {
     Error::invalid(format!(
-        "{path} is not in a mount of a server's project: all of it is on this machine already"
+        "{path} is not in a mount of a server's project, so it is already on this machine"
     ))
 }
 
-fn fetching<'a>(drive: &'a Drive, path: &str) -> Result<&'a Fetch> {
-    drive.fetching().ok_or_else(|| not_remote(path))
+fn require_fetcher<'a>(drive: &'a Drive, path: &str) -> Result<&'a Fetcher> {
+    drive.fetcher().ok_or_else(|| not_remote_error(path))
 }
 
-/// The answer to `larder fetch`.
+/// The response to `larder fetch`.
 #[derive(Debug, Serialize)]
-pub struct FetchAnswer {
+pub struct FetchResponse {
     path: String,
     #[serde(flatten)]
     summary: FetchSummary,
 }
 
-/// The answer to `larder pause`, `resume` and `cancel`.
+/// The response to `larder pause`, `resume` and `cancel`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct OrderAnswer {
-    /// Files that it applies to.
+pub struct TransferCommandResponse {
+    /// Number of files affected.
     pub files: u64,
-    /// The data directory, if the command applies to several.
+    /// The data directory, if the command applies to more than one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data: Option<String>,
 }
 
-/// The fetches of a mirror.
+/// The status of a mirror's fetches.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Transfers {
-    /// Up to [`LISTED_MAX`] of them.
-    pub fetches: Vec<TransferAnswer>,
-    /// Number of others.
+    /// The individual fetches, at most `MAX_LISTED`.
+    pub fetches: Vec<TransferResponse>,
+    /// Number of further fetches that are not listed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fetches_more: Option<usize>,
-    /// The remaining fetches of all files together.
-    pub fetches_left: FetchesLeft,
-    /// The pauses that the user has set.
-    pub paused: Switches,
-    /// Chunks that were received with wrong content since the start.
+    /// Totals over all unfinished fetches.
+    pub fetches_left: RemainingFetches,
+    /// What the user has paused.
+    pub paused: PauseFlags,
+    /// Number of corrupt chunks received since the process started.
     pub wrong_chunks: u64,
 }
 
-/// The fetches that have not ended, together.
+/// Totals over all unfinished fetches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct FetchesLeft {
+pub struct RemainingFetches {
+    /// Number of files that remain to be fetched.
     pub files: u64,
     /// Bytes that are not on this device yet.
     pub left_bytes: u64,
-    /// Present speed.
+    /// Current combined speed.
     pub speed_bytes_per_s: u64,
-    /// Time left at that speed.
+    /// Estimated time remaining at the current speed, in seconds.
     pub left_s: Option<u64>,
 }
 
-impl FetchesLeft {
+impl RemainingFetches {
     fn from_files(files: &[FileFetch]) -> Self {
-        let mut all = Self::default();
-        for file in files.iter().map(|file| file.progress).filter(|file| !file.state.has_ended()) {
-            all.files += 1;
-            all.left_bytes += file.left_bytes();
-            all.speed_bytes_per_s += file.speed_bytes_per_s as u64;
+        let mut totals = Self::default();
+        for file in files.iter().map(|file| file.progress).filter(|file| !file.state.is_finished()) {
+            totals.files += 1;
+            totals.left_bytes += file.remaining_bytes();
+            totals.speed_bytes_per_s += file.speed_bytes_per_s as u64;
         }
-        Self { left_s: all.left_bytes.checked_div(all.speed_bytes_per_s), ..all }
+        Self { left_s: totals.left_bytes.checked_div(totals.speed_bytes_per_s), ..totals }
     }
 }
 
-fn write_word<S: Serializer>(state: &TransferState, to: S) -> std::result::Result<S::Ok, S::Error> {
-    to.serialize_str(state.word())
+fn write_word<S: Serializer>(state: &TransferState, serializer: S) -> std::result::Result<S::Ok, S::Error> {
+    serializer.serialize_str(state.as_str())
 }
 
-fn read_word<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<TransferState, D::Error> {
-    let read = String::deserialize(from)?;
-    let known = TransferState::ALL.into_iter().find(|state| state.word() == read);
-    known.ok_or_else(|| D::Error::custom(format!("unknown state of a fetch: {read}")))
+fn read_word<'de, D: Deserializer<'de>>(deserializer: D) -> std::result::Result<TransferState, D::Error> {
+    let name = String::deserialize(deserializer)?;
+    let known = TransferState::ALL.into_iter().find(|state| state.as_str() == name);
+    known.ok_or_else(|| D::Error::custom(format!("unknown fetch state: {name}")))
 }
 
 /// The progress of a fetch.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct TransferAnswer {
+pub struct TransferResponse {
+    /// Path of the file, or `node ID` if its path cannot be resolved.
     pub path: String,
+    /// The current state of the fetch.
     #[serde(serialize_with = "write_word", deserialize_with = "read_word")]
     pub state: TransferState,
-    /// 1 to 10; `None` for a file that only rules keep here.
+    /// Priority from 1 to 10. `None` if the file is only fetched because a rule pins it.
     pub priority: Option<u8>,
-    /// Only rules keep it here.
+    /// True if the file is only fetched because a rule pins it.
     pub pinned: bool,
-    /// Bytes on this device.
+    /// Bytes already on this device.
     pub done_bytes: u64,
     /// Size of the file.
     pub total_bytes: u64,
-    /// Chunks on this device.
+    /// Chunks already on this device.
     pub done_chunks: u64,
-    /// All chunks, once their number is known.
+    /// Total number of chunks, once known.
     pub total_chunks: Option<u64>,
-    /// Share of the bytes; 100 only if all are here.
+    /// Percentage of the bytes that are on this device. Only reaches 100 when the file is complete.
     pub percent: u64,
-    /// Present speed.
+    /// Current speed.
     pub speed_bytes_per_s: u64,
-    /// Time left at that speed.
+    /// Estimated time remaining at the current speed, in seconds.
     pub left_s: Option<u64>,
-    /// Time without progress after which the fetch fails.
+    /// The fetch fails after this many seconds without progress.
     pub ttl_s: Option<f64>,
-    /// The user's limit.
+    /// The rate limit set by the user, if any.
     pub limit_bytes_per_s: Option<u64>,
-    /// Why it failed.
+    /// The reason for the failure, if the fetch failed.
     pub why: Option<String>,
-    /// The same with the names of earlier interfaces, for other programs.
+    /// The same progress again, under the field names that older interfaces use, for compatibility with other
+    /// applications.
     #[serde(flatten, skip_deserializing)]
     pub older: FileProgress,
 }
 
-/// The cause of fetches of a file.
+/// What caused a file to be fetched.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct CauseAnswer {
-    /// Path of the file, or its node if it is hidden now.
+pub struct FetchCauseResponse {
+    /// Path of the file, or its node ID if the file is now hidden.
     pub path: String,
-    /// The reason, in the words that users read.
+    /// The reason, as shown to users.
     pub why: String,
-    /// The process that read it.
+    /// Name of the process that read the file.
     pub process: Option<String>,
-    /// Its id.
+    /// PID of that process.
     pub pid: Option<u32>,
     /// Bytes received.
     pub bytes: u64,
     /// Chunks received.
     pub chunks: u64,
-    /// When the last one arrived.
+    /// When the most recent chunk arrived.
     pub at: String,
 }
 
 /// Options for fetching files.
 #[derive(Clone, Copy, Debug)]
 pub struct FetchOptions {
-    /// Priority from 1 to 10, the most urgent.
+    /// Priority from 1 to 10, where 10 is the most urgent.
     pub priority: u8,
-    /// Time without progress after which a fetch fails.
+    /// A fetch fails after this long without progress.
     pub ttl: Option<Duration>,
-    /// Maximum rate of each file.
+    /// Rate limit for each file.
     pub limit_bytes_per_s: Option<u64>,
 }
 
-/// Requests the fetch of a file, or of all files in a folder.
-pub fn fetch(drive: &Drive, path: &DrivePath, how: FetchOptions) -> Result<FetchAnswer> {
-    let FetchOptions { priority, ttl, limit_bytes_per_s } = how;
-    let fetch = fetching(drive, &path.to_string())?;
+/// Starts fetching a file, or all files in a folder.
+pub fn fetch(drive: &Drive, path: &DrivePath, options: FetchOptions) -> Result<FetchResponse> {
+    let FetchOptions { priority, ttl, limit_bytes_per_s } = options;
+    let fetch = require_fetcher(drive, &path.to_string())?;
     let node = drive.resolve(path)?;
-    let summary = fetch.ask(node.id, Priority::new(priority)?, ttl, limit_bytes_per_s)?;
-    Ok(FetchAnswer { path: path.to_string(), summary })
+    let summary = fetch.request_files(node.id, Priority::new(priority)?, ttl, limit_bytes_per_s)?;
+    Ok(FetchResponse { path: path.to_string(), summary })
 }
 
 /// Pauses, resumes or cancels transfers.
-pub fn order(drive: &Drive, order: FetchOrder, scope: TransferScope<Vec<u8>>) -> Result<OrderAnswer> {
-    let fetch = fetching(drive, "the drive")?;
+pub fn order(
+    drive: &Drive,
+    order: FetchCommand,
+    scope: TransferScope<Vec<u8>>,
+) -> Result<TransferCommandResponse> {
+    let fetcher = require_fetcher(drive, "the drive")?;
     let scope = scope.try_map(|path| drive.resolve(&DrivePath::parse(path)?).map(|node| node.id))?;
-    Ok(OrderAnswer { files: fetch.order(order, scope)? as u64, data: None })
+    Ok(TransferCommandResponse { files: fetcher.command(order, scope)? as u64, data: None })
 }
 
-/// Returns the fetches at and below `top`; `None` if the drive mirrors no server.
-pub fn transfers(drive: &Drive, top: NodeId) -> Option<Transfers> {
-    let report = drive.fetching()?.report(top);
-    let more = report.files.len().saturating_sub(LISTED_MAX);
+/// Returns the status of the fetches at or under `root`, or `None` if the drive is not a mirror.
+pub fn transfers(drive: &Drive, root: NodeId) -> Option<Transfers> {
+    let report = drive.fetcher()?.report(root);
+    let more = report.files.len().saturating_sub(MAX_LISTED);
     Some(Transfers {
-        fetches: report.files.iter().take(LISTED_MAX).map(|file| progress(drive, file)).collect(),
+        fetches: report.files.iter().take(MAX_LISTED).map(|file| progress(drive, file)).collect(),
         fetches_more: (more > 0).then_some(more),
-        fetches_left: FetchesLeft::from_files(&report.files),
+        fetches_left: RemainingFetches::from_files(&report.files),
         paused: report.paused,
-        wrong_chunks: report.wrong_chunks,
+        wrong_chunks: report.corrupt_chunks,
     })
 }
 
-/// Returns the fetches at and below `top`.
-pub fn below(drive: &Drive, top: &DrivePath) -> Result<Vec<FileFetch>> {
-    let Some(fetch) = drive.fetching() else { return Ok(Vec::new()) };
-    Ok(fetch.report(drive.resolve(top)?.id).files)
+/// Returns the fetches at or under `root`.
+pub fn list_under(drive: &Drive, root: &DrivePath) -> Result<Vec<FileFetch>> {
+    let Some(fetcher) = drive.fetcher() else { return Ok(Vec::new()) };
+    Ok(fetcher.report(drive.resolve(root)?.id).files)
 }
 
-/// Returns the causes of the fetches at and below `top`, newest first. Files that are hidden now are listed
-/// by node, without a path.
+/// Returns the causes of the fetches at or under `root`, newest first. Files that are now hidden are
+/// identified by node ID instead of by path.
 ///
 /// # Errors
-/// `Invalid` if the drive mirrors no server.
-pub fn causes(drive: &Drive, top: &DrivePath) -> Result<Vec<CauseAnswer>> {
-    let fetch = fetching(drive, &top.to_string())?;
-    let causes = fetch.causes().into_iter().filter_map(|cause| {
-        let path = drive.path_of(cause.of).ok();
-        if !top.is_root() && !path.as_ref().is_some_and(|path| top.contains(path)) {
+/// `Invalid` if the drive is not a mirror.
+pub fn causes(drive: &Drive, root: &DrivePath) -> Result<Vec<FetchCauseResponse>> {
+    let fetcher = require_fetcher(drive, &root.to_string())?;
+    let causes = fetcher.causes().into_iter().filter_map(|cause| {
+        let path = drive.path_of(cause.file).ok();
+        if !root.is_root() && !path.as_ref().is_some_and(|path| root.contains(path)) {
             return None;
         }
-        let (why, program) = match &cause.why {
-            FetchReason::Read(program) => ("read", Some(program)),
-            FetchReason::Asked => ("larder fetch", None),
+        let (reason, process) = match &cause.reason {
+            FetchReason::Read(process) => ("read", Some(process)),
+            FetchReason::Requested => ("larder fetch", None),
             FetchReason::Pinned => ("pinned", None),
-            FetchReason::Own => ("larder itself", None),
+            FetchReason::Internal => ("larder itself", None),
         };
-        Some(CauseAnswer {
-            path: path.map_or_else(|| format!("node {}", cause.of), |path| path.to_string()),
-            why: why.to_owned(),
-            process: program.map(|program| program.name.clone()),
-            pid: program.map(|program| program.pid),
+        Some(FetchCauseResponse {
+            path: path.map_or_else(|| format!("node {}", cause.file), |path| path.to_string()),
+            why: reason.to_owned(),
+            process: process.map(|process| process.name.clone()),
+            pid: process.map(|process| process.pid),
             bytes: cause.bytes,
             chunks: cause.chunks,
             at: crate::time::rfc3339(cause.at),
@@ -230,12 +238,13 @@ pub fn causes(drive: &Drive, top: &DrivePath) -> Result<Vec<CauseAnswer>> {
     Ok(causes.collect())
 }
 
-pub fn progress(drive: &Drive, file: &FileFetch) -> TransferAnswer {
+/// Builds the progress report for one file's fetch.
+pub fn progress(drive: &Drive, file: &FileFetch) -> TransferResponse {
     let path = drive.path_of(file.node);
     let path = path.map_or_else(|_| format!("node {}", file.node), |path| path.to_string());
     let TransferProgress { state, done, total, speed_bytes_per_s } = file.progress;
     let speed_bytes_per_s = speed_bytes_per_s as u64;
-    TransferAnswer {
+    TransferResponse {
         older: FileProgress::new(&path, done.bytes, total.bytes, speed_bytes_per_s),
         path,
         state,
@@ -247,9 +256,9 @@ pub fn progress(drive: &Drive, file: &FileFetch) -> TransferAnswer {
         total_chunks: (total.chunks > 0).then_some(total.chunks),
         percent: percent_of(done.bytes, total.bytes),
         speed_bytes_per_s,
-        left_s: file.progress.left().map(|left| left.as_secs()),
+        left_s: file.progress.time_remaining().map(|left| left.as_secs()),
         ttl_s: file.ttl.map(|ttl| ttl.as_secs_f64()),
         limit_bytes_per_s: file.limit_bytes_per_s,
-        why: file.why.clone(),
+        why: file.error.clone(),
     }
 }

@@ -1,12 +1,14 @@
-//! Executes requests on an open drive, in a server or in a command that opened the drive itself. `execute`
-//! passes each request to the module of its subject. A command has no `DaemonParts`, so it cannot answer
-//! requests about mounts and metrics.
+//! Executes control requests on an open drive, either in a daemon or in a command that opened the drive
+//! itself.
+//!
+//! `execute` dispatches each request to the module for its subject. A command has no `DaemonDeps`, so it
+//! cannot handle requests about mounts or metrics.
 
 use super::fetches::FetchOptions;
-use super::protocol::{ControlRequest, MountPoint, StoreRequest, Unmounted, encoded};
-use super::rules::{RulesAnswer, RulesEditor};
-use super::store::{self, GcAnswer, RebuildAnswer, ScrubAnswer};
-use super::{conflicts, copy, fetches, residency};
+use super::protocol::{ControlRequest, MountPoint, StoreRequest, Unmounted, encode};
+use super::rules::{RulesEditor, RulesResponse};
+use super::store::{self, GcResponse, RebuildResponse, ScrubResponse};
+use super::{backup, conflicts, fetches, residency};
 use crate::actor;
 use crate::config::options::MountPolicy;
 use crate::drive::mounts::Mounts;
@@ -15,66 +17,68 @@ use crate::health;
 use crate::metrics::Metrics;
 use larder_core::{DrivePath, Error, Result};
 use larder_drive::maintenance::TaskProgress;
-use larder_drive::{Drive, SeenBy, Stoppable};
-use larder_http::bandwidth::limiter::Limiter;
-use larder_http::tls::Tls;
-use larder_policy::rules::{Rule, RulesChange};
+use larder_drive::{Audience, Drive, Stoppable};
+use larder_policy::selective_sync::{Rule, RulesChange};
+use larder_server::bandwidth::limiter::Limiter;
+use larder_server::tls::Tls;
 use larder_sync::UnsentFiles;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum time at the end of a process in which a reachable server gets the last changes.
-const SEND_WAIT: Duration = Duration::from_secs(5);
+/// How long an exiting process keeps pushing its last changes to a reachable server.
+const FINAL_PUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The parts of a long-running process besides the drive.
-pub struct DaemonParts {
-    /// URL of the server, if it listens.
+/// The components that a long-running process has in addition to the drive.
+pub struct DaemonDeps {
+    /// The server's URL, if the process is listening.
     pub url: Option<String>,
-    /// The URL under which others reach it.
+    /// The URL at which other machines reach the server.
     pub public_url: Option<String>,
-    /// Its certificate, if it uses TLS.
+    /// The server's certificate, if it uses TLS.
     pub tls: Option<Arc<Tls>>,
-    /// Bandwidth limits, if it listens.
+    /// The bandwidth limiter, if the process is listening.
     pub limiter: Option<Arc<Limiter>>,
+    /// The FUSE mounts served by this process.
     pub mounts: Mounts,
-    /// The process ends with its last mount, because it does nothing else.
-    pub only_mounts: bool,
+    /// True if the process only serves mounts, and therefore exits when the last one is unmounted.
+    pub is_mount_only: bool,
+    /// The process's Prometheus metrics.
     pub metrics: Arc<Metrics>,
 }
 
-/// Executes requests.
-pub struct Operator {
+/// Executes control requests against an open drive.
+pub struct RequestHandler {
     opened: Arc<OpenDrive>,
-    daemon: Option<DaemonParts>,
+    daemon: Option<DaemonDeps>,
 }
 
-impl Stoppable for Operator {
-    /// Stops waiting for a server, so that open files can be saved without it.
+impl Stoppable for RequestHandler {
+    /// Stops waiting for the server, so that open files can be saved while it is unreachable.
     fn stop(&self) {
-        self.opened.stop_waiting();
+        self.opened.cancel_waits();
     }
 }
 
-impl Operator {
-    /// Creates the operator of a command that opened the drive itself.
-    pub fn alone(opened: OpenDrive) -> Self {
+impl RequestHandler {
+    /// Creates a handler for a command that opened the drive itself.
+    pub fn standalone(opened: OpenDrive) -> Self {
         Self { opened: Arc::new(opened), daemon: None }
     }
 
-    /// Creates the operator of a long-running process.
-    pub fn of_daemon(opened: Arc<OpenDrive>, daemon: DaemonParts) -> Self {
+    /// Creates a handler for a long-running process.
+    pub fn for_daemon(opened: Arc<OpenDrive>, daemon: DaemonDeps) -> Self {
         Self { opened, daemon: Some(daemon) }
     }
 
-    /// Returns the mounts of a long-running process.
+    /// Returns the mounts, or `None` if this is not a long-running process.
     pub fn mounts(&self) -> Option<&Mounts> {
         self.daemon.as_ref().map(|daemon| &daemon.mounts)
     }
 
-    /// Returns the parts of a long-running process.
-    pub fn daemon(&self) -> Option<&DaemonParts> {
+    /// Returns the daemon's components, or `None` if this is not a long-running process.
+    pub fn daemon(&self) -> Option<&DaemonDeps> {
         self.daemon.as_ref()
     }
 
@@ -83,111 +87,115 @@ impl Operator {
         &self.opened
     }
 
+    /// Returns the drive.
     pub fn drive(&self) -> &Drive {
         &self.opened.drive
     }
 
-    /// Executes `request`. Blocks.
+    /// Executes `request` and returns its JSON response. Blocks until the request completes.
     pub fn execute(&self, request: ControlRequest, progress: &dyn Fn(TaskProgress)) -> Result<Value> {
         let drive = self.drive();
         let opened = &self.opened;
         match request {
-            ControlRequest::Status { path: None } => encoded(self.status()),
-            ControlRequest::Status { path: Some(path) } => encoded(self.status_of(&DrivePath::parse(path)?)),
+            ControlRequest::Status { path: None } => encode(self.status()),
+            ControlRequest::Status { path: Some(path) } => encode(self.path_status(&DrivePath::parse(path)?)),
             ControlRequest::Manifest { path, after, reads } => {
                 let after = after.map(DrivePath::parse).transpose()?;
-                encoded(self.manifest(&DrivePath::parse(path)?, after.as_ref(), reads))
+                encode(self.manifest(&DrivePath::parse(path)?, after.as_ref(), reads))
             }
-            ControlRequest::Push { wait_ms } => encoded(self.push(Duration::from_millis(wait_ms))),
+            ControlRequest::Push { wait_ms } => encode(self.push(Duration::from_millis(wait_ms))),
             ControlRequest::Fetch { path, priority, ttl_ms, limit_bytes_per_s } => {
                 let path = DrivePath::parse(path)?;
                 let ttl = ttl_ms.map(Duration::from_millis);
-                let asked = fetches::fetch(drive, &path, FetchOptions { priority, ttl, limit_bytes_per_s })?;
+                let response =
+                    fetches::fetch(drive, &path, FetchOptions { priority, ttl, limit_bytes_per_s })?;
                 if let Some(limiter) = self.limiter() {
-                    limiter.accounts().apply();
+                    limiter.accounts().refresh_rates();
                 }
-                encoded(Ok(asked))
+                encode(Ok(response))
             }
             ControlRequest::Order { order, scope } => {
-                let done = fetches::order(drive, order, scope);
-                // The resumed transfers may include some to the server.
+                let result = fetches::order(drive, order, scope);
+                // The resumed transfers may include pushes to the server.
                 opened.sync().into_iter().for_each(|sync| sync.pusher.retry_now());
-                encoded(done)
+                encode(result)
             }
             ControlRequest::Conflicts { path, keep: None } => {
-                encoded(conflicts::list(opened, &DrivePath::parse(path)?))
+                encode(conflicts::list(opened, &DrivePath::parse(path)?))
             }
             ControlRequest::Conflicts { path, keep: Some(keep) } => {
-                encoded(conflicts::resolve(opened, &DrivePath::parse(path)?, keep))
+                encode(conflicts::resolve(opened, &DrivePath::parse(path)?, keep))
             }
-            ControlRequest::Events { .. } => Err(needs_server("there are no events")),
-            ControlRequest::Rules { device, change } => encoded(self.rules(device.as_deref(), change)),
-            ControlRequest::Pin { path } => encoded(self.pin(path)),
-            ControlRequest::Unpin { path } => encoded(self.change_pin(path, RulesChange::Remove)),
-            ControlRequest::WhyFetched { path } => encoded(fetches::causes(drive, &DrivePath::parse(path)?)),
-            ControlRequest::Why { path } => encoded(residency::why(opened, &DrivePath::parse(path)?)),
-            ControlRequest::Free { path } => encoded(residency::free(opened, &DrivePath::parse(path)?)),
-            ControlRequest::Metrics => encoded(self.metrics()),
-            ControlRequest::Limit { who, limits, link } => encoded(self.limit(who, &limits, link)),
+            ControlRequest::Events { .. } => Err(not_running_error("cannot stream events")),
+            ControlRequest::Rules { device, change } => encode(self.rules(device.as_deref(), change)),
+            ControlRequest::Pin { path } => encode(self.pin(path)),
+            ControlRequest::Unpin { path } => encode(self.change_pin(path, RulesChange::Remove)),
+            ControlRequest::WhyFetched { path } => encode(fetches::causes(drive, &DrivePath::parse(path)?)),
+            ControlRequest::Why { path } => encode(residency::why(opened, &DrivePath::parse(path)?)),
+            ControlRequest::Free { path } => encode(residency::free(opened, &DrivePath::parse(path)?)),
+            ControlRequest::Metrics => encode(self.metrics()),
+            ControlRequest::Limit { who, limits, link } => encode(self.update_limits(who, &limits, link)),
             ControlRequest::Mount { source, dir, options, ways: policy } => {
-                encoded(self.mount(source, dir, &options, policy))
+                encode(self.mount(source, dir, &options, policy))
             }
-            ControlRequest::Remount { dir, options } => encoded(self.remount(dir, &options)),
-            ControlRequest::Umount { dir } => encoded(self.unmount(dir)),
-            ControlRequest::Copy { request } => copy::execute(opened, request, progress),
+            ControlRequest::Remount { dir, options } => encode(self.remount(dir, &options)),
+            ControlRequest::Umount { dir } => encode(self.unmount(dir)),
+            ControlRequest::Backup { request } => backup::execute(opened, request, progress),
             ControlRequest::Store(request) => self.maintain(request, progress),
             ControlRequest::Rest { call, user } => self.call(&call, user),
-            ControlRequest::RestOnDrive { call } => call.run_on(drive, actor::server(), None),
+            ControlRequest::RestOnDrive { call } => call.run_on_drive(drive, actor::server(), None),
         }
     }
 
     fn maintain(&self, request: StoreRequest, progress: &dyn Fn(TaskProgress)) -> Result<Value> {
-        let jobs = &self.opened.maintenance;
+        let maintenance = &self.opened.maintenance;
         match request {
             StoreRequest::Purge { path } => {
-                encoded(store::purge(&self.opened, path.map(DrivePath::parse).transpose()?.as_ref()))
+                encode(store::purge(&self.opened, path.map(DrivePath::parse).transpose()?.as_ref()))
             }
             StoreRequest::Gc { accept_clock } => {
-                encoded(self.opened.collect(accept_clock, progress).map(GcAnswer::from))
+                encode(self.opened.collect_garbage(accept_clock, progress).map(GcResponse::from))
             }
             StoreRequest::Scrub { rate } => {
-                let rate = store::scrub_rate(rate.as_deref())?;
-                let found = self.opened.scrub(rate, progress)?;
-                // The answer is needed most if the disk is too full or too damaged for a commit.
+                let rate = store::parse_scrub_rate(rate.as_deref())?;
+                let report = self.opened.scrub(rate, progress)?;
+                // If the result cannot be recorded, return it anyway: it matters most when the disk is too
+                // full or too damaged for a commit.
                 if self.opened.sync().is_none()
-                    && let Err(error) = health::record_scrub(self.drive(), &found)
+                    && let Err(error) = health::record_scrub(self.drive(), &report)
                 {
-                    tracing::warn!(%error, "result of the scrub not recorded");
+                    tracing::warn!(%error, "failed to record the scrub result");
                 }
-                encoded(Ok(ScrubAnswer::new(&self.opened, found)))
+                encode(Ok(ScrubResponse::new(&self.opened, report)))
             }
             StoreRequest::Rebuild { accept_loss } => {
-                encoded(jobs.rebuild(accept_loss, progress).map(RebuildAnswer::from))
+                encode(maintenance.rebuild(accept_loss, progress).map(RebuildResponse::from))
             }
-            StoreRequest::Stats => encoded(store::stats(jobs)),
+            StoreRequest::Stats => encode(store::stats(maintenance)),
         }
     }
 
     fn metrics(&self) -> Result<String> {
-        let metrics = &self.daemon.as_ref().ok_or_else(|| needs_server("there are no metrics"))?.metrics;
-        Ok(metrics.text(self.drive().quota().usage_seen_by(SeenBy::Payer).ok()))
+        let metrics = &self.daemon.as_ref().ok_or_else(|| not_running_error("cannot read metrics"))?.metrics;
+        Ok(metrics.render(self.drive().quota().usage_for(Audience::Payer).ok()))
     }
 
-    fn rules(&self, device: Option<&str>, change: Option<RulesChange>) -> Result<RulesAnswer> {
+    fn rules(&self, device: Option<&str>, change: Option<RulesChange>) -> Result<RulesResponse> {
         let editor = RulesEditor::open(&self.opened, device)?;
-        change.map_or_else(|| editor.shown(), |change| editor.change(&change))
+        change.map_or_else(|| editor.current(), |change| editor.change(&change))
     }
 
-    /// Pins a file or folder, and says how much of it will be fetched.
-    fn pin(&self, path: Vec<u8>) -> Result<RulesAnswer> {
+    /// Pins a file or folder, and reports how many bytes still need to be fetched.
+    fn pin(&self, path: Vec<u8>) -> Result<RulesResponse> {
         let rules = self.change_pin(path.clone(), RulesChange::Add)?;
         let node = self.drive().resolve(&DrivePath::parse(path)?)?.id;
-        // The rule holds, even if there are too many files to count.
-        let lacking = self.drive().fetching().and_then(|fetch| fetch.lacking(node).ok());
-        Ok(RulesAnswer { missing_bytes: lacking.map(|lacking| lacking.missing_bytes), ..rules })
+        // Ignore errors, for example if there are too many files to count. The rule has taken effect
+        // regardless.
+        let missing = self.drive().fetcher().and_then(|fetcher| fetcher.summary(node).ok());
+        Ok(RulesResponse { missing_bytes: missing.map(|missing| missing.missing_bytes), ..rules })
     }
 
-    fn change_pin(&self, path: Vec<u8>, change: fn(String) -> RulesChange) -> Result<RulesAnswer> {
+    fn change_pin(&self, path: Vec<u8>, change: fn(String) -> RulesChange) -> Result<RulesResponse> {
         let path = DrivePath::parse(path)?;
         self.drive().resolve(&path)?;
         let editor = RulesEditor::open(&self.opened, None)?;
@@ -202,47 +210,48 @@ impl Operator {
         policy: MountPolicy,
     ) -> Result<MountPoint> {
         let mounts =
-            self.mounts().ok_or_else(|| Error::unsupported("a mount needs a process that keeps running"))?;
+            self.mounts().ok_or_else(|| Error::unsupported("mounting requires a long-running process"))?;
         self.opened.set_mount_policy(policy);
         mounts.add(&self.opened.drive, &source, &dir, &self.opened.mount_options(options))?;
         Ok(MountPoint { dir })
     }
 
     fn remount(&self, dir: PathBuf, options: &[String]) -> Result<MountPoint> {
-        self.opened.checked_options(self.opened.data(), options)?;
-        let is_there = self.mounts().is_some_and(|mounts| mounts.is_at(&dir));
-        if is_there { Ok(MountPoint { dir }) } else { Err(no_mount(&dir)) }
+        self.opened.validate_mount_options(self.opened.data(), options)?;
+        let is_mounted = self.mounts().is_some_and(|mounts| mounts.is_mounted_at(&dir));
+        if is_mounted { Ok(MountPoint { dir }) } else { Err(not_mounted_error(&dir)) }
     }
 
     fn unmount(&self, dir: PathBuf) -> Result<Unmounted> {
-        let is_gone = self.mounts().map_or(Ok(false), |mounts| mounts.remove(&dir))?;
-        if !is_gone {
-            return Err(no_mount(&dir));
+        let was_removed = self.mounts().map_or(Ok(false), |mounts| mounts.remove(&dir))?;
+        if !was_removed {
+            return Err(not_mounted_error(&dir));
         }
-        if !self.is_over() {
+        if !self.should_exit() {
             return Ok(Unmounted { dir, ending: None, unsent: UnsentFiles::default() });
         }
-        Ok(Unmounted { dir, ending: Some(std::process::id()), unsent: self.finish()? })
+        Ok(Unmounted { dir, ending: Some(std::process::id()), unsent: self.push_before_exit()? })
     }
 
-    /// Sends what a server does not have yet, before this process ends. Returns what is left after
-    /// [`SEND_WAIT`], or sooner if the server cannot be reached.
-    pub fn finish(&self) -> Result<UnsentFiles> {
-        self.opened.sync().map_or(Ok(UnsentFiles::default()), |sync| sync.pusher.finish(SEND_WAIT))
+    /// Pushes unsent changes to the server before this process exits, and returns the files that are still
+    /// unsent. Gives up after `FINAL_PUSH_TIMEOUT`, or earlier if the server is unreachable.
+    pub fn push_before_exit(&self) -> Result<UnsentFiles> {
+        self.opened.sync().map_or(Ok(UnsentFiles::default()), |sync| sync.pusher.finish(FINAL_PUSH_TIMEOUT))
     }
 
-    /// Returns true if this process ends because it has no more mounts. From then on, none can be added.
-    pub fn is_over(&self) -> bool {
-        self.daemon.as_ref().is_some_and(|daemon| daemon.only_mounts && daemon.mounts.end_if_none())
+    /// Returns true if this process is exiting because its last mount is gone. After that, no mounts can be
+    /// added.
+    pub fn should_exit(&self) -> bool {
+        self.daemon.as_ref().is_some_and(|daemon| daemon.is_mount_only && daemon.mounts.shut_down_if_empty())
     }
 }
 
-/// Returns the error for a request that only a server or a mount can answer.
-fn needs_server(what: &str) -> Error {
+/// Returns the error for a request that needs a running server or mount.
+fn not_running_error(what: &str) -> Error {
     let what = format!("{what}: no server or mount is running");
-    Error::unavailable(what).advise("start it, or name a path in a running mount")
+    Error::unavailable(what).with_hint("start the server, or give a path inside a running mount")
 }
 
-fn no_mount(dir: &Path) -> Error {
-    Error::not_found(format!("{} is not a mount of this process", dir.display()))
+fn not_mounted_error(dir: &Path) -> Error {
+    Error::not_found(format!("{} is not mounted by this process", dir.display()))
 }

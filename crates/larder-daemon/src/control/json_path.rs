@@ -1,7 +1,8 @@
-//! Paths in JSON. Not every path is UTF-8, and serde refuses those that are not.
+//! JSON serialization for file system paths. By default, serde rejects paths that are not valid UTF-8.
 //!
-//! For the field of a request or a record: `#[serde(with = "json_path")]`. Such a path is text, as in earlier
-//! releases, or else an array of its bytes. In answers, which are for people, it is always text.
+//! Use `#[serde(with = "json_path")]` on fields of requests and records. A path is then written as a string
+//! if it is UTF-8, and as an array of bytes otherwise. Responses are meant for people, so their paths are
+//! always strings.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::ffi::OsString;
@@ -15,28 +16,28 @@ enum JsonPath {
     Bytes(Vec<u8>),
 }
 
-/// Writes a path.
-pub fn serialize<S: Serializer>(path: &Path, to: S) -> Result<S::Ok, S::Error> {
+/// Serializes a path losslessly, as a string or an array of bytes.
+pub fn serialize<S: Serializer>(path: &Path, serializer: S) -> Result<S::Ok, S::Error> {
     match path.to_str() {
-        Some(text) => to.serialize_str(text),
-        None => path.as_os_str().as_bytes().serialize(to),
+        Some(text) => serializer.serialize_str(text),
+        None => path.as_os_str().as_bytes().serialize(serializer),
     }
 }
 
-/// Reads what [`serialize`] has written.
-pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<PathBuf, D::Error> {
-    Ok(match JsonPath::deserialize(from)? {
+/// Deserializes a path written by [`serialize`].
+pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<PathBuf, D::Error> {
+    Ok(match JsonPath::deserialize(deserializer)? {
         JsonPath::Text(text) => text.into(),
         JsonPath::Bytes(bytes) => OsString::from_vec(bytes).into(),
     })
 }
 
-/// Writes a path as text for people.
-pub fn shown<S: Serializer>(path: &Path, to: S) -> Result<S::Ok, S::Error> {
-    to.collect_str(&path.display())
+/// Serializes a path as a display string, which is lossy if the path is not UTF-8.
+pub fn shown<S: Serializer>(path: &Path, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(&path.display())
 }
 
-/// Does the same for several paths.
-pub fn all_shown<S: Serializer>(paths: &[PathBuf], to: S) -> Result<S::Ok, S::Error> {
-    to.collect_seq(paths.iter().map(|path| path.display().to_string()))
+/// Serializes a list of paths as display strings, like [`shown`].
+pub fn all_shown<S: Serializer>(paths: &[PathBuf], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(paths.iter().map(|path| path.display().to_string()))
 }

@@ -1,184 +1,194 @@
-//! Shows and changes bandwidth limits, for `larder limit`. A running `Limiter` saves and applies a change.
-//! Without one, the change is only saved, for the next start.
+//! Implements `larder limit`, which shows and changes bandwidth limits. If a `Limiter` is running, a change
+//! is saved and applied immediately. Otherwise it is only saved, and takes effect at the next start.
 
-use super::handlers::Operator;
+use super::handlers::RequestHandler;
 use crate::remote::session::RemoteSession;
 use larder_core::{Error, Result};
-use larder_http::bandwidth::accounts::LimitedAccount;
-use larder_http::bandwidth::limit_table::{self, LimitTable, LimitTexts, LimitUpdate, RateLimits};
-use larder_http::bandwidth::limiter::Limiter;
-use larder_http::system::clock;
 use larder_policy::{NetworkMode, Timetable};
+use larder_server::bandwidth::accounts::LimitedAccount;
+use larder_server::bandwidth::limit_table::{self, LimitTable, LimitTexts, LimitUpdate, RateLimits};
+use larder_server::bandwidth::limiter::Limiter;
+use larder_server::system::clock;
+use larder_services::{Caller, SERVER};
 use larder_store::Op;
-use larder_team::{Caller, SERVER};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Limits: as they were set, and the rate that applies now.
+/// Bandwidth limits. Each limit is reported both as it is configured and as the rate that is currently in
+/// effect.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct LimitsAnswer {
-    /// Limit of downloads, as it was set.
+pub struct LimitsResponse {
+    /// The configured download limit.
     pub down: String,
-    /// The rate of downloads that applies now.
+    /// The download rate limit currently in effect.
     pub down_now: String,
-    /// Limit of uploads, as it was set.
+    /// The configured upload limit.
     pub up: String,
-    /// The rate of uploads that applies now.
+    /// The upload rate limit currently in effect.
     pub up_now: String,
-    /// Limit of both together, as it was set.
+    /// The configured limit for both directions combined.
     pub total: String,
-    /// The rate of both together that applies now.
+    /// The combined rate limit currently in effect.
     pub total_now: String,
+    /// Per-user limits, by user name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub users: BTreeMap<String, LimitsAnswer>,
+    pub users: BTreeMap<String, LimitsResponse>,
+    /// Per-device limits, by device ID.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub devices: BTreeMap<String, LimitsAnswer>,
-    /// The network mode of a mirror.
+    pub devices: BTreeMap<String, LimitsResponse>,
+    /// The network mode, if the drive is a mirror.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link: Option<NetworkMode>,
-    /// Why a mirror could not reach its server at the last attempt.
+    /// Why a mirror's last attempt to reach its server failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_trouble: Option<String>,
 }
 
-impl LimitsAnswer {
+impl LimitsResponse {
     fn from_limits(limits: &RateLimits) -> Self {
         let off = Timetable::always(None);
         let now = clock::week_minute();
-        let shown = |limit: &Option<Timetable>| {
+        let describe = |limit: &Option<Timetable>| {
             let limit = limit.as_ref().unwrap_or(&off);
-            let is_paused = limit.pause_at(now).is_some();
-            let rate = if is_paused { "0".to_owned() } else { Timetable::always(limit.at(now)).to_string() };
+            let is_paused = limit.pause_minutes_left(now).is_some();
+            let rate =
+                if is_paused { "0".to_owned() } else { Timetable::always(limit.rate_at(now)).to_string() };
             (limit.to_string(), rate)
         };
-        let (down, down_now) = shown(&limits.down);
-        let (up, up_now) = shown(&limits.up);
-        let (total, total_now) = shown(&limits.total);
+        let (down, down_now) = describe(&limits.down);
+        let (up, up_now) = describe(&limits.up);
+        let (total, total_now) = describe(&limits.total);
         Self { down, down_now, up, up_now, total, total_now, ..Self::default() }
     }
 
-    /// Returns the limits of `who`, or all limits.
-    fn in_table(table: &LimitTable, who: Option<&LimitedAccount>) -> Self {
-        if let Some(who) = who {
+    /// Returns the limits for `account`, or all limits if `account` is `None`.
+    fn from_table(table: &LimitTable, account: Option<&LimitedAccount>) -> Self {
+        if let Some(account) = account {
             return table
-                .of
-                .get(who)
+                .per_account
+                .get(account)
                 .map_or_else(|| Self::from_limits(&RateLimits::default()), Self::from_limits);
         }
-        let mut all = Self::from_limits(&table.whole);
-        for (who, limits) in &table.of {
-            match who {
-                LimitedAccount::User(name) => drop(all.users.insert(name.clone(), Self::from_limits(limits))),
-                LimitedAccount::Device(id) => drop(all.devices.insert(id.clone(), Self::from_limits(limits))),
+        let mut response = Self::from_limits(&table.global);
+        for (account, limits) in &table.per_account {
+            match account {
+                LimitedAccount::User(name) => {
+                    drop(response.users.insert(name.clone(), Self::from_limits(limits)))
+                }
+                LimitedAccount::Device(id) => {
+                    drop(response.devices.insert(id.clone(), Self::from_limits(limits)))
+                }
                 LimitedAccount::File(_) | LimitedAccount::Fetch(_) => {}
             }
         }
-        all
+        response
     }
 }
 
-impl Operator {
-    /// Returns the limiter of a server that listens, or of a mirror.
+impl RequestHandler {
+    /// Returns the running limiter, if this process is a listening server or a mirror.
     pub fn limiter(&self) -> Option<&Arc<Limiter>> {
-        let of_server = self.daemon().and_then(|daemon| daemon.limiter.as_ref());
-        of_server.or_else(|| self.opened().sync().map(|sync| &sync.limiter))
+        let server_limiter = self.daemon().and_then(|daemon| daemon.limiter.as_ref());
+        server_limiter.or_else(|| self.opened().sync().map(|sync| &sync.limiter))
     }
 
-    /// Does the same, or else returns one that only saves changes.
-    fn any_limiter(&self) -> Result<Arc<Limiter>> {
+    /// Returns the running limiter, or else a temporary one that only saves changes.
+    fn limiter_or_temporary(&self) -> Result<Arc<Limiter>> {
         match self.limiter() {
             Some(limiter) => Ok(limiter.clone()),
-            None => LimitTable::saved(self.drive().catalog()).map(Limiter::new),
+            None => LimitTable::load(self.drive().catalog()).map(Limiter::new),
         }
     }
 
-    /// Returns the limits of `who`, or all limits.
-    pub fn limits(&self, who: Option<&LimitedAccount>) -> Result<LimitsAnswer> {
-        let table = self.any_limiter()?.table();
+    /// Returns the limits for `account`, or all limits if `account` is `None`.
+    pub fn limits(&self, account: Option<&LimitedAccount>) -> Result<LimitsResponse> {
+        let table = self.limiter_or_temporary()?.table();
         let sync = self.opened().sync();
         let link = sync.map(RemoteSession::network_mode);
-        let server_trouble = sync.and_then(RemoteSession::trouble);
-        Ok(LimitsAnswer { link, server_trouble, ..LimitsAnswer::in_table(&table, who) })
+        let server_trouble = sync.and_then(RemoteSession::connection_error);
+        Ok(LimitsResponse { link, server_trouble, ..LimitsResponse::from_table(&table, account) })
     }
 
-    /// Changes limits, and returns those of `who`, or all.
+    /// Updates limits, and returns the resulting limits for `account`, or all limits if `account` is `None`.
     ///
     /// # Errors
-    /// `Invalid` for a malformed limit, and for one of 0 at a server; `NotFound` if the user or device does
-    /// not exist; errors of the catalog.
-    pub fn limit(
+    /// `Invalid` if a limit is malformed, or is 0 on a server. `NotFound` if the user or device does not
+    /// exist. Also catalog errors.
+    pub fn update_limits(
         &self,
-        who: Option<LimitedAccount>,
+        account: Option<LimitedAccount>,
         limits: &LimitTexts,
-        link: Option<NetworkMode>,
-    ) -> Result<LimitsAnswer> {
-        if let Some(who) = &who {
-            self.check_known(who)?;
+        network_mode: Option<NetworkMode>,
+    ) -> Result<LimitsResponse> {
+        if let Some(account) = &account {
+            self.check_account_exists(account)?;
         }
-        self.forget_gone_limits()?;
+        self.remove_orphaned_limits()?;
         let limits = RateLimits::parse(limits)?;
         if self.opened().sync().is_none() {
             limits.check_for_server()?;
         }
-        let is_of_pushes = limits.up.is_some();
-        let change = LimitUpdate { who: who.clone(), limits, network_mode: link };
-        self.any_limiter()?.change(self.drive(), change, self.noted(who.as_ref())?)?;
+        let changes_upload_limit = limits.up.is_some();
+        let change = LimitUpdate { account: account.clone(), limits, network_mode };
+        self.limiter_or_temporary()?.change(self.drive(), change, self.audit_ops(account.as_ref())?)?;
         if let Some(sync) = self.opened().sync() {
-            if let Some(link) = link {
-                sync.set_network_mode(self.drive(), link);
-            } else if is_of_pushes {
-                // A pause may have ended.
+            if let Some(network_mode) = network_mode {
+                sync.set_network_mode(self.drive(), network_mode);
+            } else if changes_upload_limit {
+                // The new limit may have lifted a pause.
                 sync.pusher.retry_now();
             }
         }
-        self.limits(who.as_ref())
+        self.limits(account.as_ref())
     }
 
-    /// Returns what records a change of the limits of `who` in the audit log. A device has no such log.
-    fn noted(&self, who: Option<&LimitedAccount>) -> Result<Vec<Op>> {
+    /// Returns the operations that record a change to the limits of `account` in the audit log. Returns none
+    /// on a device, which has no audit log.
+    fn audit_ops(&self, account: Option<&LimitedAccount>) -> Result<Vec<Op>> {
         if self.opened().sync().is_some() {
             return Ok(Vec::new());
         }
-        let object = match who {
+        let object = match account {
             Some(LimitedAccount::User(object) | LimitedAccount::Device(object)) => object.as_str(),
             Some(LimitedAccount::File(_) | LimitedAccount::Fetch(_)) | None => SERVER,
         };
-        Ok(self.opened().team()?.audit().noted(&Caller::operator(""), "limits-changed", object))
+        Ok(self.opened().services()?.audit().event_ops(&Caller::operator(""), "limits-changed", object))
     }
 
-    /// Rejects users and devices that do not exist: their limits would apply to a later one with the same
-    /// name.
-    fn check_known(&self, who: &LimitedAccount) -> Result<()> {
+    /// Rejects unknown users and devices. Otherwise the limit would apply to a user or device that is later
+    /// created with the same name.
+    fn check_account_exists(&self, account: &LimitedAccount) -> Result<()> {
         if self.opened().sync().is_some() {
-            let what = "the server limits users and devices: run `larder limit` there, without a mount";
-            return Err(Error::invalid(what));
+            let message =
+                "user and device limits are set on the server: run `larder limit` there, without a mount";
+            return Err(Error::invalid(message));
         }
-        let team = self.opened().team()?;
-        if limit_table::exists(&team, who)? {
+        let services = self.opened().services()?;
+        if limit_table::account_exists(&services, account)? {
             return Ok(());
         }
-        match who {
-            LimitedAccount::User(name) => Err(unknown("user", name)),
-            LimitedAccount::Device(id) => Err(unknown("device", id)),
+        match account {
+            LimitedAccount::User(name) => Err(not_found_error("user", name)),
+            LimitedAccount::Device(id) => Err(not_found_error("device", id)),
             LimitedAccount::File(_) | LimitedAccount::Fetch(_) => Ok(()),
         }
     }
 
-    /// Removes the limits of users and devices that no longer exist. Devices can be removed through the
-    /// server, too, by themselves or by their users.
-    pub fn forget_gone_limits(&self) -> Result<()> {
+    /// Removes the limits of users and devices that no longer exist. Such limits can be left behind when a
+    /// device is removed through the server's API, either by the device itself or by its user.
+    pub fn remove_orphaned_limits(&self) -> Result<()> {
         if self.opened().sync().is_some() {
-            // A device has limits for files only.
+            // A device has no per-user or per-device limits, only per-file ones.
             return Ok(());
         }
-        let team = self.opened().team()?;
-        self.any_limiter()?.forget_gone(&team)
+        let services = self.opened().services()?;
+        self.limiter_or_temporary()?.prune_deleted(&services)
     }
 }
 
 /// Returns the error for a user or a device that does not exist.
-fn unknown(kind: &str, name: &str) -> Error {
-    Error::not_found(format!("there is no {kind} {name}")).advise(format!("`larder {kind} list` lists them"))
+fn not_found_error(kind: &str, name: &str) -> Error {
+    Error::not_found(format!("there is no {kind} {name}")).with_hint(format!("see `larder {kind} list`"))
 }

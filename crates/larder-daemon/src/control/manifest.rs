@@ -1,6 +1,6 @@
-//! Implements `manifest`: lists the files of which all content is on this device.
+//! Implements `larder admin manifest`, which lists the files that are fully available on this device.
 
-use super::handlers::Operator;
+use super::handlers::RequestHandler;
 use crate::drive::open_drive::OpenDrive;
 use crate::time::rfc3339;
 use larder_core::{DrivePath, ErrorKind, Name, Node, NodeId, Result, Timestamp};
@@ -12,151 +12,155 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Maximum number of files in an answer.
-const FILES_MAX: usize = 1000;
-/// An answer ends early once this many bytes were read for hashes.
-const READ_MAX_BYTES: u64 = 1 << 30;
-/// Entries of a folder that are read at once.
-const ENTRIES: usize = 256;
+/// Maximum number of files per page.
+const MAX_FILES_PER_PAGE: usize = 1000;
+/// A page is cut short once this many bytes have been read to compute hashes.
+const MAX_READ_BYTES: u64 = 1 << 30;
+/// Number of directory entries read per batch.
+const ENTRIES_PER_BATCH: usize = 256;
 
-/// A part of the answer to `larder admin manifest`.
+/// One page of the response to `larder admin manifest`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ManifestAnswer {
-    /// The files by name, those in a folder in the place of the folder.
+pub struct ManifestResponse {
+    /// The files, in depth-first order by name.
     pub files: Vec<LocalFile>,
-    /// Path of the last one if there may be more.
+    /// Path of the last file in this page, if there may be more pages.
     pub next: Option<Vec<u8>>,
 }
 
-/// A file of which all content is on this device.
+/// A file that is fully available on this device.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LocalFile {
-    /// Its path in the drive.
+    /// The file's path in the drive.
     pub path: String,
-    /// Its path on this machine, if the drive is mounted.
+    /// The file's path on this machine, if the drive is mounted.
     pub local_path: Option<String>,
-    /// BLAKE3 of its content; `None` for a file of more than some 100 KiB that was not read for it.
+    /// BLAKE3 hash of the content. `None` for a file larger than a few hundred KiB that has not been read to
+    /// compute its hash.
     pub hash: Option<String>,
-    /// The time at which it was last known to equal the server's file; `None` if that was not the case since
-    /// the start, if it has unsent changes, and if the drive mirrors no server.
+    /// When the file was last known to match the server. `None` if that has not happened since the process
+    /// started, if the file has unsent changes, or if the drive is not a mirror.
     pub synced_at: Option<String>,
+    /// Size of the file in bytes.
     pub size: u64,
 }
 
-/// Describes files.
-struct Describer<'a> {
+/// Builds a `LocalFile` for each file.
+struct LocalFileBuilder<'a> {
     opened: &'a OpenDrive,
     /// The mount point of the drive.
     mount: Option<PathBuf>,
-    synced: Option<Timestamp>,
-    /// Reads files whose hash is not known.
-    reads: bool,
+    synced_at: Option<Timestamp>,
+    /// Whether to read files whose hash is unknown.
+    compute_hashes: bool,
 }
 
-/// A folder whose entries are being visited.
+/// A folder that is being traversed.
 struct OpenFolder {
     id: NodeId,
     path: DrivePath,
     /// The entry that was visited last.
-    last: Option<Name>,
+    last_visited: Option<Name>,
     entries: std::vec::IntoIter<DirEntry>,
 }
 
-impl Operator {
-    /// Lists the files at and below `top` that are on this device, from the one after `after` on. Reads those
-    /// whose hash is not known if `reads` is true.
+impl RequestHandler {
+    /// Returns one page of the locally available files at or under `root`, starting after the path `after`.
+    /// If `compute_hashes` is true, files whose hash is unknown are read to compute it.
     ///
     /// # Errors
-    /// `NotFound`; errors of the index and the store.
+    /// `NotFound` if `root` does not exist, and errors from the index or the store.
     pub fn manifest(
         &self,
-        top: &DrivePath,
+        root: &DrivePath,
         after: Option<&DrivePath>,
-        reads: bool,
-    ) -> Result<ManifestAnswer> {
+        compute_hashes: bool,
+    ) -> Result<ManifestResponse> {
         let drive = self.drive();
         let opened = self.opened();
         let mount = self.mounts().and_then(|mounts| mounts.list().into_iter().next());
-        let synced = opened.sync().and_then(|sync| sync.synced_at());
-        let describer = Describer { opened, mount, synced, reads };
-        let mut answer = ManifestAnswer::default();
-        let node = drive.resolve(top)?;
+        let synced_at = opened.sync().and_then(|sync| sync.synced_at());
+        let builder = LocalFileBuilder { opened, mount, synced_at, compute_hashes };
+        let mut response = ManifestResponse::default();
+        let node = drive.resolve(root)?;
         if !node.is_folder() {
-            answer.files.extend(describer.describe(top, &node)?);
-            return Ok(answer);
+            response.files.extend(builder.describe(root, &node)?);
+            return Ok(response);
         }
-        let mut folders = folders_to(drive, OpenFolder::new(node.id, top.clone()), after);
+        let mut folders = rebuild_stack(drive, OpenFolder::new(node.id, root.clone()), after);
         let mut read_bytes = 0;
         while let Some((path, node)) = next_file(drive, &mut folders)? {
-            let Some(file) = describer.describe(&path, &node)? else { continue };
-            read_bytes += if reads { file.size } else { 0 };
-            answer.files.push(file);
-            if answer.files.len() >= FILES_MAX || read_bytes >= READ_MAX_BYTES {
+            let Some(file) = builder.describe(&path, &node)? else { continue };
+            read_bytes += if compute_hashes { file.size } else { 0 };
+            response.files.push(file);
+            if response.files.len() >= MAX_FILES_PER_PAGE || read_bytes >= MAX_READ_BYTES {
                 let names: Vec<&[u8]> = path.names().iter().map(Name::as_bytes).collect();
-                answer.next = Some(names.join(&b'/'));
+                response.next = Some(names.join(&b'/'));
                 break;
             }
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
-impl Describer<'_> {
-    /// Describes a file. Returns `None` if a part of it is not on this device.
+impl LocalFileBuilder<'_> {
+    /// Describes a file, or returns `None` if it is not fully available on this device.
     fn describe(&self, path: &DrivePath, node: &Node) -> Result<Option<LocalFile>> {
         let drive = &self.opened.drive;
-        let Some(head) = node.head() else { return Ok(None) };
-        let synced = match drive.local_state(node)?.0 {
-            LocalState::Available => self.synced,
+        let Some(manifest_root) = node.manifest_root() else { return Ok(None) };
+        let synced_at = match drive.local_state(node)?.0 {
+            LocalState::Available => self.synced_at,
             LocalState::Pending => None,
             _ => return Ok(None),
         };
-        let hash = match drive.hashes().get(head)? {
-            None if self.reads => Some(read_hash(drive, node)?),
-            known => known.map(|hash| hash.to_string()),
+        let hash = match drive.hashes().get(manifest_root)? {
+            None if self.compute_hashes => Some(read_hash(drive, node)?),
+            stored_hash => stored_hash.map(|hash| hash.to_string()),
         };
         let names = path.names().iter().map(|name| OsStr::from_bytes(name.as_bytes()));
-        let local = self.mount.as_ref().map(|mount| mount.iter().chain(names).collect::<PathBuf>());
+        let local_path = self.mount.as_ref().map(|mount| mount.iter().chain(names).collect::<PathBuf>());
         Ok(Some(LocalFile {
             path: path.to_string(),
-            local_path: local.map(|local| local.display().to_string()),
+            local_path: local_path.map(|local_path| local_path.display().to_string()),
             hash,
-            synced_at: synced.map(rfc3339),
-            size: head.size_bytes,
+            synced_at: synced_at.map(rfc3339),
+            size: manifest_root.size_bytes,
         }))
     }
 }
 
 impl OpenFolder {
     fn new(id: NodeId, path: DrivePath) -> Self {
-        Self { id, path, last: None, entries: Vec::new().into_iter() }
+        Self { id, path, last_visited: None, entries: Vec::new().into_iter() }
     }
 }
 
-/// Returns the folders from `top` to the one that holds the entry `after`, each at this place.
-fn folders_to(drive: &Drive, top: OpenFolder, after: Option<&DrivePath>) -> Vec<OpenFolder> {
-    let names = after.map(DrivePath::names).unwrap_or_default().iter().skip(top.path.names().len());
+/// Rebuilds the traversal stack from `root` down to the folder containing `after`, with each folder
+/// positioned at the corresponding component of `after`.
+fn rebuild_stack(drive: &Drive, root: OpenFolder, after: Option<&DrivePath>) -> Vec<OpenFolder> {
+    let names = after.map(DrivePath::names).unwrap_or_default().iter().skip(root.path.names().len());
     let mut folders = Vec::new();
-    let mut folder = top;
+    let mut folder = root;
     for name in names {
-        folder.last = Some(name.clone());
-        // Folders that were removed or replaced by a file meanwhile are skipped.
-        let Some(below) = drive.lookup(folder.id, name).ok().filter(Node::is_folder) else { break };
-        let next = OpenFolder::new(below.id, folder.path.join(name.clone()));
+        folder.last_visited = Some(name.clone());
+        // Skip folders that have since been removed or replaced by a file.
+        let Some(child) = drive.lookup(folder.id, name).ok().filter(Node::is_folder) else { break };
+        let next = OpenFolder::new(child.id, folder.path.join(name.clone()));
         folders.push(std::mem::replace(&mut folder, next));
     }
     folders.push(folder);
     folders
 }
 
-/// Returns the next file in the last of `folders`, and then in those before it.
+/// Advances the depth-first traversal in the stack `folders`, and returns the next file.
 fn next_file(drive: &Drive, folders: &mut Vec<OpenFolder>) -> Result<Option<(DrivePath, Node)>> {
     while let Some(folder) = folders.last_mut() {
         if folder.entries.as_slice().is_empty() {
-            let entries = match drive.tree().list(folder.id, folder.last.as_ref(), ENTRIES) {
-                // The folder was removed meanwhile.
+            let entries = match drive.tree().list(folder.id, folder.last_visited.as_ref(), ENTRIES_PER_BATCH)
+            {
+                // The folder was removed concurrently.
                 Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
                 entries => entries?,
             };
@@ -167,7 +171,7 @@ fn next_file(drive: &Drive, folders: &mut Vec<OpenFolder>) -> Result<Option<(Dri
             continue;
         };
         let path = folder.path.join(name.clone());
-        folder.last = Some(name);
+        folder.last_visited = Some(name);
         if node.is_folder() {
             folders.push(OpenFolder::new(node.id, path));
         } else if node.is_file() {
@@ -177,7 +181,7 @@ fn next_file(drive: &Drive, folders: &mut Vec<OpenFolder>) -> Result<Option<(Dri
     Ok(None)
 }
 
-/// Returns the hash of a file after reading it.
+/// Reads a whole file and returns its hash.
 fn read_hash(drive: &Arc<Drive>, node: &Node) -> Result<String> {
     let reader = drive.reader(node)?;
     let mut hasher = blake3::Hasher::new();

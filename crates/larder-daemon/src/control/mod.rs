@@ -1,18 +1,19 @@
-//! Commands for the process that has the drive open, over a socket in the data directory.
+//! The control socket: a Unix socket in the data directory through which commands reach the process that has
+//! the drive open.
 //!
-//! - `protocol` defines requests and replies; `client` sends a request, and `server` answers it.
-//! - `json_path` writes paths of this machine into both.
-//! - `rest` passes what is about a drive, its projects and its people to the handlers of the REST API.
-//! - `handlers` executes what belongs to the process. Each subject has a module with its answers: `status`,
-//!   `conflicts`, `copy`, `fetches`, `limits`, `manifest`, `residency` (`larder free` and `admin why`),
-//!   `rules` and `store`.
-//! - `events` streams the events of a drive.
+//! - `protocol` defines the requests and replies. `client` sends requests and `server` serves them.
+//! - `json_path` serializes local paths in requests and replies.
+//! - `rest` forwards calls about the drive, its projects and its users to the REST API's handlers.
+//! - `handlers` executes requests that concern the process itself. Each subject has its own module with its
+//!   response types: `status`, `conflicts`, `backup`, `fetches`, `limits`, `manifest`, `residency` (`larder
+//!   free` and `admin why`), `rules` and `store`.
+//! - `events` streams a drive's events.
 //! - `publication` finds the processes that publish local folders.
-//! - `handover` passes a mount that root made to a server that may not mount.
+//! - `handover` passes a mount created by root to an unprivileged server.
 
+pub mod backup;
 pub mod client;
 pub mod conflicts;
-pub mod copy;
 pub mod events;
 pub mod fetches;
 pub mod handlers;

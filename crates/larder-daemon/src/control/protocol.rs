@@ -1,94 +1,116 @@
-//! Protocol between a command and the process that has the drive open: JSON, one value per line.
+//! The protocol between a command and the process that has the drive open: newline-delimited JSON.
 //!
-//! The client writes one [`ControlRequest`]. The server answers with any number of [`ControlReply::Progress`]
-//! lines and then one other reply; to [`ControlRequest::Events`] it sends [`ControlReply::Event`] lines
-//! first.
+//! The client writes one [`ControlRequest`]. The server responds with any number of
+//! [`ControlReply::Progress`] lines, followed by one final reply. For [`ControlRequest::Events`], it sends
+//! [`ControlReply::Event`] lines before the final reply.
 
 use super::json_path;
 use crate::config::options::MountPolicy;
-use larder_core::{Error, ErrorKind, Result};
-use larder_drive::fetch::FetchOrder;
+use larder_core::{Error, ErrorCode, ErrorKind, Result};
+use larder_drive::fetch::FetchCommand;
 use larder_drive::maintenance::TaskProgress;
-use larder_http::bandwidth::accounts::LimitedAccount;
-use larder_http::bandwidth::limit_table::LimitTexts;
 use larder_policy::NetworkMode;
 use larder_policy::TransferScope;
-use larder_policy::rules::RulesChange;
-use larder_rest::RestCall;
+use larder_policy::selective_sync::RulesChange;
+use larder_rest_api::RestCall;
+use larder_server::bandwidth::accounts::LimitedAccount;
+use larder_server::bandwidth::limit_table::LimitTexts;
 use larder_sync::UnsentFiles;
 use larder_sync::conflict::Keep;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::path::PathBuf;
 
-/// The start of the error for a request that a process does not know, in all releases.
-pub const UNKNOWN_COMMAND: &str = "unknown command";
-
-/// A command for the process that has the drive open. `path` is a path in the drive, and `dir` a mount point.
+/// A request to the process that has the drive open. In every variant, `path` is a path in the drive and
+/// `dir` is a mount point.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "kebab-case")]
 pub enum ControlRequest {
-    /// Show the state of the drive, or of a path.
-    Status { path: Option<Vec<u8>> },
-    /// List files that are on this device.
+    /// Show the status of the drive, or of a path.
+    Status {
+        /// The path to report on, or `None` for the whole drive.
+        path: Option<Vec<u8>>,
+    },
+    /// List the files that are fully available on this device.
     Manifest {
+        /// The file or folder to list.
         path: Vec<u8>,
-        /// Path of the last file of the previous answer.
+        /// Path of the last file in the previous page.
         after: Option<Vec<u8>>,
-        /// Read files whose hash is not known.
+        /// Whether to read files whose hash is unknown.
         reads: bool,
     },
-    /// Return the metrics of the process, as text for Prometheus.
+    /// Return the process's metrics in the Prometheus text format.
     Metrics,
-    /// Show local changes that are not sent to the server yet.
+    /// Show local changes that have not been sent to the server yet.
     Push {
-        /// Maximum time to wait until all are sent, in milliseconds.
+        /// How long to wait for all changes to be sent, in milliseconds.
         wait_ms: u64,
     },
     /// Fetch a file, or all files in a folder.
     Fetch {
+        /// The file or folder to fetch.
         path: Vec<u8>,
-        /// Priority from 1 to 10, the most urgent.
+        /// Priority from 1 to 10, where 10 is the most urgent.
         priority: u8,
         /// Give up on a file after this time without progress, in milliseconds.
         ttl_ms: Option<u64>,
-        /// Maximum rate of each file, in bytes per second.
+        /// Rate limit for each file, in bytes per second.
         limit_bytes_per_s: Option<u64>,
     },
     /// Pause, resume or cancel transfers.
     Order {
-        /// The action.
-        order: FetchOrder,
-        /// The transfers that it applies to.
+        /// The action to take.
+        order: FetchCommand,
+        /// The transfers that the action applies to.
         scope: TransferScope<Vec<u8>>,
     },
-    /// List the conflicts at and below a path, or resolve one.
+    /// List the conflicts at or under a path, or resolve one.
     Conflicts {
+        /// The path to list conflicts for, or one side of the conflict to resolve.
         path: Vec<u8>,
-        /// The files to keep when the conflict is resolved; `None` lists the conflicts.
+        /// Which files to keep when resolving the conflict. `None` lists conflicts instead.
         keep: Option<Keep>,
     },
-    /// Send changes and transfer progress at and below a path, as [`ControlReply::Event`]s, until the client
+    /// Stream changes and transfer progress at or under a path as [`ControlReply::Event`]s, until the client
     /// disconnects.
-    Events { path: Vec<u8> },
+    Events {
+        /// The file or folder to watch.
+        path: Vec<u8>,
+    },
     /// Show or change the rules of a device.
     Rules {
-        /// Device id; `None` is this device.
+        /// The device ID, or `None` for this device.
         device: Option<String>,
-        /// Change to make; `None` shows the rules.
+        /// The change to make, or `None` to show the rules.
         change: Option<RulesChange>,
     },
     /// Add a `pin` rule for a path.
-    Pin { path: Vec<u8> },
+    Pin {
+        /// The file or folder to pin.
+        path: Vec<u8>,
+    },
     /// Remove the `pin` rule of a path.
-    Unpin { path: Vec<u8> },
-    /// Show what caused the fetches of files at and below a path.
-    WhyFetched { path: Vec<u8> },
+    Unpin {
+        /// The file or folder to unpin.
+        path: Vec<u8>,
+    },
+    /// Show what caused the files at or under a path to be fetched.
+    WhyFetched {
+        /// The file or folder to report on.
+        path: Vec<u8>,
+    },
     /// Show which rule applies to a path, and what pinning or freeing it would change.
-    Why { path: Vec<u8> },
-    /// Remove the local copy of a path.
-    Free { path: Vec<u8> },
-    /// Show or change limits.
+    Why {
+        /// The file or folder to explain.
+        path: Vec<u8>,
+    },
+    /// Evict a path's content from the local cache.
+    Free {
+        /// The file or folder to evict.
+        path: Vec<u8>,
+    },
+    /// Show or change bandwidth limits.
     Limit {
         /// The user or device that the limits apply to; `None` means the whole server or mount.
         who: Option<LimitedAccount>,
@@ -102,45 +124,59 @@ pub enum ControlRequest {
         /// Source to show in /proc/mounts.
         #[serde(with = "json_path")]
         source: PathBuf,
+        /// The mount point.
         #[serde(with = "json_path")]
         dir: PathBuf,
+        /// Mount options, as in mount(8).
         options: Vec<String>,
-        /// Policies that the user gave.
+        /// The mount policies that the user specified.
         ways: MountPolicy,
     },
-    /// Check the new options of a mount of this process.
+    /// Validate new options for one of this process's mounts.
     Remount {
+        /// The mount point.
         #[serde(with = "json_path")]
         dir: PathBuf,
-        /// All options of the mount.
+        /// The complete list of mount options.
         options: Vec<String>,
     },
-    /// Unmount a mount of this process, after committing everything written through it.
+    /// Unmount one of this process's mounts, after committing everything written through it.
     Umount {
+        /// The mount point.
         #[serde(with = "json_path")]
         dir: PathBuf,
     },
-    /// Make a call of the REST API, which manages people and projects.
+    /// Call the REST API, which manages users and projects.
     Rest {
+        /// The call to make.
         call: RestCall,
-        /// The user on whose behalf it is made; empty for none.
+        /// The user to act on behalf of, or empty for none.
         user: String,
     },
-    /// Make a call of the REST API that needs nothing but the open drive, which may be a mirror.
-    RestOnDrive { call: RestCall },
-    /// Show or maintain the copy of the drive in a bucket.
-    Copy { request: CopyRequest },
+    /// Make a REST API call that only needs the open drive, and therefore also works on a mirror.
+    RestOnDrive {
+        /// The call to make.
+        call: RestCall,
+    },
+    /// Inspect or maintain the drive's backup.
+    Backup {
+        /// The backup operation to run.
+        request: BackupRequest,
+    },
     /// Maintain the store.
     #[serde(untagged)]
     Store(StoreRequest),
 }
 
-/// A command about the store.
+/// A store maintenance request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "kebab-case")]
 pub enum StoreRequest {
-    /// Delete for good what was deleted at or below a path, or in all projects without one.
-    Purge { path: Option<Vec<u8>> },
+    /// Permanently remove deleted files at or under a path, or in all projects if no path is given.
+    Purge {
+        /// The path to purge, or `None` for all projects.
+        path: Option<Vec<u8>>,
+    },
     /// Purge old history and collect garbage.
     Gc {
         /// Trust the clock even if it is far ahead.
@@ -161,16 +197,26 @@ pub enum StoreRequest {
     Stats,
 }
 
-/// A command about the copy, as `larder copy --help` describes it.
+/// A backup request. See `larder backup --help` for details.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum CopyRequest {
+pub enum BackupRequest {
+    /// Show the status of the backup.
     Status,
+    /// Back up all pending changes now.
     Send,
+    /// Check the objects in the bucket, and re-upload damaged ones from the local disk where possible.
     Verify,
+    /// Test the backup by restoring it into a temporary directory and reading a sample of files.
     Drill,
+    /// Offload backed-up data from the local disk.
     Evict,
-    Prune { force: bool },
+    /// Delete expired objects from the bucket. Without `force`, at most a tenth of the backup is deleted.
+    Prune {
+        /// Whether to delete more than a tenth of the backup if that much has expired.
+        force: bool,
+    },
+    /// Download all offloaded data and stop backing up. The objects in the bucket are kept.
     Stop,
 }
 
@@ -180,32 +226,32 @@ impl From<StoreRequest> for ControlRequest {
     }
 }
 
-/// The answer to a request about a mount.
+/// The response to a mount or remount request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MountPoint {
+    /// The mount point.
     #[serde(serialize_with = "json_path::shown")]
     pub dir: PathBuf,
 }
 
-/// The answer to [`ControlRequest::Umount`].
+/// The response to [`ControlRequest::Umount`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unmounted {
+    /// The former mount point.
     #[serde(serialize_with = "json_path::shown")]
     pub dir: PathBuf,
-    /// The id of the process if it ends now, because this was its last mount. Earlier releases do not send
-    /// it.
-    #[serde(default)]
+    /// The process's PID, if it is exiting because this was its last mount.
     pub ending: Option<u32>,
-    /// What the server does not have yet, if the process ends now.
+    /// The files that have not reached the server, if the process is exiting.
     #[serde(default)]
     pub unsent: UnsentFiles,
 }
 
-/// One line of an answer.
+/// One line of a response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ControlReply {
-    /// The job is still running.
+    /// Progress of a request that is still running.
     Progress(TaskProgress),
     /// An event that the client subscribed to.
     Event(Value),
@@ -213,23 +259,27 @@ pub enum ControlReply {
     Done(Value),
     /// The request failed.
     Failed {
-        /// Name of the kind of error.
+        /// Name of the error kind.
         kind: String,
+        /// The error code, or `None` if this release does not know it.
+        #[serde(default, deserialize_with = "ErrorCode::deserialize_known")]
+        code: Option<ErrorCode>,
         /// Error message.
         what: String,
-        /// Advice for the user. Earlier servers do not send it.
+        /// Advice for the user.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         hint: Option<String>,
     },
 }
 
 impl ControlReply {
-    /// Returns the last line for an outcome.
-    pub fn from_outcome(outcome: Result<Value>) -> ControlReply {
+    /// Converts a request's result to the final reply.
+    pub fn from_result(outcome: Result<Value>) -> ControlReply {
         match outcome {
             Ok(value) => ControlReply::Done(value),
             Err(error) => ControlReply::Failed {
                 kind: error.kind().as_str().to_owned(),
+                code: Some(error.code()),
                 what: error.to_string(),
                 hint: error.hint().map(str::to_owned),
             },
@@ -237,24 +287,24 @@ impl ControlReply {
     }
 }
 
-/// Reads a request.
-pub fn request_in(line: &[u8]) -> Result<ControlRequest> {
+/// Parses a request line.
+pub fn parse_request(line: &[u8]) -> Result<ControlRequest> {
     serde_json::from_slice(line).map_err(|error| {
-        Error::invalid(format!("{UNKNOWN_COMMAND}: the server runs another version of larder"))
+        Error::invalid("unknown command: the server is running a different version of larder")
+            .with_code(ErrorCode::UnknownCommand)
             .with_source(error)
     })
 }
 
-/// Encodes an answer for [`ControlReply::Done`].
-pub fn encoded(answer: Result<impl Serialize>) -> Result<Value> {
-    serde_json::to_value(answer?).map_err(|e| Error::internal("the answer cannot be encoded").with_source(e))
+/// Encodes a response for [`ControlReply::Done`].
+pub fn encode(response: Result<impl Serialize>) -> Result<Value> {
+    serde_json::to_value(response?)
+        .map_err(|e| Error::internal("failed to encode the response").with_source(e))
 }
 
-/// Returns the kind that [`ControlReply::Failed`] names, or `Unavailable` for an unknown name. A server that
-/// runs since before an upgrade may send `NotFound` for `not-found`.
-pub fn kind_named(name: &str) -> ErrorKind {
-    let is_named = |kind: &ErrorKind| kind.as_str() == name || format!("{kind:?}") == name;
-    ErrorKind::ALL.into_iter().find(is_named).unwrap_or(ErrorKind::Unavailable)
+/// Parses the error kind in a [`ControlReply::Failed`]. Unknown names map to `Unavailable`.
+pub fn parse_error_kind(name: &str) -> ErrorKind {
+    ErrorKind::ALL.into_iter().find(|kind| kind.as_str() == name).unwrap_or(ErrorKind::Unavailable)
 }
 
 #[cfg(test)]
@@ -264,20 +314,20 @@ mod tests {
     use std::os::unix::ffi::OsStrExt;
 
     #[test]
-    fn an_unknown_kind_on_the_control_socket_is_unavailable() {
-        assert!(ErrorKind::ALL.into_iter().all(|kind| kind_named(kind.as_str()) == kind));
-        assert_eq!(kind_named("of-a-later-release"), ErrorKind::Unavailable);
+    fn unknown_error_kind_maps_to_unavailable() {
+        assert!(ErrorKind::ALL.into_iter().all(|kind| parse_error_kind(kind.as_str()) == kind));
+        assert_eq!(parse_error_kind("of-a-later-release"), ErrorKind::Unavailable);
     }
 
     #[test]
-    fn groups_of_requests_do_not_show_on_the_socket() {
+    fn nested_requests_are_flat_on_the_wire() {
         for (request, line) in [
             (ControlRequest::Status { path: None }, r#"{"op":"status","path":null}"#),
             (StoreRequest::Stats.into(), r#"{"op":"stats"}"#),
         ] {
-            assert_eq!(serde_json::to_string(&request).expect("plain values become JSON"), line);
-            let back: ControlRequest = serde_json::from_str(line).expect("the text is valid JSON");
-            assert_eq!(serde_json::to_string(&back).expect("plain values become JSON"), line);
+            assert_eq!(serde_json::to_string(&request).expect("plain values always serialize"), line);
+            let parsed: ControlRequest = serde_json::from_str(line).expect("the text is valid JSON");
+            assert_eq!(serde_json::to_string(&parsed).expect("plain values always serialize"), line);
         }
     }
 
@@ -290,16 +340,16 @@ mod tests {
             let dir = PathBuf::from(OsStr::from_bytes(dir));
             let request = ControlRequest::Umount { dir: dir.clone() };
             assert_eq!(serde_json::to_string(&request).expect("any path becomes JSON"), line);
-            let back: ControlRequest = serde_json::from_str(line).expect("the text is valid JSON");
-            assert!(matches!(back, ControlRequest::Umount { dir: there } if there == dir), "{line}");
-            let answer = Unmounted { dir, ending: None, unsent: UnsentFiles::default() };
-            assert!(serde_json::to_value(&answer).is_ok_and(|answer| answer["dir"].is_string()), "{line}");
+            let parsed: ControlRequest = serde_json::from_str(line).expect("the text is valid JSON");
+            assert!(
+                matches!(parsed, ControlRequest::Umount { dir: parsed_dir } if parsed_dir == dir),
+                "{line}"
+            );
+            let response = Unmounted { dir, ending: None, unsent: UnsentFiles::default() };
+            assert!(
+                serde_json::to_value(&response).is_ok_and(|response| response["dir"].is_string()),
+                "{line}"
+            );
         }
-    }
-
-    #[test]
-    fn kinds_from_an_older_server_are_understood() {
-        assert_eq!(kind_named("NotFound"), ErrorKind::NotFound);
-        assert_eq!(kind_named("IsADirectory"), ErrorKind::IsADirectory);
     }
 }

@@ -1,35 +1,37 @@
-//! Answers `why` and `free`, which concern the files of a server's project that a device stores.
-//! `larder-sync` does the work, and decides what must stay on the device.
+//! Implements `why` and `free`, which deal with the files that a device caches from a server's project.
+//! `larder-sync` does the work and decides what must stay on the device.
 
-use super::fetches::not_remote;
+use super::fetches::not_remote_error;
 use crate::drive::open_drive::OpenDrive;
 use larder_core::{DrivePath, Result};
-use larder_policy::rules::{Decision, Placement};
+use larder_policy::selective_sync::{Decision, Placement};
 use larder_sync::PathResidency;
-use larder_sync::evictor::Freed;
+use larder_sync::evictor::FreeReport;
 use serde::{Deserialize, Serialize};
 
-/// The answer to `larder admin why`.
+/// The response to `larder admin why`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct WhyAnswer {
+pub struct WhyResponse {
+    /// The path that was queried.
     pub path: String,
-    /// The placement of the path, in the words that users read.
+    /// The path's selective sync placement, as shown to users.
     pub placement: String,
-    /// The rule that decides; `None` if no rule does.
+    /// The rule that determines the placement, or `None` if no rule matches.
     pub rule: Option<String>,
-    /// Its number, from 1.
+    /// The rule's position in the list, starting at 1.
     pub rule_number: Option<usize>,
+    /// The device that the rules apply to.
     pub device: String,
     /// The user who wrote the rules.
     pub by: String,
-    /// The device on which they were written.
+    /// The device on which the rules were written.
     pub on: String,
-    /// Files at and below the path.
+    /// Number of files at or under the path.
     pub files: u64,
-    /// Their size.
+    /// Total size of those files.
     pub total_bytes: u64,
-    /// The number of their bytes that are here.
+    /// How many of those bytes are on this device.
     pub here_bytes: u64,
     /// The number of bytes that pinning the path would fetch.
     pub pin_would_fetch_bytes: u64,
@@ -37,45 +39,47 @@ pub struct WhyAnswer {
     pub free_would_give_bytes: u64,
 }
 
-/// The answer to `larder free`.
+/// The response to `larder free`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct FreeAnswer {
+pub struct FreeResponse {
+    /// The path that was freed.
     pub path: String,
+    /// The result of the eviction.
     #[serde(flatten)]
-    pub freed: Freed,
+    pub freed: FreeReport,
 }
 
-/// Returns which rule applies to `path`, who set it, and what pinning or freeing the path would change. Works
-/// for hidden paths, too.
+/// Reports which rule applies to `path`, who set it, and what pinning or freeing the path would change. Also
+/// works for hidden paths.
 ///
 /// # Errors
-/// `Invalid` if the drive mirrors no server; `NotFound` if there is no such path; errors of the store.
-pub fn why(opened: &OpenDrive, path: &DrivePath) -> Result<WhyAnswer> {
+/// `Invalid` if the drive is not a mirror, `NotFound` if the path does not exist, and store errors.
+pub fn why(opened: &OpenDrive, path: &DrivePath) -> Result<WhyResponse> {
     let remote = opened.drive.placements().zip(opened.sync());
-    let (placements, sync) = remote.ok_or_else(|| not_remote(&path.to_string()))?;
+    let (placements, sync) = remote.ok_or_else(|| not_remote_error(&path.to_string()))?;
     let device_rules = placements.current();
-    let PathResidency { decision, files, total_bytes, here_bytes } =
-        PathResidency::read(&opened.drive, sync.known(), &device_rules, path)?;
+    let PathResidency { decision, files, total_bytes, local_bytes } =
+        PathResidency::read(&opened.drive, sync.unfiltered_catalog(), &device_rules, path)?;
     let is_pinned = decision.placement == Placement::Pinned;
-    Ok(WhyAnswer {
+    Ok(WhyResponse {
         path: path.to_string(),
-        placement: word(decision).to_owned(),
+        placement: placement_label(decision).to_owned(),
         rule: decision.rule.map(|rule| device_rules.rules.rules()[rule].to_string()),
         rule_number: decision.rule.map(|rule| rule + 1),
         device: sync.device.clone(),
-        by: device_rules.ruled.by.clone(),
-        on: device_rules.ruled.on.clone(),
+        by: device_rules.record.by.clone(),
+        on: device_rules.record.on.clone(),
         files,
         total_bytes,
-        here_bytes,
-        pin_would_fetch_bytes: total_bytes - here_bytes,
-        free_would_give_bytes: if is_pinned { 0 } else { here_bytes },
+        here_bytes: local_bytes,
+        pin_would_fetch_bytes: total_bytes - local_bytes,
+        free_would_give_bytes: if is_pinned { 0 } else { local_bytes },
     })
 }
 
-/// Returns the placement in the words that users read.
-fn word(decision: Decision) -> &'static str {
+/// Returns the user-facing label for a placement.
+fn placement_label(decision: Decision) -> &'static str {
     match decision.placement {
         Placement::Pinned => "Always keep on this device",
         Placement::OnDemand => "Fetched when it is opened",
@@ -83,12 +87,12 @@ fn word(decision: Decision) -> &'static str {
     }
 }
 
-/// Drops the local copy of `path`, a file or all files in a folder. Keeps files that are pinned, not sent yet
-/// or in use.
+/// Evicts a file, or all files in a folder, from the local cache. Files that are pinned, unsent or in use are
+/// kept.
 ///
 /// # Errors
-/// `Invalid` if the drive mirrors no server; `Denied` if the path is pinned; errors of the store.
-pub fn free(opened: &OpenDrive, path: &DrivePath) -> Result<FreeAnswer> {
-    let evictor = opened.evictor().ok_or_else(|| not_remote(&path.to_string()))?;
-    Ok(FreeAnswer { path: path.to_string(), freed: evictor.free(path)? })
+/// `Invalid` if the drive is not a mirror, `Denied` if the path is pinned, and store errors.
+pub fn free(opened: &OpenDrive, path: &DrivePath) -> Result<FreeResponse> {
+    let evictor = opened.evictor().ok_or_else(|| not_remote_error(&path.to_string()))?;
+    Ok(FreeResponse { path: path.to_string(), freed: evictor.free(path)? })
 }

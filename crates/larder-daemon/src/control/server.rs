@@ -1,20 +1,19 @@
-//! The control socket in the data directory, through which commands reach the process that has the drive
-//! open.
+//! The server side of the control socket, through which commands reach the process that has the drive open.
 //!
-//! Only users who may open the data directory can use the socket: it has mode 0600 in a directory of mode
-//! 0700. In addition, the kernel reports the user of each client: the user of this process and root are
-//! allowed, and only root may hand over a mount.
+//! Only users who can open the data directory can use the socket, which has mode 0600 inside a directory with
+//! mode 0700. The server also checks each client's peer credentials: it accepts its own user and root, and
+//! only root may hand over a mount.
 
 use super::events::{self, DriveEvent, EventSubscription};
-use super::handlers::Operator;
+use super::handlers::RequestHandler;
 use super::handover;
-use super::protocol::{self, ControlReply, ControlRequest, CopyRequest};
-use crate::drive::seat;
+use super::protocol::{self, BackupRequest, ControlReply, ControlRequest};
+use crate::drive::instance_lock;
 use larder_core::{DrivePath, Error, Result};
 use larder_drive::maintenance::TaskProgress;
 use larder_fuse::PassedMount;
-use larder_http::lease_gate::LeaseGate;
-use larder_http::system::accept::{self, next_connection};
+use larder_server::lease_gate::LeaseGate;
+use larder_server::system::accept::{self, next_connection};
 use rustix::fs::{Mode, OFlags};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -32,40 +31,40 @@ use tokio::task::JoinSet;
 use tracing::Instrument;
 
 /// Maximum length of a request.
-const REQUEST_MAX_BYTES: usize = 256 << 10;
-/// Read buffer for requests.
-const READ_BYTES: usize = 4096;
-/// Maximum time in which a client must send its request.
-const REQUEST_WAIT: Duration = Duration::from_secs(5);
-/// Maximum number of commands at the same time.
-const COMMANDS_MAX: usize = 32;
-/// Maximum number of commands that subscribe to events, which last until the client disconnects.
-const LISTENERS_MAX: usize = 16;
-/// Events that may wait to be written. Beyond that, their source blocks.
-const EVENTS_QUEUE: usize = 64;
-/// Maximum time to write the last reply to a subscriber that does not read.
-const LAST_WAIT: Duration = Duration::from_secs(1);
-/// Progress lines that may wait for a slow reader. Further ones are dropped.
-const PROGRESS_QUEUE: usize = 16;
-/// Maximum length of a path at which a socket can be. Source: unix(7), "Pathname sockets".
-const PATH_MAX_BYTES: usize = 107;
+const MAX_REQUEST_BYTES: usize = 256 << 10;
+/// Size of the read buffer for requests.
+const READ_BUFFER_BYTES: usize = 4096;
+/// How long a client has to send its request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of concurrent commands.
+const MAX_COMMANDS: usize = 32;
+/// Maximum number of event subscriptions. Each one lasts until its client disconnects.
+const MAX_SUBSCRIBERS: usize = 16;
+/// Number of events that can be queued for writing before the producer blocks.
+const EVENT_QUEUE_LEN: usize = 64;
+/// Timeout for writing the final reply to a subscriber that has stopped reading.
+const FINAL_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Number of progress lines queued for a slow reader. Further lines are dropped.
+const PROGRESS_QUEUE_LEN: usize = 16;
+/// Maximum length of a socket path. Source: unix(7), "Pathname sockets".
+const MAX_SOCKET_PATH_BYTES: usize = 107;
 
 /// Returns the path of the socket in a data directory.
 pub fn socket_path(data: &Path) -> PathBuf {
     data.join("control.sock")
 }
 
-/// Listens on the socket. The caller must hold the lock of the data directory: an existing socket is then a
-/// leftover, and is replaced.
+/// Binds the control socket. The caller must hold the data directory's lock, which guarantees that any
+/// existing socket is stale and can be replaced.
 pub fn listen(data: &Path) -> Result<UnixListener> {
     let path = socket_path(data);
-    let failed = |e| Error::io(format!("socket {}", path.display()), e);
+    let io_error = |e| Error::io(format!("socket {}", path.display()), e);
     match std::fs::remove_file(&path) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(failed(e)),
+        Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(io_error(e)),
         _ => {}
     }
-    let listener = at_short_path(data, |short| UnixListener::bind(short)).map_err(failed)?;
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).map_err(failed)?;
+    let listener = with_short_path(data, |short| UnixListener::bind(short)).map_err(io_error)?;
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).map_err(io_error)?;
     Ok(listener)
 }
 
@@ -74,46 +73,46 @@ pub fn listen(data: &Path) -> Result<UnixListener> {
 /// # Errors
 /// `NotFound` if the directory or the socket does not exist; other errors from connect(2).
 pub fn connect(data: &Path) -> std::io::Result<std::os::unix::net::UnixStream> {
-    at_short_path(data, |short| std::os::unix::net::UnixStream::connect(short))
+    with_short_path(data, |short| std::os::unix::net::UnixStream::connect(short))
 }
 
-/// Calls `work` with a path of the socket that is short enough for the kernel. The data directory of a mirror
-/// is named after its server and its project, so its own path can be too long.
-fn at_short_path<T>(data: &Path, work: impl FnOnce(&Path) -> std::io::Result<T>) -> std::io::Result<T> {
+/// Calls `use_path` with a socket path that is short enough for the kernel. A mirror's data directory is
+/// named after its server and project, so the real path can be too long.
+fn with_short_path<T>(data: &Path, use_path: impl FnOnce(&Path) -> std::io::Result<T>) -> std::io::Result<T> {
     let path = socket_path(data);
-    if path.as_os_str().len() <= PATH_MAX_BYTES {
-        return work(&path);
+    if path.as_os_str().len() <= MAX_SOCKET_PATH_BYTES {
+        return use_path(&path);
     }
     let folder = rustix::fs::open(data, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-    // This link leads to the directory while it is open here.
-    work(&socket_path(Path::new(&format!("/proc/self/fd/{}", folder.as_raw_fd()))))
+    // This symlink resolves to the directory for as long as `folder` stays open.
+    use_path(&socket_path(Path::new(&format!("/proc/self/fd/{}", folder.as_raw_fd()))))
 }
 
-/// Answers commands until `stop` is set, and then finishes those that clients had already sent. That can take
-/// long, so the caller should set a timeout.
-pub async fn run(listener: UnixListener, operator: Arc<Operator>, mut stop: watch::Receiver<bool>) {
+/// Serves commands until `stop` is set, and then finishes the commands that clients have already sent. That
+/// can take a long time, so the caller should apply a timeout.
+pub async fn run(listener: UnixListener, handler: Arc<RequestHandler>, mut stop: watch::Receiver<bool>) {
     let mut commands = JoinSet::new();
     let state = CommandState {
-        operator: operator.clone(),
-        listeners: Arc::new(Semaphore::new(LISTENERS_MAX)),
+        handler: handler.clone(),
+        subscriber_permits: Arc::new(Semaphore::new(MAX_SUBSCRIBERS)),
         stop: stop.clone(),
-        gate: operator.opened().lease_gate(),
+        gate: handler.opened().lease_gate(),
     };
     let mut stopped = std::pin::pin!(async move { drop(stop.wait_for(|stop| *stop).await) });
     loop {
         tokio::select! {
-            (stream, _) = next_connection(|| listener.accept()), if commands.len() < COMMANDS_MAX => {
+            (stream, _) = next_connection(|| listener.accept()), if commands.len() < MAX_COMMANDS => {
                 commands.spawn(serve(stream, state.clone()));
             }
             Some(_) = commands.join_next() => {}
             () = stopped.as_mut() => break,
         }
     }
-    // The lock of the data directory is still held here; without it, or if the directory was deleted, the
-    // socket could belong to a successor. New clients now wait for the lock, and clients that are already
-    // connected still get an answer.
-    if !operator.opened().store.was_deleted() {
-        let _ = std::fs::remove_file(socket_path(operator.opened().data()));
+    // Remove the socket while we still hold the data directory's lock. Without the lock, or if the directory
+    // was deleted, the socket could belong to a successor process. From now on new clients wait for the lock,
+    // while clients that are already connected still get a response.
+    if !handler.opened().store.was_deleted() {
+        let _ = std::fs::remove_file(socket_path(handler.opened().data()));
     }
     let waiting: Vec<std::os::unix::net::UnixStream> = accept::close(listener);
     for stream in waiting.into_iter().filter_map(|stream| UnixStream::from_std(stream).ok()) {
@@ -122,99 +121,109 @@ pub async fn run(listener: UnixListener, operator: Arc<Operator>, mut stop: watc
     while commands.join_next().await.is_some() {}
 }
 
-/// State that answering a command needs.
+/// Shared state for handling commands.
 #[derive(Clone)]
 struct CommandState {
-    operator: Arc<Operator>,
-    listeners: Arc<Semaphore>,
+    handler: Arc<RequestHandler>,
+    subscriber_permits: Arc<Semaphore>,
     stop: watch::Receiver<bool>,
     gate: Option<Arc<LeaseGate>>,
 }
 
 impl CommandState {
-    /// Waits until what was read may be shown, if the server takes turns with others.
-    async fn pass(&self) -> Result<()> {
+    /// In a cluster, waits until the lease gate allows a response to be sent. The gate holds back a response
+    /// until it is known to survive a failover.
+    async fn wait_for_lease(&self) -> Result<()> {
         match &self.gate {
-            Some(gate) if !gate.pass().await => Err(Error::unavailable(larder_http::lease_gate::NO_LEASE)),
+            Some(gate) if !gate.wait_for_release().await => {
+                Err(Error::unavailable(larder_server::lease_gate::NO_LEASE))
+            }
             _ => Ok(()),
         }
     }
 
-    /// Checks that such a server may carry out `request`.
+    /// Rejects requests that a server in a cluster may not execute.
     async fn admit(&self, request: ControlRequest) -> Result<ControlRequest> {
         match request {
-            _ if self.gate.is_none() || is_about_process(&request) => Ok(request),
-            ControlRequest::Mount { .. } => Err(seat::no_mounts()),
-            ControlRequest::Copy { request: CopyRequest::Stop } => {
-                Err(Error::invalid("a drive with several servers needs its copy"))
+            _ if self.gate.is_none() || bypasses_lease_gate(&request) => Ok(request),
+            ControlRequest::Mount { .. } => Err(instance_lock::mounts_unsupported_error()),
+            ControlRequest::Backup { request: BackupRequest::Stop } => {
+                Err(Error::invalid("cannot stop the backup of a drive in a cluster"))
             }
-            _ => self.pass().await.map(|()| request),
+            _ => self.wait_for_lease().await.map(|()| request),
         }
     }
 }
 
-/// Returns true for the requests that an operator needs most when the database is away.
-fn is_about_process(request: &ControlRequest) -> bool {
-    use ControlRequest::{Copy, Metrics, Status};
+/// Returns true for the requests that an operator needs most while the database is unreachable. They bypass
+/// the lease gate.
+fn bypasses_lease_gate(request: &ControlRequest) -> bool {
+    use ControlRequest::{Backup, Metrics, Status};
     matches!(
         request,
-        Status { path: None } | Metrics | Copy { request: CopyRequest::Status | CopyRequest::Send }
+        Status { path: None } | Metrics | Backup { request: BackupRequest::Status | BackupRequest::Send }
     )
 }
 
-/// Answers one command.
+/// Handles one command.
 async fn serve(stream: UnixStream, state: CommandState) {
-    if let Err(error) = answer(stream, state).await {
+    if let Err(error) = handle_connection(stream, state).await {
         tracing::debug!(%error, "control connection failed");
     }
 }
 
-async fn answer(stream: UnixStream, state: CommandState) -> std::io::Result<()> {
+async fn handle_connection(stream: UnixStream, state: CommandState) -> std::io::Result<()> {
     let peer = stream.peer_cred()?;
     let user = peer.uid();
     let pid = peer.pid();
-    let (line, passed) = tokio::time::timeout(REQUEST_WAIT, read_request(&stream)).await??;
-    let (reader, mut write) = stream.into_split();
+    let (line, passed_mount) = tokio::time::timeout(REQUEST_TIMEOUT, read_request(&stream)).await??;
+    let (reader, mut writer) = stream.into_split();
     let is_root = user == 0;
-    if !(is_root || user == rustix::process::geteuid().as_raw() && passed.is_none()) {
-        let error = Error::denied(format!("user {user} may not run this command"));
-        return write.write_all(&encoded(&ControlReply::from_outcome(Err(error)))).await;
+    if !(is_root || user == rustix::process::geteuid().as_raw() && passed_mount.is_none()) {
+        let error = Error::denied(format!("user {user} is not allowed to run this command"));
+        return writer.write_all(&encode_reply(&ControlReply::from_result(Err(error)))).await;
     }
-    let request = match async { state.admit(protocol::request_in(&line)?).await }.await {
+    let request = match async { state.admit(protocol::parse_request(&line)?).await }.await {
         Ok(request) => request,
-        Err(error) => return write.write_all(&encoded(&ControlReply::from_outcome(Err(error)))).await,
+        Err(error) => return writer.write_all(&encode_reply(&ControlReply::from_result(Err(error)))).await,
     };
-    let span = tracing::debug_span!("command", op = logged(&line).op, path = logged(&line).path(), user, pid);
+    let span = tracing::debug_span!(
+        "command",
+        op = loggable_fields(&line).op,
+        path = loggable_fields(&line).path(),
+        user,
+        pid
+    );
     if let ControlRequest::Events { path } = request {
-        let outcome = send_events(reader, &mut write, state, path).instrument(span).await;
-        let last = encoded(&ControlReply::from_outcome(outcome.map(|()| Value::Null)));
-        return tokio::time::timeout(LAST_WAIT, write.write_all(&last)).await?;
+        let outcome = send_events(reader, &mut writer, state, path).instrument(span).await;
+        let final_reply = encode_reply(&ControlReply::from_result(outcome.map(|()| Value::Null)));
+        return tokio::time::timeout(FINAL_REPLY_TIMEOUT, writer.write_all(&final_reply)).await?;
     }
-    let operator = state.operator.clone();
-    let shows_drive = !is_about_process(&request);
-    let (sender, mut progress) = mpsc::channel(PROGRESS_QUEUE);
-    let of_job = span.clone();
+    let handler = state.handler.clone();
+    let needs_lease = !bypasses_lease_gate(&request);
+    let (sender, mut progress) = mpsc::channel(PROGRESS_QUEUE_LEN);
+    let job_span = span.clone();
     let job = tokio::task::spawn_blocking(move || {
-        // A full queue means that the client does not read. Progress may be lost; the job goes on.
-        of_job.in_scope(|| match passed {
-            Some(passed) => protocol::encoded(handover::take(&operator, passed, request)),
-            None => operator.execute(request, &|step: TaskProgress| drop(sender.try_send(step))),
+        // A full queue means that the client is not reading. Drop the update and let the job continue.
+        job_span.in_scope(|| match passed_mount {
+            Some(passed_mount) => protocol::encode(handover::accept(&handler, passed_mount, request)),
+            None => handler.execute(request, &|step: TaskProgress| drop(sender.try_send(step))),
         })
     });
     while let Some(step) = progress.recv().await {
-        if write.write_all(&encoded(&ControlReply::Progress(step))).await.is_err() {
+        if writer.write_all(&encode_reply(&ControlReply::Progress(step))).await.is_err() {
             progress.close();
         }
     }
     let outcome = job.await.unwrap_or_else(|_| Err(Error::internal("the command crashed in the server")));
-    let outcome = if shows_drive { state.pass().await.and(outcome) } else { outcome };
+    let outcome = if needs_lease { state.wait_for_lease().await.and(outcome) } else { outcome };
     if let Err(error) = &outcome {
         span.in_scope(|| tracing::debug!(%error, "command failed"));
     }
-    write.write_all(&encoded(&ControlReply::from_outcome(outcome))).await
+    writer.write_all(&encode_reply(&ControlReply::from_result(outcome))).await
 }
 
-/// The parts of a request that are logged. The rest may contain a password.
+/// The fields of a request that are safe to log. Other fields may contain a password.
 #[derive(Deserialize)]
 struct LoggedFields<'a> {
     op: &'a str,
@@ -227,70 +236,71 @@ impl LoggedFields<'_> {
     }
 }
 
-fn logged(line: &[u8]) -> LoggedFields<'_> {
+fn loggable_fields(line: &[u8]) -> LoggedFields<'_> {
     serde_json::from_slice(line).unwrap_or(LoggedFields { op: "unknown", path: None })
 }
 
-/// Reads the one line that a client sends, and the mount that root may pass with it.
+/// Reads the client's single request line, along with the mount that root may pass with it.
 async fn read_request(stream: &UnixStream) -> std::io::Result<(Vec<u8>, Option<PassedMount>)> {
     let mut line = Vec::new();
-    let mut passed = None;
-    let mut part = vec![0; READ_BYTES];
-    while !line.ends_with(b"\n") && line.len() < REQUEST_MAX_BYTES {
+    let mut passed_mount = None;
+    let mut buffer = vec![0; READ_BUFFER_BYTES];
+    while !line.ends_with(b"\n") && line.len() < MAX_REQUEST_BYTES {
         stream.readable().await?;
-        match stream
-            .try_io(Interest::READABLE, || PassedMount::receive(stream.as_fd(), &mut part, &mut passed))
-        {
+        match stream.try_io(Interest::READABLE, || {
+            PassedMount::receive(stream.as_fd(), &mut buffer, &mut passed_mount)
+        }) {
             Ok(0) => break,
-            Ok(read) => line.extend_from_slice(&part[..read]),
+            Ok(read) => line.extend_from_slice(&buffer[..read]),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             Err(error) => return Err(error),
         }
     }
-    Ok((line, passed))
+    Ok((line, passed_mount))
 }
 
 /// Sends events until the client disconnects or the server stops.
 async fn send_events(
     mut reader: impl AsyncRead + Unpin,
-    write: &mut OwnedWriteHalf,
+    writer: &mut OwnedWriteHalf,
     mut state: CommandState,
     path: Vec<u8>,
 ) -> Result<()> {
-    let top = DrivePath::parse(path)?;
-    let full = |_| Error::unavailable(format!("too many programs listen to events: at most {LISTENERS_MAX}"));
-    let _place = state.listeners.clone().try_acquire_owned().map_err(full)?;
-    let listener = Arc::new(EventSubscription::default());
-    let (sender, mut events) = mpsc::channel(EVENTS_QUEUE);
-    let listening = listener.clone();
-    let operator = state.operator.clone();
+    let root = DrivePath::parse(path)?;
+    let too_many_subscribers =
+        |_| Error::unavailable(format!("too many event subscribers (maximum {MAX_SUBSCRIBERS})"));
+    let _permit = state.subscriber_permits.clone().try_acquire_owned().map_err(too_many_subscribers)?;
+    let subscription = Arc::new(EventSubscription::default());
+    let (sender, mut events) = mpsc::channel(EVENT_QUEUE_LEN);
+    let job_subscription = subscription.clone();
+    let handler = state.handler.clone();
     let job = tokio::task::spawn_blocking(move || {
         let mut send = |event: DriveEvent| sender.blocking_send(event).is_ok();
-        events::send_events(operator.opened(), &top, &listening, &mut send)
+        events::send_events(handler.opened(), &root, &job_subscription, &mut send)
     });
-    let gated = state.clone();
+    let lease_state = state.clone();
     let sending = async {
         while let Some(event) = events.recv().await
-            && gated.pass().await.is_ok()
+            && lease_state.wait_for_lease().await.is_ok()
         {
-            if write.write_all(&encoded(&ControlReply::Event(json!(event)))).await.is_err() {
+            if writer.write_all(&encode_reply(&ControlReply::Event(json!(event)))).await.is_err() {
                 break;
             }
         }
     };
-    let mut nothing = [0];
+    let mut eof_probe = [0];
     tokio::select! {
         () = sending => {}
         // Clients send nothing more, so a completed read means that the client disconnected.
-        _ = reader.read(&mut nothing) => {}
+        _ = reader.read(&mut eof_probe) => {}
         () = async { drop(state.stop.wait_for(|stop| *stop).await) } => {}
     }
-    listener.end();
+    subscription.close();
     drop(events);
     job.await.unwrap_or_else(|_| Err(Error::internal("the event stream crashed in the server")))
 }
 
-fn encoded(reply: &ControlReply) -> Vec<u8> {
+fn encode_reply(reply: &ControlReply) -> Vec<u8> {
     let mut line = serde_json::to_vec(reply).expect("strings and numbers serialize to JSON");
     line.push(b'\n');
     line
@@ -301,7 +311,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_path_of_a_data_directory_may_be_long() {
+    fn supports_long_data_directory_paths() {
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let data = folder.path().join("x".repeat(200));
         std::fs::create_dir(&data).expect("the data directory is created");

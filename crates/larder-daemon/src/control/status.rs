@@ -1,172 +1,186 @@
-//! The answers to `status` and `push`. A new field needs a default, because the command and the process that
-//! answers may be of different releases.
+//! Implements `status` and `push`. Any new response field needs a default, because the command and the
+//! responding process may be different releases.
 
 use super::fetches::{self, Transfers};
-use super::handlers::Operator;
+use super::handlers::RequestHandler;
 use super::json_path;
-use super::limits::LimitsAnswer;
+use super::limits::LimitsResponse;
+use crate::backup::status::BackupResponse;
 use crate::clock::tick;
-use crate::copy::status::CopyAnswer;
 use crate::remote::session::RemoteSession;
 use crate::time::rfc3339;
+use larder_client::PeersStatus;
 use larder_core::{DrivePath, Error, ErrorKind, Node, NodeId, NodeKind, Result, Timestamp};
-use larder_drive::{LocalState, SeenBy};
+use larder_drive::{Audience, LocalState};
 use larder_policy::transfer::percent_of;
-use larder_remote::PeersStatus;
 use larder_sync::PublishStatus;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Maximum time in which `larder admin push` learns whether changes can be sent.
-const RUSH_WAIT: Duration = Duration::from_secs(2);
-/// Maximum time in which `larder admin push` sends the changes of a mount whose process died. Meanwhile, it
-/// has the data directory locked, so the project cannot be mounted again.
-const ALONE_WAIT: Duration = Duration::from_secs(600);
-/// State of a file that could not be stored.
+/// How long `larder push` waits to find out whether changes can be sent.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long `larder push` keeps sending the changes of a mount whose process has died. The command
+/// holds the data directory's lock during that time, so the project cannot be mounted again.
+const STANDALONE_PUSH_TIMEOUT: Duration = Duration::from_secs(600);
+/// The status label for a file that could not be stored.
 const NOT_STORED: &str = "Not stored";
 
-/// The state of a drive.
+/// The status of a drive.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct StatusAnswer {
-    /// A long-running process has the drive open.
+pub struct StatusResponse {
+    /// True if a long-running process has the drive open.
     pub running: bool,
-    /// Its id.
+    /// The PID of that process.
     pub pid: Option<u32>,
-    /// Its URL, if it listens.
+    /// The server's URL, if the process is listening.
     pub url: Option<String>,
-    /// The URL under which others reach it, if its operator has said that.
+    /// The server's public URL, if one is configured.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public_url: Option<String>,
-    /// The fingerprint of its certificate, if it uses TLS.
+    /// The fingerprint of the server's certificate, if it uses TLS.
     pub fingerprint: Option<String>,
-    /// When that certificate ends; `None` if that is later than a [`Timestamp`] can be, in 2262.
+    /// When the certificate expires. `None` if that is later than 2262, the limit of a [`Timestamp`].
     pub certificate_end: Option<String>,
+    /// The mount points that the process serves.
     #[serde(serialize_with = "json_path::all_shown")]
     pub mounts: Vec<PathBuf>,
-    /// The number of entries that each mount hides in the folder below it; `None` if no mount hides any.
+    /// For each mount, the number of entries that it hides in the underlying folder. `None` if no mount hides
+    /// any.
     pub hidden: Option<BTreeMap<String, usize>>,
+    /// The data directory.
     #[serde(serialize_with = "json_path::shown")]
     pub data: PathBuf,
     /// Allocated bytes of all files.
     pub used_bytes: u64,
-    /// Deleted files that the history still has are among these bytes, as always without a quota.
+    /// True if `used_bytes` includes deleted files that are still in the history. This is always the case
+    /// without a quota.
     pub with_deleted: bool,
     /// Bytes that can still be stored.
     pub available_bytes: u64,
-    /// Files, folders and others, also deleted ones that the history still has.
+    /// Number of files, folders and other nodes, including deleted ones that are still in the history.
     pub nodes: u64,
-    /// The server of a mirror.
+    /// The server, if the drive is a mirror.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub server: Option<ServerAnswer>,
+    pub server: Option<ServerResponse>,
     /// The changes that a mirror has not sent to its server yet.
     pub not_sent: Option<UnsentChanges>,
-    /// Why a mirror refuses changes for now.
+    /// Why a mirror is temporarily rejecting changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refuses_changes: Option<String>,
     /// The local folder that a mirror publishes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub published: Option<PublishStatus>,
-    /// The peers of a mirror, and from where its chunks have come.
+    /// A mirror's peers, and where its chunks came from.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peers: Option<PeersStatus>,
     /// Files that could not be stored, with reasons; `None` if there are none.
     pub not_stored: Option<Vec<String>>,
-    /// Says which segments of the log are missing.
+    /// A message that lists the log segments that are missing, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing_segments: Option<String>,
-    /// The copy of the drive in a bucket.
+    /// The status of the drive's backup, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub copy: Option<CopyAnswer>,
-    pub limits: LimitsAnswer,
-    /// The fetches of a mirror.
+    pub backup: Option<BackupResponse>,
+    /// The bandwidth limits.
+    pub limits: LimitsResponse,
+    /// The status of a mirror's fetches.
     #[serde(flatten)]
     pub transfers: Option<Transfers>,
 }
 
-/// The server of a mirror. `limits` says why it cannot be reached.
+/// The server that a mirror syncs with. If it is unreachable, the reason is in the `limits` field of the
+/// status.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ServerAnswer {
+pub struct ServerResponse {
+    /// The server's URL.
     pub url: String,
-    /// When the mirror last had all of its changes, if that was since the start.
+    /// When the mirror was last fully caught up with the server, or `None` if it has not been since the
+    /// process started.
     pub synced: Option<String>,
 }
 
-/// Changes that a mirror has not sent to its server yet, and what became of others.
+/// The changes that a mirror has not yet sent to its server, and statistics about those it has sent.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UnsentChanges {
+    /// Number of unsent changes.
     pub changes: u64,
-    /// Why they wait.
+    /// Why the changes cannot currently be sent, if there is a problem.
     pub trouble: Option<String>,
-    /// Bytes sent since the start.
+    /// Bytes sent since the process started.
     pub sent_bytes: u64,
-    /// Changes that the server refused since the start, and that were resolved.
-    pub refused: u64,
-    /// The conflicts among them that were recorded.
+    /// Number of changes that the server rejected and that were then resolved, since the process started.
+    #[serde(rename = "refused")]
+    pub rejected: u64,
+    /// How many of the rejected changes were recorded as conflicts.
     pub conflicts: u64,
-    /// Files and folders that went into a recovery folder.
+    /// Number of files and folders that were moved to a recovery folder.
     pub recovered: u64,
 }
 
-/// The answer to `larder admin push`.
+/// The response to `larder push`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PushAnswer {
-    /// The changes that are not sent yet.
+pub struct PushResponse {
+    /// The changes that have not been sent yet.
     #[serde(flatten)]
     pub unsent: UnsentChanges,
-    /// As in [`StatusAnswer`].
+    /// Files that could not be stored, as in [`StatusResponse`].
     pub not_stored: Option<Vec<String>>,
 }
 
-/// The state of a path.
+/// The status of a path.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum PathStatus {
-    /// It exists.
+    /// The path exists in the drive.
     Stored(Box<StoredPath>),
-    /// A new file that could not be stored, and so exists in its mount only.
+    /// A new file that could not be stored, and therefore only exists in its mount.
     Unsaved {
+        /// The file's path in the drive.
         path: String,
+        /// The file's state, as shown to users.
         state: String,
-        /// Why it could not be stored.
+        /// Why the file could not be stored.
         why: String,
     },
 }
 
-/// The state of a path that exists.
+/// The status of an existing path.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct StoredPath {
+    /// The node's attributes.
     #[serde(flatten)]
-    pub node: NodeAnswer,
+    pub node: NodeResponse,
+    /// The path in the drive.
     pub path: String,
-    /// Its state, in the words that users read.
+    /// The path's availability, as shown to users.
     pub state: String,
-    /// The local part of a file.
+    /// How much of the file is on this device. `None` if the node is not a file.
     #[serde(flatten)]
-    pub here: Option<LocalPart>,
-    /// The names of the devices that have published it.
+    pub here: Option<LocalAvailability>,
+    /// The names of the devices that host the content.
     #[serde(default)]
     pub held_by: Vec<String>,
-    /// Number of its versions, the present one included.
+    /// Number of versions, including the current one.
     pub versions: u64,
-    /// The locks that bind it.
-    pub locks: Vec<LockAnswer>,
-    /// Fetches at and below it.
+    /// The locks that cover the path.
+    pub locks: Vec<LockResponse>,
+    /// The fetches at or under the path.
     #[serde(flatten)]
     pub transfers: Option<Transfers>,
 }
 
 /// The part of a file that is on this device.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct LocalPart {
-    /// Its bytes.
+pub struct LocalAvailability {
+    /// Bytes on this device.
     pub here_bytes: u64,
-    /// Its share of the file; 100 only if all of it is here.
+    /// Percentage of the file that is on this device. Only reaches 100 when the file is complete.
     pub here_percent: u64,
     /// Number of contiguous ranges.
     pub here_ranges: u64,
@@ -175,32 +189,34 @@ pub struct LocalPart {
 /// A lock on a path.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct LockAnswer {
+pub struct LockResponse {
     /// The user who holds the lock.
     pub user: String,
-    /// Others may hold one, too.
+    /// True for a shared lock, which others can hold at the same time.
     pub shared: bool,
-    /// When it expires.
+    /// When the lock expires.
     pub until: String,
 }
 
 /// The attributes of a file or folder.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct NodeAnswer {
+pub struct NodeResponse {
+    /// The node ID.
     pub id: u64,
-    /// The type of the node, in the words that users read.
+    /// The node type, as shown to users.
     pub kind: String,
+    /// The node's size in bytes.
     pub size_bytes: u64,
-    /// Its mode in octal digits.
+    /// The permission bits, in octal.
     pub mode: String,
-    /// When its content changed.
+    /// When the content last changed (mtime).
     pub modified: String,
-    /// When anything of it changed.
+    /// When the content or metadata last changed (ctime).
     pub changed: String,
 }
 
-impl NodeAnswer {
+impl NodeResponse {
     fn from_node(node: &Node) -> Self {
         Self {
             id: node.id.0,
@@ -225,14 +241,14 @@ fn kind(kind: NodeKind) -> &'static str {
     }
 }
 
-impl Operator {
-    /// Returns the state of the drive.
-    pub fn status(&self) -> Result<StatusAnswer> {
-        let usage = self.drive().quota().usage_seen_by(SeenBy::Payer)?;
+impl RequestHandler {
+    /// Returns the status of the drive.
+    pub fn status(&self) -> Result<StatusResponse> {
+        let usage = self.drive().quota().usage_for(Audience::Payer)?;
         let daemon = self.daemon();
         let tls = daemon.and_then(|daemon| daemon.tls.as_ref());
         let certificate_end = tls.and_then(|tls| tls.validity()).map(|validity| validity.end);
-        Ok(StatusAnswer {
+        Ok(StatusResponse {
             running: daemon.is_some(),
             pid: daemon.map(|_| std::process::id()),
             url: daemon.and_then(|daemon| daemon.url.clone()),
@@ -246,17 +262,17 @@ impl Operator {
             with_deleted: self.drive().quota().counts_deleted(),
             available_bytes: usage.available_bytes,
             nodes: usage.nodes,
-            server: self.opened().sync().map(|sync| ServerAnswer {
+            server: self.opened().sync().map(|sync| ServerResponse {
                 url: sync.server().to_owned(),
                 synced: sync.synced_at().map(rfc3339),
             }),
             not_sent: self.not_sent()?,
-            refuses_changes: self.opened().sync().and_then(RemoteSession::id_trouble),
+            refuses_changes: self.opened().sync().and_then(RemoteSession::id_grant_error),
             published: self.opened().sync().and_then(RemoteSession::published),
             peers: self.opened().sync().and_then(RemoteSession::peers),
             not_stored: self.not_stored(),
             missing_segments: self.opened().store.missing_segments(),
-            copy: CopyAnswer::read(self.opened()),
+            backup: BackupResponse::read(self.opened()),
             limits: self.limits(None)?,
             transfers: fetches::transfers(self.drive(), NodeId::ROOT),
         })
@@ -264,9 +280,9 @@ impl Operator {
 
     /// Returns the files that could not be stored, with reasons, or `None` if there are none.
     fn not_stored(&self) -> Option<Vec<String>> {
-        let line = |(id, why): (NodeId, String)| match self.drive().path_of(id) {
-            Ok(path) => format!("{path}: {why}"),
-            Err(_) => why,
+        let line = |(id, reason): (NodeId, String)| match self.drive().path_of(id) {
+            Ok(path) => format!("{path}: {reason}"),
+            Err(_) => reason,
         };
         let lines: Vec<String> = self.drive().unsaved().list().into_iter().map(line).collect();
         (!lines.is_empty()).then_some(lines)
@@ -277,65 +293,69 @@ impl Operator {
         let status = sync.pusher.status()?;
         Ok(Some(UnsentChanges {
             changes: status.entries,
-            trouble: status.trouble,
+            trouble: status.stall_reason,
             sent_bytes: status.sent_bytes,
-            refused: status.resolved,
+            rejected: status.resolved,
             conflicts: status.conflicts,
             recovered: status.recovered,
         }))
     }
 
-    /// Sends the changes of a mirror now, and waits until all are sent, at most for `wait`. Without a mount,
-    /// nothing is sent after this command, so it goes on as long as changes can be sent, at most for 10
-    /// minutes.
+    /// Pushes a mirror's changes now, and waits up to `wait` for all of them to be sent.
+    ///
+    /// If `wait` is zero and no mount is running, nothing would send the changes after this command exits. In
+    /// that case the call keeps pushing for as long as changes can be sent, up to 10 minutes.
     ///
     /// # Errors
-    /// `Invalid` if the drive mirrors no server; `NoSpace` if files could not be stored on this device;
-    /// `Unavailable` if changes are left after that time.
-    pub fn push(&self, wait: Duration) -> Result<PushAnswer> {
+    /// `Invalid` if the drive is not a mirror, `NoSpace` if files could not be stored on this device, and
+    /// `Unavailable` if changes remain when the time is up.
+    pub fn push(&self, wait: Duration) -> Result<PushResponse> {
         let sync = self
             .opened()
             .sync()
             .ok_or_else(|| Error::invalid("this is not a mount of a server's project"))?;
         if wait.is_zero() {
-            // Sends now what would otherwise wait. `status` only reports.
+            // Send changes now, even those that would normally be delayed. This is what distinguishes `larder
+            // push` from `larder status`, which only reports them.
             let started = tick();
-            while sync.pusher.rush(RUSH_WAIT)? && self.daemon().is_none() {
-                if tick().since(started) >= ALONE_WAIT {
-                    let what = format!("{} not sent yet", changes(sync.pusher.status()?.entries));
-                    let advice = "mount the project again, or run `larder admin push --wait`";
-                    return Err(Error::unavailable(what).advise(advice));
+            while sync.pusher.flush(FLUSH_TIMEOUT)? && self.daemon().is_none() {
+                if tick().since(started) >= STANDALONE_PUSH_TIMEOUT {
+                    let message = format!("{} not sent yet", changes_are(sync.pusher.status()?.entries));
+                    let hint = "mount the project again, or run `larder push --wait`";
+                    return Err(Error::unavailable(message).with_hint(hint));
                 }
             }
         } else if !sync.pusher.wait(wait)? {
             let status = sync.pusher.status()?;
             if let Some(files) = self.not_stored() {
-                let what = format!("not stored on this device, and not sent: {}", files.join("; "));
-                return Err(Error::new(ErrorKind::NoSpace, what));
+                let message = format!("not stored on this device, and not sent: {}", files.join("; "));
+                return Err(Error::new(ErrorKind::NoSpace, message));
             }
-            let why = status.trouble.unwrap_or_else(|| "timed out".into());
-            return Err(Error::unavailable(format!("{} not sent: {why}", changes(status.entries))));
+            let reason = status.stall_reason.unwrap_or_else(|| "timed out".into());
+            return Err(Error::unavailable(format!("{} not sent: {reason}", changes_are(status.entries))));
         }
-        Ok(PushAnswer { unsent: self.not_sent()?.unwrap_or_default(), not_stored: self.not_stored() })
+        Ok(PushResponse { unsent: self.not_sent()?.unwrap_or_default(), not_stored: self.not_stored() })
     }
 
-    /// Returns the state of a path.
+    /// Returns the status of a path.
     ///
     /// # Errors
-    /// `NotFound`; errors of the index.
-    pub fn status_of(&self, path: &DrivePath) -> Result<PathStatus> {
+    /// `NotFound` if the path does not exist, and index errors.
+    pub fn path_status(&self, path: &DrivePath) -> Result<PathStatus> {
         let drive = self.drive();
         let node = match drive.resolve(path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return self.status_of_unsaved(path, error),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                return self.unsaved_path_status(path, error);
+            }
             node => node?,
         };
         let locks = drive.locks().covering(node.id)?.into_iter();
-        let locks = locks.map(|lock| LockAnswer {
+        let locks = locks.map(|lock| LockResponse {
             user: lock.user,
             shared: lock.shared,
             until: rfc3339(lock.expires),
         });
-        let here = drive.contents().residency(&node)?;
+        let residency = drive.contents().residency(&node)?;
         let state = match drive.local_state(&node)?.0 {
             LocalState::NotStored => NOT_STORED,
             LocalState::OnlineOnly => "Online-only",
@@ -344,16 +364,16 @@ impl Operator {
                 "Available on this device"
             }
         };
-        let part = LocalPart {
-            here_bytes: here.bytes,
-            here_percent: percent_of(here.bytes, node.size_bytes()),
-            here_ranges: here.ranges,
+        let availability = LocalAvailability {
+            here_bytes: residency.bytes,
+            here_percent: percent_of(residency.bytes, node.size_bytes()),
+            here_ranges: residency.ranges,
         };
         Ok(PathStatus::Stored(Box::new(StoredPath {
             path: path.to_string(),
             state: state.to_owned(),
-            here: node.is_file().then_some(part),
-            held_by: drive.held_by(&node)?,
+            here: node.is_file().then_some(availability),
+            held_by: drive.host_names(&node)?,
             versions: if path.is_root() {
                 1
             } else {
@@ -361,20 +381,22 @@ impl Operator {
             },
             locks: locks.collect(),
             transfers: fetches::transfers(drive, node.id),
-            node: NodeAnswer::from_node(&node),
+            node: NodeResponse::from_node(&node),
         })))
     }
 
-    /// Returns the status of a new file that could not be stored; otherwise the error `missing`.
-    fn status_of_unsaved(&self, path: &DrivePath, missing: Error) -> Result<PathStatus> {
+    /// Returns the status of a new file that could not be stored, or the error `not_found` if `path` is not
+    /// such a file.
+    fn unsaved_path_status(&self, path: &DrivePath, not_found: Error) -> Result<PathStatus> {
         let unsaved = self.drive().unsaved().list().into_iter();
-        let mut found = unsaved.filter(|(id, _)| self.drive().path_of(*id).is_ok_and(|at| at == *path));
-        let Some((_, why)) = found.next() else { return Err(missing) };
+        let mut found = unsaved
+            .filter(|(id, _)| self.drive().path_of(*id).is_ok_and(|unsaved_path| unsaved_path == *path));
+        let Some((_, why)) = found.next() else { return Err(not_found) };
         Ok(PathStatus::Unsaved { path: path.to_string(), state: NOT_STORED.to_owned(), why })
     }
 }
 
-/// Returns the beginning of a message about changes.
-fn changes(count: u64) -> String {
+/// Formats a count as the start of a sentence, such as "3 changes are".
+fn changes_are(count: u64) -> String {
     if count == 1 { "1 change is".to_owned() } else { format!("{count} changes are") }
 }

@@ -1,236 +1,243 @@
-//! The answers to `gc`, `scrub`, `rebuild`, `stats` and `deleted --purge`. `handlers` starts the jobs, and
-//! `larder_drive::maintenance` carries them out.
+//! Response types for `gc`, `scrub`, `rebuild`, `stats` and `deleted --purge`. `handlers` starts these jobs,
+//! and `larder_drive::maintenance` runs them.
 
 use crate::actor;
 use crate::drive::open_drive::OpenDrive;
 use crate::time::rfc3339;
 use larder_core::{DrivePath, Error, ProjectNumber, Result};
 use larder_drive::maintenance::{
-    Correction, DamagedFile, GcReport, Maintenance, Rebuilt, SCRUB_RATE, ScrubReport,
+    Correction, DamagedFile, GcReport, Maintenance, RebuildReport, SCRUB_RATE, ScrubReport,
 };
 use larder_policy::Rate;
-use larder_team::Caller;
+use larder_services::Caller;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The answer to `larder admin gc`.
+/// The response to `larder admin gc`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct GcAnswer {
-    /// Nodes, versions and former names that were dropped from the history before.
+pub struct GcResponse {
+    /// Number of nodes, versions and former names purged from the history before garbage collection.
     pub purged_versions: usize,
-    /// The time by which the clock is ahead of known time, if that is more than is accepted.
+    /// How many seconds the system clock is ahead of known time, if that exceeds the tolerance.
     pub clock_ahead_s: Option<u64>,
-    /// Nothing is dropped from the history before this time, because the clock was behind.
+    /// If the clock was found to be behind, the time until which purging of the history is suspended.
     pub history_waits_until: Option<String>,
-    /// Chunks that were deleted.
+    /// Number of chunks deleted.
     pub chunks: u64,
-    /// Bytes that they occupied.
+    /// Bytes that the deleted chunks occupied.
     pub chunk_bytes: u64,
-    /// Segments that were compacted and deleted.
+    /// Number of segments compacted and deleted.
     pub segments: u64,
-    /// Bytes of live records that were moved out of them.
+    /// Bytes of live records moved out of those segments.
     pub moved_bytes: u64,
-    /// Manifest pages that could not be read. If there are any, no chunk is deleted.
+    /// Number of manifest pages that could not be read. If this is nonzero, no chunks are deleted.
     pub unread_pages: u64,
-    /// Bytes that have to become free before more can be freed; 0 if nothing waits for that.
+    /// Additional free disk space needed before more can be reclaimed, in bytes. 0 if there is enough.
     pub lacking_bytes: u64,
-    /// The number of bytes by which the log became smaller.
+    /// How much the log shrank, in bytes.
     pub freed_bytes: u64,
 }
 
-/// The answer to `larder admin scrub`.
+/// The response to `larder admin scrub`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ScrubAnswer {
-    /// Intact chunks.
+pub struct ScrubResponse {
+    /// Number of intact chunks.
     pub chunks: u64,
     /// Bytes that were read.
     pub checked_bytes: u64,
-    /// Damaged chunks that devices have replaced.
+    /// Number of damaged chunks that were replaced with copies from devices.
     pub healed_chunks: usize,
+    /// Number of damaged chunks.
     pub damaged_chunks: usize,
-    /// Chunks that could not be checked because of a problem of this machine.
+    /// Number of chunks that could not be checked because of a problem with this machine.
     pub unreadable_chunks: u64,
+    /// Number of damaged records found in the log.
     pub damaged_records: u64,
-    /// Index entries of damaged records that were appended again.
+    /// Number of index entries from damaged records that were appended to the log again.
     pub restated: u64,
-    /// Index entries of damaged records that could not be recovered.
+    /// Number of index entries from damaged records that could not be recovered.
     pub lost: u64,
-    /// Says which segments of the log are missing.
+    /// A message that lists the log segments that are missing, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing_segments: Option<String>,
-    /// Paths of the files with damaged chunks, in other projects than `home` after the name and a colon.
+    /// Paths of the files with damaged chunks. Outside `home`, a path is prefixed with the project name and a
+    /// colon.
     pub damaged: Vec<String>,
-    /// Set if usage counters were wrong.
-    pub recounted: Option<Recounted>,
+    /// Set if the usage counters had to be corrected.
+    pub recounted: Option<UsageCorrection>,
 }
 
-/// Usage counters that were corrected.
+/// A correction of the usage counters.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Recounted {
-    /// The wrong value.
+pub struct UsageCorrection {
+    /// The incorrect value.
     pub used_bytes_before: u64,
-    /// The right one.
+    /// The corrected value.
     pub used_bytes: u64,
 }
 
-/// The answer to `larder admin rebuild`.
+/// The response to `larder admin rebuild`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct RebuildAnswer {
+pub struct RebuildResponse {
     /// Chunks in the new index.
     pub chunks: u64,
-    /// The duration.
+    /// How long the rebuild took, in milliseconds.
     pub took_ms: u64,
-    /// Set if usage counters were wrong.
-    pub recounted: Option<Recounted>,
+    /// Set if the usage counters had to be corrected.
+    pub recounted: Option<UsageCorrection>,
 }
 
-/// The answer to `larder admin stats`.
+/// The response to `larder admin stats`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct StatsAnswer {
-    /// Files, folders, symlinks and special files, also deleted ones that the history still has.
+pub struct StatsResponse {
+    /// Number of files, folders, symlinks and special files, including deleted ones that are still in the
+    /// history.
     pub nodes: u64,
     /// Allocated bytes of all these files.
     pub used_bytes: u64,
     /// Approximate bytes that can still be stored.
     pub available_bytes: u64,
+    /// Number of stored chunks.
     pub chunks: u64,
-    /// The length of all chunks.
+    /// Total plaintext size of all chunks.
     pub plain_bytes: u64,
-    /// Bytes that the chunks take in the log.
+    /// Bytes that the chunks occupy in the log.
     pub stored_bytes: u64,
+    /// Total size of the log in bytes.
     pub log_bytes: u64,
+    /// Number of segments in the log.
     pub segments: usize,
     /// Chunks that are still quarantined.
     pub quarantined: u64,
-    /// Approximate memory size of the memtables.
+    /// Approximate memory used by the memtables.
     pub memtable_bytes: u64,
     /// Checkpoints since the store was created.
     pub checkpoints: u64,
 }
 
-impl From<GcReport> for GcAnswer {
+impl From<GcReport> for GcResponse {
     fn from(GcReport { purged, garbage, freed_bytes }: GcReport) -> Self {
         Self {
             purged_versions: purged.count,
             clock_ahead_s: purged.clock_ahead.map(|ahead| ahead.as_secs()),
-            history_waits_until: purged.waits_until.map(rfc3339),
+            history_waits_until: purged.postponed_until.map(rfc3339),
             chunks: garbage.chunks,
             chunk_bytes: garbage.chunk_bytes,
             segments: garbage.segments,
             moved_bytes: garbage.moved_bytes,
-            unread_pages: garbage.unread_pages,
-            lacking_bytes: garbage.lacking_bytes,
+            unread_pages: garbage.unreadable_pages,
+            lacking_bytes: garbage.shortfall_bytes,
             freed_bytes,
         }
     }
 }
 
-impl ScrubAnswer {
-    /// Creates the answer of a scrub of `opened`.
+impl ScrubResponse {
+    /// Builds the response from the report of a scrub of `opened`.
     pub fn new(opened: &OpenDrive, scrubbed: ScrubReport) -> Self {
-        let ScrubReport { found, healed_chunks, damaged_chunks, damaged, recounted } = scrubbed;
-        let mut names = BTreeMap::new();
+        let ScrubReport { stats, healed_chunks, damaged_chunks, damaged, recounted } = scrubbed;
+        let mut project_names = BTreeMap::new();
         let path = |DamagedFile { project, path }| {
             if project == ProjectNumber::HOME {
                 return path;
             }
-            let name = names.entry(project).or_insert_with(|| project_name(opened, project));
+            let name = project_names.entry(project).or_insert_with(|| project_name(opened, project));
             format!("{name}:{path}")
         };
         let damaged = damaged.into_iter().map(path).collect();
         Self {
-            chunks: found.chunks,
-            checked_bytes: found.bytes,
+            chunks: stats.chunks,
+            checked_bytes: stats.bytes,
             healed_chunks,
             damaged_chunks,
-            unreadable_chunks: found.unreadable,
-            damaged_records: found.damaged_records,
-            restated: found.restated,
-            lost: found.lost,
-            missing_segments: found.missing_segments,
+            unreadable_chunks: stats.unreadable,
+            damaged_records: stats.damaged_records,
+            restated: stats.recovered,
+            lost: stats.lost,
+            missing_segments: stats.missing_segments,
             damaged,
-            recounted: corrected(recounted),
+            recounted: usage_correction(recounted),
         }
     }
 
-    /// Returns what a user has to deal with, or `None` if all data is intact.
-    pub fn trouble(&self) -> Option<Error> {
+    /// Returns the problem that needs the user's attention, or `None` if all data is intact.
+    pub fn problem(&self) -> Option<Error> {
         if let Some(missing) = &self.missing_segments {
-            let advice = "stop the server or the mount, put the missing segments back, for example from a \
-                          backup, and run `larder admin scrub` again; if they are lost for good, run \
-                          `larder admin rebuild --accept-loss`";
-            return Some(Error::corrupt(missing.clone()).advise(advice));
+            let hint = "stop the server or mount, restore the missing segments (for example from a backup) and \
+                 run `larder admin scrub` again; if they are permanently lost, run `larder admin rebuild \
+                 --accept-loss`";
+            return Some(Error::corrupt(missing.clone()).with_hint(hint));
         }
         if !self.damaged.is_empty() {
-            let advice = "store these files again, or restore an earlier version of them";
-            return Some(Error::corrupt("stored data is damaged").advise(advice));
+            let hint = "upload these files again, or restore an earlier version";
+            return Some(Error::corrupt("stored data is damaged").with_hint(hint));
         }
         if self.lost > 0 {
-            let what = "metadata is damaged and could not be repaired";
-            return Some(Error::corrupt(what).advise("the log of Larder says why"));
+            let message = "metadata is damaged and could not be repaired";
+            return Some(Error::corrupt(message).with_hint("see Larder's log for details"));
         }
         (self.unreadable_chunks > 0).then(|| {
-            Error::unavailable("some data could not be checked").advise("the log of Larder says why")
+            Error::unavailable("some data could not be checked").with_hint("see Larder's log for details")
         })
     }
 }
 
-impl From<Rebuilt> for RebuildAnswer {
-    fn from(Rebuilt { chunks, took, recounted }: Rebuilt) -> Self {
-        let took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-        Self { chunks, took_ms, recounted: corrected(recounted) }
+impl From<RebuildReport> for RebuildResponse {
+    fn from(RebuildReport { chunks, elapsed, recounted }: RebuildReport) -> Self {
+        let took_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
+        Self { chunks, took_ms, recounted: usage_correction(recounted) }
     }
 }
 
 /// Returns the name of a project, or its number if the name cannot be read.
 fn project_name(opened: &OpenDrive, project: ProjectNumber) -> String {
     let name = || {
-        let team = opened.team()?;
-        let id = team.projects().id_of(project)?.unwrap_or_default();
-        Ok::<_, Error>(team.projects().listed(&Caller::operator(""), &id)?.name)
+        let services = opened.services()?;
+        let id = services.projects().project_id(project)?.unwrap_or_default();
+        Ok::<_, Error>(services.projects().info(&Caller::operator(""), &id)?.name)
     };
     name().unwrap_or_else(|_| format!("project {project}"))
 }
 
-fn corrected(recounted: Correction) -> Option<Recounted> {
-    let (before, now) = recounted?;
-    Some(Recounted { used_bytes_before: before.allocated_bytes, used_bytes: now.allocated_bytes })
+fn usage_correction(recounted: Correction) -> Option<UsageCorrection> {
+    let (before, after) = recounted?;
+    Some(UsageCorrection { used_bytes_before: before.allocated_bytes, used_bytes: after.allocated_bytes })
 }
 
-/// Parses the rate of a scrub: a limit, `off`, or the default one.
+/// Parses a scrub's rate limit, which is either a rate or `off`. `None` selects the default.
 ///
 /// # Errors
-/// `Invalid` for anything else.
-pub fn scrub_rate(text: Option<&str>) -> Result<Option<Rate>> {
+/// `Invalid` for any other text.
+pub fn parse_scrub_rate(text: Option<&str>) -> Result<Option<Rate>> {
     text.map_or(Ok(Some(SCRUB_RATE)), Rate::parse_limit)
 }
 
-/// Deletes for good what was deleted at or below `path`, or in all projects without one. Returns how many
-/// files and folders that were, without those in deleted folders.
+/// Permanently removes deleted files at or under `path`, or in all projects if `path` is `None`. Returns the
+/// number of files and folders removed, not counting the contents of deleted folders.
 ///
 /// # Errors
-/// `NotFound` if nothing was deleted there; `Invalid` on a device; errors of the store.
+/// `NotFound` if nothing was deleted at `path`, `Invalid` on a device, and store errors.
 pub fn purge(opened: &OpenDrive, path: Option<&DrivePath>) -> Result<usize> {
     if opened.sync().is_some() {
-        let what = "this is a mount of a server's project";
-        return Err(Error::invalid(what).advise("run this on the machine of the server"));
+        let message = "this is a mount of a server's project";
+        return Err(Error::invalid(message).with_hint("run this on the server"));
     }
-    let Some(path) = path else { return opened.team()?.drives().purge_deleted(&actor::server()) };
+    let Some(path) = path else { return opened.services()?.drives().purge_deleted(&actor::server()) };
     match opened.drive.history().purge_deleted_in(&actor::server(), path)? {
         0 => Err(Error::not_found(format!("nothing was deleted at {path}"))
-            .advise("`larder deleted FOLDER` lists what was deleted there")),
+            .with_hint("list deleted files with `larder deleted FOLDER`")),
         count => Ok(count),
     }
 }
 
 /// Returns storage statistics.
-pub fn stats(maintenance: &Maintenance) -> Result<StatsAnswer> {
+pub fn stats(maintenance: &Maintenance) -> Result<StatsResponse> {
     let (usage, stats) = maintenance.stats()?;
-    Ok(StatsAnswer {
+    Ok(StatsResponse {
         nodes: usage.nodes,
         used_bytes: usage.used_bytes,
         available_bytes: usage.available_bytes,
@@ -252,16 +259,16 @@ mod tests {
 
     #[test]
     fn a_scrub_succeeds_only_if_all_data_is_intact() {
-        let intact = ScrubAnswer { chunks: 7, damaged_chunks: 1, restated: 2, ..ScrubAnswer::default() };
-        assert!(intact.trouble().is_none(), "no file uses the chunk, and the records are repaired");
+        let intact = ScrubResponse { chunks: 7, damaged_chunks: 1, restated: 2, ..ScrubResponse::default() };
+        assert!(intact.problem().is_none(), "no file uses the chunk, and the records are repaired");
         let missing_segments = Some("a segment is missing".to_owned());
-        for (answer, kind) in [
-            (ScrubAnswer { damaged: vec!["/a".into()], ..ScrubAnswer::default() }, ErrorKind::Corrupt),
-            (ScrubAnswer { lost: 1, ..ScrubAnswer::default() }, ErrorKind::Corrupt),
-            (ScrubAnswer { missing_segments, ..ScrubAnswer::default() }, ErrorKind::Corrupt),
-            (ScrubAnswer { unreadable_chunks: 1, ..ScrubAnswer::default() }, ErrorKind::Unavailable),
+        for (response, kind) in [
+            (ScrubResponse { damaged: vec!["/a".into()], ..ScrubResponse::default() }, ErrorKind::Corrupt),
+            (ScrubResponse { lost: 1, ..ScrubResponse::default() }, ErrorKind::Corrupt),
+            (ScrubResponse { missing_segments, ..ScrubResponse::default() }, ErrorKind::Corrupt),
+            (ScrubResponse { unreadable_chunks: 1, ..ScrubResponse::default() }, ErrorKind::Unavailable),
         ] {
-            assert_eq!(answer.trouble().map(|error| error.kind()), Some(kind), "{answer:?}");
+            assert_eq!(response.problem().map(|error| error.kind()), Some(kind), "{response:?}");
         }
     }
 }

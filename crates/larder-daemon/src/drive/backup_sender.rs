@@ -1,55 +1,60 @@
-//! The thread that lets the store send, evict and delete. It logs when the copy begins to fail and when it
-//! works again, not each attempt. A bucket that is away must not keep the process from ending.
+//! The background thread that runs the store's backup work: uploading, offloading and deleting.
+//!
+//! The thread logs when the backup starts failing and when it recovers, rather than on every attempt. An
+//! unreachable bucket must not prevent the process from exiting.
 
 use larder_core::{Result, Stop};
 use larder_drive::{Stoppable, Worker};
 use larder_policy::retry;
 use larder_store::log::LogStore;
-use larder_store::log::copy::{CopyRole, LogCopy};
+use larder_store::log::backup::{BackupRole, LogBackup};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Interval at which the store does what is due.
-const PERIOD: Duration = Duration::from_secs(1);
-/// Maximum time at the end of the process for sending the rest.
-const LAST_WAIT: Duration = Duration::from_secs(10);
+/// How often the store checks for backup work that is due.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the final upload may take at shutdown.
+const FINAL_UPLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Keeps the copy of a store up to date, until it is dropped.
-pub struct CopySender {
+/// Keeps a store's backup up to date until dropped.
+pub struct BackupSender {
     state: Arc<SenderState>,
     worker: Worker<SenderState>,
 }
 
 struct SenderState {
     store: Arc<LogStore>,
-    /// Cancels what is being sent.
+    /// Cancels the upload in progress.
     stop: Stop,
-    /// Ends the pauses, so that the thread sends the rest.
+    /// Interrupts the wait between rounds, so that the thread starts its final upload.
     finishing: Stop,
     /// Set by the thread when it is done.
-    ended: Stop,
+    done: Stop,
 }
 
-impl CopySender {
+impl BackupSender {
     /// Starts the thread.
     pub fn start(store: Arc<LogStore>) -> Result<Self> {
         let state =
-            Arc::new(SenderState { store, stop: Stop::new(), finishing: Stop::new(), ended: Stop::new() });
-        Ok(Self { worker: Worker::spawn("larder-copy", &state, SenderState::run)?, state })
+            Arc::new(SenderState { store, stop: Stop::new(), finishing: Stop::new(), done: Stop::new() });
+        Ok(Self { worker: Worker::spawn("larder-backup", &state, SenderState::run)?, state })
     }
 
-    /// Sends the rest for at most [`LAST_WAIT`], and logs what is left.
+    /// Uploads the remaining changes for up to `FINAL_UPLOAD_TIMEOUT`, and logs a warning if any are left.
     pub fn finish(self) {
         let state = &self.state;
         state.finishing.set();
-        state.ended.pause(LAST_WAIT);
-        self.worker.end();
-        if let Some(status) = state.store.copy().map(LogCopy::status)
+        state.done.pause(FINAL_UPLOAD_TIMEOUT);
+        self.worker.shut_down();
+        if let Some(status) = state.store.backup().map(LogBackup::status)
             && status.unsent_bytes > 0
-            && !matches!(status.role, CopyRole::Detached)
+            && !matches!(status.role, BackupRole::Detached)
         {
             let bytes = status.unsent_bytes;
-            tracing::warn!(bytes, "not in the copy yet; the next start or `larder copy send` sends it");
+            tracing::warn!(
+                bytes,
+                "some changes are not backed up yet; the next start or `larder backup run` will upload them"
+            );
         }
     }
 }
@@ -63,31 +68,32 @@ impl Stoppable for SenderState {
 
 impl SenderState {
     fn run(&self) {
-        let Some(copy) = self.store.copy() else { return };
-        self.stop.during(|| {
-            self.tend(copy);
+        let Some(backup) = self.store.backup() else { return };
+        self.stop.scope(|| {
+            self.run_until_finishing(backup);
             if !self.stop.is_set()
-                && let Err(error) = copy.flush()
+                && let Err(error) = backup.flush()
             {
-                tracing::debug!(%error, "copy not sent");
+                tracing::debug!(%error, "final backup failed");
             }
         });
-        self.ended.set();
+        self.done.set();
     }
 
-    fn tend(&self, copy: &LogCopy) {
+    fn run_until_finishing(&self, backup: &LogBackup) {
         let mut failures = 0;
         loop {
-            let outcome = copy.tend();
+            let outcome = backup.tick();
             match &outcome {
                 Err(error) if failures == 0 && !self.stop.is_set() => {
-                    tracing::warn!(%error, hint = error.hint(), "copy not updated");
+                    tracing::warn!(%error, hint = error.hint(), "backup failed");
                 }
-                Ok(()) if failures > 0 => tracing::info!(failures, "copy updated again"),
+                Ok(()) if failures > 0 => tracing::info!(failures, "backup recovered"),
                 _ => {}
             }
             failures = if outcome.is_ok() { 0 } else { failures + 1 };
-            let pause = PERIOD.max(retry::delay(failures, retry::SYNC_CEILING, crate::random::jitter()));
+            let pause =
+                POLL_INTERVAL.max(retry::delay(failures, retry::MAX_SYNC_DELAY, crate::random::jitter()));
             if !self.finishing.pause(pause) {
                 return;
             }

@@ -1,11 +1,11 @@
 //! Reads the kernel's mount table. Source: proc_pid_mounts(5).
 //!
-//! Every user of the machine can make a mount that names any data directory as its source, because
-//! fusermount3 does not check the name. The kernel vouches only for the user who made the mount. So the
-//! source is trusted only for mounts by root and by the current user.
+//! Any local user can create a mount that names an arbitrary data directory as its source, because
+//! fusermount3 does not check the name. The kernel only vouches for the user who created the mount. The
+//! source is therefore trusted only for mounts created by root or by the current user.
 
 use larder_core::{Error, Result};
-use larder_fuse::{KIND, listed_path};
+use larder_fuse::{FS_TYPE, unescape_path};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use std::collections::HashSet;
@@ -14,9 +14,10 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// Maximum time for the process of a mount to answer.
-const RESPONSE_WAIT: Duration = Duration::from_secs(2);
+/// How long to wait for a mount's process to respond.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A Larder mount, as listed in the kernel's mount table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountEntry {
     /// Data directory, as it was given.
@@ -28,13 +29,13 @@ pub struct MountEntry {
 }
 
 impl MountEntry {
-    /// Returns the options of mount(8) that make a mount like this one, but without `suid` and `dev`. Earlier
-    /// releases gave those two to every mount by root, so the table does not show whether they were
-    /// requested.
-    pub fn options_again(&self) -> Vec<String> {
-        let has = |word: &&str| self.options.iter().any(|option| option == word);
-        let words = ["ro", "rw", "nosuid", "nodev", "noexec", "sync", "allow_other", "default_permissions"];
-        words.into_iter().filter(has).map(str::to_owned).collect()
+    /// Returns the mount(8) options that recreate this mount, except for `suid` and `dev`. Earlier releases
+    /// set those two on every mount created by root, so the table does not show whether they were requested.
+    pub fn remount_options(&self) -> Vec<String> {
+        let has_option = |name: &&str| self.options.iter().any(|option| option == name);
+        let preserved =
+            ["ro", "rw", "nosuid", "nodev", "noexec", "sync", "allow_other", "default_permissions"];
+        preserved.into_iter().filter(has_option).map(str::to_owned).collect()
     }
 
     /// Returns the user who made the mount.
@@ -47,29 +48,31 @@ impl MountEntry {
         self.user() == Some(rustix::process::getuid().as_raw())
     }
 
-    /// Says that the process of the mount died, and what to do.
-    pub fn death(&self) -> String {
+    /// Returns a message that says that the mount's process has died, and how to recover.
+    pub fn dead_message(&self) -> String {
         let dir = self.dir.display();
         format!("{dir}: its process died; mount it again, or run `larder umount {dir}`")
     }
 
-    /// Says what to do if the current user may not create files in the mount, although it is writable.
-    /// Returns `None` if that user may, and if the mount does not respond in time.
-    pub fn refusal(&self) -> Option<String> {
+    /// Returns advice if the mount is writable but the current user lacks permission to create files in it.
+    /// Returns `None` if the user has permission, or if the mount does not respond in time.
+    pub fn write_permission_hint(&self) -> Option<String> {
         let dir = self.dir.clone();
-        let (send, answer) = mpsc::channel();
-        let look = move || drop(send.send((access(&dir, Access::WRITE_OK), std::fs::metadata(&dir))));
-        // If the process of the mount is stopped, this thread hangs, not the caller.
-        std::thread::Builder::new().name("larder-access".into()).spawn(look).ok()?;
-        // Private mounts of others cannot even be entered.
-        let (Err(Errno::ACCESS), Ok(top)) = answer.recv_timeout(RESPONSE_WAIT).ok()? else { return None };
-        let dir = self.dir.display();
-        let advice = if top.permissions().mode() & 0o020 != 0 {
-            format!("join its group with `sudo adduser $USER $(stat -c %G {dir})`, and log in again")
-        } else {
-            format!("its owner and mode forbid that, as `ls -ld {dir}` shows")
+        let (sender, response) = mpsc::channel();
+        let probe = move || drop(sender.send((access(&dir, Access::WRITE_OK), std::fs::metadata(&dir))));
+        // If the mount's process is suspended, this thread hangs instead of the caller.
+        std::thread::Builder::new().name("larder-access".into()).spawn(probe).ok()?;
+        // Other users' private mounts cannot even be entered, and get no advice.
+        let (Err(Errno::ACCESS), Ok(metadata)) = response.recv_timeout(RESPONSE_TIMEOUT).ok()? else {
+            return None;
         };
-        Some(format!("{dir}: you cannot create files here; {advice}"))
+        let dir = self.dir.display();
+        let hint = if metadata.permissions().mode() & 0o020 != 0 {
+            format!("join its group with `sudo adduser $USER $(stat -c %G {dir})`, then log in again")
+        } else {
+            format!("check its owner and mode with `ls -ld {dir}`")
+        };
+        Some(format!("{dir}: you cannot create files here; {hint}"))
     }
 
     /// Returns true if the source can be trusted.
@@ -78,57 +81,57 @@ impl MountEntry {
     }
 }
 
-/// Returns the mounts with a trusted source, the newest last.
+/// Returns the mounts whose source is trusted, oldest first.
 pub fn list() -> Result<Vec<MountEntry>> {
-    let mut listed = all()?;
-    listed.retain(MountEntry::is_trusted);
-    Ok(listed)
+    let mut entries = all()?;
+    entries.retain(MountEntry::is_trusted);
+    Ok(entries)
 }
 
-/// Returns the Larder mounts of all users, the newest last. Their sources are not to be trusted.
+/// Returns all users' Larder mounts, oldest first. Their sources must not be trusted.
 pub fn all() -> Result<Vec<MountEntry>> {
     let table = std::fs::read("/proc/self/mounts").map_err(|e| Error::io("/proc/self/mounts", e))?;
     Ok(parse(&table))
 }
 
-/// Returns the Larder mounts of all users that no other Larder mount covers.
-pub fn on_top() -> Result<Vec<MountEntry>> {
-    let mut listed = all()?;
-    listed.reverse();
+/// Returns all users' Larder mounts, except those covered by another Larder mount.
+pub fn topmost() -> Result<Vec<MountEntry>> {
+    let mut entries = all()?;
+    entries.reverse();
     let mut seen = HashSet::new();
-    listed.retain(|mount| seen.insert(mount.dir.clone()));
-    Ok(listed)
+    entries.retain(|mount| seen.insert(mount.dir.clone()));
+    Ok(entries)
 }
 
-/// Returns the mounts that this user made of the drive in `data` and whose processes died. A mount that does
-/// not respond takes 2 s.
+/// Returns the current user's mounts of the drive in `data` whose process has died. Blocks for 2 s on each
+/// unresponsive mount.
 pub fn abandoned(data: &Path) -> Vec<MountEntry> {
-    let mut left = on_top().unwrap_or_default();
+    let mut entries = topmost().unwrap_or_default();
     let is_dead = |dir: &Path| larder_fuse::is_abandoned(dir).unwrap_or(false);
-    left.retain(|mount| mount.is_own() && mount.source == data && is_dead(&mount.dir));
-    left
+    entries.retain(|mount| mount.is_own() && mount.source == data && is_dead(&mount.dir));
+    entries
 }
 
-/// Returns the oldest mount of the drive in `data` whose process lives. A mount that does not respond takes
-/// 2 s.
+/// Returns the oldest mount of the drive in `data` whose process is alive. Blocks for 2 s on each
+/// unresponsive mount.
 pub fn live(data: &Path) -> Result<Option<MountEntry>> {
-    let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_path_buf());
-    let data = real(data);
+    let canonical = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_path_buf());
+    let data = canonical(data);
     let is_dead = |dir: &Path| larder_fuse::is_abandoned(dir).unwrap_or(false);
-    Ok(list()?.into_iter().find(|mount| real(&mount.source) == data && !is_dead(&mount.dir)))
+    Ok(list()?.into_iter().find(|mount| canonical(&mount.source) == data && !is_dead(&mount.dir)))
 }
 
 /// Returns the newest mount at `dir`, regardless of the user who made it. `dir` may contain symlinks.
-pub fn at(dir: &Path) -> Result<Option<MountEntry>> {
-    let mut listed = all()?;
-    listed.reverse();
-    let find = |dir: &Path| listed.iter().find(|mount| mount.dir == dir).cloned();
-    // The table contains paths without symlinks. The plain path is tried first, because resolving it asks the
-    // mount's server, which may not answer.
+pub fn find_at(dir: &Path) -> Result<Option<MountEntry>> {
+    let mut entries = all()?;
+    entries.reverse();
+    let find = |dir: &Path| entries.iter().find(|mount| mount.dir == dir).cloned();
+    // Paths in the table have no symlinks. Try the path as given first, because resolving it sends a request
+    // to the mount's process, which may not respond.
     Ok(find(dir).or_else(|| find(&dir.canonicalize().ok()?)))
 }
 
-/// Returns the Larder mounts in a mount table.
+/// Parses a mount table and returns its Larder mounts.
 pub fn parse(table: &[u8]) -> Vec<MountEntry> {
     let mount = |line: &[u8]| {
         let mut fields = line.split(|byte| *byte == b' ');
@@ -137,9 +140,9 @@ pub fn parse(table: &[u8]) -> Vec<MountEntry> {
         let kind = fields.next()?;
         let options = String::from_utf8_lossy(fields.next().unwrap_or_default());
         let options = options.split(',').map(str::to_owned).collect();
-        (kind == KIND.as_bytes()).then(|| MountEntry {
-            source: listed_path(source),
-            dir: listed_path(dir),
+        (kind == FS_TYPE.as_bytes()).then(|| MountEntry {
+            source: unescape_path(source),
+            dir: unescape_path(dir),
             options,
         })
     };
@@ -156,23 +159,23 @@ mod tests {
                            /data /home/eve/x fuse.larder rw,user_id=4294967294,group_id=0 0 0\n";
 
     #[test]
-    fn own_mounts_are_found_whatever_their_names() {
+    fn parses_larder_mounts_with_escaped_paths() {
         let mounts = parse(TABLE);
         assert_eq!((&mounts[0].source, &mounts[0].dir), (&"/my data".into(), &"/mnt/a\\b".into()));
         assert_eq!(mounts.len(), 3);
     }
 
     #[test]
-    fn a_remount_never_gets_suid_or_dev() {
+    fn remount_never_gets_suid_or_dev() {
         let table = b"/data /mnt fuse.larder ro,nosuid,nodev,noexec,relatime,user_id=0,allow_other 0 0\n\
                       /data /open fuse.larder rw,noatime,user_id=0 0 0\n";
-        let again: Vec<Vec<String>> = parse(table).iter().map(MountEntry::options_again).collect();
+        let options: Vec<Vec<String>> = parse(table).iter().map(MountEntry::remount_options).collect();
         let expected = [&["ro", "nosuid", "nodev", "noexec", "allow_other"][..], &["rw"]];
-        assert_eq!(again, expected);
+        assert_eq!(options, expected);
     }
 
     #[test]
-    fn only_mounts_of_root_and_the_own_user_are_trusted() {
+    fn trusts_only_mounts_by_root_or_the_current_user() {
         let trusted: Vec<bool> = parse(TABLE).iter().map(MountEntry::is_trusted).collect();
         assert_eq!(trusted, [true, true, false]);
     }

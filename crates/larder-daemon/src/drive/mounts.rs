@@ -1,28 +1,30 @@
-//! The mount that this process serves, its mount points and their options. A drive is never served twice:
-//! programs in two mounts would undo one another's writes. The lock must not be held while the mount ends, so
-//! that `larder status` gets an answer.
+//! The FUSE mount that this process serves, along with its mount points and their options.
+//!
+//! A drive is never served by two separate mounts, because applications using them would undo each other's
+//! writes. The mutex in `Mounts` must not be held while the mount shuts down, so that `larder status` stays
+//! responsive.
 
 use super::mount_table;
-use crate::remote::address::RemoteAddress;
+use crate::remote::project_url::ProjectUrl;
 use larder_core::{Error, Result};
 use larder_drive::Drive;
-use larder_fuse::{FolderCommand, FuseMount, Requests};
+use larder_fuse::{FolderCommand, FuseMount, RequestMetrics};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum time that a mount has to end after it was unmounted.
-const END_WAIT: Duration = Duration::from_secs(10);
+/// How long to wait for a mount to shut down after it was unmounted.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Mount option for a mount that only replaces an earlier one of the same drive, whose process died.
-pub const AGAIN: &str = "x-larder.again";
+/// Mount option for a mount that should only replace a dead mount of the same drive.
+pub const REPLACE_DEAD_OPTION: &str = "x-larder.again";
 /// Mount option that changes the options of an existing mount.
-pub const REMOUNT: &str = "remount";
-/// Options that are ignored, because they are for mount(8) itself or about times that the drive decides on:
-/// reads set no access time, and times are saved with the file.
-const IGNORED: [&str; 24] = [
+pub const REMOUNT_OPTION: &str = "remount";
+/// Options that are ignored, either because they are meant for mount(8) itself or because the drive has its
+/// own timestamp policy: reads never update the access time, and timestamps are saved with the file.
+const IGNORED_OPTIONS: [&str; 24] = [
     "defaults",
     "auto",
     "noauto",
@@ -48,233 +50,249 @@ const IGNORED: [&str; 24] = [
     "lazytime",
     "nolazytime",
 ];
-/// Prefixes of further ignored options, which have a value. mount(8) passes those with an id for a remount.
+/// Prefixes of ignored options that take a value. mount(8) passes the ID options when it remounts.
 const IGNORED_PREFIXES: [&str; 8] =
     ["x-", "X-", "comment=", "user=", "user_id=", "group_id=", "uhelper=", "helper="];
 
-/// The mount of the drive that a process has open, at any number of mount points. Dropping it unmounts all.
+/// The mount of this process's drive, which can have any number of mount points. Dropping it unmounts them
+/// all.
 #[derive(Default)]
 pub struct Mounts {
-    held: Mutex<HeldMount>,
-    /// Notified when a mount that was being unmounted is gone.
-    gone: Condvar,
+    state: Mutex<MountState>,
+    /// Notified when an unmount has completed.
+    unmounted: Condvar,
     /// Counts the requests of all mounts.
-    requests: Arc<Requests>,
-    /// Carries out the commands of users of the mounts.
-    command: Option<FolderCommand>,
+    request_metrics: Arc<RequestMetrics>,
+    /// Handles commands that users send through a mount.
+    command_handler: Option<FolderCommand>,
 }
 
 #[derive(Default)]
-struct HeldMount {
+struct MountState {
     mount: Option<FuseMount>,
-    /// True while the mount is being unmounted. Its users get a few seconds, and then their writes are
-    /// committed.
-    is_leaving: bool,
+    /// True while an unmount is in progress. Applications that use the mount get a few seconds to finish, and
+    /// then their writes are committed.
+    is_unmounting: bool,
     /// True if the process is shutting down and accepts no more mounts.
-    is_ending: bool,
+    is_shutting_down: bool,
 }
 
-impl HeldMount {
+impl MountState {
     /// Returns the mount points.
-    fn places(&self) -> Result<Vec<PathBuf>> {
-        self.mount.as_ref().map_or(Ok(Vec::new()), FuseMount::places)
+    fn mount_points(&self) -> Result<Vec<PathBuf>> {
+        self.mount.as_ref().map_or(Ok(Vec::new()), FuseMount::mount_points)
     }
 }
 
-/// A mount that is being unmounted. The process does not exit while it exists.
-struct EndingMount<'a>(&'a Mounts);
+/// A guard for an unmount in progress. The process does not exit while the guard exists.
+struct UnmountGuard<'a>(&'a Mounts);
 
-impl Drop for EndingMount<'_> {
+impl Drop for UnmountGuard<'_> {
     fn drop(&mut self) {
-        self.0.held.lock().is_leaving = false;
-        self.0.gone.notify_all();
+        self.0.state.lock().is_unmounting = false;
+        self.0.unmounted.notify_all();
     }
 }
 
 impl Mounts {
-    /// Creates an empty list of mounts, for which `command` carries out the commands of their users.
-    pub fn new(command: FolderCommand) -> Self {
-        Self { command: Some(command), ..Self::default() }
+    /// Creates an empty set of mounts. `command_handler` handles the commands that users send through them.
+    pub fn new(command_handler: FolderCommand) -> Self {
+        Self { command_handler: Some(command_handler), ..Self::default() }
     }
 
-    /// Returns the counters of the requests of all mounts, also of those that have ended.
-    pub fn requests(&self) -> &Arc<Requests> {
-        &self.requests
+    /// Returns the request counters, accumulated over all current and past mounts.
+    pub fn request_metrics(&self) -> &Arc<RequestMetrics> {
+        &self.request_metrics
     }
 
-    /// Mounts `drive` at `dir`, with `source` as the source in /proc/mounts.
+    /// Mounts `drive` at `dir`, with `source` as the source in `/proc/mounts`.
     ///
     /// # Errors
-    /// `Invalid` for an unknown option; `Unsupported` if FUSE is not available; `Conflict` if the process is
-    /// shutting down; errors of [`larder_fuse::mount_also`] if it is mounted already; errors from mount(2).
+    /// - `Invalid` for an unknown option.
+    /// - `Unsupported` if FUSE is not available.
+    /// - `Conflict` if the process is shutting down.
+    /// - Errors from mount(2), or from [`larder_fuse::bind_mount`] if the drive is already mounted.
     pub fn add(&self, drive: &Arc<Drive>, source: &Path, dir: &Path, options: &[String]) -> Result<()> {
         self.add_parsed(drive, dir, parse_options(source, options)?)
     }
 
     fn add_parsed(&self, drive: &Arc<Drive>, dir: &Path, options: larder_fuse::FuseOptions) -> Result<()> {
-        let mut held = self.held.lock();
-        if let Some(first) = self.first_place(&mut held)? {
-            return larder_fuse::mount_also(&first, dir, &options);
+        let mut state = self.state.lock();
+        if let Some(existing_mount_point) = self.first_mount_point(&mut state)? {
+            return larder_fuse::bind_mount(&existing_mount_point, dir, &options);
         }
-        held.mount = Some(larder_fuse::spawn(drive, dir, &self.counted(options))?);
+        state.mount = Some(larder_fuse::spawn(drive, dir, &self.with_hooks(options))?);
         Ok(())
     }
 
-    fn counted(&self, options: larder_fuse::FuseOptions) -> larder_fuse::FuseOptions {
-        larder_fuse::FuseOptions { requests: self.requests.clone(), command: self.command, ..options }
+    fn with_hooks(&self, options: larder_fuse::FuseOptions) -> larder_fuse::FuseOptions {
+        larder_fuse::FuseOptions {
+            requests: self.request_metrics.clone(),
+            command: self.command_handler,
+            ..options
+        }
     }
 
-    /// Returns a mount point; `None` if the drive is not mounted. A mount that was just unmounted ends first,
-    /// so that the next one shows everything that was written through it.
-    fn first_place(&self, held: &mut MutexGuard<'_, HeldMount>) -> Result<Option<PathBuf>> {
-        let places = held.places()?;
-        if places.is_empty()
-            && let Some((leaving, old)) = self.take(held)
+    /// Returns one of the mount points, or `None` if the drive is not mounted. First waits for a mount that
+    /// was just unmounted to shut down, so that the next mount sees everything written through it.
+    fn first_mount_point(&self, state: &mut MutexGuard<'_, MountState>) -> Result<Option<PathBuf>> {
+        let mount_points = state.mount_points()?;
+        if mount_points.is_empty()
+            && let Some((guard, old)) = self.begin_unmount(state)
         {
-            MutexGuard::unlocked(held, || {
-                old.wait(Some(END_WAIT));
+            MutexGuard::unlocked(state, || {
+                old.wait(Some(SHUTDOWN_TIMEOUT));
                 drop(old);
-                drop(leaving);
+                drop(guard);
             });
         }
-        self.gone.wait_while(held, |held| held.is_leaving);
-        if held.is_ending {
-            let what = "the process that has the drive open is shutting down";
-            return Err(Error::conflict(what).advise("try again in a moment"));
+        self.unmounted.wait_while(state, |state| state.is_unmounting);
+        if state.is_shutting_down {
+            let message = "the process that has the drive open is shutting down";
+            return Err(Error::conflict(message).with_hint("try again in a moment"));
         }
-        Ok(places.into_iter().next())
+        Ok(mount_points.into_iter().next())
     }
 
-    /// Serves a mount that root made for this process at `dir`, a path without symlinks.
+    /// Serves a mount that root created for this process at `dir`, which must not contain symlinks.
     ///
     /// # Errors
-    /// `Conflict` if the process is shutting down, and if root has made another mount at the same time;
-    /// `Exists` if this process has mounted the drive for its user; errors from serving.
-    pub fn take_over(
+    /// - `Conflict` if the process is shutting down, or if root created another mount concurrently.
+    /// - `Exists` if this process has already mounted the drive for its own user.
+    /// - Errors from serving the mount.
+    pub fn adopt(
         &self,
         drive: &Arc<Drive>,
         passed: larder_fuse::PassedMount,
         dir: PathBuf,
         options: larder_fuse::FuseOptions,
     ) -> Result<()> {
-        let mut held = self.held.lock();
-        if let Some(first) = self.first_place(&mut held)? {
-            let what = format!("the drive is already mounted at {}", first.display());
-            let is_passed = held.mount.as_ref().is_some_and(FuseMount::is_passed);
+        let mut state = self.state.lock();
+        if let Some(existing_mount_point) = self.first_mount_point(&mut state)? {
+            let message = format!("the drive is already mounted at {}", existing_mount_point.display());
+            let is_passed = state.mount.as_ref().is_some_and(FuseMount::is_passed);
             return Err(if is_passed {
-                Error::conflict(what)
+                Error::conflict(message)
             } else {
-                Error::exists(what).advise(format!("run `larder umount {}` first", first.display()))
+                Error::exists(message)
+                    .with_hint(format!("run `larder umount {}` first", existing_mount_point.display()))
             });
         }
-        held.mount = Some(larder_fuse::serve_passed(drive, passed, dir, &self.counted(options))?);
+        state.mount = Some(larder_fuse::serve_passed(drive, passed, dir, &self.with_hooks(options))?);
         Ok(())
     }
 
-    /// Takes the mount, to be unmounted without the lock: that may take a while, and `status` should answer
-    /// meanwhile.
-    fn take(&self, held: &mut HeldMount) -> Option<(EndingMount<'_>, FuseMount)> {
-        let mounted = held.mount.take()?;
-        held.is_leaving = true;
-        Some((EndingMount(self), mounted))
+    /// Takes the mount so that it can be unmounted without holding the lock. Unmounting can take a while, and
+    /// `status` should stay responsive.
+    fn begin_unmount(&self, state: &mut MountState) -> Option<(UnmountGuard<'_>, FuseMount)> {
+        let mount = state.mount.take()?;
+        state.is_unmounting = true;
+        Some((UnmountGuard(self), mount))
     }
 
-    /// Returns, for each mount point, how many entries of the folder below the mount hides. Returns `None` if
-    /// no mount hides any.
+    /// Returns, for each mount point, the number of entries that the mount hides in the underlying folder.
+    /// Returns `None` if no mount hides any.
     pub fn hidden(&self) -> Option<BTreeMap<String, usize>> {
-        let held = self.held.lock();
-        let mount = held.mount.as_ref()?;
-        let places = mount.places().unwrap_or_default();
-        let counted = places.iter().filter_map(|place| Some((place, mount.hidden(place)?)));
-        let hiding = counted.filter(|(_, entries)| *entries > 0);
-        let hidden: BTreeMap<_, _> =
-            hiding.map(|(place, entries)| (place.display().to_string(), entries)).collect();
+        let state = self.state.lock();
+        let mount = state.mount.as_ref()?;
+        let mount_points = mount.mount_points().unwrap_or_default();
+        let entry_counts = mount_points
+            .iter()
+            .filter_map(|mount_point| Some((mount_point, mount.hidden_entries(mount_point)?)));
+        let nonzero_counts = entry_counts.filter(|(_, entries)| *entries > 0);
+        let hidden: BTreeMap<_, _> = nonzero_counts
+            .map(|(mount_point, entries)| (mount_point.display().to_string(), entries))
+            .collect();
         (!hidden.is_empty()).then_some(hidden)
     }
 
-    /// Returns the mount points, without symlinks.
+    /// Returns the mount points, with symlinks resolved.
     pub fn list(&self) -> Vec<PathBuf> {
-        self.held.lock().places().unwrap_or_default()
+        self.state.lock().mount_points().unwrap_or_default()
     }
 
-    /// Returns true if no mount is left or being unmounted. From then on, no mount can be added.
-    pub fn end_if_none(&self) -> bool {
-        let mut held = self.held.lock();
-        // It may have been unmounted by other means.
-        held.mount.take_if(|mounted| mounted.wait(Some(Duration::ZERO)));
-        held.is_ending |= held.mount.is_none() && !held.is_leaving;
-        held.is_ending
+    /// If no mount is left and no unmount is in progress, starts shutting down and returns true. Once this
+    /// has returned true, no more mounts can be added.
+    pub fn shut_down_if_empty(&self) -> bool {
+        let mut state = self.state.lock();
+        // The drive may have been unmounted externally.
+        state.mount.take_if(|mount| mount.wait(Some(Duration::ZERO)));
+        state.is_shutting_down |= state.mount.is_none() && !state.is_unmounting;
+        state.is_shutting_down
     }
 
     /// Returns true if the drive is mounted at `dir`.
-    pub fn is_at(&self, dir: &Path) -> bool {
-        let held = self.held.lock();
-        held.mount.is_some() && held.places().is_ok_and(|places| places.iter().any(|place| place == dir))
+    pub fn is_mounted_at(&self, dir: &Path) -> bool {
+        let state = self.state.lock();
+        state.mount.is_some()
+            && state
+                .mount_points()
+                .is_ok_and(|mount_points| mount_points.iter().any(|mount_point| mount_point == dir))
     }
 
-    /// Unmounts the drive, of which `dir` is the last mount point. Returns false if it is not mounted there.
+    /// Unmounts the drive if `dir` is its only mount point. Otherwise does nothing and returns false.
     pub fn remove(&self, dir: &Path) -> Result<bool> {
-        let mut held = self.held.lock();
-        if held.is_leaving {
-            // Another caller is unmounting it, and gets the outcome.
-            self.gone.wait_while(&mut held, |held| held.is_leaving);
+        let mut state = self.state.lock();
+        if state.is_unmounting {
+            // Another caller is already unmounting it, and will receive the result.
+            self.unmounted.wait_while(&mut state, |state| state.is_unmounting);
             return Ok(true);
         }
-        if held.places()? != [dir] {
+        if state.mount_points()? != [dir] {
             return Ok(false);
         }
-        let Some((_leaving, mounted)) = self.take(&mut held) else { return Ok(false) };
-        drop(held);
-        mounted.unmount().map(|()| true)
+        let Some((_guard, mount)) = self.begin_unmount(&mut state) else { return Ok(false) };
+        drop(state);
+        mount.unmount().map(|()| true)
     }
 
     /// Commits everything that was written through the mount so far.
     pub fn save(&self) -> Result<()> {
-        self.held.lock().mount.as_ref().map_or(Ok(()), FuseMount::save)
+        self.state.lock().mount.as_ref().map_or(Ok(()), FuseMount::save)
     }
 
-    /// Unmounts the drive, and accepts no more mounts. Returns once everything that was written is committed.
-    pub fn end(&self) -> Result<()> {
-        let mut held = self.held.lock();
-        held.is_ending = true;
-        let taken = self.take(&mut held);
-        let outcome = MutexGuard::unlocked(&mut held, || {
-            let (_leaving, mounted) = taken?;
-            Some(mounted.unmount())
+    /// Unmounts the drive and stops accepting mounts. Returns once all writes are committed.
+    pub fn shut_down(&self) -> Result<()> {
+        let mut state = self.state.lock();
+        state.is_shutting_down = true;
+        let taken = self.begin_unmount(&mut state);
+        let outcome = MutexGuard::unlocked(&mut state, || {
+            let (_guard, mount) = taken?;
+            Some(mount.unmount())
         });
         // A command may still be unmounting it.
-        self.gone.wait_while(&mut held, |held| held.is_leaving);
+        self.unmounted.wait_while(&mut state, |state| state.is_unmounting);
         outcome.unwrap_or(Ok(()))
     }
 }
 
-/// Creates the folder for a mount, unless it exists.
-pub fn make_mount_point(dir: &Path) -> Result<()> {
-    // Looking at a folder that exists could wait for its process, or for this very mount.
+/// Creates the mount point directory if it does not exist.
+pub fn create_mount_point(dir: &Path) -> Result<()> {
+    // Do not stat the directory first: that could block on another mount's process, or on this mount.
     match std::fs::create_dir(dir) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
             std::fs::create_dir_all(dir).map_err(|e| Error::io(format!("mount point {}", dir.display()), e))
         }
-        // An error about a folder that is there comes from the mount, which knows more.
+        // Leave other errors to the mount call, which can report them more precisely.
         _ => Ok(()),
     }
 }
 
-/// Logs which mounts of the drive in `data` are dead. Nothing can be read or written there until the drive is
+/// Logs a warning for each dead mount of the drive in `data`. A dead mount is unusable until the drive is
 /// mounted again. This process must have the drive open.
-pub fn warn_of_abandoned(data: &Path) {
+pub fn warn_about_dead_mounts(data: &Path) {
     for mount in mount_table::abandoned(data) {
         let dir = mount.dir.display();
         tracing::warn!(%dir, "mount is dead; mount it again, or run `larder umount`");
     }
 }
 
-/// Mounts `drive` again at each mount point where a process of this user died, with the options that the
-/// mount had. This process must have the drive open, so that no other one does the same.
-pub fn mount_again(mounts: &Mounts, drive: &Arc<Drive>, data: &Path) {
+/// Remounts `drive` wherever one of this user's mount processes died, with the same options as before. This
+/// process must have the drive open, so that no other process can remount it at the same time.
+pub fn remount_dead_mounts(mounts: &Mounts, drive: &Arc<Drive>, data: &Path) {
     for mount in mount_table::abandoned(data) {
-        let options = parse_options(&mount.source, &mount.options_again());
-        let options = options.map(|options| larder_fuse::FuseOptions { again: true, ..options });
+        let options = parse_options(&mount.source, &mount.remount_options());
+        let options = options.map(|options| larder_fuse::FuseOptions { replace_dead: true, ..options });
         match options.and_then(|options| mounts.add_parsed(drive, &mount.dir, options)) {
             Ok(()) => tracing::info!(dir = %mount.dir.display(), "remounted after a crash"),
             Err(error) => tracing::warn!(%error, "cannot remount after a crash"),
@@ -282,17 +300,19 @@ pub fn mount_again(mounts: &Mounts, drive: &Arc<Drive>, data: &Path) {
     }
 }
 
-/// Parses options as mount(8) passes them on, and skips those that are for mount(8) itself. In a mount of a
-/// server's project, the kernel checks permissions only on request. Then everyone with access to the mount
-/// has that of the user, so root, too, has to share it explicitly.
+/// Parses options as passed on by mount(8), skipping those meant for mount(8) itself.
+///
+/// In a mount of a server's project, the kernel only checks permissions if `default_permissions` is given.
+/// Without it, anyone who can access the mount has the user's full access, so even root must share the mount
+/// explicitly with `allow_other`.
 ///
 /// # Errors
-/// `Invalid` for an unknown option; errors of [`RemoteAddress::read`].
+/// `Invalid` for an unknown option, and errors from [`ProjectUrl::read`].
 pub fn parse_options(source: &Path, options: &[String]) -> Result<larder_fuse::FuseOptions> {
     let mut parsed = larder_fuse::FuseOptions {
         source: source.display().to_string(),
         supervised: true,
-        default_permissions: RemoteAddress::read(source)?.is_none(),
+        default_permissions: ProjectUrl::read(source)?.is_none(),
         ..Default::default()
     };
     for option in options.iter().map(|option| option.trim()).filter(|option| !option.is_empty()) {
@@ -310,8 +330,8 @@ pub fn parse_options(source: &Path, options: &[String]) -> Result<larder_fuse::F
             "exec" | "noexec" => parsed.exec = option == "exec",
             "sync" | "async" => parsed.sync = option == "sync",
             "nonempty" => parsed.nonempty = true,
-            AGAIN => parsed.again = true,
-            other if IGNORED.contains(&other) => {}
+            REPLACE_DEAD_OPTION => parsed.replace_dead = true,
+            other if IGNORED_OPTIONS.contains(&other) => {}
             other if IGNORED_PREFIXES.iter().any(|start| other.starts_with(start)) => {}
             other => return Err(Error::invalid(format!("unknown mount option {other}"))),
         }
@@ -325,34 +345,34 @@ pub fn parse_options(source: &Path, options: &[String]) -> Result<larder_fuse::F
 mod tests {
     use super::*;
 
-    fn read(options: &str) -> Result<larder_fuse::FuseOptions> {
+    fn parse(options: &str) -> Result<larder_fuse::FuseOptions> {
         let options: Vec<String> = options.split(',').map(str::to_owned).collect();
         parse_options(Path::new("/data"), &options)
     }
 
     #[test]
-    fn later_options_win() {
-        assert!(!read("ro,rw").expect("the options are valid").read_only);
-        let options = read("defaults,nosuid,dev,noexec,sync,ro").expect("the options are valid");
+    fn later_options_override_earlier_ones() {
+        assert!(!parse("ro,rw").expect("the options are valid").read_only);
+        let options = parse("defaults,nosuid,dev,noexec,sync,ro").expect("the options are valid");
         assert!(options.read_only && options.sync && options.dev && !options.suid && !options.exec);
     }
 
     #[test]
     fn suid_and_dev_need_an_explicit_option() {
-        let usual = read("defaults,allow_other").expect("the options are valid");
-        assert!(!usual.suid && !usual.dev && usual.allow_other);
+        let defaults = parse("defaults,allow_other").expect("the options are valid");
+        assert!(!defaults.suid && !defaults.dev && defaults.allow_other);
         for (suid, dev) in [("suid", "dev"), ("allow_suid", "allow_dev")] {
-            assert!(read(suid).expect("suid is valid").suid && read(dev).expect("dev is valid").dev);
+            assert!(parse(suid).expect("suid is valid").suid && parse(dev).expect("dev is valid").dev);
         }
     }
 
     #[test]
-    fn options_of_fstab_are_accepted() {
-        let all = [&IGNORED[..], &["x-systemd.automount", "comment=x", "user=anna"]].concat();
-        let shown = |options: &str| format!("{:?}", read(options).expect("the options are valid"));
+    fn accepts_fstab_options() {
+        let all = [&IGNORED_OPTIONS[..], &["x-systemd.automount", "comment=x", "user=anna"]].concat();
+        let shown = |options: &str| format!("{:?}", parse(options).expect("the options are valid"));
         assert_eq!(shown(&all.join(",")), shown(""), "all are ignored");
         for unknown in ["sideways", "allow_root", "remount", "dirsync"] {
-            assert!(read(unknown).expect_err(unknown).to_string().contains(unknown));
+            assert!(parse(unknown).expect_err(unknown).to_string().contains(unknown));
         }
     }
 }

@@ -1,144 +1,163 @@
-//! Opens the data directory, which only one process at a time can do. Other modules use `control::client` for
-//! that, which deals with a process that has it open already. Mounts must end before `close`.
+//! Opens a data directory and assembles its drive.
+//!
+//! Only one process at a time can have a data directory open. Other modules go through `control::client`,
+//! which handles the case where another process already has it open. All mounts must be shut down before
+//! `close` is called.
 
 use crate::actor;
 use crate::config::StoreSettings;
-use crate::config::copy_record::DriveCopy;
-use crate::config::data_directory::{holds_drive, keep_owner, keep_private, make_private};
+use crate::config::backup_record::DriveBackup;
+use crate::config::data_directory::{check_owner, contains_drive, create_private, ensure_private};
 use crate::config::key_file::read_key;
 use crate::config::options::{MountPolicy, PausedReads};
 use crate::config::paths::SERVICE_DATA;
-use crate::drive::copy_sender::CopySender;
-use crate::drive::lease::OwnedStore;
+use crate::drive::backup_sender::BackupSender;
+use crate::drive::instance_lock;
+use crate::drive::lease::PrimaryStore;
 use crate::drive::mounts::parse_options;
-use crate::drive::seat;
-use crate::remote::address::RemoteAddress;
-use crate::remote::session::{MirrorParts, MirrorSettings, RemoteSession};
+use crate::remote::project_url::ProjectUrl;
+use crate::remote::session::{MirrorDeps, MirrorSettings, RemoteSession};
+use larder_backends::postgres::PrimaryLease;
 use larder_core::{Error, ErrorKind, ProjectNumber, Result};
 use larder_drive::maintenance::{GcReport, Maintenance, ScrubReport, TaskProgress};
-use larder_drive::{Clock, Drive, DriveParts, DriveSettings};
-use larder_engines::postgres::Ownership;
-use larder_http::lease_gate::LeaseGate;
+use larder_drive::{Clock, Drive, DriveDeps, DriveSettings};
 use larder_policy::Rate;
-use larder_store::catalog::HeldContent;
-use larder_store::log::copy::LogCopy;
+use larder_server::lease_gate::LeaseGate;
+use larder_services::{Services, ServicesDeps, ServicesSettings};
+use larder_store::catalog::HostedContent;
+use larder_store::log::backup::LogBackup;
 use larder_store::log::{self, LogStore};
 use larder_store::{Capacity, CapacityStore, KvCatalog, ProjectStore, Projects};
 use larder_sync::PublishSettings;
 use larder_sync::evictor::{self, Evictor};
-use larder_team::{Team, TeamParts, TeamSettings};
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::UNIX_EPOCH;
 
-/// Identifies the boot. While it stays the same, everything that was written is still there. Source:
-/// random(4).
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+/// The file that contains the ID of the current boot. As long as the ID is unchanged, the machine has not
+/// rebooted, so writes that were not yet synced to disk cannot have been lost. Source: random(4).
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
+/// An open data directory: the drive, its store, and the background workers that keep it in sync and backed
+/// up.
 pub struct OpenDrive {
+    /// The drive: the `home` project on a server, or the mirrored project on a device.
     pub drive: Arc<Drive>,
-    /// Chunks and the log.
+    /// The log store, which holds chunks and commits.
     pub store: Arc<LogStore>,
     /// Garbage collection, scrub, rebuild and statistics.
     pub maintenance: Maintenance,
     settings: StoreSettings,
-    /// The people of a server, once they were needed.
-    team: Mutex<Option<Arc<Team>>>,
-    /// Keeps a mirror in sync; `None` for a drive that mirrors no server.
+    /// The server's user and project services, opened on first use.
+    services: Mutex<Option<Arc<Services>>>,
+    /// Keeps a mirror in sync. `None` if the drive is not a mirror.
     sync: Option<RemoteSession>,
-    /// Keeps a mirror within its size limit; `None` for a drive that mirrors no server.
+    /// Keeps a mirror within its size limit. `None` if the drive is not a mirror.
     evictor: Option<Evictor>,
-    /// Keeps the copy up to date, in a process that keeps running.
-    sender: Mutex<Option<CopySender>>,
-    /// True after `larder copy stop`.
-    has_left_copy: AtomicBool,
+    /// Keeps the backup up to date. Only set in a long-running process.
+    backup_sender: Mutex<Option<BackupSender>>,
+    /// True after `larder backup stop`.
+    is_backup_stopped: AtomicBool,
 }
 
 impl OpenDrive {
-    /// Opens the drive of `settings`, and creates it if there is none.
+    /// Opens the drive described by `settings`, creating it if it does not exist.
     ///
     /// # Errors
-    /// `Conflict` if another process has it open; `Invalid` for a bad key file; errors of the store.
+    /// `Conflict` if another process has the drive open, `Invalid` for a bad key file, and store errors.
     pub fn open(settings: &StoreSettings) -> Result<Self> {
         let data = &settings.data;
         prepare_directory(data)?;
-        if ownership(settings).is_none() {
-            seat::check_alone(data)?;
+        if primary_lease(settings).is_none() {
+            instance_lock::check_standalone(data)?;
         }
-        let copy =
-            settings.copy.clone().map_or_else(|| DriveCopy::remembered(data), |copy| Ok(Some(copy)))?;
-        let settings = StoreSettings { copy, ..settings.clone() };
-        let address = RemoteAddress::read(data)?;
-        let limit = address.is_some().then(|| cache_limit_bytes(&settings)).transpose()?;
-        let tuned = limit.map_or_else(Default::default, evictor::log_settings);
-        let store = open_store(&settings, tuned)?;
+        let backup =
+            settings.backup.clone().map_or_else(|| DriveBackup::load(data), |backup| Ok(Some(backup)))?;
+        let settings = StoreSettings { backup, ..settings.clone() };
+        let project_url = ProjectUrl::read(data)?;
+        let cache_limit = project_url.is_some().then(|| cache_limit_bytes(&settings)).transpose()?;
+        let log_settings = cache_limit.map_or_else(Default::default, evictor::log_settings);
+        let store = open_store(&settings, log_settings)?;
         let clock = Clock::system();
         let catalog = Arc::new(KvCatalog::open(store.kv(), clock.now(), actor::ids())?);
         let projects = Arc::new(Projects::open(catalog.clone(), store.clone(), store.leases().clone())?);
         let chunks = projects.chunks(ProjectNumber::HOME);
-        let parts = DriveParts { chunks, catalog: catalog.clone(), clock, random: crate::random::fill };
-        let tuning = DriveSettings {
+        let deps = DriveDeps { chunks, catalog: catalog.clone(), clock, random: crate::random::fill };
+        let drive_settings = DriveSettings {
             history_ns: settings.history_ns,
             chunk_cache_bytes: settings.cache_bytes,
-            data: Some(data.clone()),
-            local_name: actor::name_of,
+            data_dir: Some(data.clone()),
+            local_name: actor::user_name,
             ..DriveSettings::default()
         };
-        let jobs = |drive: &Arc<Drive>| Maintenance {
+        let new_maintenance = |drive: &Arc<Drive>| Maintenance {
             drive: drive.clone(),
             store: store.clone(),
             catalog: catalog.clone(),
             projects: projects.clone(),
             lock: Arc::default(),
         };
-        let (maintenance, sync, evictor) = match address.zip(limit) {
-            None => (jobs(&Drive::open(parts, tuning)?), None, None),
-            Some((address, limit)) => {
-                let room = Arc::new(Capacity::new(limit));
-                let parts =
-                    DriveParts { chunks: Arc::new(CapacityStore::own(store.clone(), room.clone())), ..parts };
-                let fetched = Arc::new(CapacityStore::fetched(store.clone(), room.clone()));
-                let parts = MirrorParts { kept: catalog.clone(), drive: parts, fetched };
-                let how = MirrorSettings {
-                    drive: tuning,
+        let (maintenance, sync, evictor) = match project_url.zip(cache_limit) {
+            None => (new_maintenance(&Drive::open(deps, drive_settings)?), None, None),
+            Some((project_url, cache_limit)) => {
+                let capacity = Arc::new(Capacity::new(cache_limit));
+                let deps = DriveDeps {
+                    chunks: Arc::new(CapacityStore::for_local_writes(store.clone(), capacity.clone())),
+                    ..deps
+                };
+                let fetch_store = Arc::new(CapacityStore::for_fetches(store.clone(), capacity.clone()));
+                let deps = MirrorDeps { local_catalog: catalog.clone(), drive: deps, fetch_store };
+                let mirror_settings = MirrorSettings {
+                    drive: drive_settings,
                     fetch: settings.fetching,
                     policy: settings.conflicts,
-                    keeps_pinned: settings.keeps_pinned,
+                    fetch_pinned: settings.fetch_pinned,
                 };
-                let (drive, sync) = RemoteSession::open(&address, parts, how)?;
-                if let (Some(fetch), Some(names)) = (drive.fetching(), &settings.indexers) {
-                    fetch.set_indexers(names.clone());
+                let (drive, sync) = RemoteSession::open(&project_url, deps, mirror_settings)?;
+                if let (Some(fetcher), Some(names)) = (drive.fetcher(), &settings.indexers) {
+                    fetcher.set_indexers(names.clone());
                 }
-                let maintenance = jobs(&drive);
-                let evictor = Evictor::start(room, &maintenance, settings.history_ns)?;
+                let maintenance = new_maintenance(&drive);
+                let evictor = Evictor::start(capacity, &maintenance, settings.history_ns)?;
                 (maintenance, Some(sync), Some(evictor))
             }
         };
         let drive = maintenance.drive.clone();
-        if let Err(error) = drive.retention().note_time() {
-            tracing::debug!(%error, "start time not recorded");
+        if let Err(error) = drive.retention().record_time() {
+            tracing::debug!(%error, "failed to record the start time");
         }
-        let team = Mutex::default();
-        let sender = Mutex::default();
-        let has_left_copy = AtomicBool::new(false);
-        Ok(Self { drive, store, maintenance, settings, team, sync, evictor, sender, has_left_copy })
+        let services = Mutex::default();
+        let backup_sender = Mutex::default();
+        let is_backup_stopped = AtomicBool::new(false);
+        Ok(Self {
+            drive,
+            store,
+            maintenance,
+            settings,
+            services,
+            sync,
+            evictor,
+            backup_sender,
+            is_backup_stopped,
+        })
     }
 
     /// Opens an existing drive.
     ///
     /// # Errors
-    /// `NotFound` if there is none; errors from [`OpenDrive::open`].
-    pub fn existing(settings: &StoreSettings) -> Result<Self> {
-        seat::check_alone(&settings.data)?;
-        if !holds_drive(&settings.data) {
-            let what = format!("{} holds no drive: `larder up` makes one", settings.data.display());
-            let error = Error::not_found(what);
-            // Others than root cannot look into it.
+    /// `NotFound` if there is no drive, and errors from [`OpenDrive::open`].
+    pub fn open_existing(settings: &StoreSettings) -> Result<Self> {
+        instance_lock::check_standalone(&settings.data)?;
+        if !contains_drive(&settings.data) {
+            let message =
+                format!("no drive found in {}: create one with `larder up`", settings.data.display());
+            let error = Error::not_found(message);
+            // The service may have a drive, but only root can look inside its directory.
             let has_service = Path::new(SERVICE_DATA).exists();
             return Err(if has_service {
-                error.advise("use sudo for the drive of the service")
+                error.with_hint("use sudo to access the system service's drive")
             } else {
                 error
             });
@@ -146,75 +165,79 @@ impl OpenDrive {
         Self::open(settings)
     }
 
-    /// Returns a text that changes when the data directory is restored from a copy: the time at which its
-    /// lock file was made. It is empty if the file system does not record that time.
-    /// Servers that take turns share one text.
-    pub fn copy_mark(&self) -> String {
-        if let Some(ownership) = self.ownership() {
-            return ownership.drive_id().to_owned();
+    /// Returns a token that changes whenever the data directory is restored from a backup.
+    ///
+    /// The token is the creation time of the lock file, or empty if the file system does not record creation
+    /// times. The servers of a cluster all use the drive's ID instead.
+    pub fn restore_token(&self) -> String {
+        if let Some(primary_lease) = self.primary_lease() {
+            return primary_lease.drive_id().to_owned();
         }
         let lock = std::fs::metadata(self.settings.data.join("lock"));
-        let made = lock.and_then(|lock| lock.created()).ok();
-        let made = made.and_then(|made| made.duration_since(UNIX_EPOCH).ok());
-        made.map(|made| format!("{:x}", made.as_nanos())).unwrap_or_default()
+        let created = lock.and_then(|lock| lock.created()).ok();
+        let created = created.and_then(|created| created.duration_since(UNIX_EPOCH).ok());
+        created.map(|created| format!("{:x}", created.as_nanos())).unwrap_or_default()
     }
 
-    /// Returns the people of this server.
+    /// Returns the server's user and project services, opening them on first use.
     ///
     /// # Errors
-    /// `Unsupported` for a drive that mirrors a server; errors of the store.
-    pub fn team(&self) -> Result<Arc<Team>> {
-        self.team_with(TeamSettings::default())
+    /// `Unsupported` if the drive is a mirror, and store errors.
+    pub fn services(&self) -> Result<Arc<Services>> {
+        self.services_with(ServicesSettings::default())
     }
 
-    /// Does the same for a server. The settings apply only if this is the first call. The retention of events
-    /// comes from the settings of the store.
+    /// Like [`OpenDrive::services`], but with explicit settings, which only apply if the services are not
+    /// open yet. The audit log retention always comes from the store settings.
     ///
     /// # Errors
-    /// Errors of [`OpenDrive::team`].
-    pub fn team_with(&self, settings: TeamSettings) -> Result<Arc<Team>> {
+    /// The same as for [`OpenDrive::services`].
+    pub fn services_with(&self, settings: ServicesSettings) -> Result<Arc<Services>> {
         if self.sync.is_some() {
-            let what = "this drive mirrors a server's project: users and devices are managed at that server";
-            return Err(Error::unsupported(what));
+            let message = "this drive mirrors a server's project: manage users and devices on that server";
+            return Err(Error::unsupported(message));
         }
-        let mut team = self.team.lock();
-        if let Some(team) = &*team {
-            return Ok(team.clone());
+        let mut services = self.services.lock();
+        if let Some(services) = &*services {
+            return Ok(services.clone());
         }
-        let parts = TeamParts {
+        let deps = ServicesDeps {
             store: self.maintenance.projects.clone(),
             home: self.drive.clone(),
             clock: self.drive.clock().clone(),
             random: crate::random::fill,
         };
-        let settings = TeamSettings { audit_ns: self.settings.audit_ns, ..settings };
-        Ok(team.insert(Team::open(parts, settings)?).clone())
+        let settings = ServicesSettings { audit_retention_ns: self.settings.audit_ns, ..settings };
+        Ok(services.insert(Services::open(deps, settings)?).clone())
     }
 
-    /// Purges old history of all projects, and then collects garbage, as [`Maintenance::collect`] does.
-    pub fn collect(&self, accept_clock: bool, progress: &dyn Fn(TaskProgress)) -> Result<GcReport> {
-        if !self.maintenance.projects.has_others()? {
-            return self.maintenance.collect(accept_clock, progress);
+    /// Purges expired history from all projects, and then collects garbage with
+    /// [`Maintenance::collect_garbage`].
+    pub fn collect_garbage(&self, accept_clock: bool, progress: &dyn Fn(TaskProgress)) -> Result<GcReport> {
+        if !self.maintenance.projects.has_other_projects()? {
+            return self.maintenance.collect_garbage(accept_clock, progress);
         }
         if accept_clock {
             self.drive.retention().accept_clock()?;
         }
-        // A record that cannot be read may have restored what now seems deleted.
+        // Do not purge if the log is incomplete: an unreadable record may have restored data that now looks
+        // deleted.
         self.store.check_complete()?;
-        let purged = self.team()?.drives().maintain_projects().unwrap_or_else(|error| {
-            tracing::warn!(%error, "history not purged");
+        let purged = self.services()?.drives().maintain_projects().unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to purge history");
             0
         });
-        let mut collected = self.maintenance.collect(accept_clock, progress)?;
+        let mut collected = self.maintenance.collect_garbage(accept_clock, progress)?;
         collected.purged.count += purged;
         Ok(collected)
     }
 
-    /// Verifies all stored data, as [`Maintenance::scrub`] does. A running server has its devices heal it.
+    /// Verifies all stored data with [`Maintenance::scrub`]. A running server asks its devices for intact
+    /// copies of damaged chunks.
     pub fn scrub(&self, rate: Option<Rate>, progress: &dyn Fn(TaskProgress)) -> Result<ScrubReport> {
-        let team = self.team.lock().clone();
+        let services = self.services.lock().clone();
         self.maintenance.scrub(rate, progress, &|project, id| {
-            team.iter().for_each(|team| team.drives().heal(project, id));
+            services.iter().for_each(|services| services.drives().heal(project, id));
         })
     }
 
@@ -228,55 +251,60 @@ impl OpenDrive {
         &self.settings
     }
 
-    /// Returns the copy of the drive with its settings, if it has one.
-    pub fn copy(&self) -> Option<(&LogCopy, &DriveCopy)> {
-        let copy = self.store.copy().zip(self.settings.copy.as_ref());
-        copy.filter(|_| !self.has_left_copy.load(Ordering::Relaxed))
+    /// Returns the drive's backup and its settings, if it has one.
+    pub fn backup(&self) -> Option<(&LogBackup, &DriveBackup)> {
+        let backup = self.store.backup().zip(self.settings.backup.as_ref());
+        backup.filter(|_| !self.is_backup_stopped.load(Ordering::Relaxed))
     }
 
-    /// Returns the take-over by which this server owns the drive, if it takes turns with others.
-    pub fn ownership(&self) -> Option<&Arc<Ownership>> {
-        ownership(&self.settings)
+    /// Returns this server's lease as the primary, if it is part of a cluster.
+    pub fn primary_lease(&self) -> Option<&Arc<PrimaryLease>> {
+        primary_lease(&self.settings)
     }
 
-    /// Returns a gate for the answers of such a server.
+    /// Returns a gate that only lets responses through while this server holds the primary's lease. `None`
+    /// outside a cluster.
     pub fn lease_gate(&self) -> Option<Arc<LeaseGate>> {
-        let owned = OwnedStore { store: self.store.clone(), ownership: self.ownership()?.clone() };
-        Some(Arc::new(LeaseGate::new(Arc::new(owned))))
+        let lease = PrimaryStore { store: self.store.clone(), primary_lease: self.primary_lease()?.clone() };
+        Some(Arc::new(LeaseGate::new(Arc::new(lease))))
     }
 
-    /// Returns true if the drive only shows the past of its copy.
-    pub fn is_view(&self) -> bool {
-        self.copy().is_some_and(|(_, copy)| copy.record.view.is_some())
+    /// Returns true if the drive is only a point-in-time view of its backup.
+    pub fn is_point_in_time_view(&self) -> bool {
+        self.backup().is_some_and(|(_, backup)| backup.record.view.is_some())
     }
 
-    /// Keeps the copy up to date from now on, if there is one.
-    pub fn start_sending(&self) -> Result<()> {
-        if self.copy().is_some() {
-            *self.sender.lock() = Some(CopySender::start(self.store.clone())?);
+    /// Starts the thread that keeps the backup up to date, if the drive has a backup.
+    pub fn start_backup(&self) -> Result<()> {
+        if self.backup().is_some() {
+            *self.backup_sender.lock() = Some(BackupSender::start(self.store.clone())?);
         }
         Ok(())
     }
 
-    /// Notes that the store has left its copy.
-    pub fn forget_copy(&self) {
-        self.has_left_copy.store(true, Ordering::Relaxed);
-        self.sender.lock().take();
+    /// Records that the store is no longer backed up, and stops the backup thread.
+    pub fn mark_backup_stopped(&self) {
+        self.is_backup_stopped.store(true, Ordering::Relaxed);
+        self.backup_sender.lock().take();
     }
 
-    /// Returns the options for a mount of this drive: `options`, and `ro` if the server does not let this
-    /// device write.
+    /// Returns the options for mounting this drive: `options`, plus `ro` if the server does not allow this
+    /// device to write.
     pub fn mount_options(&self, options: &[String]) -> Vec<String> {
         let read_only = self.sync.as_ref().is_some_and(|sync| !sync.is_writable());
         options.iter().cloned().chain(read_only.then(|| "ro".into())).collect()
     }
 
-    /// Returns the options for a mount of `source` that root makes or changes.
+    /// Parses and validates the options for a mount of `source` that root creates or changes.
     ///
     /// # Errors
-    /// `Invalid` for an unknown option, and for a writable mount if the server does not let this device
+    /// `Invalid` for an unknown option, or for a writable mount when the server does not allow this device to
     /// write.
-    pub fn checked_options(&self, source: &Path, options: &[String]) -> Result<larder_fuse::FuseOptions> {
+    pub fn validate_mount_options(
+        &self,
+        source: &Path,
+        options: &[String],
+    ) -> Result<larder_fuse::FuseOptions> {
         let parsed = parse_options(source, options)?;
         if !parsed.read_only && parse_options(source, &self.mount_options(options))?.read_only {
             return Err(Error::invalid("this drive is read-only here: mount it with -o ro"));
@@ -284,21 +312,21 @@ impl OpenDrive {
         Ok(parsed)
     }
 
-    /// Changes the policies that are given, if this is a mirror of a server's project.
+    /// Applies the policies that are set in `policy`. Does nothing if the drive is not a mirror.
     pub fn set_mount_policy(&self, policy: MountPolicy) {
-        if let Some((fetch, reads)) = self.drive.fetching().zip(policy.paused_reads) {
-            fetch.set_pause_holds_readers(reads == PausedReads::Wait);
+        if let Some((fetcher, reads)) = self.drive.fetcher().zip(policy.paused_reads) {
+            fetcher.set_pause_blocks_readers(reads == PausedReads::Wait);
         }
         if let Some((sync, conflicts)) = self.sync.as_ref().zip(policy.conflicts) {
             sync.pusher.set_policy(conflicts.into());
         }
     }
 
-    /// Prepares a drive that no server serves for files whose content only devices have. A server is always
-    /// prepared.
-    pub fn fetch_held(&self) -> Result<()> {
-        if self.sync.is_none() && HeldContent::is_any(self.drive.catalog())? {
-            self.team()?;
+    /// Sets up handling of device-hosted content for a drive that this process has opened without running an
+    /// HTTP server. A process that runs the server always has this set up.
+    pub fn enable_hosted_content(&self) -> Result<()> {
+        if self.sync.is_none() && HostedContent::any_exists(self.drive.catalog())? {
+            self.services()?;
         }
         Ok(())
     }
@@ -306,58 +334,64 @@ impl OpenDrive {
     /// Publishes a local folder in the project that this drive mirrors, until the drive is closed.
     ///
     /// # Errors
-    /// `Invalid` for a drive that mirrors no server; errors from starting threads.
+    /// `Invalid` if the drive is not a mirror, and errors from spawning threads.
     pub fn publish(&self, settings: PublishSettings) -> Result<()> {
-        self.sync.as_ref().ok_or_else(|| Error::invalid("this drive mirrors no server"))?.publish(settings)
+        self.sync
+            .as_ref()
+            .ok_or_else(|| Error::invalid("this drive is not a mirror of a server's project"))?
+            .publish(settings)
     }
 
-    /// Lets a mirror exchange chunks with its peers, if the settings allow that. Must run on a tokio runtime,
-    /// and after [`OpenDrive::publish`].
-    pub fn meet_peers(&self) -> Result<()> {
+    /// Starts exchanging chunks with peers, if the drive is a mirror and the settings allow it. Must be
+    /// called on a tokio runtime, and after [`OpenDrive::publish`].
+    pub fn start_peer_exchange(&self) -> Result<()> {
         let Some((sync, port)) = self.sync.as_ref().zip(self.settings.peer_port) else { return Ok(()) };
-        sync.meet_peers(&self.maintenance, self.data(), port)
+        sync.start_peer_exchange(&self.maintenance, self.data(), port)
     }
 
-    /// Returns what keeps a mirror in sync; `None` for a drive that mirrors no server.
+    /// Returns the session that keeps a mirror in sync, or `None` if the drive is not a mirror.
     pub fn sync(&self) -> Option<&RemoteSession> {
         self.sync.as_ref()
     }
 
-    /// Returns what keeps a mirror within its size limit; `None` for a drive that mirrors no server.
+    /// Returns the evictor that keeps a mirror within its size limit, or `None` if the drive is not a mirror.
     pub fn evictor(&self) -> Option<&Evictor> {
         self.evictor.as_ref()
     }
 
-    /// Stops everything that may wait for a server. Must run before mounts end.
-    pub fn stop_waiting(&self) {
-        self.store.leases().shortage().end();
+    /// Stops everything that could block waiting for a server. Must be called before mounts are shut down.
+    pub fn cancel_waits(&self) {
+        self.store.leases().shortage().shut_down();
         // The evictor stops first, because fetches may be waiting for free space.
         if let Some(evictor) = &self.evictor {
-            evictor.end();
+            evictor.stop();
         }
         if let Some(sync) = &self.sync {
-            sync.end();
+            sync.stop();
         }
-        if let Some(team) = &*self.team.lock() {
-            team.drives().stop_fetching();
+        if let Some(services) = &*self.services.lock() {
+            services.drives().stop_fetching();
         }
         self.drive.stop_fetching();
     }
 
-    /// Makes all data durable, sends it to the copy if that takes only seconds, and closes the store.
+    /// Makes all data durable, spends up to a few seconds on a final backup, and closes the store.
     pub fn close(&self) -> Result<()> {
-        self.stop_waiting();
-        let sender = self.sender.lock().take();
-        // The next owner gets the rest from the tail, and must not wait.
-        if let Some(sender) = sender.filter(|_| self.copy().is_some_and(|(_, copy)| copy.tail.is_none())) {
-            sender.finish();
+        self.cancel_waits();
+        let backup_sender = self.backup_sender.lock().take();
+        // Skip the final backup in a cluster: the next primary reads the rest from the WAL tail, and must not
+        // be kept waiting.
+        if let Some(backup_sender) =
+            backup_sender.filter(|_| self.backup().is_some_and(|(_, backup)| backup.primary_lease.is_none()))
+        {
+            backup_sender.finish();
         }
         self.store.close()
     }
 }
 
-fn ownership(settings: &StoreSettings) -> Option<&Arc<Ownership>> {
-    settings.copy.as_ref()?.tail.as_ref()
+fn primary_lease(settings: &StoreSettings) -> Option<&Arc<PrimaryLease>> {
+    settings.backup.as_ref()?.primary_lease.as_ref()
 }
 
 /// Returns the size limit of a mirror's log.
@@ -365,40 +399,45 @@ fn cache_limit_bytes(settings: &StoreSettings) -> Result<u64> {
     settings.cache_size_bytes.map_or_else(|| evictor::default_limit_bytes(&settings.data), Ok)
 }
 
-/// Creates a data directory, or checks that this process may use it.
+/// Creates a data directory, or checks that this process may use an existing one.
 ///
 /// # Errors
-/// `Denied` if it is another user's, or is open to others.
+/// `Denied` if the directory belongs to another user, or is accessible to other users.
 pub fn prepare_directory(data: &Path) -> Result<()> {
-    make_private(data)?;
-    keep_owner(data)?;
-    keep_private(data)
+    create_private(data)?;
+    check_owner(data)?;
+    ensure_private(data)
 }
 
-/// Returns what a store needs from the program.
+/// Collects the store's dependencies on the environment: the boot ID, randomness and the encryption key.
 ///
 /// # Errors
 /// `Invalid` for a bad key file.
-pub fn log_parts(settings: &StoreSettings) -> Result<log::LogParts> {
+pub fn log_deps(settings: &StoreSettings) -> Result<log::LogDeps> {
     let key = settings.encryption_key.as_ref().map(|file| read_key(file, "--encryption-key")).transpose()?;
-    let boot_id = std::fs::read_to_string(BOOT_ID).unwrap_or_default().trim().to_string();
-    Ok(log::LogParts { boot_id, random: crate::random::fill, key, trace: None })
+    let boot_id = std::fs::read_to_string(BOOT_ID_PATH).unwrap_or_default().trim().to_string();
+    Ok(log::LogDeps { boot_id, random: crate::random::fill, key, trace: None })
 }
 
-/// Opens the store, with its copy if it has one.
-fn open_store(settings: &StoreSettings, tuned: log::LogSettings) -> Result<Arc<LogStore>> {
+/// Opens the store, along with its backup if it has one.
+fn open_store(settings: &StoreSettings, log_settings: log::LogSettings) -> Result<Arc<LogStore>> {
     let data = &settings.data;
-    let parts = log_parts(settings)?;
-    let store = match settings.copy.clone() {
-        Some(copy) => {
-            LogStore::open_with_copy(data, tuned, &parts, copy.parts, copy.tail.map(|tail| tail as _))
-        }
-        None => LogStore::open(data, tuned, &parts),
+    let deps = log_deps(settings)?;
+    let store = match settings.backup.clone() {
+        Some(backup) => LogStore::open_with_backup(
+            data,
+            log_settings,
+            &deps,
+            backup.deps,
+            backup.primary_lease.map(|tail| tail as _),
+        ),
+        None => LogStore::open(data, log_settings, &deps),
     };
     store.map_err(|error| match error.kind() {
-        ErrorKind::Conflict => {
-            error.advise("`larder up` or another command runs already: end it, or choose a drive with --data")
-        }
+        ErrorKind::Conflict => error.with_hint(
+            "`larder up` or another command is already running: stop it, or choose another drive with \
+                 --data",
+        ),
         _ => error,
     })
 }

@@ -1,4 +1,4 @@
-//! Metrics with labels, and histograms that were counted elsewhere.
+//! Adapters for encoding labeled metrics, and histograms that were recorded elsewhere.
 
 use larder_core::DurationCounts;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
@@ -7,9 +7,9 @@ use std::fmt;
 
 /// Values of one metric, each with its labels.
 #[derive(Debug)]
-pub struct Labelled<M, const N: usize>(pub Vec<([(&'static str, &'static str); N], M)>);
+pub struct Labeled<M, const N: usize>(pub Vec<([(&'static str, &'static str); N], M)>);
 
-impl<M: EncodeMetric + TypedMetric, const N: usize> EncodeMetric for Labelled<M, N> {
+impl<M: EncodeMetric + TypedMetric, const N: usize> EncodeMetric for Labeled<M, N> {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|(labels, value)| value.encode(encoder.encode_family(labels)?))
     }

@@ -1,31 +1,35 @@
-//! The certificates that a user trusts in place of the system's.
+//! Parses the certificates that a user trusts instead of the system's roots.
 
+use larder_client::TrustAnchor;
 use larder_core::{Error, Result, hex};
-use larder_http::tls::FINGERPRINT;
-use larder_remote::TrustAnchor;
+use larder_server::tls::FINGERPRINT_PREFIX;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-/// Returns the certificates in `text`: in PEM, or as a fingerprint.
+/// Parses `text` as PEM certificates or as a certificate fingerprint. `None` yields an empty list.
 ///
 /// # Errors
-/// `Invalid` if it is neither.
-pub fn trusted(text: Option<&str>) -> Result<Vec<TrustAnchor>> {
+/// `Invalid` if the text is neither.
+pub fn parse_trust_anchors(text: Option<&str>) -> Result<Vec<TrustAnchor>> {
     let Some(pem) = text else { return Ok(Vec::new()) };
-    if let Some(digits) = pem.strip_prefix(FINGERPRINT) {
+    if let Some(digits) = pem.strip_prefix(FINGERPRINT_PREFIX) {
         // OpenSSL writes colons between the bytes.
-        let hash = hex::bytes(&digits.replace(':', "")).and_then(|bytes| bytes.try_into().ok());
+        let hash = hex::decode(&digits.replace(':', "")).and_then(|bytes| bytes.try_into().ok());
         return Ok(vec![TrustAnchor::Fingerprint(
             hash.ok_or_else(|| Error::invalid("--fingerprint: expected 64 hexadecimal digits"))?,
         )]);
     }
-    let wrong = |e| Error::invalid("--ca: the file contains no PEM certificates").with_source(format!("{e}"));
-    let found: Vec<_> =
-        CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(wrong)?;
-    if found.is_empty() {
+    let invalid =
+        |e| Error::invalid("--ca: the file contains no PEM certificates").with_source(format!("{e}"));
+    let certificates: Vec<_> =
+        CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(invalid)?;
+    if certificates.is_empty() {
         Err(Error::invalid("--ca: the file contains no PEM certificates"))
     } else {
-        Ok(found.into_iter().map(|certificate| TrustAnchor::Certificate(certificate.to_vec())).collect())
+        Ok(certificates
+            .into_iter()
+            .map(|certificate| TrustAnchor::Certificate(certificate.to_vec()))
+            .collect())
     }
 }
 
@@ -34,8 +38,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fingerprint_may_have_colons() {
-        let hash = |digits: &str| trusted(Some(&format!("{FINGERPRINT}{digits}")));
+    fn fingerprint_may_contain_colons() {
+        let hash = |digits: &str| parse_trust_anchors(Some(&format!("{FINGERPRINT_PREFIX}{digits}")));
         let expected = [TrustAnchor::Fingerprint([0xab; 32])];
         for digits in ["ab".repeat(32), ["AB"; 32].join(":")] {
             assert_eq!(hash(&digits).expect("the fingerprint is valid"), expected);

@@ -1,57 +1,57 @@
-//! What this machine keeps of its log-ins. It authenticates as a device, with a token of its own in place of
-//! a password.
+//! This machine's saved logins. The machine authenticates as a device, using its own token instead of a
+//! password.
 //!
 //! | file | content |
 //! |---|---|
-//! | `~/.config/larder/servers/SCHEME-HOST_3APORT.json` | [`RegisteredServer`], readable by its owner only |
+//! | `~/.config/larder/servers/SCHEME-HOST_3APORT.json` | [`RegisteredServer`], readable only by its owner |
 
-use super::certificates::trusted;
-use crate::config::paths::{config_directory, home, log_ins};
+use super::certificates::parse_trust_anchors;
+use crate::config::paths::{config_directory, home, logins_directory};
+use larder_client::save_json;
+use larder_client::scheduled::DeviceFolders;
+use larder_client::{ApiClient, Credentials, HttpOrigin, RateLimiter};
 use larder_core::{Error, Result};
-use larder_http::proxy::public_url::{PublicUrl, is_this_machine};
-use larder_messages::ChangedPassword;
-use larder_remote::save_json;
-use larder_remote::scheduled::DeviceFolders;
-use larder_remote::{ApiClient, Credentials, HttpOrigin, RateLimiter};
+use larder_rest_proto::ChangedPassword;
+use larder_server::proxy::public_url::{PublicUrl, is_this_machine};
+use larder_services::NewPassword;
 use larder_store::log::Disk;
-use larder_team::NewPassword;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A server at which this machine is registered.
+/// A saved login: a server with which this machine is registered as a device.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RegisteredServer {
-    /// `http(s)://host:port`, with a path for a server that has a base path.
+    /// The server's URL: `http(s)://host:port`, plus its base path if it has one.
     pub url: String,
     /// User who owns the device.
     pub user: String,
-    /// Name of the device at the server.
+    /// The device's name on the server.
     pub device: String,
     /// Token with which the device authenticates.
     pub token: String,
-    /// Certificates to trust in place of the system's, in PEM, or the fingerprint of the only one.
+    /// PEM certificates to trust instead of the system's roots, or the fingerprint of a single certificate.
     pub ca: Option<String>,
-    /// True if the user allows plain HTTP, over which others can read the token and the files.
+    /// True if the user allows plain HTTP, which exposes the token and the files to eavesdroppers.
     #[serde(default)]
     pub insecure_http: bool,
 }
 
 impl RegisteredServer {
-    /// Returns the path of the file with the log-in at the server with this `url`.
+    /// Returns the path of the file that stores the login for the server at `url`.
     pub fn path(url: &str) -> Result<PathBuf> {
-        let folder = log_ins()
-            .ok_or_else(|| Error::invalid("this user has no home directory to keep the token in"))?;
-        Ok(folder.join(format!("{}.json", credentials_name(url))))
+        let folder = logins_directory()
+            .ok_or_else(|| Error::invalid("cannot save the token: this user has no home directory"))?;
+        Ok(folder.join(format!("{}.json", login_file_stem(url))))
     }
 
-    /// Loads the saved login at the server with this `url`.
+    /// Loads the saved login for the server at `url`.
     ///
     /// # Errors
-    /// `Denied` if this machine is not registered there; `Invalid` for plain HTTP to another machine, unless
-    /// the user allowed it at the login.
+    /// `Denied` if this machine is not registered there. `Invalid` if the URL uses plain HTTP to another
+    /// machine and the user did not allow that when logging in.
     pub fn load(url: &str) -> Result<Self> {
         Self::read(&Self::path(url)?, url)
     }
@@ -59,78 +59,86 @@ impl RegisteredServer {
     fn read(path: &Path, url: &str) -> Result<Self> {
         let bytes = std::fs::read(path).map_err(|e| match e.kind() {
             std::io::ErrorKind::NotFound => {
-                Error::denied(format!("this machine is not a device of {url} yet: run `larder login {url}`"))
+                Error::denied(format!("not logged in to {url}: run `larder login {url}`"))
             }
             _ => Error::io(path.display().to_string(), e),
         })?;
-        let wrong = || Error::corrupt(path.display().to_string());
-        let server: Self = serde_json::from_slice(&bytes).map_err(|e| wrong().with_source(e))?;
+        let corrupt = || Error::corrupt(path.display().to_string());
+        let server: Self = serde_json::from_slice(&bytes).map_err(|e| corrupt().with_source(e))?;
         if server.url != url {
-            return Err(wrong().with_source(format!("it belongs to {}, not to {url}", server.url)));
+            return Err(corrupt().with_source(format!("it belongs to {}, not to {url}", server.url)));
         }
-        if !server.insecure_http && is_exposed(url) {
-            return Err(exposed_error(url));
+        if !server.insecure_http && is_insecure(url) {
+            return Err(insecure_error(url));
         }
         Ok(server)
     }
 
-    /// Returns true if this machine is registered at the server at `url`.
-    pub fn is_known(url: &str) -> bool {
+    /// Returns true if this machine is registered with the server at `url`.
+    pub fn is_registered(url: &str) -> bool {
         Self::path(url).is_ok_and(|path| path.exists())
     }
 
-    /// Saves the log-in in place of an earlier one at this server.
-    pub fn remember(&self) -> Result<()> {
+    /// Saves this login, replacing any previous one for the same server.
+    pub fn save_login(&self) -> Result<()> {
         self.save(&Self::path(&self.url)?)
     }
 
     fn save(&self, path: &Path) -> Result<()> {
         let folder = path.parent().expect("a joined path has a parent");
-        let name = path.file_name().and_then(|name| name.to_str()).expect("the name of the file is text");
+        let name = path.file_name().and_then(|name| name.to_str()).expect("the file name is UTF-8");
         std::fs::create_dir_all(folder).map_err(|e| Error::io(folder.display().to_string(), e))?;
         save_json(&Disk::new(folder.to_owned(), None), name, self)
     }
 
-    /// Changes the password of this device's user from `current`. `code` is one of the user's second factor.
-    /// Returns how many of the user's devices can still log in.
+    /// Changes the password of this device's user from `current` to `new_password`. `code` is a two-factor
+    /// code. Returns the number of the user's devices that can still log in.
     ///
     /// # Errors
-    /// `Denied` if `current` is wrong, or without the code that it needs; `Invalid` for a bad new password;
-    /// errors from reaching the server.
-    pub fn change_password(&self, current: &str, code: Option<&str>, new: &NewPassword) -> Result<u64> {
+    /// `Denied` if `current` is wrong or a required code is missing, `Invalid` if the new password is
+    /// unacceptable, and network errors.
+    pub fn change_password(
+        &self,
+        current: &str,
+        code: Option<&str>,
+        new_password: &NewPassword,
+    ) -> Result<u64> {
         let connection = self.connection_with(&Credentials::Password(&self.user, current))?;
         let connection = with_code(connection, code);
-        let changed: ChangedPassword = connection.call(http::Method::PUT, "/api/me/password", new)?;
+        let changed: ChangedPassword =
+            connection.call(http::Method::PUT, "/api/me/password", new_password)?;
         Ok(changed.devices as u64)
     }
 
-    /// Checks that the server answers, and lets this device in.
+    /// Checks that the server is reachable and accepts this device's token.
     ///
     /// # Errors
-    /// `Denied` if it does not; errors from reaching the server.
+    /// `Denied` if the token is rejected, and network errors.
     pub fn check(&self) -> Result<()> {
         self.connection()?.json::<Value>(http::Method::GET, "/api/projects", Vec::new()).map(|_| ())
     }
 
-    /// Returns the folders of this machine for the schedules of the server.
+    /// Returns the local directories that are needed to run the server's schedules on this machine.
     pub fn folders(&self) -> Result<DeviceFolders> {
-        let config = config_directory().ok_or_else(|| Error::invalid("this user has no home directory"))?;
-        Ok(DeviceFolders { server: self.url.clone(), config, home: home() })
+        let config_dir =
+            config_directory().ok_or_else(|| Error::invalid("this user has no home directory"))?;
+        Ok(DeviceFolders { server: self.url.clone(), config_dir, home: home() })
     }
 
-    /// Deletes the saved login.
-    pub fn forget(&self) -> Result<()> {
+    /// Logs out of any saved password session, and deletes the saved login.
+    pub fn delete_login(&self) -> Result<()> {
         self.end_session();
         let path = Self::path(&self.url)?;
         std::fs::remove_file(&path).map_err(|e| Error::io(path.display().to_string(), e))
     }
 
-    /// Returns the URLs of all servers at which this machine is registered, that of the last log-in first.
-    pub fn known() -> Vec<String> {
-        let folder = log_ins().and_then(|folder| std::fs::read_dir(folder).ok());
+    /// Returns the URLs of all servers that this machine is registered with, most recent login first.
+    pub fn registered_urls() -> Vec<String> {
+        let folder = logins_directory().and_then(|folder| std::fs::read_dir(folder).ok());
         let files = folder.into_iter().flatten().flatten().map(|entry| entry.path());
         let files = files.filter(|path| path.extension().is_some_and(|extension| extension == "json"));
-        // A damaged file is reported when its server is named. Each log-in replaces the file of its server.
+        // Skip damaged files, which are reported when their server is used. Each login replaces its server's
+        // file, so the modification time is the time of the login.
         let read = |path: PathBuf| {
             let server: Self = serde_json::from_slice(&std::fs::read(&path).ok()?).ok()?;
             Some((path.metadata().ok()?.modified().ok()?, server.url))
@@ -140,69 +148,76 @@ impl RegisteredServer {
         servers.into_iter().rev().map(|(_, url)| url).collect()
     }
 
-    /// Returns a connection with other credentials than those of this device.
+    /// Returns a client that uses `credentials` instead of this device's token.
     ///
     /// # Errors
-    /// `Invalid` for bad certificates; errors from starting a thread.
+    /// `Invalid` for bad certificates, and errors from spawning a thread.
     pub fn connection_with(&self, credentials: &Credentials<'_>) -> Result<ApiClient> {
-        ApiClient::new(&self.url, credentials, trusted(self.ca.as_deref())?)
+        ApiClient::new(&self.url, credentials, parse_trust_anchors(self.ca.as_deref())?)
     }
 
     /// Returns a client for `project` that authenticates as this device.
     ///
     /// # Errors
-    /// `Invalid` for bad certificates; errors from starting a thread.
-    pub fn origin(&self, project: &str, pace: Arc<dyn RateLimiter>) -> Result<HttpOrigin> {
-        Ok(HttpOrigin::new(self.connection()?.paced(pace), project))
+    /// `Invalid` for bad certificates, and errors from spawning a thread.
+    pub fn origin(&self, project: &str, limiter: Arc<dyn RateLimiter>) -> Result<HttpOrigin> {
+        Ok(HttpOrigin::new(self.connection()?.with_rate_limiter(limiter), project))
     }
 
-    /// Returns a connection that authenticates as this device, and trusts its server, also after a new login.
+    /// Returns a client that authenticates as this device. If the user logs in again, the client picks up the
+    /// new token and trusted certificates.
     ///
     /// # Errors
-    /// `Invalid` for bad certificates; errors from starting a thread.
+    /// `Invalid` for bad certificates, and errors from spawning a thread.
     pub fn connection(&self) -> Result<ApiClient> {
         let connection = self.connection_with(&Credentials::Token(&self.token))?;
         let url = self.url.clone();
         let token = move || Self::load(&url).ok().map(|server| server.token);
         let url = self.url.clone();
-        Ok(connection
-            .renewed(Box::new(token), Box::new(move || trusted(Self::load(&url).ok()?.ca.as_deref()).ok())))
+        Ok(connection.with_renewal(
+            Box::new(token),
+            Box::new(move || parse_trust_anchors(Self::load(&url).ok()?.ca.as_deref()).ok()),
+        ))
     }
 }
 
+/// Makes `connection` send the two-factor `code` with its requests, if a code is given.
 pub fn with_code(connection: ApiClient, code: Option<&str>) -> ApiClient {
     match code {
-        Some(code) => connection.with_code(code),
+        Some(code) => connection.with_second_factor(code),
         None => connection,
     }
 }
 
-/// Returns `http(s)://host[:port]` and the base path of a URL that contains nothing else.
+/// Validates and normalizes a server URL, which consists of `http(s)://host[:port]` and an optional base
+/// path.
 ///
 /// # Errors
 /// `Invalid` for any other URL.
-pub fn server_of(url: &str) -> Result<String> {
-    let wrong = |_| Error::invalid(format!("invalid address {url:?}: expected https://host:4918"));
-    url.parse::<PublicUrl>().map(|url| url.to_string()).map_err(wrong)
+pub fn parse_server_url(url: &str) -> Result<String> {
+    let invalid = |_| Error::invalid(format!("invalid URL {url:?}: expected https://host:4918"));
+    url.parse::<PublicUrl>().map(|url| url.to_string()).map_err(invalid)
 }
 
 /// Returns true if requests to `url` leave this machine unencrypted.
-pub fn is_exposed(url: &str) -> bool {
+pub fn is_insecure(url: &str) -> bool {
     let Some(address) = url.strip_prefix("http://") else { return false };
     let authority = address.split('/').next().unwrap_or_default();
     let authority: Option<http::uri::Authority> = authority.parse().ok();
     !authority.is_some_and(|authority| is_this_machine(authority.host()))
 }
 
-pub fn exposed_error(url: &str) -> Error {
+/// Returns the error for using plain HTTP with another machine without `--insecure-http`. See
+/// [`is_insecure`].
+pub fn insecure_error(url: &str) -> Error {
     Error::invalid(format!(
-        "{url} is another machine and has no certificate: use https://, or log in with `larder login \
-         --insecure-http {url}` to send passwords and files without encryption"
+        "{url} is on another machine and does not use TLS: use https://, or log in with `larder login \
+         --insecure-http {url}` to send passwords and files unencrypted"
     ))
 }
 
-/// Returns the name of the file about a server, which is unique for each URL.
-fn credentials_name(url: &str) -> String {
+/// Returns the stem of the login file's name, which is unique for each URL.
+fn login_file_stem(url: &str) -> String {
     let (scheme, address) = url.split_once("://").unwrap_or(("", url));
     let mut name = format!("{scheme}-");
     for byte in address.bytes() {
@@ -214,11 +229,11 @@ fn credentials_name(url: &str) -> String {
     name
 }
 
-/// Returns a readable directory name for a server's URL. It is not unique.
-pub fn file_name(url: &str) -> String {
-    let plain = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '.' | '-');
+/// Returns a readable directory name for a server's URL. Different URLs can map to the same name.
+pub fn directory_name(url: &str) -> String {
+    let is_safe = |character: char| character.is_ascii_alphanumeric() || matches!(character, '.' | '-');
     let address = url.split_once("://").map_or(url, |(_, address)| address);
-    address.chars().map(|letter| if plain(letter) { letter } else { '_' }).collect()
+    address.chars().map(|character| if is_safe(character) { character } else { '_' }).collect()
 }
 
 #[cfg(test)]
@@ -226,17 +241,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_has_a_host_and_perhaps_a_base_path() {
+    fn server_url_has_a_host_and_an_optional_base_path() {
         for (url, server) in
             [("https://host:1/", "https://host:1"), ("https://host/drive/", "https://host/drive")]
         {
-            assert_eq!(server_of(url).expect(url), server);
+            assert_eq!(parse_server_url(url).expect(url), server);
         }
         for bad in ["host", "ftp://host", "https://user@host", "https://host/a//b", "https://", "http://h?x"]
         {
-            assert!(server_of(bad).is_err(), "{bad}");
+            assert!(parse_server_url(bad).is_err(), "{bad}");
         }
-        assert_eq!(file_name("https://[::1]:80"), "___1__80");
+        assert_eq!(directory_name("https://[::1]:80"), "___1__80");
     }
 
     fn server(url: &str) -> RegisteredServer {
@@ -252,17 +267,16 @@ mod tests {
     }
 
     #[test]
-    fn each_server_has_a_file_of_its_own() {
+    fn each_server_gets_its_own_login_file() {
         let urls =
             ["http://h:1", "https://h:1", "https://h_1", "https://h_3A1", "https://h", "https://[::1]:1"];
-        let names: std::collections::BTreeSet<String> =
-            urls.iter().map(|url| credentials_name(url)).collect();
+        let names: std::collections::BTreeSet<String> = urls.iter().map(|url| login_file_stem(url)).collect();
         assert_eq!(names.len(), urls.len(), "{names:?}");
-        assert_eq!(credentials_name("https://[::1]:80"), "https-_5B_3A_3A1_5D_3A80");
+        assert_eq!(login_file_stem("https://[::1]:80"), "https-_5B_3A_3A1_5D_3A80");
         assert!(names.iter().all(|name| !name.contains('/')));
 
-        let place = tempfile::tempdir().expect("the temporary folder is created");
-        let path = place.path().join("h.json");
+        let temp_dir = tempfile::tempdir().expect("the temporary folder is created");
+        let path = temp_dir.path().join("h.json");
         server("https://h").save(&path).expect("the token is saved");
         assert_eq!(RegisteredServer::read(&path, "https://h").expect("the token is read").url, "https://h");
         let error =
@@ -271,43 +285,45 @@ mod tests {
     }
 
     #[test]
-    fn a_token_file_is_private_even_if_one_was_left_behind() {
+    fn token_file_is_private_despite_a_leftover_temp_file() {
         use std::os::unix::fs::PermissionsExt;
-        let place = tempfile::tempdir().expect("the temporary folder is created");
-        let path = place.path().join("h.json");
-        let next = place.path().join("h.json.new");
+        let temp_dir = tempfile::tempdir().expect("the temporary folder is created");
+        let path = temp_dir.path().join("h.json");
+        let temp_file = temp_dir.path().join("h.json.new");
         let mode =
             |file: &Path| std::fs::metadata(file).expect("the file exists").permissions().mode() & 0o777;
-        std::fs::write(&next, "left behind").expect("the leftover is written");
-        std::fs::set_permissions(&next, PermissionsExt::from_mode(0o666)).expect("the mode is changed");
+        std::fs::write(&temp_file, "left behind").expect("the leftover is written");
+        std::fs::set_permissions(&temp_file, PermissionsExt::from_mode(0o666)).expect("the mode is changed");
         server("https://h").save(&path).expect("the token is saved");
         assert_eq!(mode(&path), 0o600);
-        let other = place.path().join("other");
+        let other = temp_dir.path().join("other");
         std::fs::write(&other, "mine").expect("the other file is written");
-        std::os::unix::fs::symlink(&other, &next).expect("the symlink is created");
+        std::os::unix::fs::symlink(&other, &temp_file).expect("the symlink is created");
         server("https://h").save(&path).expect("the token is saved");
         assert_eq!(std::fs::read(&other).expect("the other file exists"), b"mine");
     }
 
     #[test]
     fn plain_http_to_another_machine_needs_a_flag() {
-        for own in
+        for secure in
             ["http://127.0.0.1:1", "http://127.9.9.9/a", "http://localhost:1", "http://[::1]:1", "https://h"]
         {
-            assert!(!is_exposed(own), "{own}");
+            assert!(!is_insecure(secure), "{secure}");
         }
-        for open in
+        for insecure in
             ["http://h", "http://192.0.2.1:1", "http://localhost.h", "http://[::2]:1", "http://127.0.0.1.h"]
         {
-            assert!(is_exposed(open), "{open}");
-            let place = tempfile::tempdir().expect("the temporary folder is created");
-            let path = place.path().join("h.json");
-            server(open).save(&path).expect("the token is saved");
+            assert!(is_insecure(insecure), "{insecure}");
+            let temp_dir = tempfile::tempdir().expect("the temporary folder is created");
+            let path = temp_dir.path().join("h.json");
+            server(insecure).save(&path).expect("the token is saved");
             let error =
-                RegisteredServer::read(&path, open).expect_err("plain HTTP was not allowed").to_string();
+                RegisteredServer::read(&path, insecure).expect_err("plain HTTP was not allowed").to_string();
             assert!(error.contains("--insecure-http"), "{error}");
-            RegisteredServer { insecure_http: true, ..server(open) }.save(&path).expect("the token is saved");
-            RegisteredServer::read(&path, open).expect("plain HTTP was allowed");
+            RegisteredServer { insecure_http: true, ..server(insecure) }
+                .save(&path)
+                .expect("the token is saved");
+            RegisteredServer::read(&path, insecure).expect("plain HTTP was allowed");
         }
     }
 }

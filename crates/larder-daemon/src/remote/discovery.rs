@@ -1,33 +1,35 @@
-//! Finds the server that a user means. People leave out the scheme or the port of an address, and copy the
-//! address of a project. A server counts only if it answers as Larder does, and gets nothing secret here.
+//! Resolves an address typed by a user to a server URL.
+//!
+//! Users often omit the scheme or port, or paste the URL of a project. A candidate URL only counts if a
+//! Larder server responds there. No secrets are sent while probing.
 
-use super::certificates::trusted;
-use super::credentials::{RegisteredServer, exposed_error, is_exposed, server_of};
-use crate::config::options::PORT;
+use super::certificates::parse_trust_anchors;
+use super::credentials::{RegisteredServer, insecure_error, is_insecure, parse_server_url};
+use crate::config::options::DEFAULT_PORT;
 use http::Method;
 use http::uri::Authority;
+use larder_client::{ApiClient, Credentials, UntrustedCertificate};
 use larder_core::{Error, Result, hex};
-use larder_http::proxy::public_url::is_this_machine;
-use larder_http::tls::FINGERPRINT;
-use larder_remote::{ApiClient, Credentials, DistrustedCertificate};
+use larder_server::proxy::public_url::is_this_machine;
+use larder_server::tls::FINGERPRINT_PREFIX;
 use serde::Deserialize;
 
-/// The page that every Larder server shows to anyone.
-const STATUS: &str = "/status.php";
+/// A status page that every Larder server serves without authentication.
+const STATUS_PATH: &str = "/status.php";
 
-/// A server, and how to trust it.
-pub struct FoundServer {
-    /// `http(s)://host:port`, with a path for a server that has a base path.
+/// A discovered server, and the certificates to trust for it.
+pub struct DiscoveredServer {
+    /// The server's URL: `http(s)://host:port`, plus its base path if it has one.
     pub url: String,
-    /// Certificates to trust in place of the system's, in PEM, or the fingerprint of the only one.
+    /// PEM certificates to trust instead of the system's roots, or the fingerprint of a single certificate.
     pub ca: Option<String>,
 }
 
-/// What the user has said about servers to trust.
+/// The trust settings that the user specified.
 pub struct Trust {
-    /// Certificates to trust in place of the system's, in PEM, or the fingerprint of the only one.
+    /// PEM certificates to trust instead of the system's roots, or the fingerprint of a single certificate.
     pub ca: Option<String>,
-    /// Plain HTTP is allowed.
+    /// True if plain HTTP to another machine is allowed.
     pub insecure_http: bool,
 }
 
@@ -36,63 +38,79 @@ struct Status {
     productname: String,
 }
 
-impl FoundServer {
-    /// Returns the first server that answers at one of the URLs that `address` can mean. If its certificate
-    /// is not trusted, `agrees` decides, and gets the URL and the fingerprint. At a server where this machine
-    /// is logged in, only the certificate that was trusted then is.
+impl DiscoveredServer {
+    /// Tries each URL that `address` could mean, and returns the first server that responds.
+    ///
+    /// If the server's certificate is not trusted, `confirm_trust` is called with the URL and fingerprint to
+    /// decide. If this machine is already logged in to that server, only the certificate trusted at that
+    /// login is accepted.
     ///
     /// # Errors
-    /// `Invalid` for a bad address, and for plain HTTP that was not allowed; `Denied` for a certificate that
-    /// the user does not trust; the error of the first URL if no server answers.
-    pub fn at(address: &str, trust: &Trust, agrees: impl Fn(&str, &str) -> Result<bool>) -> Result<Self> {
-        // A mistake in a flag has nothing to do with the address.
-        trusted(trust.ca.as_deref())?;
+    /// - `Invalid` for a malformed address, or for plain HTTP that was not allowed.
+    /// - `Denied` if the user does not trust the certificate.
+    /// - The first URL's error if no server responds.
+    pub fn discover(
+        address: &str,
+        trust: &Trust,
+        confirm_trust: impl Fn(&str, &str) -> Result<bool>,
+    ) -> Result<Self> {
+        // Report a bad flag up front, so that it is not blamed on the address.
+        parse_trust_anchors(trust.ca.as_deref())?;
         let mut failures = Vec::new();
-        for url in possible_urls(address)? {
+        for url in candidate_urls(address)? {
             if !address.contains("://") && is_downgrade(&url) {
                 continue;
             }
-            if !trust.insecure_http && is_exposed(&url) {
-                return Err(exposed_error(&url));
+            if !trust.insecure_http && is_insecure(&url) {
+                return Err(insecure_error(&url));
             }
             let ca = trust.ca.clone();
-            let error = match ask(&url, ca.as_deref()) {
+            let error = match probe(&url, ca.as_deref()) {
                 Ok(()) => return Ok(Self { url, ca }),
                 Err(error) => error,
             };
-            // A fingerprint that the user gave has decided.
-            if let Some(shown) = DistrustedCertificate::from_error(&error).filter(|_| ca.is_none()) {
-                if let Ok(RegisteredServer { ca: before, .. }) = RegisteredServer::load(&url) {
-                    // As with ssh, a quick yes is not enough for another certificate than before.
-                    ask(&url, before.as_deref())?;
-                    return Ok(Self { url, ca: before });
+            // Only prompt if the user did not specify which certificate to trust.
+            if let Some(presented) = UntrustedCertificate::from_error(&error).filter(|_| ca.is_none()) {
+                if let Ok(RegisteredServer { ca: saved_ca, .. }) = RegisteredServer::load(&url) {
+                    // As with ssh, a changed certificate cannot be accepted by just answering yes.
+                    probe(&url, saved_ca.as_deref())?;
+                    return Ok(Self { url, ca: saved_ca });
                 }
-                let hash = format!("{FINGERPRINT}{}", hex::digits(&shown.fingerprint));
-                // Another program with such a certificate is not what the user means.
-                if ask(&url, Some(&hash)).is_ok() {
-                    return if agrees(&url, &hash)? { Ok(Self { url, ca: Some(hash) }) } else { Err(error) };
+                let fingerprint = format!("{FINGERPRINT_PREFIX}{}", hex::encode(&presented.fingerprint));
+                // Only prompt if a Larder server responds there. If some other application uses that port, it
+                // cannot be the server that the user means.
+                if probe(&url, Some(&fingerprint)).is_ok() {
+                    return if confirm_trust(&url, &fingerprint)? {
+                        Ok(Self { url, ca: Some(fingerprint) })
+                    } else {
+                        Err(error)
+                    };
                 }
             }
             failures.push(error);
         }
-        let others: Vec<String> = failures.drain(1..).map(|error| error.to_string()).collect();
-        let first = failures.remove(0);
-        if others.is_empty() {
-            return Err(first);
+        let other_errors: Vec<String> = failures.drain(1..).map(|error| error.to_string()).collect();
+        let first_error = failures.remove(0);
+        if other_errors.is_empty() {
+            return Err(first_error);
         }
-        let advice = "check the address, and that the server runs and listens to other machines";
-        Err(Error::new(first.kind(), format!("{first}; {}", others.join("; "))).advise(advice))
+        let hint =
+            "check the address, and that the server is running and accepts connections from other machines";
+        Err(Error::new(first_error.kind(), format!("{first_error}; {}", other_errors.join("; ")))
+            .with_hint(hint))
     }
 }
 
-/// Returns the address of a server or a project as a URL, if this machine is logged in at that server.
-pub fn known_address(address: &str) -> Option<String> {
-    let server = possible_urls(address).ok()?.into_iter().find(|url| RegisteredServer::is_known(url))?;
-    Some(in_server(&server, address))
+/// Expands the address of a server or project to a full URL, if this machine is logged in to that server.
+pub fn expand_known_url(address: &str) -> Option<String> {
+    let server =
+        candidate_urls(address).ok()?.into_iter().find(|url| RegisteredServer::is_registered(url))?;
+    Some(url_on_server(&server, address))
 }
 
-/// Returns the URL of what `address` names in the server at `url`: the server itself, or a project.
-pub fn in_server(url: &str, address: &str) -> String {
+/// Returns the full URL that `address` refers to on the server at `url`: either the server itself or one of
+/// its projects.
+pub fn url_on_server(url: &str, address: &str) -> String {
     let path = |url: &str| {
         let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
         rest.split_once('/').map_or("", |(_, path)| path).trim_end_matches('/').to_owned()
@@ -104,58 +122,63 @@ pub fn in_server(url: &str, address: &str) -> String {
     }
 }
 
-/// Returns true for plain HTTP in place of the HTTPS with which this machine is logged in. While the server
-/// does not run, another user of this machine can start a program there, which would get the password.
+/// Returns true if `url` uses plain HTTP for a server that this machine is logged in to over HTTPS. Such a
+/// URL must not be tried: while the server is down, another local user could listen on its port and capture
+/// the password.
 fn is_downgrade(url: &str) -> bool {
     let address = url.strip_prefix("http://");
-    address.is_some_and(|address| RegisteredServer::is_known(&format!("https://{address}")))
+    address.is_some_and(|address| RegisteredServer::is_registered(&format!("https://{address}")))
 }
 
-/// Checks that a Larder server answers at `url`.
-fn ask(url: &str, ca: Option<&str>) -> Result<()> {
-    let connection = ApiClient::new(url, &Credentials::Browser, trusted(ca)?)?;
-    let Status { productname } = connection.json(Method::GET, STATUS, Vec::new())?;
+/// Checks that a Larder server responds at `url`.
+fn probe(url: &str, ca: Option<&str>) -> Result<()> {
+    let connection = ApiClient::new(url, &Credentials::Browser, parse_trust_anchors(ca)?)?;
+    let Status { productname } = connection.json(Method::GET, STATUS_PATH, Vec::new())?;
     if productname != "Larder" {
-        return Err(Error::invalid(format!("{url} is a server of {productname}")));
+        return Err(Error::invalid(format!("{url} is a {productname} server, not a Larder server")));
     }
     Ok(())
 }
 
-/// Returns the URLs that an address can mean, the most likely one first.
+/// Returns the URLs that `address` could mean, most likely first.
 ///
 /// # Errors
-/// `Invalid` for an address that is none.
-fn possible_urls(address: &str) -> Result<Vec<String>> {
-    let wrong = || Error::invalid(format!("invalid address {address:?}: expected https://host:{PORT}"));
+/// `Invalid` if the address is malformed.
+fn candidate_urls(address: &str) -> Result<Vec<String>> {
+    let invalid =
+        || Error::invalid(format!("invalid address {address:?}: expected https://host:{DEFAULT_PORT}"));
     let (scheme, rest) =
         address.split_once("://").map_or((None, address), |(scheme, rest)| (Some(scheme), rest));
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
-    let authority: Authority = host.parse().map_err(|_| wrong())?;
+    let authority: Authority = host.parse().map_err(|_| invalid())?;
     let mut hosts = vec![host.to_owned()];
     if authority.port().is_none() {
-        hosts.push(format!("{host}:{PORT}"));
+        hosts.push(format!("{host}:{DEFAULT_PORT}"));
     }
     let schemes = match scheme {
         Some(scheme) => vec![scheme],
-        // A server that only its own machine reaches has no certificate, and no other can answer for it.
+        // A loopback-only server has no certificate, and no other machine can impersonate it.
         None if is_this_machine(authority.host()) => vec!["https", "http"],
         None => vec!["https"],
     };
     if scheme.is_none() {
-        // A name alone is usually in the same network, where no proxy has the port of HTTPS.
+        // A bare host name is usually on the local network with no proxy on port 443, so try Larder's port
+        // first.
         hosts.reverse();
     }
-    // The last part of the path can be the name of a project.
-    let above = path.trim_end_matches('/').rsplit_once('/').map_or("", |(above, _)| above);
-    let mut paths = vec![path, above];
+    // The last path segment may be a project name.
+    let parent = path.trim_end_matches('/').rsplit_once('/').map_or("", |(parent, _)| parent);
+    let mut paths = vec![path, parent];
     paths.dedup();
     let mut urls = Vec::new();
     for path in paths {
         for scheme in &schemes {
-            urls.extend(hosts.iter().filter_map(|host| server_of(&format!("{scheme}://{host}/{path}")).ok()));
+            urls.extend(
+                hosts.iter().filter_map(|host| parse_server_url(&format!("{scheme}://{host}/{path}")).ok()),
+            );
         }
     }
-    if urls.is_empty() { Err(wrong()) } else { Ok(urls) }
+    if urls.is_empty() { Err(invalid()) } else { Ok(urls) }
 }
 
 #[cfg(test)]
@@ -163,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_may_lack_its_scheme_and_port() {
+    fn scheme_and_port_are_optional() {
         for (address, urls) in [
             ("https://drive.lan:4918", &["https://drive.lan:4918"][..]),
             ("drive.lan:4918", &["https://drive.lan:4918"]),
@@ -173,13 +196,13 @@ mod tests {
             ("http://[::1]:1", &["http://[::1]:1"]),
             ("https://drive.lan:1/home", &["https://drive.lan:1/home", "https://drive.lan:1"]),
         ] {
-            assert_eq!(possible_urls(address).expect(address), urls, "{address}");
+            assert_eq!(candidate_urls(address).expect(address), urls, "{address}");
         }
-        assert_eq!(in_server("https://h:1", "h"), "https://h:1");
-        assert_eq!(in_server("https://h:1", "h:1/Our photos/"), "https://h:1/Our photos");
-        assert_eq!(in_server("https://h/drive", "https://h/drive/home"), "https://h/drive/home");
+        assert_eq!(url_on_server("https://h:1", "h"), "https://h:1");
+        assert_eq!(url_on_server("https://h:1", "h:1/Our photos/"), "https://h:1/Our photos");
+        assert_eq!(url_on_server("https://h/drive", "https://h/drive/home"), "https://h/drive/home");
         for bad in ["", "a b", "ftp://drive.lan", "https://", "https://ann@drive.lan", "https://h?x"] {
-            assert!(possible_urls(bad).is_err(), "{bad}");
+            assert!(candidate_urls(bad).is_err(), "{bad}");
         }
     }
 }

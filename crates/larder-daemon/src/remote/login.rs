@@ -1,115 +1,126 @@
-//! Registers this machine as a device of a server. Nothing secret is sent before the server has shown a
+//! Registers this machine as a device with a server. No secrets are sent until the server has presented a
 //! certificate that the user trusts.
 
-use super::certificates::trusted;
+use super::certificates::parse_trust_anchors;
 use super::credentials::{RegisteredServer, with_code};
-use super::found_server::{FoundServer, Trust};
+use super::discovery::{DiscoveredServer, Trust};
 use http::{HeaderName, header};
+use larder_client::{ApiClient, Credentials, NewCredentials, register_in_browser};
 use larder_core::{Error, Result};
-use larder_http::tls::FINGERPRINT;
-use larder_messages::{NewDevice, RegisteredDevice};
-use larder_remote::{ApiClient, Credentials, NewCredentials, register_in_browser};
-use larder_rest::REPLACES;
+use larder_rest_api::REPLACES_HEADER;
+use larder_rest_proto::{NewDevice, RegisteredDevice};
+use larder_server::tls::FINGERPRINT_PREFIX;
 use std::path::PathBuf;
 
 /// The settings of a login.
 #[derive(Default)]
-pub struct LogIn {
+pub struct Login {
     /// Address of the server, as the user typed it.
     pub address: String,
-    /// User name; `None` to ask for it, unless this machine is logged in there.
+    /// The user name. With `None`, the name from an existing login is used, or else the user is prompted.
     pub user: Option<String>,
-    /// Name of this device; `None` for the host name.
+    /// Name of this device. Defaults to the host name.
     pub device: Option<String>,
     /// File with the certificates to trust.
     pub ca: Option<PathBuf>,
     /// Fingerprint of the only certificate to trust.
     pub fingerprint: Option<String>,
-    /// Allow plain HTTP, over which others can read the password and the files.
+    /// Allow plain HTTP, which exposes the password and files to eavesdroppers.
     pub insecure_http: bool,
-    /// Code of the user's second factor.
+    /// A two-factor authentication code.
     pub code: Option<String>,
-    /// The user logs in on a page, in place of a password.
+    /// Log in through a browser instead of with a password.
     pub in_browser: bool,
 }
 
-/// The questions to the user. Each is asked only if its answer is needed.
-pub trait Questions {
-    /// Returns true if the user trusts the certificate with this fingerprint, which `server` has shown.
-    fn trusts(&self, server: &str, fingerprint: &str) -> Result<bool>;
+/// Interactive prompts during a login. Each is only shown if its answer is needed.
+pub trait LoginPrompts {
+    /// Asks whether the user trusts the certificate with this fingerprint, which `server` presented.
+    fn confirm_trust(&self, server: &str, fingerprint: &str) -> Result<bool>;
 
-    /// Returns the name of the user at `server`.
+    /// Prompts for the user name on `server`.
     ///
     /// # Errors
-    /// `Invalid` if no one can be asked.
+    /// `Invalid` if prompting is not possible.
     fn user(&self, server: &str) -> Result<String>;
 
-    /// Returns the password of `user`.
+    /// Prompts for the password of `user`.
     ///
     /// # Errors
-    /// `Invalid` if no one can be asked.
+    /// `Invalid` if prompting is not possible.
     fn password(&self, user: &str) -> Result<String>;
 
-    /// Shows the address of the page on which the user logs in.
+    /// Shows the URL of the page where the user can log in.
     fn show_page(&self, url: &str);
 }
 
-impl LogIn {
+impl Login {
     /// Registers the device and saves its token.
     ///
     /// # Errors
-    /// `Invalid` for a bad address, for one at which no Larder server answers, and for plain HTTP to another
-    /// machine without `insecure_http`; `Denied` for a wrong password; errors from reaching the server.
-    pub fn run(self, questions: &impl Questions) -> Result<RegisteredServer> {
+    /// - `Invalid` if the address is malformed, is not that of a Larder server, or uses plain HTTP to another
+    ///   machine without `insecure_http`.
+    /// - `Denied` for a wrong password.
+    /// - Network errors.
+    pub fn run(self, prompts: &impl LoginPrompts) -> Result<RegisteredServer> {
         let ca = self.ca.map(|file| {
             std::fs::read_to_string(&file)
                 .map_err(|e| Error::invalid(format!("--ca: {}", file.display())).with_source(e))
         });
         let ca = match self.fingerprint {
-            Some(hash) => Some(format!("{FINGERPRINT}{}", hash.trim_start_matches(FINGERPRINT))),
+            Some(fingerprint) => {
+                Some(format!("{FINGERPRINT_PREFIX}{}", fingerprint.trim_start_matches(FINGERPRINT_PREFIX)))
+            }
             None => ca.transpose()?,
         };
         let trust = Trust { ca, insecure_http: self.insecure_http };
-        let FoundServer { url, ca } =
-            FoundServer::at(&self.address, &trust, |server, hash| questions.trusts(server, hash))?;
-        let certificates = trusted(ca.as_deref())?;
-        // The server then knows that it is the same device.
-        let present = RegisteredServer::load(&url).ok();
-        let token = present.as_ref().map(|server| server.token.as_str());
+        let DiscoveredServer { url, ca } =
+            DiscoveredServer::discover(&self.address, &trust, |server, fingerprint| {
+                prompts.confirm_trust(server, fingerprint)
+            })?;
+        let certificates = parse_trust_anchors(ca.as_deref())?;
+        // Send the existing token, if any, so that the server recognizes this as the same device.
+        let existing = RegisteredServer::load(&url).ok();
+        let token = existing.as_ref().map(|server| server.token.as_str());
         let name = self.device.unwrap_or_else(machine_name);
-        let made = if self.in_browser {
+        let registered = if self.in_browser {
             let connection = ApiClient::new(&url, &Credentials::Browser, certificates)?;
-            let show = |page: &str| questions.show_page(page);
+            let show = |page: &str| prompts.show_page(page);
             let NewCredentials { user, token } = register_in_browser(&connection, &name, token, show)?;
             RegisteredDevice { id: String::new(), name, user, token }
         } else {
-            let known = self.user.or_else(|| present.as_ref().map(|server| server.user.clone()));
-            let user = known.map_or_else(|| questions.user(&url), Ok)?;
-            let password = questions.password(&user)?;
+            let known_user = self.user.or_else(|| existing.as_ref().map(|server| server.user.clone()));
+            let user = known_user.map_or_else(|| prompts.user(&url), Ok)?;
+            let password = prompts.password(&user)?;
             let connection = ApiClient::new(&url, &Credentials::Password(&user, &password), certificates)?;
-            make_device(&with_code(connection, self.code.as_deref()), &name, token)?
+            register_device(&with_code(connection, self.code.as_deref()), &name, token)?
         };
         let server = RegisteredServer {
             url,
-            user: made.user,
-            device: made.name,
-            token: made.token,
+            user: registered.user,
+            device: registered.name,
+            token: registered.token,
             ca,
             insecure_http: self.insecure_http,
         };
-        server.remember()?;
+        server.save_login()?;
         Ok(server)
     }
 }
 
-/// Creates a device for the user whose password `connection` sends, or gives it a new token in place of the
-/// `present` one.
-fn make_device(connection: &ApiClient, name: &str, present: Option<&str>) -> Result<RegisteredDevice> {
-    let new = NewDevice { name: name.to_owned() };
-    let body = serde_json::to_vec(&new).expect("a string serializes to JSON");
-    let mut fields = vec![(header::CONTENT_TYPE, "application/json")];
-    fields.extend(present.map(|token| (HeaderName::from_static(REPLACES), token)));
-    connection.post("/api/devices", &fields, body)
+/// Registers a device for the user that `connection` authenticates as. If `existing_token` is given, the
+/// device is already registered with that token, and the server replaces the token instead of adding a
+/// device.
+fn register_device(
+    connection: &ApiClient,
+    name: &str,
+    existing_token: Option<&str>,
+) -> Result<RegisteredDevice> {
+    let new_device = NewDevice { name: name.to_owned() };
+    let body = serde_json::to_vec(&new_device).expect("a string serializes to JSON");
+    let mut headers = vec![(header::CONTENT_TYPE, "application/json")];
+    headers.extend(existing_token.map(|token| (HeaderName::from_static(REPLACES_HEADER), token)));
+    connection.post("/api/devices", &headers, body)
 }
 
 fn machine_name() -> String {

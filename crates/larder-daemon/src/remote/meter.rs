@@ -1,52 +1,54 @@
-//! Rate limits for a mount of a server's project. A requested fetch is limited below its file, the file below
-//! its direction, and both directions below the total.
+//! Rate limits for a mount of a server's project. The limits form a tree. An explicitly requested fetch also
+//! counts against the limit of its file, each file against the limit of its direction (up or down), and both
+//! directions against the total limit.
 
-use super::accounts::{AccountTree, LimitPair, LimitedAccount};
-use super::shaper::{LimitNode, StreamShare};
+use larder_client::{Flow, RateLimiter, StreamLimiter};
 use larder_policy::StreamClass;
-use larder_remote::{Flow, RateLimiter, StreamLimiter};
+use larder_server::bandwidth::accounts::{AccountTree, LimitPair, LimitedAccount};
+use larder_server::bandwidth::shaper::{LimitNode, StreamShare};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-/// Assigns each call to the server its place in the tree of limits.
+/// Assigns each call to the server to its node in the tree of rate limits.
 pub struct BandwidthMeter {
-    top: Arc<LimitPair>,
+    root: Arc<LimitPair>,
     accounts: Arc<AccountTree>,
 }
 
 impl BandwidthMeter {
-    /// Creates a meter below `top`, with the limits of single fetches in `accounts`.
-    pub fn new(top: Arc<LimitPair>, accounts: Arc<AccountTree>) -> Self {
-        Self { top, accounts }
+    /// Creates a meter with `root` as the root of the tree, and the per-file and per-fetch limits in
+    /// `accounts`.
+    pub fn new(root: Arc<LimitPair>, accounts: Arc<AccountTree>) -> Self {
+        Self { root, accounts }
     }
 }
 
 impl RateLimiter for BandwidthMeter {
     fn stream(&self, flow: Flow) -> Box<dyn StreamLimiter> {
-        let (read, fetched) = match flow {
-            Flow::Up | Flow::Down(None) => (self.top.clone(), self.top.clone()),
+        let (file_limits, fetch_limits) = match flow {
+            Flow::Up | Flow::Down(None) => (self.root.clone(), self.root.clone()),
             // All calls for a file share its limit, so that files share bandwidth evenly.
             Flow::Down(Some(id)) => {
-                self.accounts.pair(LimitedAccount::File(id.0), LimitedAccount::Fetch(id.0))
+                self.accounts.nested_limits(LimitedAccount::File(id.0), LimitedAccount::Fetch(id.0))
             }
         };
         let node =
             |limits: &LimitPair| if flow == Flow::Up { limits.up.clone() } else { limits.down.clone() };
-        let read_limit = node(&read);
-        let fetched_limit = node(&fetched);
-        let share = StreamShare::new(fetched_limit.clone());
-        Box::new(Stream { share, read_limit, fetched_limit, _held: [read, fetched] })
+        let read_limit = node(&file_limits);
+        let fetch_limit = node(&fetch_limits);
+        let share = StreamShare::new(fetch_limit.clone());
+        Box::new(Stream { share, read_limit, fetch_limit, _accounts: [file_limits, fetch_limits] })
     }
 }
 
 /// Rate-limits the bytes of one call.
 struct Stream {
     share: StreamShare,
-    /// Data that a program waits for is not bound by the limit of a fetch.
+    /// The limit for data that an application is waiting for, which is exempt from the fetch's own limit.
     read_limit: Arc<LimitNode>,
-    fetched_limit: Arc<LimitNode>,
+    fetch_limit: Arc<LimitNode>,
     /// Keeps the accounts alive, so that other calls for the file share them.
-    _held: [Arc<LimitPair>; 2],
+    _accounts: [Arc<LimitPair>; 2],
 }
 
 impl StreamLimiter for Stream {
@@ -54,13 +56,13 @@ impl StreamLimiter for Stream {
         let (node, class) = if urgent {
             (&self.read_limit, StreamClass::Reader)
         } else {
-            (&self.fetched_limit, StreamClass::Bulk)
+            (&self.fetch_limit, StreamClass::Bulk)
         };
-        self.share.enter(node);
+        self.share.switch_to(node);
         self.share.poll_allowed(context, class, wanted)
     }
 
-    fn moved(&mut self, bytes: usize) {
-        self.share.moved(bytes);
+    fn record_transferred(&mut self, bytes: usize) {
+        self.share.record_transferred(bytes);
     }
 }

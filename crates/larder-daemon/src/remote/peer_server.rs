@@ -1,8 +1,8 @@
-//! Gives chunks to the peers of this device, without the server in between. Source:
-//! crates/larder-protocol/PROTOCOL.md § Peers.
+//! Serves chunks directly to this device's peers, bypassing the server. Source:
+//! `crates/larder-device-proto/PROTOCOL.md` § Peers.
 //!
-//! It answers only requests with the pass of a device that the server has introduced. A stranger must learn
-//! nothing, and must not take the place of a peer.
+//! A request is only served if it carries the peer token of a device that the server has authorized. An
+//! unauthenticated client must not learn anything, and must not be able to take a peer's connection slot.
 
 use http::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
@@ -11,16 +11,16 @@ use hyper::body::{Body, Bytes, Frame, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use larder_client::{Flow, HttpOrigin, RateLimiter};
 use larder_core::{ChunkId, Error, NodeId, Result, hex};
-use larder_http::system::accept::next_connection;
-use larder_http::tls::self_signed::{self, OUTSIDE, own_address};
-use larder_http::tls::{FINGERPRINT, Tls};
-use larder_policy::peers::Summary;
-use larder_protocol::{
-    ABSENT_CHUNK, CHUNK_ID_BYTES, FETCHED_MAX, SliceRequest, WireListener, is_local, is_one_network,
+use larder_device_proto::{
+    ABSENT_CHUNK, CHUNK_ID_BYTES, MAX_FETCH_CHUNKS, SliceRequest, WireListener, is_local, is_same_network,
 };
-use larder_remote::{Flow, HttpOrigin, RateLimiter};
-use larder_sync::GivenChunks;
+use larder_policy::peers::BloomFilter;
+use larder_server::system::accept::next_connection;
+use larder_server::tls::self_signed::{self, EXTERNAL_ADDRESSES, source_address};
+use larder_server::tls::{FINGERPRINT_PREFIX, Tls};
+use larder_sync::ServedChunks;
 use rustix::net::sockopt::set_tcp_user_timeout;
 use std::convert::Infallible;
 use std::io::ErrorKind;
@@ -36,71 +36,75 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
-/// The most connections of peers, and the most that have not shown a pass yet.
-const CONNECTIONS_MAX: usize = 96;
-/// The number of ports that are tried from the chosen one on. Each project of a mount has a process.
-const PORTS: u16 = 64;
-/// Maximum time for a TLS handshake.
-const HANDSHAKE: Duration = Duration::from_secs(10);
-/// Maximum time for a request, and so also for an idle connection.
-const REQUEST: Duration = Duration::from_secs(30);
-/// The longest request with its head, in bytes.
-const REQUEST_MAX_BYTES: usize = 16 << 10;
-/// Maximum time in which a reader may accept no bytes, in milliseconds.
-const STALL_MS: u32 = 60_000;
-/// Interval at which this machine checks whether it has other addresses.
-const ADDRESS_CHECK: Duration = Duration::from_secs(60);
-/// The longest wait for a new list of chunks. After it, a reader gets the summary of the last one.
-const LIST_WAIT: Duration = Duration::from_millis(200);
-/// The list of chunks is made again for a reader after this many times its duration.
-const LIST_REST: u32 = 10;
-/// The port in addresses to which nothing is sent: discard, RFC 863.
-const NO_PORT: u16 = 9;
+/// Maximum number of connections. Authenticated and unauthenticated connections each have their own limit.
+const MAX_CONNECTIONS: usize = 96;
+/// Number of consecutive ports to try, starting at the configured one. Each mounted project has its own
+/// process, and so needs its own port.
+const PORTS_TO_TRY: u16 = 64;
+/// Timeout for the TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for receiving a request, which also limits how long a connection can be idle.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum size of the request buffer, which must hold the headers.
+const MAX_REQUEST_BYTES: usize = 16 << 10;
+/// How long a peer may accept no data before it is disconnected, in milliseconds.
+const STALL_TIMEOUT_MS: u32 = 60_000;
+/// How often to check whether this machine's addresses have changed.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
+/// How long to wait for the chunk list to be rebuilt. After that, the peer gets the Bloom filter of the
+/// previous list.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(200);
+/// When a peer requests the Bloom filter, the chunk list is first rebuilt if its age is at least this many
+/// times as long as it took to build.
+const REFRESH_AGE_FACTOR: u32 = 10;
+/// Placeholder port for addresses that nothing is sent to. It is the discard port of RFC 863.
+const DISCARD_PORT: u16 = 9;
 /// The media type of chunks.
-const BYTES: HeaderValue = HeaderValue::from_static("application/octet-stream");
+const OCTET_STREAM: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
-/// The chunks for peers, and the server that introduces them.
-pub struct DirectParts {
-    pub given: Arc<GivenChunks>,
-    /// Limits the rate.
-    pub pace: Arc<dyn RateLimiter>,
-    /// Knows the peers.
+/// The dependencies of a `PeerServer`: the chunks to serve, and the server that authorizes peers.
+pub struct PeerServerDeps {
+    pub served: Arc<ServedChunks>,
+    /// The bandwidth limiter.
+    pub limiter: Arc<dyn RateLimiter>,
+    /// The client for the server, which tracks the known peers.
     pub origin: Arc<HttpOrigin>,
     /// The URL of the server.
-    pub server: String,
+    pub server_url: String,
 }
 
 /// A listening socket for peers.
-pub struct DirectServer([JoinHandle<()>; 2]);
+pub struct PeerServer([JoinHandle<()>; 2]);
 
-impl DirectServer {
-    /// Listens at the first free port from `port` on, or at any for 0. Keeps a certificate in the directory
-    /// `data`. Must run on a tokio runtime.
-    pub fn start(data: &Path, port: u16, parts: DirectParts) -> Result<Self> {
-        let failed = |e| Error::io(format!("--direct-port {port}"), e);
-        let listener = bind(port, parts.origin.peers().last_port()).map_err(failed)?;
-        listener.set_nonblocking(true).map_err(failed)?;
-        let listener = TcpListener::from_std(listener).map_err(failed)?;
-        let port = listener.local_addr().map_err(failed)?.port();
-        let tls = Tls::load(self_signed::files(data, Vec::new())?)?;
-        let fingerprint = tls.fingerprint().replace(FINGERPRINT, "");
-        let parts = Arc::new(parts);
-        let announcing = tokio::spawn(parts.clone().announce(port, fingerprint));
-        Ok(Self([announcing, tokio::spawn(parts.accept(listener, tls))]))
+impl PeerServer {
+    /// Listens on the first free port starting at `port`, or on any port if it is 0. The TLS certificate is
+    /// stored in the directory `data`. Must be called on a tokio runtime.
+    pub fn start(data: &Path, port: u16, deps: PeerServerDeps) -> Result<Self> {
+        let io_error = |e| Error::io(format!("--direct-port {port}"), e);
+        let listener = bind(port, deps.origin.peers().last_port()).map_err(io_error)?;
+        listener.set_nonblocking(true).map_err(io_error)?;
+        let listener = TcpListener::from_std(listener).map_err(io_error)?;
+        let port = listener.local_addr().map_err(io_error)?.port();
+        let tls = Tls::load(self_signed::load_or_generate(data, Vec::new())?)?;
+        let fingerprint = tls.fingerprint().replace(FINGERPRINT_PREFIX, "");
+        let deps = Arc::new(deps);
+        let announcing = tokio::spawn(deps.clone().announce(port, fingerprint));
+        Ok(Self([announcing, tokio::spawn(deps.accept(listener, tls))]))
     }
 
     /// Closes the socket and all connections.
-    pub fn end(&self) {
+    pub fn stop(&self) {
         self.0.iter().for_each(JoinHandle::abort);
     }
 }
 
-/// Listens for both versions of IP. Prefers the `last` port, which peers know without the server.
-fn bind(first: u16, last: u16) -> std::io::Result<std::net::TcpListener> {
-    let allowed = first..=if first == 0 { 0 } else { first.saturating_add(PORTS - 1) };
-    let last = (first == 0 || allowed.contains(&last)).then_some(last);
+/// Binds a dual-stack socket, falling back to IPv4. Prefers `previous_port`, the port that was used
+/// previously, because peers already know that port and need not ask the server for it.
+fn bind(first_port: u16, previous_port: u16) -> std::io::Result<std::net::TcpListener> {
+    let allowed = first_port..=if first_port == 0 { 0 } else { first_port.saturating_add(PORTS_TO_TRY - 1) };
+    let previous_port = (first_port == 0 || allowed.contains(&previous_port)).then_some(previous_port);
     let mut bound = Err(ErrorKind::AddrInUse.into());
-    for port in last.into_iter().chain(allowed) {
+    for port in previous_port.into_iter().chain(allowed) {
         bound = std::net::TcpListener::bind((Ipv6Addr::UNSPECIFIED, port));
         if bound.as_ref().is_err_and(|e| e.kind() != ErrorKind::AddrInUse) {
             bound = std::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, port));
@@ -112,25 +116,26 @@ fn bind(first: u16, last: u16) -> std::io::Result<std::net::TcpListener> {
     bound
 }
 
-/// Returns an address of each version of IP under which others in a network with this machine reach it: if
-/// possible, that from which it reaches the server, and one of this machine alone only if it has no other.
-async fn addresses_beside(server: &str) -> Vec<IpAddr> {
+/// Returns up to one IPv4 and one IPv6 address at which other machines on the local network can reach this
+/// one. Prefers the address used to reach the server, and only returns a loopback address as a last resort.
+async fn local_addresses(server: &str) -> Vec<IpAddr> {
     let uri = server.parse::<Uri>().unwrap_or_default();
-    let found = tokio::net::lookup_host((uri.host().unwrap_or_default().trim_matches(['[', ']']), NO_PORT));
-    let outside = OUTSIDE.map(|address| SocketAddr::new(address, NO_PORT));
-    let own = found.await.into_iter().flatten().chain(outside).filter_map(own_address);
-    let mut own: Vec<IpAddr> = own.filter(|own| is_local(*own) || own.is_ipv6()).collect();
-    own.sort_by_key(IpAddr::is_loopback);
-    let Some(first) = own.first().copied() else { return own };
-    let other = own.into_iter().find(|own| own.is_ipv4() != first.is_ipv4() && !own.is_loopback());
+    let server_addresses =
+        tokio::net::lookup_host((uri.host().unwrap_or_default().trim_matches(['[', ']']), DISCARD_PORT));
+    let external = EXTERNAL_ADDRESSES.map(|address| SocketAddr::new(address, DISCARD_PORT));
+    let local = server_addresses.await.into_iter().flatten().chain(external).filter_map(source_address);
+    let mut local: Vec<IpAddr> = local.filter(|local| is_local(*local) || local.is_ipv6()).collect();
+    local.sort_by_key(IpAddr::is_loopback);
+    let Some(first) = local.first().copied() else { return local };
+    let other = local.into_iter().find(|local| local.is_ipv4() != first.is_ipv4() && !local.is_loopback());
     [first].into_iter().chain(other).collect()
 }
 
-/// A connection, which ends when this is dropped.
+/// A connection that is closed when this value is dropped.
 struct OpenConnection {
-    from: IpAddr,
-    /// It has shown the pass of a peer.
-    is_admitted: Arc<AtomicBool>,
+    peer_ip: IpAddr,
+    /// True if the connection has presented a valid peer token.
+    is_authenticated: Arc<AtomicBool>,
     task: JoinHandle<()>,
 }
 
@@ -140,96 +145,110 @@ impl Drop for OpenConnection {
     }
 }
 
-/// Makes room for another connection. Peers and others have separate places. Where all are taken, the machine
-/// with the most loses its oldest one.
-fn make_room(open: &mut Vec<OpenConnection>) {
-    open.retain(|connection| !connection.task.is_finished());
-    for kind in [false, true] {
+/// Frees a slot for a new connection. Authenticated and unauthenticated connections have separate pools. When
+/// a pool is full, the host with the most connections loses its oldest one.
+fn make_room(connections: &mut Vec<OpenConnection>) {
+    connections.retain(|connection| !connection.task.is_finished());
+    for is_authenticated in [false, true] {
         loop {
-            let all =
-                open.iter().enumerate().filter(|(_, one)| one.is_admitted.load(Ordering::Relaxed) == kind);
-            let all: Vec<(usize, IpAddr)> = all.map(|(at, one)| (at, one.from)).collect();
-            if all.len() < CONNECTIONS_MAX {
+            let pool = connections.iter().enumerate().filter(|(_, connection)| {
+                connection.is_authenticated.load(Ordering::Relaxed) == is_authenticated
+            });
+            let pool: Vec<(usize, IpAddr)> =
+                pool.map(|(index, connection)| (index, connection.peer_ip)).collect();
+            if pool.len() < MAX_CONNECTIONS {
                 break;
             }
-            let busiest =
-                all.iter().rev().max_by_key(|(_, from)| all.iter().filter(|one| one.1 == *from).count());
-            open.remove(busiest.map_or(0, |(at, _)| *at));
+            let busiest = pool
+                .iter()
+                .rev()
+                .max_by_key(|(_, peer_ip)| pool.iter().filter(|connection| connection.1 == *peer_ip).count());
+            connections.remove(busiest.map_or(0, |(index, _)| *index));
         }
     }
 }
 
-impl DirectParts {
-    /// Sends the server the addresses of this machine, and their changes.
+impl PeerServerDeps {
+    /// Periodically announces this machine's current addresses to the server.
     async fn announce(self: Arc<Self>, port: u16, fingerprint: String) {
         loop {
-            let addresses = addresses_beside(&self.server).await;
+            let addresses = local_addresses(&self.server_url).await;
             let addresses = addresses.into_iter().map(|address| SocketAddr::new(address, port)).collect();
-            let publishes = self.given.publishes();
+            let publishes = self.served.is_publishing();
             self.origin.peers().announce(WireListener {
                 addresses,
                 fingerprint: fingerprint.clone(),
                 publishes,
             });
-            tokio::time::sleep(ADDRESS_CHECK).await;
+            tokio::time::sleep(ANNOUNCE_INTERVAL).await;
         }
     }
 
     async fn accept(self: Arc<Self>, listener: TcpListener, tls: Tls) {
-        let mut open = Vec::new();
+        let mut connections = Vec::new();
         loop {
-            let (socket, from) = next_connection(|| listener.accept()).await;
-            let from = from.ip();
-            if is_local(from) || socket.local_addr().is_ok_and(|own| is_one_network(own.ip(), from)) {
-                make_room(&mut open);
-                let is_admitted = Arc::<AtomicBool>::default();
-                let task = tokio::spawn(self.clone().serve(socket, tls.acceptor(), is_admitted.clone()));
-                open.push(OpenConnection { from, is_admitted, task });
+            let (socket, peer_ip) = next_connection(|| listener.accept()).await;
+            let peer_ip = peer_ip.ip();
+            if is_local(peer_ip)
+                || socket.local_addr().is_ok_and(|local| is_same_network(local.ip(), peer_ip))
+            {
+                make_room(&mut connections);
+                let is_authenticated = Arc::<AtomicBool>::default();
+                let task = tokio::spawn(self.clone().serve(socket, tls.acceptor(), is_authenticated.clone()));
+                connections.push(OpenConnection { peer_ip, is_authenticated, task });
             }
         }
     }
 
-    /// Answers the requests of a connection.
-    async fn serve(self: Arc<Self>, socket: TcpStream, acceptor: TlsAcceptor, is_admitted: Arc<AtomicBool>) {
-        // Without these, the connection is slower, and a reader that accepts nothing keeps its place.
+    /// Serves the requests on one connection.
+    async fn serve(
+        self: Arc<Self>,
+        socket: TcpStream,
+        acceptor: TlsAcceptor,
+        is_authenticated: Arc<AtomicBool>,
+    ) {
+        // Best effort: without these options the connection is slower, and a stalled peer keeps its slot.
         let _ = socket.set_nodelay(true);
-        let _ = set_tcp_user_timeout(&socket, STALL_MS);
-        let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE, acceptor.accept(socket)).await else { return };
+        let _ = set_tcp_user_timeout(&socket, STALL_TIMEOUT_MS);
+        let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket)).await else {
+            return;
+        };
         let service = service_fn(move |request: Request<Incoming>| {
-            let answer = self.clone().admit(request, is_admitted.clone());
-            async move { Ok::<_, Infallible>(answer.await) }
+            let response = self.clone().handle_request(request, is_authenticated.clone());
+            async move { Ok::<_, Infallible>(response.await) }
         });
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(REQUEST)
-            .max_buf_size(REQUEST_MAX_BYTES)
+            .header_read_timeout(REQUEST_TIMEOUT)
+            .max_buf_size(MAX_REQUEST_BYTES)
             .serve_connection(TokioIo::new(stream), service);
         if let Err(error) = connection.await {
             tracing::debug!(%error, "connection failed");
         }
     }
 
-    /// Answers a request if it has the pass of a peer.
-    async fn admit(
+    /// Handles a request if it carries a valid peer token, and rejects it otherwise.
+    async fn handle_request(
         self: Arc<Self>,
         request: Request<Incoming>,
-        admitted: Arc<AtomicBool>,
+        authenticated: Arc<AtomicBool>,
     ) -> Response<Frames> {
-        let pass = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-        let pass = pass.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default().to_owned();
-        let is_admitted = self.origin.peers().admitted_soon(&pass).await.is_some();
-        admitted.store(is_admitted, Ordering::Relaxed);
-        // One piece is read while the one before is sent.
+        let peer_token = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+        let peer_token =
+            peer_token.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default().to_owned();
+        let is_authenticated = self.origin.peers().authenticate_or_wait(&peer_token).await.is_some();
+        authenticated.store(is_authenticated, Ordering::Relaxed);
+        // With a capacity of one, the next frame is read while the previous one is being sent.
         let (frames, body) = mpsc::channel(1);
         let mut response = Response::new(Frames(body));
-        *response.status_mut() = if !is_admitted {
+        *response.status_mut() = if !is_authenticated {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             StatusCode::FORBIDDEN
-        } else if self.given.pause().is_some() {
+        } else if self.served.pause().is_some() {
             StatusCode::SERVICE_UNAVAILABLE
         } else {
-            response.headers_mut().insert(CONTENT_TYPE, BYTES);
-            Reply { parts: self, pass, frames }.begin(request).await
+            response.headers_mut().insert(CONTENT_TYPE, OCTET_STREAM);
+            Reply { deps: self, peer_token, frames }.start(request).await
         };
         response
     }
@@ -237,117 +256,122 @@ impl DirectParts {
 
 /// The response to a peer.
 struct Reply {
-    parts: Arc<DirectParts>,
-    /// The pass of the peer.
-    pass: String,
+    deps: Arc<PeerServerDeps>,
+    /// The peer's token.
+    peer_token: String,
     frames: mpsc::Sender<Bytes>,
 }
 
 impl Reply {
-    /// Returns the status, and starts to send the body.
-    async fn begin(self, request: Request<Incoming>) -> StatusCode {
+    /// Starts sending the response body, and returns the status code.
+    async fn start(self, request: Request<Incoming>) -> StatusCode {
         let (head, body) = request.into_parts();
         match (head.method, head.uri.path().rsplit_once('/')) {
-            (Method::GET, Some(("/summary", salt))) => self.summary(salt).await,
+            (Method::GET, Some(("/summary", salt))) => self.filter(salt).await,
             (Method::POST, Some(("/chunks", file))) => {
-                let body = Limited::new(body, FETCHED_MAX * CHUNK_ID_BYTES).collect();
-                let (Ok(file), Ok(Ok(body))) = (file.parse(), tokio::time::timeout(REQUEST, body).await)
+                let body = Limited::new(body, MAX_FETCH_CHUNKS * CHUNK_ID_BYTES).collect();
+                let (Ok(file), Ok(Ok(body))) =
+                    (file.parse(), tokio::time::timeout(REQUEST_TIMEOUT, body).await)
                 else {
                     return StatusCode::BAD_REQUEST;
                 };
                 let ids = body.to_bytes().as_chunks().0.iter().map(|id| ChunkId(*id)).collect();
-                tokio::spawn(self.chunks(NodeId(file), ids));
+                tokio::spawn(self.send_chunks(NodeId(file), ids));
                 StatusCode::OK
             }
             (Method::POST, Some(("", "slices"))) => {
-                let body = Limited::new(body, SliceRequest::HEAD_BYTES + Summary::MAX_BYTES).collect();
-                let Ok(Ok(body)) = tokio::time::timeout(REQUEST, body).await else {
+                let body = Limited::new(body, SliceRequest::HEADER_BYTES + BloomFilter::MAX_BYTES).collect();
+                let Ok(Ok(body)) = tokio::time::timeout(REQUEST_TIMEOUT, body).await else {
                     return StatusCode::BAD_REQUEST;
                 };
                 let body = body.to_bytes();
                 let Some(request) = SliceRequest::decode(&body) else { return StatusCode::BAD_REQUEST };
-                tokio::spawn(self.slices(request.of, request.count, body.clone()));
+                tokio::spawn(self.send_slices(request.node, request.count, body.clone()));
                 StatusCode::OK
             }
             _ => StatusCode::NOT_FOUND,
         }
     }
 
-    /// Sends the summary, unless the peer has it: then it begins with `salt`.
-    async fn summary(self, salt: &str) -> StatusCode {
-        let given = self.parts.given.clone();
-        if given.is_due(LIST_REST) {
-            let given = given.clone();
+    /// Sends the Bloom filter of the served chunks. An encoded filter starts with its salt, so if it starts
+    /// with the `salt` that the peer sent, the peer already has this filter and it is not sent again.
+    async fn filter(self, salt: &str) -> StatusCode {
+        let served = self.deps.served.clone();
+        if served.is_refresh_due(REFRESH_AGE_FACTOR) {
+            let served = served.clone();
             let _ =
-                tokio::time::timeout(LIST_WAIT, tokio::task::spawn_blocking(move || given.refresh())).await;
+                tokio::time::timeout(REFRESH_TIMEOUT, tokio::task::spawn_blocking(move || served.refresh()))
+                    .await;
         }
-        let Some(summary) = given.summary() else { return StatusCode::SERVICE_UNAVAILABLE };
-        if hex::bytes(salt).is_some_and(|salt| !salt.is_empty() && summary.starts_with(&salt)) {
+        let Some(filter) = served.bloom_filter() else { return StatusCode::SERVICE_UNAVAILABLE };
+        if hex::decode(salt).is_some_and(|salt| !salt.is_empty() && filter.starts_with(&salt)) {
             return StatusCode::NO_CONTENT;
         }
-        // No limit applies: it may be so low that the reader would never get the summary.
-        let _ = self.frames.try_send(summary);
+        // Bypass the rate limit, which could be so low that the peer would never receive the filter.
+        let _ = self.frames.try_send(filter);
         StatusCode::OK
     }
 
-    /// Sends chunks as the server does, each after its length.
-    async fn chunks(self, file: NodeId, ids: Vec<ChunkId>) -> Option<()> {
+    /// Sends chunks in the same length-prefixed format as the server.
+    async fn send_chunks(self, file: NodeId, ids: Vec<ChunkId>) -> Option<()> {
         for id in ids {
-            let given = self.parts.given.clone();
-            let frame = tokio::task::spawn_blocking(move || frame(&given, file, &id)).await.ok()?;
+            let served = self.deps.served.clone();
+            let frame = tokio::task::spawn_blocking(move || frame(&served, file, &id)).await.ok()?;
             self.send(frame.into()).await?;
         }
         Some(())
     }
 
-    /// Answers a round of a focused sync: `count` frames with the slices that the filters in `request` lack,
-    /// and one with the root hash. What this device does not have is absent.
-    async fn slices(self, of: NodeId, count: usize, request: Bytes) -> Option<()> {
-        let given = self.parts.given.clone();
-        let found = tokio::task::spawn_blocking(move || given.slices(&SliceRequest::decode(&request)?));
+    /// Responds to one round of a focused sync. Sends `count` frames with the slices that are missing from
+    /// the filters in `request`, followed by a frame with the root hash. Anything that this device does not
+    /// have is marked as absent.
+    async fn send_slices(self, node: NodeId, count: usize, request: Bytes) -> Option<()> {
+        let served = self.deps.served.clone();
+        let found = tokio::task::spawn_blocking(move || served.slices(&SliceRequest::decode(&request)?));
         let Some((file, ids)) = found.await.ok()? else {
-            return self.send(framed(None).repeat(count + 1).into()).await;
+            return self.send(length_prefixed(None).repeat(count + 1).into()).await;
         };
         let file = Arc::new(file);
-        let mut end = framed(None).repeat(count - ids.len());
-        end.extend(framed(Some(&file.end())));
+        let mut trailer = length_prefixed(None).repeat(count - ids.len());
+        trailer.extend(length_prefixed(Some(&file.final_frame())));
         for id in ids {
-            let given = self.parts.given.clone();
+            let served = self.deps.served.clone();
             let file = file.clone();
             let frame = tokio::task::spawn_blocking(move || {
                 let mut slice = Vec::new();
-                given.find(of, &id, &mut slice);
-                framed((!slice.is_empty()).then(|| file.seal(&slice)).as_deref())
+                served.find(node, &id, &mut slice);
+                length_prefixed((!slice.is_empty()).then(|| file.encrypt(&slice)).as_deref())
             });
             self.send(frame.await.ok()?.into()).await?;
         }
-        self.send(end.into()).await
+        self.send(trailer.into()).await
     }
 
-    /// Sends bytes as the limits allow. Returns `None` once the peer has left or lost access.
+    /// Sends bytes at the rate that the limits allow. Returns `None` once the peer has disconnected or lost
+    /// access.
     async fn send(&self, mut bytes: Bytes) -> Option<()> {
-        let mut meter = self.parts.pace.stream(Flow::Up);
+        let mut meter = self.deps.limiter.stream(Flow::Up);
         while !bytes.is_empty() {
             let allowed = std::future::poll_fn(|context| meter.poll_allowed(context, false, bytes.len()));
             let allowed = tokio::select! {
                 allowed = allowed => allowed,
                 () = self.frames.closed() => return None,
             };
-            let piece = bytes.split_to(allowed.clamp(1, bytes.len()));
-            meter.moved(piece.len());
-            let place = self.frames.reserve().await.ok()?;
-            self.parts.origin.peers().admitted(&self.pass)?.note_sent(piece.len());
-            place.send(piece);
+            let block = bytes.split_to(allowed.clamp(1, bytes.len()));
+            meter.record_transferred(block.len());
+            let permit = self.frames.reserve().await.ok()?;
+            self.deps.origin.peers().authenticate(&self.peer_token)?.record_sent(block.len());
+            permit.send(block);
         }
         Some(())
     }
 }
 
-/// Returns the length of a chunk, and the chunk.
-fn frame(given: &GivenChunks, file: NodeId, id: &ChunkId) -> Vec<u8> {
+/// Reads a chunk into a length-prefixed frame.
+fn frame(served: &ServedChunks, file: NodeId, id: &ChunkId) -> Vec<u8> {
     let _span = tracing::debug_span!("request", node = %file, chunk = %id).entered();
     let mut frame = ABSENT_CHUNK.to_le_bytes().to_vec();
-    given.find(file, id, &mut frame);
+    served.find(file, id, &mut frame);
     if let Some((length, body)) = frame.split_first_chunk_mut::<4>()
         && !body.is_empty()
     {
@@ -356,8 +380,8 @@ fn frame(given: &GivenChunks, file: NodeId, id: &ChunkId) -> Vec<u8> {
     frame
 }
 
-/// Returns a body after its length.
-fn framed(body: Option<&[u8]>) -> Vec<u8> {
+/// Prefixes `body` with its length. `None` produces the marker for an absent chunk.
+fn length_prefixed(body: Option<&[u8]>) -> Vec<u8> {
     let length = body.map_or(ABSENT_CHUNK, |body| body.len() as u32);
     [&length.to_le_bytes(), body.unwrap_or_default()].concat()
 }

@@ -1,47 +1,49 @@
-//! Remembers for some minutes that a user has sent the password to a server, so that several commands ask for
-//! it once. The server decides what a session may do: see [`larder_team::Callers::check_presence`].
+//! Caches a password login for a few minutes, so that a series of commands only prompts once. The server
+//! decides what a session may do: see [`larder_services::Callers::require_recent_login`].
 //!
 //! | file | content |
 //! |---|---|
-//! | `~/.config/larder/servers/SCHEME-HOST_3APORT.session` | [`SavedSession`], readable by its owner only |
+//! | `~/.config/larder/servers/SCHEME-HOST_3APORT.session` | [`SavedSession`], readable only by its owner |
 
 use super::credentials::RegisteredServer;
+use larder_client::save_json;
+use larder_client::{Credentials, Session};
 use larder_core::Result;
 use larder_drive::Clock;
-use larder_remote::save_json;
-use larder_remote::{Credentials, Session};
-use larder_rest::{LogIn, RestCall};
+use larder_rest_api::{Login, RestCall};
+use larder_services::RECENT_LOGIN_WINDOW;
 use larder_store::log::Disk;
-use larder_team::PRESENCE;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The time before the end of a session at which commands ask again: a command may make several calls.
-const MARGIN: Duration = Duration::from_secs(60);
+/// Commands prompt for the password again this long before the server stops treating the login as recent,
+/// because one command may make several calls.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
 
-/// The last session that a command has begun.
+/// The most recent session started by a command.
 #[derive(Serialize, Deserialize)]
 struct SavedSession {
     user: String,
     cookie: String,
     csrf_token: String,
-    /// When commands ask for the password again, in seconds since 1970.
+    /// When commands start prompting for the password again, in Unix seconds.
     until_s: i64,
 }
 
 impl RegisteredServer {
-    /// Makes a call of the REST API: as this device, or in a session of its user.
+    /// Calls the REST API, authenticating with `session` if given and as this device otherwise.
     pub fn call(&self, call: &RestCall, session: Option<&Session>) -> Result<Value> {
         let credentials = session.map_or(Credentials::Token(&self.token), Credentials::Session);
         let connection = self.connection_with(&credentials)?;
-        let method = http::Method::from_bytes(call.method.as_bytes()).expect("commands name real methods");
+        let method =
+            http::Method::from_bytes(call.method.as_bytes()).expect("commands use valid HTTP methods");
         let body = call.body.as_ref().map_or_else(Vec::new, |body| body.to_string().into_bytes());
         connection.json(method, &call.path, body)
     }
 
-    /// Returns the session that an earlier command has begun, unless it is too old or has ended.
+    /// Returns the session saved by an earlier command, unless it is too old or no longer valid.
     pub fn recent_session(&self) -> Option<Session> {
         let saved = self.saved_session()?;
         let is_recent = saved.user == self.user && Clock::system().now().secs() < saved.until_s;
@@ -49,31 +51,31 @@ impl RegisteredServer {
         self.call(&call("GET", "/api/me"), Some(&session)).is_ok().then_some(session)
     }
 
-    /// Begins a session of this device's user, and keeps it for later commands.
+    /// Starts a session for this device's user, and saves it for later commands.
     ///
     /// # Errors
-    /// `Denied` for a wrong password, or without the code that it needs; errors from reaching the server, and
-    /// of the disk.
-    pub fn begin_session(&self, log_in: &LogIn) -> Result<Session> {
+    /// `Denied` if the password is wrong or a required two-factor code is missing. Also network and I/O
+    /// errors.
+    pub fn start_session(&self, login: &Login) -> Result<Session> {
         self.end_session();
-        let LogIn { user, password, code } = log_in;
+        let Login { user, password, code } = login;
         let connection = self.connection_with(&Credentials::Password(user, password))?;
         let body = json!({ "user": user, "password": password, "code": code }).to_string();
-        let session = connection.log_in(body.into_bytes())?;
+        let session = connection.login(body.into_bytes())?;
         let Session { cookie, csrf_token } = session.clone();
-        let until_s = Clock::system().now().secs() + (PRESENCE - MARGIN).as_secs() as i64;
+        let until_s = Clock::system().now().secs() + (RECENT_LOGIN_WINDOW - EXPIRY_MARGIN).as_secs() as i64;
         let saved = SavedSession { user: user.clone(), cookie, csrf_token, until_s };
         let path = self.session_path()?;
         let folder = path.parent().expect("a joined path has a parent").to_owned();
-        let name = path.file_name().and_then(|name| name.to_str()).expect("the name of the file is text");
+        let name = path.file_name().and_then(|name| name.to_str()).expect("the file name is UTF-8");
         save_json(&Disk::new(folder, None), name, &saved)?;
         Ok(session)
     }
 
-    /// Ends the session that was kept, here and at the server.
+    /// Logs out of the saved session on the server, and deletes it locally.
     pub fn end_session(&self) {
         let Some(saved) = self.saved_session() else { return };
-        // Otherwise it ends by itself.
+        // If this fails, the session expires on its own.
         let _ = self.call(&call("POST", "/api/auth/logout"), Some(&saved.session()));
         let _ = self.session_path().map(std::fs::remove_file);
     }

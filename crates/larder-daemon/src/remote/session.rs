@@ -1,138 +1,146 @@
-//! Keeps the mirror of a server's project in sync: follows the server, and sends local changes.
+//! Keeps the mirror of a server's project in sync, by following the server's change feed and pushing local
+//! changes.
 
-use super::address::RemoteAddress;
 use super::credentials::RegisteredServer;
-use super::direct::{DirectParts, DirectServer};
+use super::peer_server::{PeerServer, PeerServerDeps};
+use super::project_url::ProjectUrl;
+use crate::remote::meter::BandwidthMeter;
 use crate::{actor, random};
+use larder_client::{CallCounts, CountedOrigin, HttpOrigin, PeerSocket, PeersStatus};
 use larder_core::{Error, Result, Timestamp};
+use larder_device_proto::{Origin, RulesRecord};
 use larder_drive::maintenance::Maintenance;
 use larder_drive::{
-    Clock, Drive, DriveParts, DriveSettings, Fetch, FilteredCatalog, Placements, Worker, fetch,
+    Clock, Drive, DriveDeps, DriveSettings, Fetcher, FilteredCatalog, Placements, Worker, fetch,
 };
-use larder_http::bandwidth::limit_table::LimitTable;
-use larder_http::bandwidth::limiter::{Limiter, LimiterStop};
-use larder_http::bandwidth::meter::BandwidthMeter;
-use larder_http::system::clock::day;
 use larder_policy::{NetworkMode, Rate};
-use larder_protocol::{Origin, RulesRecord};
-use larder_remote::{CallCounts, CountedOrigin, HttpOrigin, PeerSocket, PeersStatus};
+use larder_server::bandwidth::limit_table::LimitTable;
+use larder_server::bandwidth::limiter::{Limiter, LimiterStop};
+use larder_server::system::clock::format_day;
 use larder_store::kv_catalog::Transactional;
 use larder_store::{Catalog, ChunkStore};
 use larder_sync::{
-    ConflictPolicy, ConflictSettings, FeedFollower, GivenChunks, Label, Mirror, Pinner, Publication,
-    PublishSettings, PublishStatus, Pusher, SyncParts,
+    ConflictPolicy, ConflictSettings, FeedFollower, LabelFn, Mirror, Pinner, Publication, PublishSettings,
+    PublishStatus, Pusher, ServedChunks, SyncDeps,
 };
 use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
 
-/// The parts from which a mirror is built.
-pub struct MirrorParts {
-    /// The local catalog, with the outbox.
-    pub kept: Arc<dyn Transactional>,
-    /// The parts of the drive, without a mirror.
-    pub drive: DriveParts,
-    /// Stores fetched chunks.
-    pub fetched: Arc<dyn ChunkStore>,
+/// The dependencies of a mirror.
+pub struct MirrorDeps {
+    /// The local catalog, including the outbox.
+    pub local_catalog: Arc<dyn Transactional>,
+    /// The drive's dependencies, before the mirror is layered on top of them.
+    pub drive: DriveDeps,
+    /// The store for fetched chunks.
+    pub fetch_store: Arc<dyn ChunkStore>,
 }
 
+/// Settings for opening a mirror.
 pub struct MirrorSettings {
+    /// Settings for the local drive.
     pub drive: DriveSettings,
+    /// Settings for fetching chunks from the server.
     pub fetch: fetch::FetchSettings,
-    /// The policy that chooses a file's content if both sides changed it.
+    /// How to resolve files that changed both locally and on the server.
     pub policy: ConflictPolicy,
-    /// True if files that rules pin are fetched.
-    pub keeps_pinned: bool,
+    /// Whether to fetch files that are pinned by rules.
+    pub fetch_pinned: bool,
 }
 
 /// Keeps a mirror and its server in sync.
 pub struct RemoteSession {
-    /// Name of this device at the server.
+    /// This device's name on the server.
     pub device: String,
     /// URL of the server.
     server: String,
     mirror: Arc<Mirror>,
-    parts: SyncParts,
+    deps: SyncDeps,
     /// The publication of a local folder, if there is one.
     publication: OnceLock<Publication>,
-    /// The connection that introduces peers, and the listener for them, if this device has peers.
-    peers: OnceLock<(PeerSocket, Option<DirectServer>)>,
+    /// The connection over which the server tells this device about its peers, and the listener for those
+    /// peers. Only set if peer-to-peer transfers are enabled.
+    peers: OnceLock<(PeerSocket, Option<PeerServer>)>,
     http: Arc<HttpOrigin>,
-    /// The same server, for all calls.
+    /// A wrapper around `http` that counts calls.
     origin: Arc<CountedOrigin>,
     follower: FeedFollower,
     /// Sends local changes to the server.
     pub pusher: Pusher,
-    /// Fetches what rules pin.
+    /// Fetches files that are pinned by rules.
     pinner: Option<Pinner>,
     /// Enforces bandwidth limits.
     pub limiter: Arc<Limiter>,
-    _running: Worker<LimiterStop>,
+    _limiter_worker: Worker<LimiterStop>,
 }
 
 impl RemoteSession {
-    /// Opens the mirror of the project at `address`.
+    /// Opens the mirror of the project at `project_url`, and starts syncing.
     ///
     /// # Errors
-    /// `Denied` if this machine is not a device of the server; the first time also errors from reaching the
-    /// server.
+    /// `Denied` if this machine is not registered with the server. Opening a mirror for the first time can
+    /// also fail with network errors.
     pub fn open(
-        address: &RemoteAddress,
-        parts: MirrorParts,
+        project_url: &ProjectUrl,
+        deps: MirrorDeps,
         settings: MirrorSettings,
     ) -> Result<(Arc<Drive>, Self)> {
-        let MirrorParts { kept, drive: parts, fetched } = parts;
-        let server = RegisteredServer::load(&address.server)?;
-        let set = LimitTable::saved(&*parts.catalog)?;
-        let mode = set.network_mode;
-        let opened: Arc<OnceLock<Weak<Drive>>> = Arc::default();
-        let of = opened.clone();
-        let limiter = Limiter::with(set, move |file| {
-            let drive = of.get()?.upgrade()?;
-            drive.fetching()?.limit_of(file).map(Rate::new)
+        let MirrorDeps { local_catalog, drive: deps, fetch_store } = deps;
+        let server = RegisteredServer::load(&project_url.server)?;
+        let saved_limits = LimitTable::load(&*deps.catalog)?;
+        let mode = saved_limits.network_mode;
+        let drive_cell: Arc<OnceLock<Weak<Drive>>> = Arc::default();
+        let limiter_drive = drive_cell.clone();
+        let limiter = Limiter::with_fetch_limits(saved_limits, move |file| {
+            let drive = limiter_drive.get()?.upgrade()?;
+            drive.fetcher()?.rate_limit(file).map(Rate::new)
         });
-        let running = limiter.spawn()?;
-        let meter = BandwidthMeter::new(limiter.top().clone(), limiter.accounts().clone());
-        let http = Arc::new(server.origin(address.lasting_project(), Arc::new(meter))?);
+        let limiter_worker = limiter.spawn()?;
+        let meter = BandwidthMeter::new(limiter.root().clone(), limiter.accounts().clone());
+        let http = Arc::new(server.origin(project_url.stable_id(), Arc::new(meter))?);
         http.set_network_mode(mode);
         let counted = Arc::new(CountedOrigin::new(http.clone()));
         let origin: Arc<dyn Origin> = counted.clone();
-        let mut run = [0; 8];
-        (parts.random)(&mut run);
-        let run = u64::from_be_bytes(run);
-        let mirror = Arc::new(Mirror::open(kept, origin.clone(), || Clock::system().now(), run)?);
-        let placements = Arc::new(Placements::load(&*parts.catalog)?);
+        let mut run_id = [0; 8];
+        (deps.random)(&mut run_id);
+        let run_id = u64::from_be_bytes(run_id);
+        let mirror = Arc::new(Mirror::open(local_catalog, origin.clone(), || Clock::system().now(), run_id)?);
+        let placements = Arc::new(Placements::load(&*deps.catalog)?);
         let catalog = Arc::new(FilteredCatalog::new(mirror.clone(), placements.clone()));
-        let parts = DriveParts { catalog, ..parts };
-        let for_fetch = DriveParts {
-            chunks: fetched,
-            catalog: parts.catalog.clone(),
-            clock: parts.clock.clone(),
-            random: parts.random,
+        let deps = DriveDeps { catalog, ..deps };
+        let fetch_deps = DriveDeps {
+            chunks: fetch_store,
+            catalog: deps.catalog.clone(),
+            clock: deps.clock.clone(),
+            random: deps.random,
         };
-        let fetch = Fetch::start(origin.clone(), &for_fetch, settings.fetch)?;
-        let drive = Drive::open_remote(parts, settings.drive, fetch, placements)?;
+        let fetcher = Fetcher::start(origin.clone(), &fetch_deps, settings.fetch)?;
+        let drive = Drive::open_remote(deps, settings.drive, fetcher, placements)?;
         // Assigned only here, so it cannot fail.
-        let _ = opened.set(Arc::downgrade(&drive));
-        if let Some(fetch) = drive.fetching() {
-            fetch.set_network_mode(mode);
+        let _ = drive_cell.set(Arc::downgrade(&drive));
+        if let Some(fetcher) = drive.fetcher() {
+            fetcher.set_network_mode(mode);
             let limiter = limiter.clone();
-            fetch.set_sending_times(Box::new(move || limiter.sends_again_at()));
+            fetcher.set_sending_schedule(Box::new(move || limiter.uploads_resume_at()));
         }
         let device = server.device.clone();
-        let label: Label = Box::new(move |at| format!("conflict from {device}, {}", day(at)));
+        let label: LabelFn = Box::new(move |at| format!("conflict from {device}, {}", format_day(at)));
         let device = server.device.clone();
-        let recovered: Label = Box::new(move |at| format!("Recovered from {device}, {}", day(at)));
+        let recovery_folder: LabelFn =
+            Box::new(move |at| format!("Recovered from {device}, {}", format_day(at)));
         let actor = actor::server();
-        let parts = SyncParts::new(drive.clone(), mirror.clone(), origin, actor);
-        let follower = FeedFollower::start(parts.clone())?;
-        let pusher =
-            Pusher::start(parts.clone(), ConflictSettings { label, recovered, policy: settings.policy })?;
-        let pinner = if settings.keeps_pinned { Pinner::start(drive.clone())? } else { None };
+        let deps = SyncDeps::new(drive.clone(), mirror.clone(), origin, actor);
+        let follower = FeedFollower::start(deps.clone())?;
+        let pusher = Pusher::start(
+            deps.clone(),
+            ConflictSettings { label, recovery_folder, policy: settings.policy },
+        )?;
+        let pinner = if settings.fetch_pinned { Pinner::start(drive.clone())? } else { None };
         let session = Self {
             device: server.device,
             server: server.url,
             mirror,
-            parts,
+            deps,
             publication: OnceLock::new(),
             peers: OnceLock::new(),
             http,
@@ -141,44 +149,47 @@ impl RemoteSession {
             pusher,
             pinner,
             limiter,
-            _running: running,
+            _limiter_worker: limiter_worker,
         };
         Ok((drive, session))
     }
 
-    /// Publishes a local folder in the project until the session ends.
+    /// Publishes a local folder in the project for the rest of the session.
     ///
     /// # Errors
-    /// `Denied` if the user may only read; `Conflict` if a folder is published already; errors from starting
-    /// threads.
+    /// `Denied` if the user has read-only access, `Conflict` if a folder is already published, and errors
+    /// from spawning threads.
     pub fn publish(&self, settings: PublishSettings) -> Result<()> {
         if !self.is_writable() {
-            return Err(Error::denied("this user may only read"));
+            return Err(Error::denied("this user has read-only access"));
         }
-        let publication = Publication::start(self.parts.clone(), settings)?;
+        let publication = Publication::start(self.deps.clone(), settings)?;
         let published = self.publication.set(publication);
         published.map_err(|_| {
-            let what = "another folder is published with this data directory";
-            Error::conflict(what).advise("choose another directory with --data")
+            let message = "this data directory is already publishing another folder";
+            Error::conflict(message).with_hint("choose another directory with --data")
         })
     }
 
-    /// Exchanges chunks of the mirror that `jobs` maintain with its peers, and listens for them from `port`
-    /// on. The directory `data` keeps their list and a certificate. Must run on a tokio runtime.
-    pub fn meet_peers(&self, jobs: &Maintenance, data: &Path, port: u16) -> Result<()> {
-        self.http.keep_peers_in(data, Clock::system());
-        let given = Arc::new(GivenChunks::new(jobs, self.publication.get(), random::fill));
-        let socket = PeerSocket::start(&self.http, Some(given.clone()), random::jitter)?;
-        let pace = Arc::new(BandwidthMeter::new(self.limiter.top().clone(), self.limiter.accounts().clone()));
-        let parts = DirectParts { given, pace, origin: self.http.clone(), server: self.server.clone() };
-        // A mount works without it, and still takes chunks.
-        let listener = DirectServer::start(data, port, parts)
+    /// Starts exchanging the chunks of the mirror behind `maintenance` with peers, listening on the first
+    /// free port starting at `port`. The peer list and a certificate are stored in the directory `data`. Must
+    /// be called on a tokio runtime.
+    pub fn start_peer_exchange(&self, maintenance: &Maintenance, data: &Path, port: u16) -> Result<()> {
+        self.http.persist_peers_in(data, Clock::system());
+        let served = Arc::new(ServedChunks::new(maintenance, self.publication.get(), random::fill));
+        let socket = PeerSocket::start(&self.http, Some(served.clone()), random::jitter)?;
+        let limiter =
+            Arc::new(BandwidthMeter::new(self.limiter.root().clone(), self.limiter.accounts().clone()));
+        let deps =
+            PeerServerDeps { served, limiter, origin: self.http.clone(), server_url: self.server.clone() };
+        // Without a listener the mount still works, and can still download chunks from peers.
+        let listener = PeerServer::start(data, port, deps)
             .inspect_err(|error| tracing::warn!(%error, "cannot listen for peers"));
         self.peers.get_or_init(|| (socket, listener.ok()));
         Ok(())
     }
 
-    /// Returns from where chunks have come, if this device has peers.
+    /// Returns the peers and where chunks came from, if peer-to-peer transfers are enabled.
     pub fn peers(&self) -> Option<PeersStatus> {
         self.peers.get().map(|_| self.http.peers().status())
     }
@@ -198,28 +209,30 @@ impl RemoteSession {
         &self.server
     }
 
-    /// Returns how often the connection to the server was lost since the start.
+    /// Returns the number of times that the connection to the server has been lost since startup.
     pub fn disconnects(&self) -> u64 {
         self.follower.disconnects()
     }
 
-    /// Returns when the mirror was last known to have all changes of the server, if that was since the start.
+    /// Returns when the mirror was last known to be fully caught up with the server, or `None` if it has not
+    /// been since startup.
     pub fn synced_at(&self) -> Option<Timestamp> {
         self.follower.synced_at()
     }
 
-    /// Returns why the server could not be reached at the last attempt, or `None` if it could, and in offline
+    /// Returns why the last attempt to reach the server failed. Returns `None` if it succeeded, or in offline
     /// mode.
-    pub fn trouble(&self) -> Option<String> {
-        if self.network_mode() == NetworkMode::Offline { None } else { self.follower.trouble() }
+    pub fn connection_error(&self) -> Option<String> {
+        if self.network_mode() == NetworkMode::Offline { None } else { self.follower.last_error() }
     }
 
-    /// Returns why files cannot be changed yet: the server has granted no ids for new ones.
-    pub fn id_trouble(&self) -> Option<String> {
-        self.follower.id_trouble()
+    /// Returns an explanation if files cannot be changed yet because the server has not granted any IDs for
+    /// new nodes.
+    pub fn id_grant_error(&self) -> Option<String> {
+        self.follower.last_id_error()
     }
 
-    /// Returns the name and the counters of each kind of call to the server.
+    /// Returns the name and counters for each kind of call to the server.
     pub fn calls(&self) -> impl Iterator<Item = (&'static str, &CallCounts)> {
         self.origin.calls()
     }
@@ -231,55 +244,58 @@ impl RemoteSession {
 
     /// Changes the network mode.
     pub fn set_network_mode(&self, drive: &Drive, mode: NetworkMode) {
-        // The connection must be closed before the others learn about it, and open before they retry.
+        // Switch the connection first. When going offline, it must be closed before the other components
+        // learn of the change. When going online, it must be open before they retry.
         self.http.set_network_mode(mode);
-        if let Some(fetch) = drive.fetching() {
-            fetch.set_network_mode(mode);
+        if let Some(fetcher) = drive.fetcher() {
+            fetcher.set_network_mode(mode);
         }
         self.follower.retry_now();
         self.pusher.retry_now();
     }
 
-    /// Returns the server's state of the project, including hidden names.
-    pub fn known(&self) -> &dyn Catalog {
+    /// Returns the unfiltered local catalog of the project, including entries hidden by rules.
+    pub fn unfiltered_catalog(&self) -> &dyn Catalog {
         self.mirror.local()
     }
 
-    /// Returns the client of the server.
+    /// Returns the client for the server.
     pub fn origin(&self) -> &dyn Origin {
         &*self.origin
     }
 
-    /// Returns the same client for reports, whose calls are not counted.
+    /// Returns the underlying HTTP client, whose calls are not counted in the metrics. Used for status
+    /// reports.
     pub fn http(&self) -> &HttpOrigin {
         &self.http
     }
 
-    /// Replaces the rules of this device, here and at the server, if their version is still `was`.
+    /// Replaces this device's rules, both locally and on the server, provided that their version is still
+    /// `expected_version`.
     ///
     /// # Errors
-    /// Errors from [`Origin::set_rules`] and of the index.
-    pub fn set_rules(&self, drive: &Drive, was: u64, text: &str) -> Result<RulesRecord> {
+    /// Errors from [`Origin::set_rules`], and index errors.
+    pub fn set_rules(&self, drive: &Drive, expected_version: u64, text: &str) -> Result<RulesRecord> {
         let update = drive.begin_rules_update();
-        let ruled = self.origin.set_rules(None, was, text)?;
-        update.adopt(&ruled, self.mirror.local())?;
-        Ok(ruled)
+        let record = self.origin.set_rules(None, expected_version, text)?;
+        update.apply(&record, self.mirror.local())?;
+        Ok(record)
     }
 
-    /// Stops both directions.
-    pub fn end(&self) {
+    /// Stops syncing in both directions.
+    pub fn stop(&self) {
         self.pusher.stop();
         if let Some((socket, listener)) = self.peers.get() {
-            listener.iter().for_each(DirectServer::end);
-            socket.end();
+            listener.iter().for_each(PeerServer::stop);
+            socket.stop();
         }
         if let Some(publication) = self.publication.get() {
-            publication.end();
+            publication.stop();
         }
-        // This ends all calls to the server. If they ended earlier, the follower would take that for a lost
-        // connection.
-        self.follower.end();
-        self.pinner.iter().for_each(Pinner::end);
-        self.pusher.end();
+        // Stopping the follower cancels all calls to the server. If they were canceled any earlier, the
+        // follower would mistake that for a lost connection.
+        self.follower.stop();
+        self.pinner.iter().for_each(Pinner::stop);
+        self.pusher.shut_down();
     }
 }

@@ -1,34 +1,36 @@
-//! Links to rooms, and the servers that they name. A link vouches for a certificate that no authority has
-//! signed, so its receiver needs no set-up. Source: `docs/design/room-keys.md`.
+//! Room links and the servers they point to.
+//!
+//! A link can pin a certificate that no CA has signed, so the receiver needs no setup. See
+//! `docs/design/room-keys.md`.
 
 use super::super::access::running;
-use super::super::team_server::{RunningServer, TeamServer};
-use crate::actor::host_name;
-use crate::remote::certificates::trusted;
-use crate::remote::credentials::{RegisteredServer, server_of};
+use super::super::api_server::{ApiServer, RunningServer};
+use larder_client::room::RoomCode;
+use larder_client::{ApiClient, Credentials, UntrustedCertificate};
 use larder_core::{Error, Result, hex};
-use larder_http::tls::FINGERPRINT;
-use larder_remote::room::RoomCode;
-use larder_remote::{ApiClient, Credentials, DistrustedCertificate};
+use larder_daemon::actor::host_name;
+use larder_daemon::remote::certificates::parse_trust_anchors;
+use larder_daemon::remote::credentials::{RegisteredServer, parse_server_url};
+use larder_server::tls::FINGERPRINT_PREFIX;
 use qrcodegen::{QrCode, QrCodeEcc};
 use std::net::UdpSocket;
 
-/// The parameter of a link with the fingerprint.
-const CERTIFICATE: &str = "certificate=";
-/// The light border of a QR code, in modules. The standard has four, but two are enough on a screen.
-const BORDER: i32 = 2;
+/// The query parameter that carries the certificate fingerprint.
+const CERTIFICATE_PARAM: &str = "certificate=";
+/// Width of a QR code's quiet zone, in modules. The standard asks for four, but two are enough on a screen.
+const QUIET_ZONE: i32 = 2;
 
-/// A server, as a link names it.
+/// The server that a room link points to.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct RoomServer {
     pub(super) url: String,
-    /// The hexadecimal digits of the certificate to trust in place of the system's.
+    /// Hex fingerprint of the certificate to trust instead of the system's CAs.
     fingerprint: Option<String>,
     /// True if this machine has no account there.
     pub(super) is_guest: bool,
 }
 
-/// A room as a user names it: by its code, or by a link.
+/// A room as specified by the user, either by code or by link.
 pub(super) struct RoomAddress {
     pub(super) code: RoomCode,
     pub(super) server: Option<RoomServer>,
@@ -44,106 +46,120 @@ impl RoomAddress {
             return Ok(Self { code: text.parse()?, server: None });
         };
         let Some((room, words)) = rest.split_once('#') else {
-            return Err(Error::invalid("the link lacks the four words after #").advise("put it in quotes"));
+            return Err(
+                Error::invalid("the link is missing the four words after #").with_hint("put it in quotes")
+            );
         };
         let (number, query) = room.split_once('?').unwrap_or((room, ""));
-        let fingerprint = query.split('&').find_map(|pair| pair.strip_prefix(CERTIFICATE)).map(str::to_owned);
-        if fingerprint.as_ref().is_some_and(|digits| hex::bytes(digits).is_none_or(|hash| hash.len() != 32)) {
-            return Err(Error::invalid("the link is damaged: its certificate needs 64 hexadecimal digits"));
+        let fingerprint =
+            query.split('&').find_map(|pair| pair.strip_prefix(CERTIFICATE_PARAM)).map(str::to_owned);
+        if fingerprint.as_ref().is_some_and(|digits| hex::decode(digits).is_none_or(|hash| hash.len() != 32))
+        {
+            return Err(Error::invalid(
+                "the link is damaged: its certificate fingerprint must be 64 hexadecimal digits",
+            ));
         }
-        let url = server_of(url)?;
-        let server = RoomServer { is_guest: !RegisteredServer::is_known(&url), url, fingerprint };
+        let url = parse_server_url(url)?;
+        let server = RoomServer { is_guest: !RegisteredServer::is_registered(&url), url, fingerprint };
         Ok(Self { code: format!("{number}-{words}").parse()?, server: Some(server) })
     }
 }
 
 impl RoomServer {
-    /// Returns `server` as other machines reach it.
+    /// Returns `server` with the URL that other machines use to reach it.
     ///
     /// # Errors
-    /// `Unavailable` if no server runs for the drive on this machine.
-    pub(super) fn for_sender(server: &TeamServer) -> Result<Self> {
-        let digits = |text: Option<&str>| Some(text?.strip_prefix(FINGERPRINT)?.replace(':', ""));
+    /// `Unavailable` if no server is running for the local drive.
+    pub(super) fn for_sender(server: &ApiServer) -> Result<Self> {
+        let digits = |text: Option<&str>| Some(text?.strip_prefix(FINGERPRINT_PREFIX)?.replace(':', ""));
         if let Some(RegisteredServer { url, ca, .. }) = server.login() {
             return Ok(Self { url: url.clone(), fingerprint: digits(ca.as_deref()), is_guest: false });
         }
         let RunningServer { url, public_url, fingerprint } = running(server)?;
         let fingerprint = digits(fingerprint.as_deref());
         Ok(match public_url {
-            // A proxy may show another certificate there.
+            // A proxy may present a different certificate at the public URL.
             Some(url) => {
-                let fingerprint = fingerprint.filter(|own| distrusted_at(&url).as_ref() == Some(own));
+                let fingerprint = fingerprint
+                    .filter(|own_fingerprint| untrusted_fingerprint(&url).as_ref() == Some(own_fingerprint));
                 Self { url, fingerprint, is_guest: false }
             }
-            None => Self { url: with_address(url), fingerprint, is_guest: false },
+            None => Self { url: with_ip_address(url), fingerprint, is_guest: false },
         })
     }
 
     pub(super) fn link(&self, code: &RoomCode) -> String {
-        let query = self.fingerprint.as_ref().map(|digits| format!("?{CERTIFICATE}{digits}"));
+        let query = self.fingerprint.as_ref().map(|digits| format!("?{CERTIFICATE_PARAM}{digits}"));
         code.link(&self.url, &query.unwrap_or_default())
     }
 
-    /// Returns a connection of this device if it is logged in there, and otherwise that of a guest.
+    /// Connects as this device if it is logged in to the server, and as a guest otherwise.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged log-in; errors from starting a thread.
+    /// `Corrupt` if the saved login is damaged; errors from starting a thread.
     pub(super) fn connection(&self) -> Result<ApiClient> {
         if !self.is_guest {
             return RegisteredServer::load(&self.url)?.connection();
         }
-        let fingerprint = self.fingerprint.as_ref().map(|digits| format!("{FINGERPRINT}{digits}"));
-        ApiClient::new(&self.url, &Credentials::Guest, trusted(fingerprint.as_deref())?)
+        let fingerprint = self.fingerprint.as_ref().map(|digits| format!("{FINGERPRINT_PREFIX}{digits}"));
+        ApiClient::new(&self.url, &Credentials::Guest, parse_trust_anchors(fingerprint.as_deref())?)
     }
 
-    /// Returns `server` for a receiver, who needs no account at the drive on this machine.
+    /// Returns `server` for use by a receiver. For the local drive, the receiver joins as a guest, and so
+    /// needs no account.
     ///
     /// # Errors
-    /// `Unavailable` if no server runs for that drive.
-    pub(super) fn for_receiver(server: &TeamServer) -> Result<Self> {
+    /// `Unavailable` if no server is running for the local drive.
+    pub(super) fn for_receiver(server: &ApiServer) -> Result<Self> {
         if server.login().is_some() {
             return Self::for_sender(server);
         }
         let RunningServer { url, fingerprint, .. } = running(server)?;
-        Ok(Self { url, fingerprint: fingerprint.map(|text| text.replace(FINGERPRINT, "")), is_guest: true })
+        Ok(Self {
+            url,
+            fingerprint: fingerprint.map(|text| text.replace(FINGERPRINT_PREFIX, "")),
+            is_guest: true,
+        })
     }
 }
 
-/// Returns a note about a `link` whose certificate no browser knows.
-pub(super) fn note_on_certificate(link: &str) -> Option<&'static str> {
-    link.contains(CERTIFICATE)
-        .then_some("a browser first warns of this server's certificate: choose Advanced, then Proceed")
+/// Returns a warning if `link` pins a certificate that browsers do not trust.
+pub(super) fn certificate_warning(link: &str) -> Option<&'static str> {
+    link.contains(CERTIFICATE_PARAM)
+        .then_some("browsers will warn about this server's certificate: choose Advanced, then Proceed")
 }
 
 /// Returns the fingerprint of the certificate at `url`, if this machine does not trust it.
-fn distrusted_at(url: &str) -> Option<String> {
+fn untrusted_fingerprint(url: &str) -> Option<String> {
     let client = ApiClient::new(url, &Credentials::Guest, Vec::new()).ok()?;
     let error = client.json::<serde_json::Value>(http::Method::GET, "/status.php", Vec::new()).err()?;
-    DistrustedCertificate::from_error(&error).map(|shown| hex::digits(&shown.fingerprint))
+    UntrustedCertificate::from_error(&error).map(|presented| hex::encode(&presented.fingerprint))
 }
 
-/// Replaces the name of this machine in `url`, which phones do not know, by its address in the network.
-fn with_address(url: String) -> String {
-    let own = UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
-        // It only chooses the route, and sends nothing. Source of the address: RFC 5737.
+/// Replaces this machine's hostname in `url` with its IP address, because phones cannot resolve the hostname.
+fn with_ip_address(url: String) -> String {
+    let local = UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
+        // Connecting a UDP socket only selects a route and sends nothing. The address is from RFC 5737.
         socket.connect("192.0.2.1:9")?;
         socket.local_addr()
     });
     let name = host_name();
-    match own {
-        Ok(own) if !name.contains('.') => url.replace(&format!("://{name}:"), &format!("://{}:", own.ip())),
+    match local {
+        Ok(local) if !name.contains('.') => {
+            url.replace(&format!("://{name}:"), &format!("://{}:", local.ip()))
+        }
         _ => url,
     }
 }
 
-/// Returns `link` as a QR code for a terminal: black on white, with two modules in each letter.
+/// Renders `link` as a QR code for the terminal: black on white, with two modules per character.
 pub(super) fn qr_code(link: &str) -> String {
     let Ok(code) = QrCode::encode_text(link, QrCodeEcc::Low) else { return String::new() };
-    let all = -BORDER..code.size() + BORDER;
+    let coordinates = -QUIET_ZONE..code.size() + QUIET_ZONE;
     let mut text = "\n".to_owned();
-    for y in all.clone().step_by(2) {
+    for y in coordinates.clone().step_by(2) {
         text += "  \x1b[38;5;16;48;5;231m";
-        text.extend(all.clone().map(|x| match (code.get_module(x, y), code.get_module(x, y + 1)) {
+        text.extend(coordinates.clone().map(|x| match (code.get_module(x, y), code.get_module(x, y + 1)) {
             (true, true) => '█',
             (true, false) => '▀',
             (false, true) => '▄',
@@ -160,18 +176,20 @@ mod tests {
     use larder_testkit::fuzz_text;
 
     #[test]
-    fn no_link_panics_and_valid_ones_come_back() {
-        let long =
-            format!("https://box:1/drive/rooms/4827?{CERTIFICATE}{}#apple-fox-river-stone", "ab".repeat(32));
+    fn links_round_trip_and_never_panic() {
+        let long = format!(
+            "https://box:1/drive/rooms/4827?{CERTIFICATE_PARAM}{}#apple-fox-river-stone",
+            "ab".repeat(32)
+        );
         let links = [long.as_str(), "http://box/rooms/4827#apple-fox-river-stone"];
         for link in links {
             let RoomAddress { code, server } = RoomAddress::parse(link).expect("the link is valid");
-            assert_eq!(server.expect("it names a server").link(&code), link);
+            assert_eq!(server.expect("the link names a server").link(&code), link);
         }
-        for wrong in
+        for invalid in
             ["https://box/rooms/4827", "ftp://box/rooms/1#fox-fox-fox-fox", &long.replace("abab", "")]
         {
-            assert!(RoomAddress::parse(wrong).is_err(), "{wrong}");
+            assert!(RoomAddress::parse(invalid).is_err(), "{invalid}");
         }
         fuzz_text(&links, |text| RoomAddress::parse(text).is_ok());
     }

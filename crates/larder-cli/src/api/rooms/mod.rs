@@ -1,5 +1,6 @@
-//! `larder send` and `larder receive`: hand files from person to person, through a room at a server.
-//! `larder_remote::room` does the work. `link` has the links to rooms.
+//! `larder send` and `larder receive`: transfer files between people through a room on a server.
+//!
+//! `larder_client::room` implements the transfer, and `link` handles room links.
 
 mod link;
 mod receive;
@@ -8,20 +9,21 @@ mod send;
 pub use receive::ReceiveArgs;
 pub use send::SendArgs;
 
-use crate::actor;
-use crate::cli::context::CliContext;
-use crate::cli::output::{count, size};
-use crate::cli::progress::Bar;
-use crate::cli::{escape, interruption, output};
-use crate::clock::tick;
-use crate::config::paths::config_directory;
-use crate::random;
+use super::api_server::ServerOption;
+use crate::context::CliContext;
+use crate::output::{count, size};
+use crate::progress::Bar;
+use crate::{escape, interruption, output};
 use clap::Args;
-use larder_core::{Error, Result};
-use larder_messages::RoomTransfer;
-use larder_remote::ApiClient;
-use larder_remote::room::{RoomEvent, RoomSettings};
-use larder_remote::transfer::TransferParts;
+use larder_client::ApiClient;
+use larder_client::room::{RoomEvent, RoomSettings};
+use larder_client::transfer::TransferDeps;
+use larder_core::{Error, ErrorCode, Result};
+use larder_daemon::actor;
+use larder_daemon::clock::tick;
+use larder_daemon::config::paths::config_directory;
+use larder_daemon::random;
+use larder_rest_proto::RoomTransfer;
 use link::RoomServer;
 use serde_json::json;
 use std::io::{IsTerminal, Write};
@@ -29,84 +31,95 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The file with the secret that makes a command the same participant after a kill.
+/// The file with the secret that lets a restarted command rejoin as the same participant.
 const SECRET_FILE: &str = "room-secret";
-/// The error after a signal.
-const INTERRUPTED: &str = "interrupted";
 
-/// What both ends can choose.
+/// Options that `send` and `receive` share.
 #[derive(Args, Debug)]
 struct RoomOptions {
-    /// Name that the other side sees [default: that of your account]
+    /// Name to show to the other side [default: your account name]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Also work with programs that sign nothing, and send without end-to-end encryption. The server can then
-    /// read and change the files
+    /// Disable end-to-end encryption, for clients that do not support it. The server can then read and modify
+    /// the files
     #[arg(long)]
     plain: bool,
-    /// Wait for a lost server as long as it takes, and not for ten minutes
+    /// Keep retrying if the server becomes unreachable, instead of giving up after ten minutes
     #[arg(long)]
     wait: bool,
+    /// Server to use, which this machine must be logged in to [default: the local drive, or else the server
+    /// of the last login]
+    #[arg(long, value_name = "URL")]
+    server: Option<String>,
+}
+
+impl RoomOptions {
+    /// Returns the chosen server. Rooms never need a password, so these commands have no `--code`.
+    fn server(&self) -> ServerOption {
+        ServerOption::default().or(self.server.as_deref())
+    }
 }
 
 /// A command that is about to enter a room.
-struct Visit<'a> {
+struct RoomSession<'a> {
     context: &'a CliContext,
     options: &'a RoomOptions,
     server: &'a RoomServer,
-    /// Gets each event after it was printed.
-    watch: &'a dyn Fn(&RoomEvent<'_>),
+    /// Called with each event after it has been printed.
+    on_event: &'a dyn Fn(&RoomEvent<'_>),
 }
 
-impl Visit<'_> {
-    /// Does `work` until it ends or the user interrupts it, and prints what happens.
+impl RoomSession<'_> {
+    /// Runs `work` until it finishes or the user interrupts it, printing events along the way.
     ///
     /// # Errors
-    /// `Unavailable` after a signal; errors of `work`.
+    /// `Unavailable` after a signal; errors from `work`.
     fn run(
         &self,
         client: ApiClient,
         work: impl FnOnce(&ApiClient, RoomSettings<'_>) -> Result<()>,
     ) -> Result<()> {
         let client = Arc::new(client);
-        let ended = client.clone();
-        let was_interrupted = interruption::end_calls(Box::new(move || ended.end()))?;
+        let to_cancel = client.clone();
+        let was_interrupted = interruption::cancel_on_signal(Box::new(move || to_cancel.shut_down()))?;
         let bar = Bar::default();
-        // Without a name, the server shows that of the account.
-        let guest = self.server.is_guest.then(|| actor::name_of(actor::ids().0));
+        // If no name is given, the server shows the account name.
+        let guest_name = self.server.is_guest.then(|| actor::user_name(actor::ids().0));
         let settings = RoomSettings {
-            name: self.options.name.as_deref().or(guest.as_deref()).unwrap_or_default(),
+            name: self.options.name.as_deref().or(guest_name.as_deref()).unwrap_or_default(),
             secret: secret(),
             is_plain: self.options.plain,
-            waits: self.options.wait,
+            wait_forever: self.options.wait,
             random: random::fill,
             notify: &|event| {
-                bar.end();
+                bar.clear();
                 self.print(&event);
-                (self.watch)(&event);
+                (self.on_event)(&event);
             },
-            parts: TransferParts { report: &|step| bar.show(step), tick, jitter: random::jitter },
+            deps: TransferDeps { report: &|step| bar.show(step), tick, jitter: random::jitter },
         };
         let outcome = work(&client, settings);
-        bar.end();
+        bar.clear();
         if outcome.is_err() && was_interrupted.load(Ordering::Relaxed) {
-            let advice = "what has arrived is kept: if the same files are sent again, only the rest moves";
-            return Err(Error::unavailable(INTERRUPTED).advise(advice));
+            let hint = "partial data is kept: send the same files again to resume";
+            return Err(Error::unavailable("interrupted").with_code(ErrorCode::Interrupted).with_hint(hint));
         }
-        outcome.map_err(in_one_line)
+        outcome.map_err(escape_newlines)
     }
 
-    /// Prints a line, or a line of JSON with the field `event`.
+    /// Prints an event as text, or as a line of JSON with an `event` field.
     fn print(&self, event: &RoomEvent<'_>) {
-        // Names and reasons come from others, who must not add lines of their own.
+        // Names and reasons come from other participants, so escape them to prevent line injection.
         let print = |line: String, value| self.context.print(&escape::line(&line), &value);
         match *event {
             RoomEvent::Offered { code, offer } => {
                 let link = self.server.link(code);
-                let note = super::team_server::note_on(&link).or_else(|| link::note_on_certificate(&link));
-                let mut text = format!("Offering {}\n\n  Code  {code}\n  Link  {link}\n\n", described(offer));
+                let note =
+                    super::api_server::link_warning(&link).or_else(|| link::certificate_warning(&link));
+                let mut text =
+                    format!("Offering {}\n\n  Code  {code}\n  Link  {link}\n\n", describe_offer(offer));
                 text += &format!("Open the link in a browser, or run:\n  larder receive '{link}'\n");
-                text += &format!("Where this server is known:\n  larder receive {code}");
+                text += &format!("On a machine that is logged in to this server:\n  larder receive {code}");
                 text.extend(note.map(|note| format!("\nNote: {note}")));
                 let value = json!({
                     "event": "offered",
@@ -117,7 +130,7 @@ impl Visit<'_> {
                     "note": note,
                 });
                 self.context.print(&text, &value);
-                if !self.context.common.json && std::io::stdout().is_terminal() {
+                if !self.context.options.json && std::io::stdout().is_terminal() {
                     output::print(&link::qr_code(&code.link(&self.server.url, "")));
                 }
             }
@@ -125,22 +138,23 @@ impl Visit<'_> {
                 let privacy = if transfer.sealed {
                     "end-to-end encrypted"
                 } else {
-                    "not end-to-end encrypted: the operator of the server could read it"
+                    "not end-to-end encrypted: the server's operator could read it"
                 };
                 let value = json!({ "event": "accepted", "other": other, "encrypted": transfer.sealed });
-                print(format!("Transfer of {} with {other}, {privacy}", described(transfer)), value);
+                print(format!("Transfer of {} with {other}, {privacy}", describe_offer(transfer)), value);
             }
             RoomEvent::Delivered { other, is_verified } => {
-                let how = if is_verified { "has received and verified" } else { "has downloaded" };
+                let verb = if is_verified { "has received and verified" } else { "has downloaded" };
                 print(
-                    format!("{other} {how} it"),
+                    format!("{other} {verb} it"),
                     json!({ "event": "delivered", "other": other, "verified": is_verified }),
                 );
             }
-            RoomEvent::Failed { other, why } => {
-                let line =
-                    format!("It has not arrived at {other}: {why}. The code still works; Ctrl-C ends it");
-                print(line, json!({ "event": "failed", "other": other, "why": why }));
+            RoomEvent::Failed { other, reason } => {
+                let line = format!(
+                    "Transfer to {other} failed: {reason}. The code still works; press Ctrl-C to stop"
+                );
+                print(line, json!({ "event": "failed", "other": other, "why": reason }));
             }
             RoomEvent::Stored { path, transfer, received_bytes } => {
                 let path = path.display().to_string();
@@ -157,31 +171,32 @@ impl Visit<'_> {
 }
 
 /// Escapes line breaks in an error. It may contain text from other participants.
-fn in_one_line(error: Error) -> Error {
-    let what = error.to_string();
-    if !what.contains('\n') {
+fn escape_newlines(error: Error) -> Error {
+    let message = error.to_string();
+    if !message.contains('\n') {
         return error;
     }
-    let line = Error::new(error.kind(), escape::line(&what));
+    let line = Error::new(error.kind(), escape::line(&message)).with_code(error.code());
     match error.hint() {
-        Some(hint) => line.advise(hint.to_owned()),
+        Some(hint) => line.with_hint(hint.to_owned()),
         None => line,
     }
 }
 
-/// Returns the name and the size of what is offered.
-fn described(offer: &RoomTransfer) -> String {
+/// Formats the name and size of an offer.
+fn describe_offer(offer: &RoomTransfer) -> String {
     let files = if offer.file_count == 0 { String::new() } else { count(offer.file_count, "file") + ", " };
     format!("{} ({files}{})", escape::line(&offer.filename), size(offer.file_size))
 }
 
-/// Returns the secret of this user. If it cannot be kept, each command is a new participant, which works too.
+/// Returns this user's room secret. If the secret cannot be saved, each command joins as a new participant,
+/// which still works.
 fn secret() -> [u8; 32] {
-    let new = random::array();
-    let Some(folder) = config_directory() else { return new };
+    let generated = random::array();
+    let Some(folder) = config_directory() else { return generated };
     let path = folder.join(SECRET_FILE);
     let mut options = std::fs::File::options();
     options.write(true).create_new(true).mode(0o600);
-    let _ = std::fs::create_dir_all(folder).and_then(|()| options.open(&path)?.write_all(&new));
-    std::fs::read(path).ok().and_then(|kept| kept.try_into().ok()).unwrap_or(new)
+    let _ = std::fs::create_dir_all(folder).and_then(|()| options.open(&path)?.write_all(&generated));
+    std::fs::read(path).ok().and_then(|saved| saved.try_into().ok()).unwrap_or(generated)
 }

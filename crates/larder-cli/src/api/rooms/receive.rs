@@ -1,58 +1,64 @@
-//! `larder receive`: gets what a sender offers in a room.
+//! `larder receive`: downloads the files offered in a room.
 
-use super::super::team_server::ServerOption;
 use super::link::{RoomAddress, RoomServer};
-use super::{RoomOptions, Visit};
-use crate::cli::context::CliContext;
+use super::{RoomOptions, RoomSession};
+use crate::context::CliContext;
 use clap::Args;
+use larder_client::room::receive;
 use larder_core::{Error, Result};
-use larder_remote::room::receive;
 use std::path::Path;
 use std::process::ExitCode;
 
-/// Receive what another person sends, by its code or its link
+/// Receive files that someone is sending, by code or link
 ///
-/// With a link, this machine needs no account. After an interruption, the same command receives only what is
-/// missing. Files appear once all of them are verified, and never replace others.
+/// With a link, you do not need an account. If the transfer is interrupted, run the same command again to
+/// resume it. Files appear once all of them are verified, and never overwrite existing files.
 #[derive(Args, Debug)]
 #[command(override_usage = "larder receive [OPTIONS] <CODE|LINK> [DIR]")]
 pub struct ReceiveArgs {
-    /// The code or the link, and then perhaps the folder for the files [default: the current directory]
+    /// Room code or link, optionally followed by a destination folder [default: the current directory]
     #[arg(value_name = "CODE|LINK", required = true)]
     words: Vec<String>,
     #[command(flatten)]
     options: RoomOptions,
-    #[command(flatten)]
-    server: ServerOption,
 }
 
 impl ReceiveArgs {
-    /// Receives the files, and prints where they are.
+    /// Receives the files and prints where they were saved.
     ///
     /// # Errors
-    /// `Invalid` for what is not a code; errors from [`receive`].
+    /// `Invalid` for a malformed code; errors from [`receive`].
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let (RoomAddress { code, server }, dir) = split(&self.words)?;
+        let (RoomAddress { code, server }, dir) = parse_room_and_folder(&self.words)?;
         let server = match server {
             Some(server) => server,
-            None => self.server.find(context).and_then(|known| RoomServer::for_receiver(&known)).map_err(
-                |error| {
-                    error.advise("a code needs a server that this machine knows: use the link in its place")
-                },
-            )?,
+            None => self
+                .options
+                .server()
+                .find(context)
+                .and_then(|api_server| RoomServer::for_receiver(&api_server))
+                .map_err(|error| {
+                    error.with_hint(
+                        "a code only works if this machine is logged in to the server: use the link \
+                             instead",
+                    )
+                })?,
         };
-        let visit = Visit { context, options: &self.options, server: &server, watch: &|_| {} };
-        visit.run(server.connection()?, |client, settings| receive(client, settings, code, dir))?;
+        let session = RoomSession { context, options: &self.options, server: &server, on_event: &|_| {} };
+        session.run(server.connection()?, |client, settings| receive(client, settings, code, dir))?;
         Ok(ExitCode::SUCCESS)
     }
 }
 
-/// Returns the room and the folder. A code that is typed with spaces is several arguments.
-fn split(words: &[String]) -> Result<(RoomAddress, &Path)> {
-    let (last, before) = words.split_last().ok_or_else(|| Error::invalid("the code is missing"))?;
-    match RoomAddress::parse(&before.join(" ")) {
+/// Splits the arguments into a room and a destination folder. A code typed with spaces spans several
+/// arguments.
+fn parse_room_and_folder(words: &[String]) -> Result<(RoomAddress, &Path)> {
+    let (last, leading) = words.split_last().ok_or_else(|| Error::invalid("the code is missing"))?;
+    match RoomAddress::parse(&leading.join(" ")) {
         Ok(address) => Ok((address, Path::new(last))),
-        Err(error) if before.len() == 1 && (before[0].contains('-') || before[0].contains('/')) => Err(error),
+        Err(error) if leading.len() == 1 && (leading[0].contains('-') || leading[0].contains('/')) => {
+            Err(error)
+        }
         Err(_) => Ok((RoomAddress::parse(&words.join(" "))?, Path::new("."))),
     }
 }
@@ -62,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_folder_follows_the_four_words() {
+    fn folder_argument_follows_the_four_word_code() {
         for (line, expected) in [
             ("4827-apple-fox-river-stone", Some(".")),
             ("4827 Apple fox river stone", Some(".")),
@@ -72,7 +78,11 @@ mod tests {
             ("4827 apple", None),
         ] {
             let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-            assert_eq!(split(&words).ok().map(|(_, dir)| dir), expected.map(Path::new), "{line}");
+            assert_eq!(
+                parse_room_and_folder(&words).ok().map(|(_, dir)| dir),
+                expected.map(Path::new),
+                "{line}"
+            );
         }
     }
 }

@@ -1,94 +1,92 @@
 //! `larder send`: offers files in a room.
 
 use super::super::access::ProjectAccess;
-use super::super::team_server::ServerOption;
 use super::link::{RoomAddress, RoomServer};
-use super::{RoomOptions, Visit};
-use crate::cli::context::CliContext;
-use crate::cli::escape;
+use super::{RoomOptions, RoomSession};
+use crate::context::CliContext;
+use crate::escape;
 use clap::Args;
-use larder_core::Result;
-use larder_remote::room::{RoomEvent, SendOptions, SentFiles, send};
-use larder_team::{HOME, Scopes};
+use larder_client::room::{OutgoingFiles, RoomEvent, SendOptions, send};
+use larder_core::{ErrorCode, Result};
+use larder_services::{HOME, Scopes};
 use std::cell::Cell;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Send files and folders to another person, with a code or a link
+/// Send files to another person with a code or link
 ///
-/// The other person runs `larder receive`, or opens the link in a browser, and needs no account. The server
-/// passes the files on, and stores nothing. The command ends when one receiver has everything.
+/// The receiver runs `larder receive` or opens the link in a browser, and does not need an account. The
+/// server relays the files without storing them. The command exits once one receiver has everything.
 #[derive(Args, Debug)]
 pub struct SendArgs {
     /// Files and folders to send
     #[arg(value_name = "PATH", required = true)]
     paths: Vec<PathBuf>,
-    /// Use the room with this code or link in place of a new one, for example after an interruption
+    /// Use an existing room instead of creating one, for example to resume an interrupted transfer
     #[arg(long, value_name = "CODE|LINK")]
     room: Option<String>,
-    /// Go on sending to further receivers, until Ctrl-C
+    /// Keep sending to more receivers until you press Ctrl-C
     #[arg(long)]
     keep: bool,
     #[command(flatten)]
     options: RoomOptions,
-    #[command(flatten)]
-    server: ServerOption,
 }
 
 impl SendArgs {
-    /// Offers the files, prints the code and the link, and sends them. Names what is neither a file nor a
-    /// folder, and then ends with 1.
+    /// Offers the files, prints the code and link, and sends the files. Entries that are neither files nor
+    /// folders are reported and skipped, and make the command exit with status 1.
     ///
     /// # Errors
-    /// Errors from [`SentFiles::list`] and [`send`].
+    /// Errors from [`OutgoingFiles::list`] and [`send`].
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let address = self.room.as_deref().map(RoomAddress::parse).transpose()?;
-        let (code, linked) =
+        let (code, server_from_link) =
             address.map_or((None, None), |RoomAddress { code, server }| (Some(code), server));
         let files = self.list_files()?;
-        let is_whole = files.left_out.is_empty();
-        let team;
-        let (server, access) = match linked {
+        let is_complete = files.skipped.is_empty();
+        let api;
+        let (server, access) = match server_from_link {
             Some(server) => (server, None),
             None => {
-                team = self.server.find(context)?;
-                let server = RoomServer::for_sender(&team)?;
-                let access = match team.login() {
+                api = self.options.server().find(context)?;
+                let server = RoomServer::for_sender(&api)?;
+                let access = match api.login() {
                     Some(login) => ProjectAccess::Device(login),
-                    None => ProjectAccess::find(&team, HOME, Scopes::Read)?,
+                    None => ProjectAccess::acquire(&api, HOME, Scopes::Read)?,
                 };
                 (server, Some(access))
             }
         };
         let client = access.as_ref().map_or_else(|| server.connection(), ProjectAccess::connection)?;
         let is_delivered = Cell::new(false);
-        let may_be_read = Cell::new(false);
-        let watch = &|event: &RoomEvent<'_>| {
+        let may_still_be_downloading = Cell::new(false);
+        let on_event = &|event: &RoomEvent<'_>| {
             if let RoomEvent::Delivered { is_verified, .. } = event {
                 is_delivered.set(true);
-                may_be_read.set(may_be_read.get() || !is_verified);
+                may_still_be_downloading.set(may_still_be_downloading.get() || !is_verified);
             }
         };
-        let options = SendOptions { code, may_open: !server.is_guest, keeps: self.keep };
-        let visit = Visit { context, options: &self.options, server: &server, watch };
-        match visit.run(client, |client, settings| send(client, settings, files, options)) {
-            // Ctrl-C is the usual end then.
-            Err(error) if self.keep && is_delivered.get() && error.what() == super::INTERRUPTED => {}
+        let options = SendOptions { code, can_create_room: !server.is_guest, keep_open: self.keep };
+        let session = RoomSession { context, options: &self.options, server: &server, on_event };
+        match session.run(client, |client, settings| send(client, settings, files, options)) {
+            // With `--keep`, Ctrl-C is the normal way to stop.
+            Err(error) if self.keep && is_delivered.get() && error.code() == ErrorCode::Interrupted => {}
             sent => sent?,
         }
-        if may_be_read.get() {
-            // The room would end with the app password, before a browser has its last bytes. That expires.
+        if may_still_be_downloading.get() {
+            // Revoking the app password would close the room before a browser has read the last bytes. Let
+            // the password expire instead.
             std::mem::forget(access);
         }
-        Ok(if is_whole { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        Ok(if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
     /// Lists the files to send, and warns about each one that is left out.
-    fn list_files(&self) -> Result<SentFiles> {
-        let files = SentFiles::list(&self.paths)?;
-        for path in &files.left_out {
-            let why = "it is neither a file nor a folder, or its name is not UTF-8";
-            eprintln!("larder: {} is left out: {why}", escape::line(&path.to_string_lossy()));
+    fn list_files(&self) -> Result<OutgoingFiles> {
+        let files = OutgoingFiles::list(&self.paths)?;
+        for path in &files.skipped {
+            let reason = "not a regular file or folder, or its name is not UTF-8";
+            eprintln!("larder: skipped {}: {reason}", escape::line(&path.to_string_lossy()));
         }
         Ok(files)
     }

@@ -1,32 +1,32 @@
-//! `larder admin schedule create`: makes a schedule for a folder of this device, or for a task of the server.
+//! `larder admin schedule create`: schedules a folder sync on this device, or a server task.
 
-use super::{PATH, TeamServer, login, next, times};
-use crate::cli::context::CliContext;
-use crate::cli::target::{absolute, check_outside};
-use crate::config::options::Conflicts;
-use crate::control::client::decoded;
+use super::{ApiServer, SCHEDULES_PATH, format_next_run, format_timing, login};
+use crate::context::CliContext;
+use crate::target::{absolute, check_outside_mounts};
 use clap::{Args, ValueEnum};
 use jiff::tz::TimeZone;
 use larder_core::{Error, Result};
-use larder_messages::{DayOfWeek, NewSchedule, ScheduleEntry, ScheduleType, ServerTask};
+use larder_daemon::config::options::ConflictMode;
+use larder_daemon::control::client::decode;
 use larder_policy::schedule::ShortMonth;
-use larder_team::Resolution;
+use larder_rest_proto::{DayOfWeek, NewSchedule, ScheduleEntry, ScheduleType, ServerTask};
+use larder_services::Resolution;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
-/// When a schedule runs, if the user names no time of day.
-const USUAL_TIME: &str = "02:00";
+/// The default time of day for a schedule.
+const DEFAULT_TIME: &str = "02:00";
 
-/// Make a schedule for a folder of this device, or for a task of the server
+/// Schedule a folder sync or a server maintenance task
 #[derive(Args, Debug)]
 pub struct CreateArgs {
-    /// Folder on this device
+    /// Local folder to sync
     #[arg(value_name = "DIR", required_unless_present = "task")]
     dir: Option<PathBuf>,
-    /// Name or id of the project with which it is synchronised, and a folder in it, such as photos/2026
+    /// Project and optional folder to sync with, such as photos/2026
     #[arg(value_name = "PROJECT[/FOLDER]", required_unless_present = "task")]
     with: Option<String>,
-    /// Task of the server, in place of a folder
+    /// Server task to run instead of a folder sync
     #[arg(
         long,
         value_enum,
@@ -35,104 +35,109 @@ pub struct CreateArgs {
         conflicts_with_all = ["dir", "with", "keep_deleted", "resolve"]
     )]
     task: Option<TaskArg>,
-    /// Days on which it runs: day, a name such as monday, 1 to 31 for a day of each month, or last; or
-    /// change, to synchronise each change at once
-    #[arg(long, value_name = "DAYS", default_value = "day")]
+    /// When to run: "day", a weekday such as "monday", a day of the month (1 to 31, or "last"), or "change"
+    /// to sync every change immediately
+    #[arg(long, value_name = "DAYS", default_value = "day", help_heading = "Timing")]
     every: String,
     /// Time of day [default: 02:00]
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", help_heading = "Timing")]
     at: Option<String>,
-    /// Leave out months that are too short for the day, in place of running on their last one
-    #[arg(long)]
+    /// Skip months that do not have the given day, instead of running on their last day
+    #[arg(long, help_heading = "Timing")]
     skip_short_months: bool,
-    /// Time zone, such as Europe/Berlin [default: that of this machine]
-    #[arg(long, value_name = "ZONE")]
+    /// Time zone, such as Europe/Berlin [default: the local time zone]
+    #[arg(long, value_name = "ZONE", help_heading = "Timing")]
     zone: Option<String>,
-    /// Only times at which it may begin, such as "mon-fri 20:00-06:00"
-    #[arg(long, value_name = "TIMES")]
+    /// Only start during these times, such as "mon-fri 20:00-06:00"
+    #[arg(long, value_name = "TIMES", help_heading = "Timing")]
     window: Option<String>,
-    /// Keep files on one side that were deleted on the other one
-    #[arg(long)]
+    /// Do not propagate deletions to the other side
+    #[arg(long, help_heading = "Folder sync")]
     keep_deleted: bool,
-    /// What a file contains that was changed on both sides: keep-both, keep-newest, keep-local or keep-server
-    /// [default: that of `larder sync`]
+    /// How to resolve files that changed on both sides: keep-both, keep-newest, keep-local or keep-server
+    /// [default: same as `larder sync`]
     #[arg(long, value_enum, value_name = "POLICY", hide_possible_values = true)]
-    resolve: Option<Conflicts>,
+    #[arg(help_heading = "Folder sync")]
+    resolve: Option<ConflictMode>,
 }
 
 /// A task of the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum TaskArg {
-    /// Verify every stored byte
+    /// Verify all stored data
     Scrub,
-    /// Delete history past its end, and data that nothing uses
+    /// Delete expired history and unreferenced data
     Gc,
-    /// Count the events of the audit log
+    /// Summarize the audit log
     AuditReport,
-    /// Try a restore from the copy in the bucket
+    /// Test a restore from the backup
     Drill,
 }
 
 impl CreateArgs {
-    /// Returns true for a task of the server.
+    /// Returns true if the schedule runs a server task rather than a folder sync.
     pub fn is_task(&self) -> bool {
         self.task.is_some()
     }
 
-    /// Makes the schedule, and allows it on this device.
+    /// Creates the schedule and, for a folder sync, allows it to run on this device.
     ///
     /// # Errors
-    /// `NotFound` if there is no such folder or project; `Invalid` if this machine is not logged in at the
-    /// server, for a folder in a mount, and for times with `--every change`; errors of the call.
-    pub fn run(&self, context: &CliContext, server: &TeamServer) -> Result<()> {
-        let mut new = self.times()?;
+    /// `NotFound` if the folder or project does not exist; `Invalid` if this machine is not logged in to the
+    /// server, if the folder is inside a mount, or if timing options are combined with `--every change`;
+    /// errors from the request.
+    pub fn run(&self, context: &CliContext, server: &ApiServer) -> Result<()> {
+        let mut new_schedule = self.timing()?;
         if let Some(task) = self.task {
-            new.task = Some(match task {
+            new_schedule.task = Some(match task {
                 TaskArg::Scrub => ServerTask::Scrub,
                 TaskArg::Gc => ServerTask::GarbageCollection,
                 TaskArg::AuditReport => ServerTask::AuditReport,
                 TaskArg::Drill => ServerTask::RestoreDrill,
             });
         } else {
-            // Without a login, the error says what to do.
+            // Fail early, with a helpful error, if this machine is not logged in.
             login(server)?;
-            // Otherwise a wrong name would be found out by the first run.
-            let place = self.with.as_deref().unwrap_or_default();
-            server.project(place.split_once('/').map_or(place, |(project, _)| project))?;
-            new.device_id = Some("current".to_owned());
-            new.local_path = Some(folder_at(self.dir.as_deref().unwrap_or(Path::new(".")))?);
-            new.remote_path = self.with.clone();
-            new.sync_deletions = Some(!self.keep_deleted);
-            new.resolve_conflicts = self.resolve.map(resolution);
+            // Check the project now, or a typo would go unnoticed until the first run.
+            let remote_path = self.with.as_deref().unwrap_or_default();
+            server
+                .project_api_path(remote_path.split_once('/').map_or(remote_path, |(project, _)| project))?;
+            new_schedule.device_id = Some("current".to_owned());
+            new_schedule.local_path = Some(resolve_folder(self.dir.as_deref().unwrap_or(Path::new(".")))?);
+            new_schedule.remote_path = self.with.clone();
+            new_schedule.sync_deletions = Some(!self.keep_deleted);
+            new_schedule.resolve_conflicts = self.resolve.map(resolution);
         }
-        let created = server.ask("POST", PATH, Some(json!(new)))?;
+        let created = server.request("POST", SCHEDULES_PATH, Some(json!(new_schedule)))?;
         if !self.is_task() {
-            let made: ScheduleEntry = decoded(&created)?;
-            login(server)?.folders()?.set_allowed(&made, true)?;
+            let entry: ScheduleEntry = decode(&created)?;
+            login(server)?.folders()?.set_allowed(&entry, true)?;
         }
         context.show_entry(&created, |schedule: ScheduleEntry| {
             let mut text = format!("Created  {}\n", schedule.schedule_id);
-            text += &format!("Runs     {}\nNext     {}\n", times(&schedule), next(&schedule));
+            text +=
+                &format!("Runs     {}\nNext     {}\n", format_timing(&schedule), format_next_run(&schedule));
             if schedule.task.is_none() {
-                text += "This device runs it while `larder admin schedule serve` runs.\n";
+                text += "Keep `larder admin schedule serve` running on this device, or the schedule will not \
+                     run.\n";
             }
             text
         })
     }
 
-    /// Returns when it runs, as the REST API expects that.
+    /// Converts the timing options to the REST API's format.
     ///
     /// # Errors
-    /// `Invalid` for times with `--every change`.
-    fn times(&self) -> Result<NewSchedule> {
-        let has_times =
+    /// `Invalid` if timing options are combined with `--every change`.
+    fn timing(&self) -> Result<NewSchedule> {
+        let has_timing =
             self.at.is_some() || self.zone.is_some() || self.window.is_some() || self.skip_short_months;
         let (schedule_type, day_of_month) = match (self.every.as_str(), self.every.parse::<i8>()) {
             ("day", _) => (ScheduleType::Daily, None),
-            ("change", _) if has_times => {
-                let what = "--every change runs at any time";
-                let advice = "leave out --at, --zone, --window and --skip-short-months";
-                return Err(Error::invalid(what).advise(advice));
+            ("change", _) if has_timing => {
+                let message = "--every change cannot be combined with timing options";
+                let hint = "remove --at, --zone, --window and --skip-short-months";
+                return Err(Error::invalid(message).with_hint(hint));
             }
             ("change", _) => {
                 return Ok(NewSchedule { schedule_type: ScheduleType::OnChange, ..NewSchedule::default() });
@@ -146,8 +151,8 @@ impl CreateArgs {
             day_of_month,
             day_of_week: (schedule_type == ScheduleType::Weekly).then(|| DayOfWeek::Name(self.every.clone())),
             short_month: self.skip_short_months.then_some(ShortMonth::Skip),
-            time_of_day: Some(self.at.as_deref().unwrap_or(USUAL_TIME).to_owned()),
-            time_zone: Some(self.zone.clone().unwrap_or_else(own_zone)),
+            time_of_day: Some(self.at.as_deref().unwrap_or(DEFAULT_TIME).to_owned()),
+            time_zone: Some(self.zone.clone().unwrap_or_else(local_time_zone)),
             window: self.window.clone(),
             ..NewSchedule::default()
         })
@@ -155,35 +160,35 @@ impl CreateArgs {
 }
 
 /// Returns the name of the machine's time zone.
-fn own_zone() -> String {
+fn local_time_zone() -> String {
     let zone = TimeZone::system();
     let name = zone.iana_name().filter(|_| !zone.is_unknown());
     name.unwrap_or("UTC").to_owned()
 }
 
-/// Returns the path of a folder from the root of the file system.
+/// Returns the absolute path of a folder.
 ///
 /// # Errors
-/// `NotFound` if there is none; `Invalid` if it is in a mount, or its path is not UTF-8.
-fn folder_at(dir: &Path) -> Result<String> {
+/// `NotFound` if the folder does not exist; `Invalid` if it is inside a mount or its path is not UTF-8.
+fn resolve_folder(dir: &Path) -> Result<String> {
     let path = absolute(dir)?;
     if !path.is_dir() {
-        return Err(Error::not_found(format!("there is no folder {}", path.display())));
+        return Err(Error::not_found(format!("folder {} does not exist", path.display())));
     }
     // A symlink may lead into a mount.
-    let real = path.canonicalize().map_err(|e| Error::io(path.display().to_string(), e))?;
-    check_outside(&real)?;
+    let canonical = path.canonicalize().map_err(|e| Error::io(path.display().to_string(), e))?;
+    check_outside_mounts(&canonical)?;
     let path = path.into_os_string().into_string();
     path.map_err(|_| Error::invalid(format!("the path of {} is not UTF-8", dir.display())))
 }
 
-/// Returns the resolution for the REST API.
-fn resolution(conflicts: Conflicts) -> Resolution {
+/// Converts a conflict policy to its REST API equivalent.
+fn resolution(conflicts: ConflictMode) -> Resolution {
     match conflicts {
-        Conflicts::Both => Resolution::KeepBoth,
-        Conflicts::Newest => Resolution::KeepNewest,
-        Conflicts::Local => Resolution::KeepLocal,
-        Conflicts::Server => Resolution::KeepServer,
+        ConflictMode::Both => Resolution::KeepBoth,
+        ConflictMode::Newest => Resolution::KeepNewest,
+        ConflictMode::Local => Resolution::KeepLocal,
+        ConflictMode::Server => Resolution::KeepServer,
     }
 }
 
@@ -194,26 +199,26 @@ mod tests {
     use larder_core::ErrorKind;
 
     #[derive(Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         create: CreateArgs,
     }
 
     #[test]
-    fn a_schedule_for_each_change_takes_no_times() {
-        let times = |options: &str| {
+    fn every_change_rejects_timing_options() {
+        let parse_timing = |options: &str| {
             let line = format!("create a home{options}");
-            Line::try_parse_from(line.split(' ')).expect("the arguments are valid").create.times()
+            TestCli::try_parse_from(line.split(' ')).expect("the arguments are valid").create.timing()
         };
-        assert_eq!(times("").expect("the usual time is taken").time_of_day.as_deref(), Some("02:00"));
-        let on_change = times(" --every change").expect("no time is needed");
+        assert_eq!(parse_timing("").expect("the default time is used").time_of_day.as_deref(), Some("02:00"));
+        let on_change = parse_timing(" --every change").expect("no time is needed");
         assert_eq!(
             json!(on_change),
             json!(NewSchedule { schedule_type: ScheduleType::OnChange, ..NewSchedule::default() })
         );
         for option in ["--at 03:00", "--zone UTC", "--window 20:00-06:00", "--skip-short-months"] {
-            let refused = times(&format!(" --every change {option}")).map(drop).expect_err(option);
-            assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
+            let rejected = parse_timing(&format!(" --every change {option}")).map(drop).expect_err(option);
+            assert_eq!(rejected.kind(), ErrorKind::Invalid, "{rejected}");
         }
     }
 }

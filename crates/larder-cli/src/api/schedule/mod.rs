@@ -1,42 +1,42 @@
-//! `larder admin schedule`: makes, lists and changes schedules, and runs those of this device.
+//! `larder admin schedule`: manages schedules, and runs this device's schedules.
 
 mod create;
 mod serve;
 
-use super::team_server::{Described, ServerOption, TeamServer};
+use super::api_server::{ApiObject, ApiServer, ServerOption};
 use super::token::all_tokens;
-use crate::cli::context::CliContext;
-use crate::cli::output::{Table, number};
-use crate::cli::target;
-use crate::remote::credentials::RegisteredServer;
-use crate::time::local;
+use crate::context::CliContext;
+use crate::output::{Table, number};
+use crate::target;
 use clap::{Args, Subcommand};
 use create::CreateArgs;
 use larder_core::percent::encoded;
 use larder_core::{Error, Result};
-use larder_messages::words::word;
-use larder_messages::{RunResult, ScheduleEntry};
-use larder_team::TokenKind;
+use larder_daemon::remote::credentials::RegisteredServer;
+use larder_daemon::time::to_local;
+use larder_rest_proto::words::json_name;
+use larder_rest_proto::{RunResult, ScheduleEntry};
+use larder_services::TokenKind;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 
-/// The path of all calls.
-const PATH: &str = "/api/schedules";
-/// How much of what a run did is listed.
-const AMOUNTS_SHOWN: usize = 3;
+/// Base path of the schedules API.
+const SCHEDULES_PATH: &str = "/api/schedules";
+/// Maximum number of counters shown in the summary of a run.
+const MAX_SUMMARY_COUNTERS: usize = 3;
 
-/// Synchronise folders, and maintain a server, at set times
+/// Manage scheduled folder syncs and server maintenance
 #[derive(Args, Debug)]
 pub struct ScheduleArgs {
-    /// Server at which this machine is logged in [default: the only one; for tasks of the server first the
-    /// drive on this machine]
+    /// Server to use, which this machine must be logged in to [default: the only such server; server tasks
+    /// prefer the local drive]
     #[arg(long, global = true, value_name = "URL")]
     server: Option<String>,
-    /// Manage the tasks of the server in place of your own schedules, as an admin [default on a machine
-    /// without a log-in]
+    /// Manage server tasks instead of your own schedules (admins only). This is the default if this machine
+    /// is not logged in
     #[arg(long, global = true)]
     of_server: bool,
-    /// Code of your authenticator app, or a recovery code, if you need one for the tasks of a server
+    /// Authenticator or recovery code, if managing server tasks requires one
     #[arg(long, global = true, value_name = "CODE")]
     code: Option<String>,
     #[command(subcommand)]
@@ -48,62 +48,62 @@ pub struct ScheduleArgs {
 enum ScheduleCommand {
     #[command(flatten)]
     Manage(ManageCommand),
-    /// Run the schedules of this device when they are due, for all servers at which it is logged in
+    /// Run this device's schedules as they become due, for all servers
     Serve {
-        /// Run what is due now, and exit
+        /// Run the schedules that are due now, then exit
         #[arg(long)]
         once: bool,
     },
 }
 
-/// Those that are about the schedules of one server.
+/// Subcommands that manage the schedules on one server.
 #[derive(Subcommand, Debug)]
 enum ManageCommand {
     Create(CreateArgs),
     /// List schedules with their next and last run
     List,
-    /// Run a schedule now, once
+    /// Run a schedule once, right now
     Run {
-        /// Id of the schedule, as shown by `larder admin schedule list`
+        /// Schedule ID, as shown by `larder admin schedule list`
         id: String,
     },
-    /// Stop a schedule until it is enabled again, and cancel its run
+    /// Disable a schedule, and cancel it if it is running
     Disable {
-        /// Id of the schedule
+        /// Schedule ID
         id: String,
     },
-    /// Let a schedule run again
+    /// Enable a disabled schedule
     Enable {
-        /// Id of the schedule
+        /// Schedule ID
         id: String,
     },
     /// Remove a schedule
     Remove {
-        /// Id of the schedule
+        /// Schedule ID
         id: String,
     },
-    /// Allow a schedule on this device that was made elsewhere
+    /// Allow this device to run a schedule that was created elsewhere
     Allow {
-        /// Id of the schedule
+        /// Schedule ID
         id: String,
     },
 }
 
-/// Returns the first amounts of what a run did, or its error.
-pub(super) fn summary(result: &RunResult) -> String {
+/// Summarizes a run: its error if it failed, and otherwise its first few nonzero counters.
+pub(super) fn format_run_summary(result: &RunResult) -> String {
     if let Some(error) = &result.error {
         return format!("failed: {error}");
     }
-    let amounts = result.counts.iter().filter(|(_, amount)| **amount > 0).take(AMOUNTS_SHOWN);
+    let amounts = result.counts.iter().filter(|(_, amount)| **amount > 0).take(MAX_SUMMARY_COUNTERS);
     let shown = amounts.map(|(name, amount)| format!("{} {}", number(*amount), name.replace('_', " ")));
     shown.collect::<Vec<String>>().join(", ")
 }
 
 impl ScheduleArgs {
-    /// Lists or changes schedules, or runs those of this device.
+    /// Lists or changes schedules, or runs this device's schedules.
     ///
     /// # Errors
-    /// `Invalid` for a schedule that means nothing; errors of the calls.
+    /// `Invalid` for an invalid schedule; errors from the requests.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let Self { server: url, of_server, code, command } = self;
         let command = match command {
@@ -111,26 +111,27 @@ impl ScheduleArgs {
             ScheduleCommand::Manage(command) => command,
         };
         let is_task = matches!(&command, ManageCommand::Create(create) if create.is_task());
-        let of_server = of_server || is_task || (url.is_none() && RegisteredServer::known().is_empty());
-        // Folders of this device need a log-in, also on a machine with a drive.
+        let of_server =
+            of_server || is_task || (url.is_none() && RegisteredServer::registered_urls().is_empty());
+        // Folder syncs need a login, even on a machine that has its own drive.
         let url = if of_server { url } else { Some(target::server(url.as_deref())?.url) };
         let server = ServerOption::default().or(url.as_deref()).with_code(code).find(context)?;
         let server = if of_server { server.with_password() } else { server };
         match command {
             ManageCommand::Create(create) => create.run(context, &server)?,
             ManageCommand::List => {
-                let mut schedules = server.list(&list_of(of_server))?;
+                let mut schedules = server.list(&list_path(of_server))?;
                 if !of_server {
-                    name_devices(&server, &mut schedules)?;
+                    add_device_names(&server, &mut schedules)?;
                 }
-                context.show(&json!(schedules), |_: Value| listed(&schedules))?;
+                context.show(&json!(schedules), |_: Value| format_schedules(&schedules))?;
             }
-            ManageCommand::Run { id } => change(context, &server, &id, "run")?,
-            ManageCommand::Disable { id } => change(context, &server, &id, "disable")?,
-            ManageCommand::Enable { id } => change(context, &server, &id, "enable")?,
+            ManageCommand::Run { id } => apply_action(context, &server, &id, "run")?,
+            ManageCommand::Disable { id } => apply_action(context, &server, &id, "disable")?,
+            ManageCommand::Enable { id } => apply_action(context, &server, &id, "enable")?,
             ManageCommand::Remove { id } => {
-                let removed = if of_server { None } else { find(&server, &id).ok() };
-                server.ask("DELETE", &format!("{PATH}/{}", encoded(&id)), None)?;
+                let removed = if of_server { None } else { find_schedule(&server, &id).ok() };
+                server.request("DELETE", &format!("{SCHEDULES_PATH}/{}", encoded(&id)), None)?;
                 if let Some((login, schedule)) = server.login().zip(removed) {
                     login.folders()?.set_allowed(&schedule, false)?;
                 }
@@ -142,19 +143,19 @@ impl ScheduleArgs {
     }
 }
 
-/// Returns the path of a list.
-fn list_of(of_server: bool) -> String {
-    if of_server { format!("{PATH}?server=true") } else { PATH.to_owned() }
+/// Returns the API path that lists either server tasks or folder syncs.
+fn list_path(of_server: bool) -> String {
+    if of_server { format!("{SCHEDULES_PATH}?server=true") } else { SCHEDULES_PATH.to_owned() }
 }
 
-/// Adds the names of the devices to schedules of folders, which have their ids.
-fn name_devices(server: &TeamServer, schedules: &mut [Described<ScheduleEntry>]) -> Result<()> {
+/// Adds device names to folder schedules, which only carry device IDs.
+fn add_device_names(server: &ApiServer, schedules: &mut [ApiObject<ScheduleEntry>]) -> Result<()> {
     if schedules.is_empty() {
         return Ok(());
     }
     let user = server.login().map(|login| login.user.as_str());
     let devices = all_tokens(server, user, Some(TokenKind::Device))?;
-    for Described { entry, fields } in schedules {
+    for ApiObject { entry, fields } in schedules {
         let device = devices.iter().find(|device| entry.device_id.as_ref() == Some(&device.entry.id));
         fields.insert("device".to_owned(), json!(device.map(|device| &device.entry.name)));
     }
@@ -162,78 +163,89 @@ fn name_devices(server: &TeamServer, schedules: &mut [Described<ScheduleEntry>])
 }
 
 /// Enables, disables or starts a schedule, and prints what happens next.
-fn change(context: &CliContext, server: &TeamServer, id: &str, what: &str) -> Result<()> {
-    let path = format!("{PATH}/{}", encoded(id));
-    let changed = if what == "run" {
-        server.ask("POST", &format!("{path}/runs"), None)?
+fn apply_action(context: &CliContext, server: &ApiServer, id: &str, action: &str) -> Result<()> {
+    let path = format!("{SCHEDULES_PATH}/{}", encoded(id));
+    let changed = if action == "run" {
+        server.request("POST", &format!("{path}/runs"), None)?
     } else {
-        server.ask("PATCH", &path, Some(json!({ "enabled": what == "enable" })))?
+        server.request("PATCH", &path, Some(json!({ "enabled": action == "enable" })))?
     };
-    context.show_entry(&changed, |schedule: ScheduleEntry| match what {
-        "run" if schedule.task.is_some() => format!("{id} runs soon\n"),
-        "run" => format!("{id} runs soon, if its device runs `larder admin schedule serve`\n"),
-        _ => format!("Next run of {id}: {}\n", next(&schedule)),
+    context.show_entry(&changed, |schedule: ScheduleEntry| match action {
+        "run" if schedule.task.is_some() => format!("{id} will run shortly\n"),
+        "run" => format!(
+            "{id} will run shortly, provided that its device is running `larder admin schedule serve`\n"
+        ),
+        _ => format!("Next run of {id}: {}\n", format_next_run(&schedule)),
     })
 }
 
-/// Returns the login of this device. Only with one it has folders of its own.
-fn login(server: &TeamServer) -> Result<&RegisteredServer> {
+/// Returns this device's login, which folder schedules require.
+fn login(server: &ApiServer) -> Result<&RegisteredServer> {
     server.login().ok_or_else(|| {
-        let what = "a folder is synchronised with a server at which this machine is logged in";
-        Error::invalid(what).advise("log in with `larder login URL`; --of-server is for tasks only")
+        let message = "folder syncs require a login to a server";
+        Error::invalid(message)
+            .with_hint("log in with `larder login URL`; --of-server only applies to server tasks")
     })
 }
 
-/// Returns a schedule of a folder.
-fn find(server: &TeamServer, id: &str) -> Result<ScheduleEntry> {
-    let all: Vec<ScheduleEntry> = server.list(&list_of(false))?;
-    let found = all.into_iter().find(|schedule| schedule.schedule_id == id);
+/// Looks up a folder schedule by ID.
+fn find_schedule(server: &ApiServer, id: &str) -> Result<ScheduleEntry> {
+    let schedules: Vec<ScheduleEntry> = server.list(&list_path(false))?;
+    let found = schedules.into_iter().find(|schedule| schedule.schedule_id == id);
     found.ok_or_else(|| {
         Error::not_found(format!("you have no schedule {id}"))
-            .advise("`larder admin schedule list` lists them")
+            .with_hint("list schedules with `larder admin schedule list`")
     })
 }
 
-/// Allows a schedule on this device, and makes its folder if there is none.
-fn allow(context: &CliContext, server: &TeamServer, id: &str) -> Result<()> {
+/// Allows a schedule to run on this device, creating its folder if necessary.
+fn allow(context: &CliContext, server: &ApiServer, id: &str) -> Result<()> {
     let folders = login(server)?.folders()?;
-    let schedule = find(server, id)?;
+    let schedule = find_schedule(server, id)?;
     let path = folders.local_path(&schedule)?;
     std::fs::create_dir_all(&path).map_err(|e| Error::io(path.display().to_string(), e))?;
     folders.set_allowed(&schedule, true)?;
     let path = path.display().to_string();
-    let line = format!("{path} may be synchronised by {id}");
+    let line = format!("Allowed {id} to sync {path}");
     context.print(&line, &json!({ "allowed": id, "local_path": path }));
     Ok(())
 }
 
-fn listed(schedules: &[Described<ScheduleEntry>]) -> String {
+fn format_schedules(schedules: &[ApiObject<ScheduleEntry>]) -> String {
     if schedules.is_empty() {
-        return "No schedules: `larder admin schedule create` makes one\n".to_owned();
+        return "No schedules. Create one with `larder admin schedule create`.\n".to_owned();
     }
-    let mut table = Table::new(["Id", "Runs", "What", "Next", "Last"]);
-    for described in schedules {
-        let schedule = &described.entry;
+    let mut table = Table::new(["ID", "Runs", "What", "Next", "Last"]);
+    for object in schedules {
+        let schedule = &object.entry;
         let ScheduleEntry { schedule_id, task, local_path, remote_path, .. } = schedule;
         let folders = || {
-            let [here, there] = [local_path, remote_path].map(|path| path.as_deref().unwrap_or_default());
-            let device = described.added("device").map(|device| format!(" on {device}")).unwrap_or_default();
-            format!("{here}{device} with {there}")
+            let [local_dir, remote_dir] =
+                [local_path, remote_path].map(|path| path.as_deref().unwrap_or_default());
+            let device =
+                object.added_field("device").map(|device| format!(" on {device}")).unwrap_or_default();
+            format!("{local_dir}{device} with {remote_dir}")
         };
-        let what = task.map_or_else(folders, |task| word(task).replace('_', " "));
-        table.add([schedule_id.clone(), times(schedule), what, next(schedule), last(schedule)]);
+        let description = task.map_or_else(folders, |task| json_name(task).replace('_', " "));
+        table.add([
+            schedule_id.clone(),
+            format_timing(schedule),
+            description,
+            format_next_run(schedule),
+            format_last_run(schedule),
+        ]);
     }
     table.to_string()
 }
 
-/// Says how often a schedule runs.
-fn times(schedule: &ScheduleEntry) -> String {
+/// Formats when a schedule runs.
+fn format_timing(schedule: &ScheduleEntry) -> String {
     let ScheduleEntry { schedule_type, time_of_day, day_of_week, day_of_month, .. } = schedule;
     let days = match (day_of_week, day_of_month) {
         (Some(day), _) => day.clone(),
         (None, Some(-1)) => "last day of the month".to_owned(),
         (None, Some(day)) => format!("day {day} of the month"),
-        (None, None) => word(schedule_type).replace('_', " "),
+        (None, None) => json_name(schedule_type).replace('_', " "),
     };
     match time_of_day {
         Some(time) => format!("{days} {time}"),
@@ -241,27 +253,27 @@ fn times(schedule: &ScheduleEntry) -> String {
     }
 }
 
-fn next(schedule: &ScheduleEntry) -> String {
+fn format_next_run(schedule: &ScheduleEntry) -> String {
     if !schedule.enabled {
         return "disabled".to_owned();
     }
     if schedule.running {
-        return "runs now".to_owned();
+        return "running".to_owned();
     }
-    schedule.next_run_at.as_deref().map_or_else(|| "-".to_owned(), local)
+    schedule.next_run_at.as_deref().map_or_else(|| "-".to_owned(), to_local)
 }
 
-fn last(schedule: &ScheduleEntry) -> String {
+fn format_last_run(schedule: &ScheduleEntry) -> String {
     let (Some(at), Some(result)) = (&schedule.last_run_at, &schedule.last_result) else {
         return "-".to_owned();
     };
-    format!("{} {}", local(at), summary(result)).trim_end().to_owned()
+    format!("{} {}", to_local(at), format_run_summary(result)).trim_end().to_owned()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::client::decoded;
+    use larder_daemon::control::client::decode;
 
     #[test]
     fn schedules_are_listed_with_their_devices_and_runs() {
@@ -276,16 +288,16 @@ mod tests {
             "task": "scrub", "last_run_at": "then",
             "last_result": { "success": false, "counts": {}, "error": "files are damaged" },
         });
-        let schedules: Vec<Described<ScheduleEntry>> =
-            decoded(&json!([nightly, scrub])).expect("valid schedules");
+        let schedules: Vec<ApiObject<ScheduleEntry>> =
+            decode(&json!([nightly, scrub])).expect("valid schedules");
         assert_eq!(
-            listed(&schedules),
-            "Id  Runs                         What                                       Next      Last\n\
+            format_schedules(&schedules),
+            "ID  Runs                         What                                       Next      Last\n\
              1f  daily 02:00                  /home/ann/Notes on laptop with home/Notes  soon      \
              then 3 uploaded\n\
              2   last day of the month 03:00  scrub                                      disabled  \
              then failed: files are damaged\n"
         );
-        assert!(listed(&[]).starts_with("No schedules"));
+        assert!(format_schedules(&[]).starts_with("No schedules"));
     }
 }

@@ -1,39 +1,40 @@
-//! `larder admin schedule serve`: runs the schedules of this device when they are due.
+//! `larder admin schedule serve`: runs this device's schedules as they become due.
 
-use crate::cli::context::CliContext;
-use crate::cli::target;
-use crate::config::options::Common;
-use crate::daemon::sd_notify;
-use crate::daemon::signals::{BlockingSignals, Wake};
-use crate::remote::credentials::RegisteredServer;
+use crate::context::CliContext;
+use crate::target;
+use larder_client::scheduled::{DeviceSchedules, RunOptions};
 use larder_core::Result;
+use larder_daemon::config::options::GlobalOptions;
+use larder_daemon::remote::credentials::RegisteredServer;
+use larder_daemon::sd_notify;
+use larder_daemon::signals::{BlockingSignals, WakeReason};
 use larder_drive::Clock;
-use larder_remote::scheduled::{DeviceSchedules, RunOptions};
 use serde_json::json;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// The longest time without a look at the schedules.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Fallback interval between checks of the schedules.
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Runs the schedules of `server`, or of all servers at which this machine is logged in, until a signal
-/// arrives. With `once`, runs only what is due.
+/// Runs the schedules of `server`, or of every server this machine is logged in to, until a signal arrives.
+/// With `once`, runs only the schedules that are due.
 ///
 /// # Errors
-/// Errors from [`target::server`] and from reading the log-ins, and with `once` from reaching a server.
+/// Errors from [`target::server`] and from reading the saved logins. With `once`, also errors from contacting
+/// a server.
 pub fn run(context: &CliContext, server: Option<&str>, once: bool) -> Result<ExitCode> {
     let mut signals = BlockingSignals::listen()?;
-    let mut urls = RegisteredServer::known();
+    let mut urls = RegisteredServer::registered_urls();
     if server.is_some() || urls.is_empty() {
-        // Without a log-in, this error says what to do.
+        // If there is no login, this fails with a helpful error.
         urls = vec![target::server(server)?.url];
     }
-    let Common { data, config, .. } = context.common.clone();
+    let GlobalOptions { data, config, .. } = context.options.clone();
     let options = RunOptions { data, config, once };
-    let mut all = Vec::new();
+    let mut per_server = Vec::new();
     for url in &urls {
         let server = RegisteredServer::load(url)?;
-        all.push(DeviceSchedules::new(
+        per_server.push(DeviceSchedules::new(
             server.connection()?,
             server.folders()?,
             options.clone(),
@@ -41,23 +42,23 @@ pub fn run(context: &CliContext, server: Option<&str>, once: bool) -> Result<Exi
         ));
     }
     if !once {
-        let line = format!("Ready: runs the schedules of {}", urls.join(", "));
+        let line = format!("Ready: running schedules for {}", urls.join(", "));
         context.print(&line, &json!({ "ready": true, "servers": urls }));
-        sd_notify::ready("runs the schedules of this device");
+        sd_notify::ready("running this device's schedules");
     }
     loop {
-        let pause = all.iter_mut().map(DeviceSchedules::poll).min().unwrap_or(PAUSE_MAX);
-        let is_done = once && all.iter().all(DeviceSchedules::is_idle);
-        if is_done || signals.wait(pause) == Wake::Stop {
+        let pause = per_server.iter_mut().map(DeviceSchedules::poll).min().unwrap_or(MAX_POLL_INTERVAL);
+        let is_done = once && per_server.iter().all(DeviceSchedules::is_idle);
+        if is_done || signals.wait(pause) == WakeReason::Stop {
             break;
         }
     }
     sd_notify::notify("STOPPING=1");
     let mut outcome = Ok(());
-    for schedules in all {
-        let ended = schedules.end();
-        outcome = outcome.and(ended);
+    for schedules in per_server {
+        let result = schedules.stop();
+        outcome = outcome.and(result);
     }
-    // A process that keeps running has logged its errors.
+    // In long-running mode, the errors have already been logged.
     if once { outcome.map(|()| ExitCode::SUCCESS) } else { Ok(ExitCode::SUCCESS) }
 }

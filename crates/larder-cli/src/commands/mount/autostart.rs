@@ -1,119 +1,122 @@
-//! Mounts a server at each log-in of the user, by the unit `larder@` of systemd.
+//! Mounts a server's projects whenever the user logs in to this machine, using the systemd user unit
+//! `larder@`.
 
-use crate::cli::context::CliContext;
-use crate::cli::systemd::Unit;
-use crate::config::paths;
+use crate::context::CliContext;
+use crate::systemd::Unit;
 use larder_core::{Error, Result, hex};
+use larder_daemon::config::paths;
 use serde_json::json;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-/// The folder in the home directory where a server is mounted if the user names no other.
-pub const FOLDER: &str = "Shared";
-/// The variable with the URL in the file of a mount. Source: systemd/larder@.service.
-const URL: &str = "LARDER_PROJECT=";
-/// The folder of these files in the home directory. Source: the same.
-const SETTINGS: &str = ".config/larder/mounts";
+/// Default mount point for a server, relative to the home directory.
+pub const DEFAULT_FOLDER: &str = "Shared";
+/// The variable that holds the URL in a mount's environment file. See systemd/larder@.service.
+const URL_ASSIGNMENT: &str = "LARDER_PROJECT=";
+/// Location of the environment files, relative to the home directory. See systemd/larder@.service.
+const SETTINGS_DIR: &str = ".config/larder/mounts";
 
-/// Mounts `url` at `dir`, now and at each log-in. Returns false if systemd does not do that on this machine.
+/// Mounts `url` at `dir`, now and whenever the user logs in to this machine. Returns false if the systemd
+/// unit is not available.
 ///
 /// # Errors
-/// `Invalid` for a folder outside of the home directory; `Exists` if another server is mounted there at each
-/// log-in; `Unavailable` if the mount fails, with its reason.
-pub fn start(context: &CliContext, url: &str, dir: &Path) -> Result<bool> {
+/// `Invalid` if `dir` is outside the home directory; `Exists` if another server is already set up to mount
+/// there; `Unavailable`, with the reason, if mounting fails.
+pub fn enable(context: &CliContext, url: &str, dir: &Path) -> Result<bool> {
     if !Unit::User("larder@.service").exists() {
         eprintln!(
-            "larder: systemd does not mount this at your log-ins: run this command again after a restart"
+            "larder: cannot mount automatically at login without the systemd unit: run this command again \
+             after a reboot"
         );
         return Ok(false);
     }
-    let home = paths::home().ok_or_else(paths::no_home)?;
+    let home = paths::home().ok_or_else(paths::no_home_error)?;
     let folder = dir.strip_prefix(&home).ok().and_then(Path::to_str).filter(|folder| !folder.is_empty());
-    let outside = || {
-        let what = format!("{} is not in your home directory", dir.display());
-        Error::invalid(what).advise("choose a folder there, or use a line in /etc/fstab")
+    let outside_home_error = || {
+        let message = format!("{} is not in your home directory", dir.display());
+        Error::invalid(message).with_hint("choose a folder inside it, or add a line to /etc/fstab")
     };
-    let name = escaped(folder.ok_or_else(outside)?);
-    save(&home.join(SETTINGS).join(format!("{name}.env")), url, dir)?;
+    let name = escape_unit_name(folder.ok_or_else(outside_home_error)?);
+    save(&home.join(SETTINGS_DIR).join(format!("{name}.env")), url, dir)?;
     let unit = format!("larder@{name}");
     Unit::User(&unit).control(&["enable", "--now"]).map_err(|error| {
-        let advice = format!("`systemctl --user disable --now '{unit}'` gives it up");
-        error.about(format!("{} is not mounted", dir.display())).advise(advice)
+        let hint = format!("to stop retrying, run `systemctl --user disable --now '{unit}'`");
+        error.context(format!("{} is not mounted", dir.display())).with_hint(hint)
     })?;
     let shown = dir.display();
     let line = format!(
-        "Mounted  {shown}, now and at each log-in of yours\n\
-         Next     open the files in {shown}; `systemctl --user disable --now '{unit}'` undoes this"
+        "Mounted  {shown}, now and whenever you log in\nNext     open the files in {shown}; to undo, run \
+         `systemctl --user disable --now '{unit}'`"
     );
     context.print(&line, &json!({ "ready": true, "mount": shown.to_string(), "unit": unit }));
     Ok(true)
 }
 
-/// Writes the file that names the server of a mount. Other settings in it stay.
+/// Records the server URL in a mount's environment file, preserving other settings.
 fn save(file: &Path, url: &str, dir: &Path) -> Result<()> {
-    let failed = |e| Error::io(file.display().to_string(), e);
-    // A URL may contain these encoded, and systemd reads the file as a shell would.
+    let io_error = |e| Error::io(file.display().to_string(), e);
+    // systemd parses the file like a shell, so percent-encode backslashes and quotes.
     let url = url.replace('\\', "%5C").replace('"', "%22");
-    let line = format!("{URL}\"{url}\"");
-    let present = std::fs::read_to_string(file).unwrap_or_default();
-    let known = present.lines().find_map(|line| line.strip_prefix(URL));
-    match known.map(|known| known.trim_matches('"')) {
-        Some(known) if known == url => return Ok(()),
-        Some(known) => {
-            let what = format!("{} is for {known}", dir.display());
-            let advice = format!("name another folder: `larder mount --always {url} ~/OTHER`");
-            return Err(Error::exists(what).advise(advice));
+    let line = format!("{URL_ASSIGNMENT}\"{url}\"");
+    let existing = std::fs::read_to_string(file).unwrap_or_default();
+    let saved_url = existing.lines().find_map(|line| line.strip_prefix(URL_ASSIGNMENT));
+    match saved_url.map(|saved_url| saved_url.trim_matches('"')) {
+        Some(saved_url) if saved_url == url => return Ok(()),
+        Some(saved_url) => {
+            let message = format!("{} is already set up for {saved_url}", dir.display());
+            let hint = format!("choose another folder: `larder mount --always {url} ~/OTHER`");
+            return Err(Error::exists(message).with_hint(hint));
         }
         None => {}
     }
-    std::fs::create_dir_all(file.parent().expect("a joined path has a parent")).map_err(failed)?;
-    std::fs::write(file, format!("{present}{line}\n")).map_err(failed)
+    std::fs::create_dir_all(file.parent().expect("a joined path has a parent")).map_err(io_error)?;
+    std::fs::write(file, format!("{existing}{line}\n")).map_err(io_error)
 }
 
-/// A server that is to be mounted at each log-in of the user.
-pub struct LastingMount {
+/// A server that is mounted whenever the user logs in.
+pub struct AutostartMount {
     pub url: String,
     pub dir: PathBuf,
-    /// Why that does not work.
+    /// Why the mount failed, if it did.
     pub failure: Option<String>,
 }
 
-/// Returns all such mounts.
-pub fn all() -> Vec<LastingMount> {
+/// Returns all autostart mounts.
+pub fn all() -> Vec<AutostartMount> {
     let Some(home) = paths::home() else { return Vec::new() };
-    let files = std::fs::read_dir(home.join(SETTINGS)).into_iter().flatten().flatten();
+    let files = std::fs::read_dir(home.join(SETTINGS_DIR)).into_iter().flatten().flatten();
     let read = |file: PathBuf| {
         let name = file.file_stem()?.to_str()?.to_owned();
         let text = std::fs::read_to_string(&file).ok()?;
-        let url = text.lines().find_map(|line| line.strip_prefix(URL))?.trim_matches('"').to_owned();
+        let url =
+            text.lines().find_map(|line| line.strip_prefix(URL_ASSIGNMENT))?.trim_matches('"').to_owned();
         let failure = Unit::User(&format!("larder@{name}")).failure();
-        Some(LastingMount { url, dir: home.join(unescaped(&name)), failure })
+        Some(AutostartMount { url, dir: home.join(unescape_unit_name(&name)), failure })
     };
     files.filter_map(|entry| read(entry.path())).collect()
 }
 
-/// Returns the path in the name of a unit.
-fn unescaped(name: &str) -> PathBuf {
+/// Decodes a path from a unit name.
+fn unescape_unit_name(name: &str) -> PathBuf {
     let mut path = Vec::new();
     let mut rest = name.as_bytes();
-    while let [first, behind @ ..] = rest {
+    while let [first, tail @ ..] = rest {
         let encoded = rest.strip_prefix(b"\\x").and_then(|digits| digits.split_at_checked(2));
-        let byte = encoded.and_then(|(digits, _)| hex::bytes(str::from_utf8(digits).ok()?)?.pop());
+        let byte = encoded.and_then(|(digits, _)| hex::decode(str::from_utf8(digits).ok()?)?.pop());
         path.push(byte.unwrap_or(if *first == b'-' { b'/' } else { *first }));
-        rest = encoded.filter(|_| byte.is_some()).map_or(behind, |(_, behind)| behind);
+        rest = encoded.filter(|_| byte.is_some()).map_or(tail, |(_, tail)| tail);
     }
     OsString::from_vec(path).into()
 }
 
-/// Returns a path in the name of a unit. Source: systemd.unit(5), "String escaping for inclusion in unit
-/// names".
-fn escaped(path: &str) -> String {
+/// Encodes a path for use in a unit name. See systemd.unit(5), "String escaping for inclusion in unit names".
+fn escape_unit_name(path: &str) -> String {
     let mut name = String::new();
-    for (at, byte) in path.bytes().enumerate() {
+    for (index, byte) in path.bytes().enumerate() {
         match byte {
             b'/' => name.push('-'),
-            b'.' if at == 0 => name.push_str("\\x2e"),
+            b'.' if index == 0 => name.push_str("\\x2e"),
             b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b':' | b'_' | b'.' => name.push(char::from(byte)),
             _ => name.push_str(&format!("\\x{byte:02x}")),
         }
@@ -126,19 +129,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unit_names_are_escaped_as_systemd_does() {
+    fn unit_name_escaping_matches_systemd() {
         // Source: the output of `systemd-escape --path`.
         for (path, name) in
             [("Shared", "Shared"), ("a/b-c d", "a-b\\x2dc\\x20d"), (".x.y", "\\x2ex.y"), ("ä", "\\xc3\\xa4")]
         {
-            assert_eq!((escaped(path).as_str(), unescaped(name)), (name, path.into()));
+            assert_eq!((escape_unit_name(path).as_str(), unescape_unit_name(name)), (name, path.into()));
         }
     }
 
     #[test]
-    fn a_folder_keeps_its_server_and_settings() {
-        let place = tempfile::tempdir().expect("the temporary folder is created");
-        let file = place.path().join("mounts/Shared.env");
+    fn saving_preserves_the_existing_server_and_settings() {
+        let temp_dir = tempfile::tempdir().expect("the temporary folder is created");
+        let file = temp_dir.path().join("mounts/Shared.env");
         let save = |url: &str| save(&file, url, Path::new("/home/anna/Shared"));
         save("https://a:1").expect("the file is new");
         let more = "LARDER_CACHE_SIZE=1GiB\n";

@@ -1,59 +1,59 @@
-//! Finds the server that `larder mount` is to mount, and logs in there if this machine has not yet.
+//! Finds the server for `larder mount`, and logs in if necessary.
 
-use crate::cli::commands::login::AtTerminal;
-use crate::cli::prompt;
-use crate::remote::found_server::{in_server, known_address};
-use crate::remote::log_in::LogIn;
+use crate::commands::login::TerminalPrompts;
+use crate::prompt;
 use clap::Args;
 use larder_core::{Error, Result};
+use larder_daemon::remote::discovery::{expand_known_url, url_on_server};
+use larder_daemon::remote::login::Login;
 use std::path::Path;
 
 /// Options for the first mount of a server.
 #[derive(Args, Debug)]
-pub struct FirstLogIn {
-    /// User name for the first log-in at the server
+pub struct FirstLogin {
+    /// User name, if this machine is not logged in to the server yet
     #[arg(long)]
     user: Option<String>,
-    /// Fingerprint of the server's certificate, for the first log-in there
+    /// Fingerprint of the server's certificate, if this machine is not logged in yet
     #[arg(long, value_name = "HASH")]
     fingerprint: Option<String>,
 }
 
-/// Returns the address of a server if `source` is one. `alone` is true if there is no mount point, which a
-/// data directory needs.
-pub fn address(source: &Path, alone: bool) -> Option<String> {
+/// Returns `source` if it looks like a server address. `is_only_argument` means that no mount point was
+/// given, which rules out a data directory.
+pub fn address(source: &Path, is_only_argument: bool) -> Option<String> {
     let text = source.to_str()?;
     if text.contains("://") {
         return Some(text.to_owned());
     }
     let host = text.split('/').next().unwrap_or_default();
-    // Such as drive.lan or server:4918. A data directory that does not exist yet usually has another name.
-    let is_host = alone || host.contains(':') || host.trim_matches('.').contains('.');
+    // Matches drive.lan or server:4918. A new data directory is unlikely to have such a name.
+    let is_host = is_only_argument || host.contains(':') || host.trim_matches('.').contains('.');
     (is_host && !host.is_empty() && !source.exists()).then(|| text.to_owned())
 }
 
-impl FirstLogIn {
-    /// Returns the URL of the server or project at `address`. Logs in there if this machine has not yet and
-    /// someone can answer.
+impl FirstLogin {
+    /// Returns the URL of the server or project at `address`, logging in first if necessary.
     ///
     /// # Errors
-    /// `Denied` if no one can answer; errors from [`LogIn::run`].
+    /// `Denied` if a login is needed but there is neither a terminal nor `--user`; errors from
+    /// [`Login::run`].
     pub fn connect(&self, address: &str) -> Result<String> {
-        if let Some(known) = known_address(address) {
-            return Ok(known);
+        if let Some(url) = expand_known_url(address) {
+            return Ok(url);
         }
-        if self.user.is_none() && !prompt::can_ask() {
-            let what = format!("this machine is not a device of {address} yet: run `larder login {address}`");
-            return Err(Error::denied(what));
+        if self.user.is_none() && !prompt::is_interactive() {
+            let message = format!("not logged in to {address}: run `larder login {address}`");
+            return Err(Error::denied(message));
         }
-        let log_in = LogIn {
+        let login = Login {
             address: address.to_owned(),
             user: self.user.clone(),
             fingerprint: self.fingerprint.clone(),
-            ..LogIn::default()
+            ..Login::default()
         };
-        let server = log_in.run(&AtTerminal { password_stdin: false })?;
-        Ok(in_server(&server.url, address))
+        let server = login.run(&TerminalPrompts { password_stdin: false })?;
+        Ok(url_on_server(&server.url, address))
     }
 }
 
@@ -62,8 +62,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_and_data_directories_differ() {
-        for (source, alone, is_address) in [
+    fn distinguishes_hosts_from_data_directories() {
+        for (source, is_only_argument, is_address) in [
             ("https://drive/home", false, true),
             ("drive.lan", false, true),
             ("drive:4918/home", false, true),
@@ -74,7 +74,7 @@ mod tests {
             ("../new.data", false, false),
             ("Cargo.toml", true, false),
         ] {
-            assert_eq!(address(Path::new(source), alone).is_some(), is_address, "{source}");
+            assert_eq!(address(Path::new(source), is_only_argument).is_some(), is_address, "{source}");
         }
     }
 }

@@ -1,55 +1,56 @@
-//! `larder mount`: mounts a drive in the process that has it open, or in this one. `all` mounts all projects
-//! of a server, `connect` logs in there first, and `lasting` mounts at each log-in of the user.
+//! `larder mount`: mounts a drive, either in the process that already has it open or in this process.
 //!
-//! `larder-fuse` makes the mount, and `daemon` keeps it in service.
+//! `all` mounts all projects of a server, `connect` logs in to the server first if necessary, and `autostart`
+//! mounts whenever the user logs in to this machine. `larder-fuse` implements the mount, and `larder-daemon`
+//! keeps it running.
 
 mod all;
+pub mod autostart;
 mod connect;
-pub mod joined;
-pub mod lasting;
+pub mod delegated;
 mod project_mount;
 mod remount;
 pub mod umount;
 
 use super::serve::plan;
-use crate::cli::context::CliContext;
-use crate::cli::target::{self, absolute, shows};
-use crate::config::data_directory::holds_others;
-use crate::config::options::{MountOptions, MountPolicy, PausedReads};
-use crate::config::paths;
-use crate::control::client;
-use crate::control::protocol::ControlRequest;
-use crate::daemon::run::MountPlan;
-use crate::daemon::{self, background, sd_notify};
-use crate::drive::mount_table;
-use crate::drive::mounts::{AGAIN, REMOUNT, make_mount_point};
-use crate::remote::address::{RemoteAddress, devices_folder, whole_server};
+use crate::context::CliContext;
+use crate::target::{self, absolute, is_mount_of};
 use clap::Args;
-use connect::FirstLogIn;
+use connect::FirstLogin;
 use larder_core::{Error, ErrorKind, Result};
+use larder_daemon::config::data_directory::has_unrelated_files;
+use larder_daemon::config::options::{MountOptions, MountPolicy, PausedReads};
+use larder_daemon::config::paths;
+use larder_daemon::control::client;
+use larder_daemon::control::protocol::ControlRequest;
+use larder_daemon::drive::mount_table;
+use larder_daemon::drive::mounts::{REMOUNT_OPTION, REPLACE_DEAD_OPTION, create_mount_point};
+use larder_daemon::remote::project_url::{ProjectUrl, devices_folder, server_root_url};
+use larder_daemon::run::MountPlan;
+use larder_daemon::{background, sd_notify};
 use larder_sync::ConflictPolicy;
-use project_mount::own_project;
+use project_mount::assigned_project;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Maximum number of attempts of `mount` to open the drive. Mounts of one drive are often made at the same
-/// time, at boot, and only one process can open it.
-const MOUNT_TRIES: u32 = 3;
+/// Maximum number of attempts to open the drive. Several mounts of one drive often start at once during boot,
+/// and only one process can open the drive.
+const MAX_MOUNT_ATTEMPTS: u32 = 3;
 
-/// Mount a server's projects, or a local data directory
+/// Mount projects from a server, or a local data directory
 #[derive(Args, Debug)]
 pub struct MountArgs {
-    /// Address of a server, for all of your projects, or of a project, such as https://host:4918/home, or a
-    /// data directory
+    /// What to mount: a server address (all your projects), a project URL such as https://host:4918/home, or
+    /// a data directory
     source: PathBuf,
-    /// Mount point. Without it, a server is mounted at ~/Shared, now and at each log-in of yours
+    /// Mount point. If omitted, the server is mounted at ~/Shared, now and whenever you log in
     dir: Option<PathBuf>,
-    /// Mount in the background, now and at each log-in of yours
+    /// Mount in the background, now and whenever you log in
     #[arg(long, conflicts_with_all = ["options", "daemon"])]
     always: bool,
     #[command(flatten)]
-    log_in: FirstLogIn,
+    log_in: FirstLogin,
     #[command(flatten)]
     mount: MountOptions,
     #[command(flatten)]
@@ -67,75 +68,83 @@ impl MountArgs {
         if let Some(address) = &address {
             self.source = self.log_in.connect(address)?.into();
         }
-        let lasts = self.always || (self.dir.is_none() && self.mount.options.is_empty());
+        let is_persistent = self.always || (self.dir.is_none() && self.mount.options.is_empty());
         let dir = match (&self.dir, &address) {
             (Some(dir), _) => absolute(dir)?,
-            (None, Some(_)) => paths::home().ok_or_else(paths::no_home)?.join(lasting::FOLDER),
-            (None, None) => return Err(Error::invalid("DIR is needed: where to mount the data directory")),
+            (None, Some(_)) => {
+                paths::home().ok_or_else(paths::no_home_error)?.join(autostart::DEFAULT_FOLDER)
+            }
+            (None, None) => {
+                return Err(Error::invalid("DIR is required: give a mount point for the data directory"));
+            }
         };
-        if let Some(place) = among_all(&self.source, &dir)? {
-            return Ok(present(context, &place));
+        if let Some(mount_point) = existing_project_mount(&self.source, &dir)? {
+            return Ok(report_already_mounted(context, &mount_point));
         }
-        self.say_who_has_access(&dir)?;
+        self.warn_if_root_only(&dir)?;
         if address.is_some() {
-            make_mount_point(&dir)?;
+            create_mount_point(&dir)?;
         }
-        if lasts && !background::is_child() && own_project().is_none() {
-            if lasting::start(context, &self.source.display().to_string(), &dir)? {
+        if is_persistent && !background::is_child() && assigned_project().is_none() {
+            if autostart::enable(context, &self.source.display().to_string(), &dir)? {
                 return Ok(ExitCode::SUCCESS);
             }
             self.daemon = true;
         }
-        let Some(server) = whole_server(&self.source) else { return self.mount_one(context, &dir) };
-        let data = context.common.data.clone().or_else(|| devices_folder(&server));
-        let data = absolute(&data.ok_or_else(paths::no_home)?)?;
-        if let Some(project) = own_project() {
-            self.source = RemoteAddress::prepare_in(&data, &server, &project.id)?;
+        let Some(server) = server_root_url(&self.source) else { return self.mount_one(context, &dir) };
+        let data = context.options.data.clone().or_else(|| devices_folder(&server));
+        let data = absolute(&data.ok_or_else(paths::no_home_error)?)?;
+        if let Some(project) = assigned_project() {
+            self.source = ProjectUrl::prepare_in(&data, &server, &project.id)?;
             return self.mount_one(context, &dir.join(project.name));
         }
-        let has = |word: &str| self.mount.options.iter().any(|option| option == word);
-        if has(REMOUNT) {
-            let what = format!("{} has a mount for each project", dir.display());
-            return Err(Error::invalid(what).advise("remount them one by one"));
+        let has_option = |name: &str| self.mount.options.iter().any(|option| option == name);
+        if has_option(REMOUNT_OPTION) {
+            let message = format!("{} contains a separate mount for each project", dir.display());
+            return Err(Error::invalid(message).with_hint("remount them one by one"));
         }
-        if let Some(place) = all::place_of(&data).filter(|place| self.dir.is_none() || *place == dir)
-            && !sd_notify::is_listening()
+        if let Some(mount_point) =
+            all::mounted_folder(&data).filter(|mount_point| self.dir.is_none() || *mount_point == dir)
+            && !sd_notify::is_enabled()
         {
-            return Ok(present(context, &place));
+            return Ok(report_already_mounted(context, &mount_point));
         }
         let source = self.source.display().to_string();
-        let plan = all::MountAllPlan { server, source, data, dir, may_hide: has("nonempty") };
-        daemon::start_work(self.daemon, || all::run(context, &plan))
+        let plan = all::MountAllPlan { server, source, data, dir, may_hide: has_option("nonempty") };
+        larder_daemon::start_with(self.daemon, || all::run(context, &plan))
     }
 
-    /// Says that a mount of a server's project by root is for root alone, unless an option shares it.
-    fn say_who_has_access(&self, dir: &Path) -> Result<()> {
-        let is_shared = ["allow_other", "default_permissions", REMOUNT]
+    /// Warns that a remote mount made by root is only accessible to root, unless a mount option shares it.
+    fn warn_if_root_only(&self, dir: &Path) -> Result<()> {
+        let is_shared = ["allow_other", "default_permissions", REMOUNT_OPTION]
             .iter()
-            .any(|word| self.mount.options.iter().any(|option| option == word));
-        let is_remote = whole_server(&self.source).is_some() || RemoteAddress::parse(&self.source)?.is_some();
-        // The command has said it before it started others.
-        let is_first = own_project().is_none() && !background::is_child();
-        if is_remote && !is_shared && is_first && rustix::process::geteuid().is_root() {
+            .any(|name| self.mount.options.iter().any(|option| option == name));
+        let is_remote = server_root_url(&self.source).is_some() || ProjectUrl::parse(&self.source)?.is_some();
+        // The parent has already printed the warning, so child processes stay quiet.
+        let is_parent = assigned_project().is_none() && !background::is_child();
+        if is_remote && !is_shared && is_parent && rustix::process::geteuid().is_root() {
             let dir = dir.display();
-            eprintln!("larder: only root can use {dir}; `-o allow_other` shares it with all users here");
+            eprintln!(
+                "larder: only root can access {dir}; use `-o allow_other` to share it with all local users"
+            );
         }
         Ok(())
     }
 
-    /// Mounts a data directory or one project, in the process that has it open or in this one.
+    /// Mounts a data directory or a single project, in the process that has it open or else in this process.
     fn mount_one(self, context: &CliContext, dir: &Path) -> Result<ExitCode> {
         let Self { source, mount: MountOptions { options }, policy, daemon: in_background, .. } = self;
-        // The source, here and in /proc/mounts, is the data directory that mirrors the project.
-        let source = match RemoteAddress::parse(&source)? {
-            Some(address) => address.prepare(context.common.data.clone())?,
+        // For a project URL, the mount's source is the data directory that mirrors the project. That is also
+        // what /proc/mounts shows.
+        let source = match ProjectUrl::parse(&source)? {
+            Some(address) => address.prepare(context.options.data.clone())?,
             None => absolute(&source)?,
         };
         let mut store = context.store_in(Some(source.clone()))?;
-        store.fetching.pause_holds_readers = policy.paused_reads == Some(PausedReads::Wait);
+        store.fetching.pause_blocks_readers = policy.paused_reads == Some(PausedReads::Wait);
         store.conflicts = policy.conflicts.map(ConflictPolicy::from).unwrap_or_default();
-        let mount = MountPlan { source, dir: dir.to_path_buf(), options, optional: false };
-        if mount.options.iter().any(|option| option == REMOUNT) {
+        let mount = MountPlan { source, dir: dir.to_path_buf(), options, is_optional: false };
+        if mount.options.iter().any(|option| option == REMOUNT_OPTION) {
             remount::remount(&store, &mount.dir, &mount.options)?;
             let line = format!("Changed  {}", mount.dir.display());
             context.print(&line, &json!({ "ready": true, "mount": mount.dir.display().to_string() }));
@@ -147,74 +156,82 @@ impl MountArgs {
             options: mount.options.clone(),
             ways: policy,
         };
-        let mut tries = MOUNT_TRIES;
+        let mut attempts_left = MAX_MOUNT_ATTEMPTS;
         loop {
-            if client::ask_lasting(&store, &request)?.is_some() {
+            if client::request_with_retry(&store, &request)?.is_some() {
                 let source = mount.source.display();
                 let dir = mount.dir.display().to_string();
                 let line = format!("Mounted  {dir} (by the server that has {source} open)");
                 context.print(&line, &json!({ "ready": true, "mount": dir, "by_server": true }));
-                let stays = sd_notify::is_listening() && !in_background;
-                return if stays { joined::stay(&store, &mount.dir) } else { Ok(()) }
-                    .map(|()| ExitCode::SUCCESS);
+                let should_wait = sd_notify::is_enabled() && !in_background;
+                return if should_wait {
+                    delegated::wait_until_unmounted(&store, &mount.dir)
+                } else {
+                    Ok(())
+                }
+                .map(|()| ExitCode::SUCCESS);
             }
-            if mount.options.iter().any(|option| option == AGAIN) {
+            if mount.options.iter().any(|option| option == REPLACE_DEAD_OPTION) {
                 return Err(Error::unavailable(format!("no server has {} open", mount.source.display())));
             }
-            tries -= 1;
-            match daemon::start(plan(context, store.clone(), None, Some(mount.clone())), in_background) {
-                // Another process opened the drive in between. It can make the mount.
-                Err(error) if error.kind() == ErrorKind::Conflict && tries > 0 => {}
-                done => return done,
+            attempts_left -= 1;
+            match larder_daemon::start(plan(context, store.clone(), None, Some(mount.clone())), in_background)
+            {
+                // Another process opened the drive in the meantime, so ask that process to mount it.
+                Err(error) if error.kind() == ErrorKind::Conflict && attempts_left > 0 => {}
+                result => return result,
             }
         }
     }
 }
 
-/// Says that something is mounted already, as the user wants it.
-fn present(context: &CliContext, place: &Path) -> ExitCode {
-    let place = place.display().to_string();
-    context.print(&format!("Already mounted at {place}"), &json!({ "ready": true, "mount": place }));
+/// Reports that the requested mount already exists.
+fn report_already_mounted(context: &CliContext, mount_point: &Path) -> ExitCode {
+    let mount_point = mount_point.display().to_string();
+    context
+        .print(&format!("Already mounted at {mount_point}"), &json!({ "ready": true, "mount": mount_point }));
     ExitCode::SUCCESS
 }
 
-/// Returns where the project at `source` is mounted if `dir` shows all projects of its server. Returns `None`
-/// if `dir` shows no projects.
+/// If all projects of a server are mounted in `dir`, returns the mount point of the project `source` among
+/// them. Returns `None` if `dir` is not such a folder.
 ///
 /// # Errors
-/// `Exists` if `dir` shows others.
-fn among_all(source: &Path, dir: &Path) -> Result<Option<PathBuf>> {
-    // Looking into an autofs trigger would wait for this very mount. It has no mounts inside.
+/// `Exists` if `dir` holds project mounts but `source` is not one of them.
+fn existing_project_mount(source: &Path, dir: &Path) -> Result<Option<PathBuf>> {
+    // Check the mount table before looking inside `dir`. If `dir` is an autofs trigger, accessing it would
+    // block until the mount that this process is making has finished. A trigger has no mounts inside it, so
+    // it is never accessed.
     let has_mounts = mount_table::all()?.iter().any(|mount| mount.dir.parent() == Some(dir));
-    if !has_mounts || whole_server(source).is_some() || own_project().is_some() {
+    if !has_mounts || server_root_url(source).is_some() || assigned_project().is_some() {
         return Ok(None);
     }
     let projects = target::projects_in(dir)?;
     if projects.is_empty() {
         return Ok(None);
     }
-    let address = RemoteAddress::parse(source)?;
+    let address = ProjectUrl::parse(source)?;
     if let Some(mount) =
-        projects.iter().find(|mount| address.as_ref().is_some_and(|address| shows(mount, address)))
+        projects.iter().find(|mount| address.as_ref().is_some_and(|address| is_mount_of(mount, address)))
     {
         return Ok(Some(mount.dir.clone()));
     }
-    let what = format!("{} has a folder for each project of a server", dir.display());
-    let advice = format!("name another folder: `larder mount {} ~/OTHER`", source.display());
-    Err(Error::exists(what).advise(advice))
+    let message = format!("{} already contains a server's projects", dir.display());
+    let hint = format!("choose another folder: `larder mount {} ~/OTHER`", source.display());
+    Err(Error::exists(message).with_hint(hint))
 }
 
-/// Checks that `source` is an address or a data directory, before anything is created in a wrong folder.
+/// Checks that `source` is an address or a data directory, so that nothing is created in the wrong folder.
 fn check_source(source: &Path, dir: Option<&Path>) -> Result<()> {
     let from = source.display();
     if let Some(to) = dir.map(Path::display).filter(|to| to.to_string().contains("://")) {
-        let what = format!("{to} is the address of a server, not a folder");
-        return Err(Error::invalid(what).advise(format!("`larder mount {to} {from}` has the right order")));
+        let message = format!("{to} is a server URL, not a folder");
+        return Err(Error::invalid(message).with_hint(format!("did you mean `larder mount {to} {from}`?")));
     }
-    // An address cannot be read.
-    if holds_others(source).unwrap_or(false) {
-        let what = format!("{from} is an ordinary folder, not a drive");
-        return Err(Error::invalid(what).advise("name the address of a server, such as https://HOST:4918"));
+    // Reading fails for a server address, which is fine.
+    if has_unrelated_files(source).unwrap_or(false) {
+        let message = format!("{from} is an ordinary folder, not a drive");
+        return Err(Error::invalid(message).with_hint("give a server URL, such as https://HOST:4918"));
     }
     Ok(())
 }

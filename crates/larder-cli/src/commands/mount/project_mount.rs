@@ -1,18 +1,19 @@
-//! The mount of one of a server's projects, which a process of its own serves.
+//! The mount of a single project of a server, served by a child process.
 //!
-//! That process is this program with the same arguments. An environment variable names the project.
+//! The child runs the same binary with the same arguments. An environment variable tells it which project to
+//! mount.
 
 use super::umount::unmount;
-use crate::cli::context::CliContext;
-use crate::clock::tick;
-use crate::daemon::background::says_ready;
-use crate::drive::mount_table::{self, MountEntry};
-use crate::drive::projects_folder::remove_place;
-use crate::random;
-use crate::remote::address::RemoteAddress;
+use crate::context::CliContext;
+use larder_client::OwnProject;
 use larder_core::{Error, Result};
+use larder_daemon::background::is_ready_line;
+use larder_daemon::clock::tick;
+use larder_daemon::drive::mount_table::{self, MountEntry};
+use larder_daemon::drive::projects_folder::remove_mount_point;
+use larder_daemon::random;
+use larder_daemon::remote::project_url::ProjectUrl;
 use larder_policy::{Retry, Tick};
-use larder_remote::OwnProject;
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
@@ -21,75 +22,82 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// Environment variable with the project that a process mounts: `ID/NAME`.
-const PROJECT: &str = "LARDER_MOUNT_PROJECT";
-/// Maximum pause before a failed mount is tried again. Some failures last until the user does something.
-const PAUSE_MAX: Duration = Duration::from_secs(600);
-/// Interval at which the mounts of other processes are checked.
-const ADOPTED_CHECK: Duration = Duration::from_secs(10);
+const PROJECT_ENV_VAR: &str = "LARDER_MOUNT_PROJECT";
+/// Maximum delay before retrying a failed mount. Some failures persist until the user intervenes.
+const MAX_BACKOFF: Duration = Duration::from_secs(600);
+/// How often to check whether a project's mount is still alive, if a process other than our child serves it.
+const ADOPTED_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 pub struct ProjectMount {
-    /// The project, with the name that it had at the start.
+    /// The project, under the name it had when it was mounted.
     pub project: OwnProject,
     /// Mount point, without symbolic links.
-    pub place: PathBuf,
-    /// The process; `None` if another one serves the mount, if it was unmounted, and after a failure.
+    pub mount_point: PathBuf,
+    /// The child process. `None` if another process serves the mount, or after an unmount or a failure.
     process: Option<Child>,
-    /// The last check of a mount that another process served at the start.
-    adopted: Option<Tick>,
-    started: Tick,
+    /// When the mount was last checked, if another process serves it.
+    adopted_checked_at: Option<Tick>,
+    started_at: Tick,
     /// When to try again after a failure.
-    again: Option<Tick>,
+    retry_at: Option<Tick>,
     retry: Retry,
 }
 
-/// Returns the project that this process mounts, if another process started it for that.
+/// Returns the project to mount if this is a child process.
 #[expect(clippy::disallowed_methods, reason = "only the program itself reads the environment")]
-pub fn own_project() -> Option<OwnProject> {
-    let text = std::env::var(PROJECT).ok()?;
+pub fn assigned_project() -> Option<OwnProject> {
+    let text = std::env::var(PROJECT_ENV_VAR).ok()?;
     let (id, name) = text.split_once('/')?;
     Some(OwnProject { id: id.to_owned(), name: name.to_owned() })
 }
 
 impl ProjectMount {
-    /// Starts to mount `project` at `place`, unless another process already serves a mount there.
-    pub fn start(project: OwnProject, place: PathBuf) -> Self {
-        let retry = Retry::new(PAUSE_MAX);
-        let mut mount =
-            Self { project, place, process: None, adopted: None, started: tick(), again: None, retry };
-        let is_mounted = mount_table::at(&mount.place).is_ok_and(|there| there.is_some());
-        if !is_mounted || larder_fuse::is_abandoned(&mount.place).unwrap_or(false) {
+    /// Starts mounting `project` at `mount_point`, unless another process already serves a mount there.
+    pub fn start(project: OwnProject, mount_point: PathBuf) -> Self {
+        let retry = Retry::new(MAX_BACKOFF);
+        let mut mount = Self {
+            project,
+            mount_point,
+            process: None,
+            adopted_checked_at: None,
+            started_at: tick(),
+            retry_at: None,
+            retry,
+        };
+        let is_mounted = mount_table::find_at(&mount.mount_point).is_ok_and(|entry| entry.is_some());
+        if !is_mounted || larder_fuse::is_abandoned(&mount.mount_point).unwrap_or(false) {
             mount.try_start();
         } else {
-            mount.adopted = Some(tick());
+            mount.adopted_checked_at = Some(tick());
         }
         mount
     }
 
     fn try_start(&mut self) {
-        self.again = None;
-        self.started = tick();
+        self.retry_at = None;
+        self.started_at = tick();
         match self.spawn() {
             Ok(process) => self.process = Some(process),
-            Err(error) => self.note_failure(&error.to_string()),
+            Err(error) => self.record_failure(&error.to_string()),
         }
     }
 
     fn spawn(&self) -> Result<Child> {
-        match std::fs::create_dir(&self.place) {
+        match std::fs::create_dir(&self.mount_point) {
             Err(e) if e.kind() != std::io::ErrorKind::AlreadyExists => {
-                return Err(Error::io(format!("mount point {}", self.place.display()), e));
+                return Err(Error::io(format!("mount point {}", self.mount_point.display()), e));
             }
             _ => {}
         }
         let OwnProject { id, name } = &self.project;
-        // This link leads to the running program, even if a new version has replaced its file.
+        // This link points to the running binary, even if an upgrade has replaced the file.
         Command::new("/proc/self/exe")
             .arg0("larder")
             .args(std::env::args_os().skip(1))
-            .env(PROJECT, format!("{id}/{name}"))
-            // Only the first process reports to systemd.
+            .env(PROJECT_ENV_VAR, format!("{id}/{name}"))
+            // Only the parent reports to systemd.
             .env_remove("NOTIFY_SOCKET")
-            // Ctrl-C reaches only the first process, which knows what is to end.
+            // Ctrl-C should reach only the parent, which decides which children to stop.
             .process_group(0)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -97,95 +105,95 @@ impl ProjectMount {
             .map_err(|e| Error::io("starting a process", e))
     }
 
-    fn note_failure(&mut self, why: &str) {
+    fn record_failure(&mut self, why: &str) {
         let now = tick();
-        // After a long time, the failure has another reason than the last one.
-        if now.since(self.started) > PAUSE_MAX {
+        // A failure after a long uptime is unrelated to the previous one, so reset the backoff.
+        if now.since(self.started_at) > MAX_BACKOFF {
             self.retry.succeeded();
         }
-        self.again = Some(self.retry.failed(now, None, random::jitter()));
-        tracing::warn!(project = %self.project.name, why, "project not mounted");
+        self.retry_at = Some(self.retry.failed(now, None, random::jitter()));
+        tracing::warn!(project = %self.project.name, why, "failed to mount project");
     }
 
-    /// Waits until the project is mounted, or until its process has ended.
-    pub fn await_ready(&mut self) {
+    /// Waits until the project is mounted or its process has exited.
+    pub fn wait_until_ready(&mut self) {
         if let Some(output) = self.process.as_mut().and_then(|process| process.stdout.take()) {
             let mut lines = BufReader::new(output).lines().map_while(std::io::Result::ok);
-            let _ = lines.any(|line| says_ready(&line));
+            let _ = lines.any(|line| is_ready_line(&line));
         }
     }
 
     /// Mounts the project again if its process has failed.
-    pub fn check(&mut self) {
+    pub fn restart_if_failed(&mut self) {
         match self.process.as_mut().and_then(|process| process.try_wait().transpose()) {
             Some(Ok(status)) if status.success() => {
                 self.process = None;
                 // Another process serves the mount, or the project was unmounted.
-                let is_served = mount_table::at(&self.place).is_ok_and(|there| there.is_some());
-                self.adopted = is_served.then(tick);
-                remove_place(&self.place);
+                let is_served = mount_table::find_at(&self.mount_point).is_ok_and(|entry| entry.is_some());
+                self.adopted_checked_at = is_served.then(tick);
+                remove_mount_point(&self.mount_point);
             }
-            Some(ended) => {
+            Some(exited) => {
                 self.process = None;
-                self.note_failure(&ended.map_or_else(|e| e.to_string(), |status| status.to_string()));
+                self.record_failure(&exited.map_or_else(|e| e.to_string(), |status| status.to_string()));
             }
             None => {}
         }
-        if self.adopted.is_some_and(|last| tick().since(last) >= ADOPTED_CHECK) {
-            let is_dead = larder_fuse::is_abandoned(&self.place).unwrap_or(false);
-            self.adopted = (!is_dead).then(tick);
+        if self.adopted_checked_at.is_some_and(|last| tick().since(last) >= ADOPTED_CHECK_INTERVAL) {
+            let is_dead = larder_fuse::is_abandoned(&self.mount_point).unwrap_or(false);
+            self.adopted_checked_at = (!is_dead).then(tick);
             if is_dead {
                 self.try_start();
             }
         }
-        if self.again.is_some_and(|again| again <= tick()) {
+        if self.retry_at.is_some_and(|retry_at| retry_at <= tick()) {
             self.try_start();
         }
     }
 
-    /// Asks the process to end. Returns false if it goes on, because it serves the project at another place,
-    /// too. `data` is the folder with the data directories of the projects.
-    pub fn stop(&self, data: &Path) -> bool {
-        if self.is_elsewhere(data) {
+    /// Asks the child to exit. Returns false, and leaves it running, if the project is also mounted
+    /// elsewhere. `data` is the folder that holds the projects' data directories.
+    pub fn request_stop(&self, data: &Path) -> bool {
+        if self.is_mounted_elsewhere(data) {
             return false;
         }
         if let Some(process) = &self.process {
-            // Fails only if it has ended.
+            // Fails only if the child has already exited.
             let _ = kill_process(Pid::from_child(process), Signal::TERM);
         }
         true
     }
 
-    /// Returns true if the project is mounted at another place than this one.
-    fn is_elsewhere(&self, data: &Path) -> bool {
-        let is_own = |source: &Path| {
-            let address = RemoteAddress::read(source).ok().flatten();
-            address.is_some_and(|address| address.lasting_project() == self.project.id)
+    /// Returns true if the project also has another mount point.
+    fn is_mounted_elsewhere(&self, data: &Path) -> bool {
+        let is_this_project = |source: &Path| {
+            let address = ProjectUrl::read(source).ok().flatten();
+            address.is_some_and(|address| address.stable_id() == self.project.id)
         };
         let is_other = |mount: MountEntry| {
-            mount.dir != self.place && mount.source.starts_with(data) && is_own(&mount.source)
+            mount.dir != self.mount_point && mount.source.starts_with(data) && is_this_project(&mount.source)
         };
         mount_table::list().is_ok_and(|mounts| mounts.into_iter().any(is_other))
     }
 
-    /// Unmounts the project here, once everything that was written is committed. Other places of it stay.
-    /// `data` is that of [`ProjectMount::stop`].
+    /// Unmounts the project once all writes are committed, leaving its other mount points alone. See
+    /// [`ProjectMount::request_stop`] for `data`.
     ///
     /// # Errors
-    /// `Unavailable` if the process did not end properly; errors from [`unmount`].
-    pub fn end(mut self, context: &CliContext, data: &Path) -> Result<()> {
-        let ending = if self.stop(data) { self.process.as_mut() } else { None };
-        let code = ending.and_then(|process| process.wait().ok()?.code());
-        // After a kill, and if the process goes on or is another one, the mount is still there.
-        if mount_table::at(&self.place)?.is_some() {
-            unmount(context, &self.place)?;
+    /// `Unavailable` if the child did not exit cleanly; errors from [`unmount`].
+    pub fn shut_down(mut self, context: &CliContext, data: &Path) -> Result<()> {
+        let child = if self.request_stop(data) { self.process.as_mut() } else { None };
+        let code = child.and_then(|process| process.wait().ok()?.code());
+        // The mount remains if the child was killed or keeps running, or if another process serves it.
+        if mount_table::find_at(&self.mount_point)?.is_some() {
+            unmount(context, &self.mount_point)?;
         }
-        remove_place(&self.place);
+        remove_mount_point(&self.mount_point);
         match code {
             None | Some(0) => Ok(()),
             Some(_) => {
-                let what = format!("{} was not unmounted properly", self.place.display());
-                Err(Error::unavailable(what).advise("the log says why"))
+                let message = format!("{} was not unmounted cleanly", self.mount_point.display());
+                Err(Error::unavailable(message).with_hint("see the log for details"))
             }
         }
     }

@@ -1,23 +1,25 @@
-//! `larder status`: shows what runs, or the state of a file. `control::status` answers it; `text` and `line`
-//! print it. `servers` is for a machine without a drive.
+//! `larder status`: shows the status of drives, or of a file.
+//!
+//! `control::status` provides the data, and `text` and `line` format it. On a machine without a drive,
+//! `servers` shows the servers that it is logged in to instead.
 
 mod line;
 pub mod servers;
 mod text;
 
-use crate::cli::context::CliContext;
-use crate::cli::systemd::{SERVICE, Unit};
-use crate::cli::target::absolute;
-use crate::cli::{escape, output, progress, screen, target};
-use crate::config::StoreSettings;
-use crate::config::paths::{self, SERVICE_DATA};
-use crate::control::client;
-use crate::control::fetches::CauseAnswer;
-use crate::control::protocol::ControlRequest;
-use crate::control::status::{PathStatus, StatusAnswer};
-use crate::drive::mount_table::{self, MountEntry};
+use crate::context::CliContext;
+use crate::systemd::{SERVICE, Unit};
+use crate::target::absolute;
+use crate::{escape, output, progress, screen, target};
 use clap::Args;
 use larder_core::{Error, Result};
+use larder_daemon::config::StoreSettings;
+use larder_daemon::config::paths::{self, SERVICE_DATA};
+use larder_daemon::control::client;
+use larder_daemon::control::fetches::FetchCauseResponse;
+use larder_daemon::control::protocol::ControlRequest;
+use larder_daemon::control::status::{PathStatus, StatusResponse};
+use larder_daemon::drive::mount_table::{self, MountEntry};
 use serde_json::{Value, json};
 use servers::ServerState;
 use std::path::{Path, PathBuf};
@@ -25,18 +27,18 @@ use std::process::ExitCode;
 use text::Detail;
 
 /// Maximum number of fetches in the list, unless --verbose is given.
-const FETCHES_MAX: usize = 20;
+const MAX_LISTED_FETCHES: usize = 20;
 
-/// Show the state of the drive or of a file, and current fetches
+/// Show the status of the drive or a file, and active transfers
 #[derive(Args, Debug)]
 pub struct StatusArgs {
-    /// File or folder, in a mount or in the drive, or a folder with all projects of a server
+    /// File or folder in a mount or in the drive, or the folder where a server is mounted
     path: Option<PathBuf>,
-    /// Refresh every second while the server runs; shows what fits the terminal
+    /// Refresh every second, showing as much as fits in the terminal
     #[arg(long)]
     watch: bool,
-    /// Print one short line of transfer activity, for status bars and prompts; without PATH, of
-    /// all mounts of servers' projects
+    /// Print a one-line summary of transfers for status bars and prompts. Without PATH, it covers all mounted
+    /// projects
     #[arg(long, conflicts_with = "watch")]
     line: bool,
     /// List which processes and commands caused fetches to this device, newest first
@@ -45,11 +47,11 @@ pub struct StatusArgs {
 }
 
 impl StatusArgs {
-    /// Prints the state, once or every second. The exit code is 1 if it contains a dead mount, except with
-    /// `--line`: status bars hide a command that fails.
+    /// Prints the status, once or every second. Exits with status 1 if there is a dead mount, except with
+    /// `--line`, because status bars hide failing commands.
     ///
     /// # Errors
-    /// `Unavailable` with `--watch` or `--line` if no process has the drive open; errors of the request.
+    /// `Unavailable` with `--watch` or `--line` if no process has the drive open; errors from the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         if self.line {
             return print_line(context, self.path.as_deref());
@@ -57,169 +59,188 @@ impl StatusArgs {
         if self.why_fetched {
             let (store, path) = context.resolve_on_device(self.path.as_deref())?;
             let request = ControlRequest::WhyFetched { path };
-            return context.answer(&store, request, |causes: Vec<CauseAnswer>| text::causes(&causes));
+            return context
+                .request_and_show(&store, request, |causes: Vec<FetchCauseResponse>| text::causes(&causes));
         }
         let (stores, request) = self.drives(context)?;
         if stores.is_empty() {
             return print_servers(context);
         }
         if self.watch {
-            // The others do not change.
-            let served = |store: &&StoreSettings| client::is_served(store).unwrap_or(true);
-            let running: Vec<StoreSettings> = stores.iter().filter(served).cloned().collect();
+            // Drives that are not being served cannot change, so skip them.
+            let is_served = |store: &&StoreSettings| client::is_running(store).unwrap_or(true);
+            let running: Vec<StoreSettings> = stores.iter().filter(is_served).cloned().collect();
             let watched = if running.is_empty() { stores } else { running };
             return watch(context, &watched, &request).map(|()| ExitCode::SUCCESS);
         }
-        let mut is_well = true;
-        let mut gap = "";
+        let mut is_healthy = true;
+        let mut separator = "";
         target::for_each_drive(stores, |store| {
-            let shown = Shown::request(context, &store, &request)?;
-            is_well &= !shown.has_dead;
-            output::print(std::mem::replace(&mut gap, if context.common.json { "" } else { "\n" }));
-            output::print(&shown.text);
+            let status = FormattedStatus::request(context, &store, &request)?;
+            is_healthy &= !status.has_dead_mount;
+            output::print(std::mem::replace(&mut separator, if context.options.json { "" } else { "\n" }));
+            output::print(&status.text);
             Ok(())
         })?;
-        Ok(if is_well { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
-    /// Returns the drives to show, and the request for each: those of the projects in a folder, the one that
-    /// holds the path, or without a path that of this machine and all that are mounted.
+    /// Returns the drives to show and the request to send to each.
+    ///
+    /// A path selects the projects mounted in that folder, or else the drive that contains it. Without a
+    /// path, the local drive and all mounts are shown.
     fn drives(&self, context: &CliContext) -> Result<(Vec<StoreSettings>, ControlRequest)> {
-        let whole = ControlRequest::Status { path: None };
-        let Some(path) = &self.path else { return Ok((context.all_drives()?, whole)) };
+        let drive_status = ControlRequest::Status { path: None };
+        let Some(path) = &self.path else { return Ok((context.all_drives()?, drive_status)) };
         let projects = context.projects_in(path)?;
         if !projects.is_empty() {
-            return Ok((projects, whole));
+            return Ok((projects, drive_status));
         }
-        let top = absolute(path)?;
-        let is_mount = mount_table::all()?.iter().any(|mount| mount.dir == top);
+        let absolute_path = absolute(path)?;
+        let is_mount = mount_table::all()?.iter().any(|mount| mount.dir == absolute_path);
         let (store, path) = context.resolve(path)?;
-        // The state of a mount says more than that of the folder at its top.
+        // For a mount point, the drive's status is more useful than the status of its root folder.
         Ok((vec![store], ControlRequest::Status { path: (!is_mount).then_some(path) }))
     }
 }
 
-/// The state of a drive or of a path in it, as it is printed.
-struct Shown {
+/// The formatted status of a drive or path.
+struct FormattedStatus {
     text: String,
     /// The drive has a mount whose process died.
-    has_dead: bool,
+    has_dead_mount: bool,
 }
 
-impl Shown {
+impl FormattedStatus {
     fn request(context: &CliContext, store: &StoreSettings, request: &ControlRequest) -> Result<Self> {
         check_service(store)?;
-        let dead = if client::is_served(store)? { Vec::new() } else { mount_table::abandoned(&store.data) };
-        let mut answer = progress::ask(store, request.clone())?;
-        let text = if context.common.json {
+        let dead = if client::is_running(store)? { Vec::new() } else { mount_table::abandoned(&store.data) };
+        let mut response = progress::send_request(store, request.clone())?;
+        let text = if context.options.json {
             if !dead.is_empty() {
-                answer["dead_mounts"] = dead.iter().map(|mount| mount.dir.display().to_string()).collect();
+                response["dead_mounts"] = dead.iter().map(|mount| mount.dir.display().to_string()).collect();
             }
-            format!("{answer}\n")
+            format!("{response}\n")
         } else {
-            let fetches_max = if context.common.verbose { usize::MAX } else { FETCHES_MAX };
-            let state = shown(context, request, &answer)?(fetches_max);
-            [state, listed(&dead), refusals(&store.data)?, tried(store, &answer)].concat()
+            let max_fetches = if context.options.verbose { usize::MAX } else { MAX_LISTED_FETCHES };
+            let state = formatter(context, request, &response)?(max_fetches);
+            [
+                state,
+                format_dead_mounts(&dead),
+                format_unwritable_mounts(&store.data)?,
+                other_drives_hint(store, &response),
+            ]
+            .concat()
         };
-        Ok(Self { text, has_dead: !dead.is_empty() })
+        Ok(Self { text, has_dead_mount: !dead.is_empty() })
     }
 }
 
-/// Names the drives that people have tried, if that of the system service is empty.
-fn tried(store: &StoreSettings, answer: &Value) -> String {
-    // The top folder is one.
-    if store.data != Path::new(SERVICE_DATA) || answer["nodes"].as_u64().is_none_or(|nodes| nodes > 1) {
+/// If the system service's drive is empty, points out drives that users have created in their home
+/// directories.
+fn other_drives_hint(store: &StoreSettings, response: &Value) -> String {
+    // The root folder counts as one node.
+    if store.data != Path::new(SERVICE_DATA) || response["nodes"].as_u64().is_none_or(|nodes| nodes > 1) {
         return String::new();
     }
     let line = |data: PathBuf| {
         let data = data.display();
-        format!("{data} holds another drive: `sudo larder up --service --data {data}` takes it over\n")
+        format!(
+            "There is another drive in {data}: to make it the service's drive, run `sudo larder up \
+             --service --data {data}`\n"
+        )
     };
-    paths::tried_drives().into_iter().map(|data| escape::lines(&line(data)).into_owned()).collect()
+    paths::drives_in_home_directories()
+        .into_iter()
+        .map(|data| escape::lines(&line(data)).into_owned())
+        .collect()
 }
 
-/// Prints the state of the servers of a machine that has no drive, and where nothing is mounted.
+/// Prints the status of known servers, for a machine with no drive and no mounts.
 fn print_servers(context: &CliContext) -> Result<ExitCode> {
     let servers = servers::all(context);
-    // Only root can look into it.
+    // Only root can read the service's data directory.
     if servers.is_empty() && Path::new(SERVICE_DATA).exists() && !rustix::process::geteuid().is_root() {
-        let what = "you have no drive of your own, and are not logged in at a server";
-        let advice = "`sudo larder status` shows the service, and `larder mount ADDRESS` its files";
-        return Err(Error::not_found(what).advise(advice));
+        let message = "you have no local drive, and are not logged in to a server";
+        let hint =
+            "check the service with `sudo larder status`, or access its files with `larder mount ADDRESS`";
+        return Err(Error::not_found(message).with_hint(hint));
     }
     if servers.is_empty() {
-        let what = "this machine has no drive, and is not logged in at a server";
-        let advice = "`larder mount ADDRESS` shows the files of a server, and `larder up` makes a drive here";
-        return Err(Error::not_found(what).advise(advice));
+        let message = "this machine has no drive, and is not logged in to a server";
+        let hint = "mount a server with `larder mount ADDRESS`, or create a drive here with `larder up`";
+        return Err(Error::not_found(message).with_hint(hint));
     }
     let texts: Vec<String> = servers.iter().map(ServerState::text).collect();
     context.print(texts.join("\n").trim_end(), &json!({ "running": false, "servers": servers }));
     Ok(ExitCode::SUCCESS)
 }
 
-/// Reports why the system service does not run, if its drive is in `store`.
+/// If `store` is the system service's drive, checks that the service has not failed.
 ///
 /// # Errors
-/// `Unavailable` in that case.
+/// `Unavailable`, with the reason, if the service has failed.
 fn check_service(store: &StoreSettings) -> Result<()> {
-    if store.data != Path::new(SERVICE_DATA) || client::is_served(store)? {
+    if store.data != Path::new(SERVICE_DATA) || client::is_running(store)? {
         return Ok(());
     }
-    let Some(why) = Unit::System(SERVICE).failure() else { return Ok(()) };
-    let advice = "`sudo journalctl -u larder` shows more, and `sudo systemctl restart larder` tries again";
-    Err(Error::unavailable(format!("the service does not run: {why}")).advise(advice))
+    let Some(reason) = Unit::System(SERVICE).failure() else { return Ok(()) };
+    let hint = "see `sudo journalctl -u larder` for details, and retry with `sudo systemctl restart larder`";
+    Err(Error::unavailable(format!("the service is not running: {reason}")).with_hint(hint))
 }
 
 /// Returns a line for each dead mount.
-fn listed(dead: &[MountEntry]) -> String {
-    dead.iter().map(|mount| format!("{}\n", escape::line(&mount.death()))).collect()
+fn format_dead_mounts(dead: &[MountEntry]) -> String {
+    dead.iter().map(|mount| format!("{}\n", escape::line(&mount.dead_message()))).collect()
 }
 
 /// Returns a line for each mount of the drive in `data` in which the current user cannot write.
-fn refusals(data: &Path) -> Result<String> {
-    let served = mount_table::list()?.into_iter().filter(|mount| mount.source == data);
-    Ok(served.filter_map(|mount| Some(format!("{}\n", escape::line(&mount.refusal()?)))).collect())
+fn format_unwritable_mounts(data: &Path) -> Result<String> {
+    let mounts = mount_table::list()?.into_iter().filter(|mount| mount.source == data);
+    Ok(mounts
+        .filter_map(|mount| Some(format!("{}\n", escape::line(&mount.write_permission_hint()?))))
+        .collect())
 }
 
-/// Decodes the answer to `request`. The result formats it with a number of fetches.
-fn shown(
+/// Decodes the response to `request`. The returned closure formats it, given the maximum number of fetches to
+/// list.
+fn formatter(
     context: &CliContext,
     request: &ControlRequest,
-    answer: &Value,
+    response: &Value,
 ) -> Result<Box<dyn Fn(usize) -> String>> {
-    let verbose = context.common.verbose;
-    let detail = move |fetches_max| Detail { verbose, fetches_max };
+    let verbose = context.options.verbose;
+    let detail = move |max_fetches| Detail { verbose, max_fetches };
     if let ControlRequest::Status { path: Some(_) } = request {
-        let status: PathStatus = client::decoded(answer)?;
+        let status: PathStatus = client::decode(response)?;
         return Ok(Box::new(move |max| escape::lines(&text::path(&status, detail(max))).into_owned()));
     }
-    let status: StatusAnswer = client::decoded(answer)?;
+    let status: StatusResponse = client::decode(response)?;
     Ok(Box::new(move |max| escape::lines(&text::drive(&status, detail(max))).into_owned()))
 }
 
-/// Prints the answers to `request` each second until the output is closed. Those of several drives are one
-/// list in JSON.
+/// Prints the responses to `request` every second until the output is closed. In JSON, several drives form
+/// one array.
 fn watch(context: &CliContext, stores: &[StoreSettings], request: &ControlRequest) -> Result<()> {
-    let ask = || match stores {
-        [only] => ask_server(only, request),
-        several => several.iter().map(|store| ask_server(store, request)).collect::<Result<Value>>(),
+    let poll = || match stores {
+        [only] => send_to_server(only, request),
+        several => several.iter().map(|store| send_to_server(store, request)).collect::<Result<Value>>(),
     };
-    screen::follow(context.common.json, ask, |answer, rows| {
-        let answers = answer.as_array().map_or(std::slice::from_ref(answer), Vec::as_slice);
+    screen::follow(context.options.json, poll, |response, rows| {
+        let responses = response.as_array().map_or(std::slice::from_ref(response), Vec::as_slice);
         let texts: Vec<_> =
-            answers.iter().map(|answer| shown(context, request, answer)).collect::<Result<_>>()?;
-        let text = |fetches_max| {
-            let drives: Vec<String> = texts.iter().map(|text| text(fetches_max)).collect();
+            responses.iter().map(|response| formatter(context, request, response)).collect::<Result<_>>()?;
+        let text = |max_fetches| {
+            let drives: Vec<String> = texts.iter().map(|text| text(max_fetches)).collect();
             drives.join("\n")
         };
-        // The lists of fetches get the rows that the rest leaves free.
-        let free = |rows: usize| rows.saturating_sub(text(0).lines().count()) / texts.len().max(1);
-        Ok(text(rows.map_or(FETCHES_MAX, free)))
+        // Divide the rows that remain after everything else evenly among the drives' lists of fetches.
+        let rows_per_drive = |rows: usize| rows.saturating_sub(text(0).lines().count()) / texts.len().max(1);
+        Ok(text(rows.map_or(MAX_LISTED_FETCHES, rows_per_drive)))
     })
 }
 
-/// Prints one line about the current transfers of the drive that holds `path`, or of all mounts of servers'
-/// projects.
+/// Prints a one-line summary of the transfers of the drive that contains `path`, or of all remote mounts.
 fn print_line(context: &CliContext, path: Option<&Path>) -> Result<ExitCode> {
     let stores = match path {
         Some(path) => vec![context.resolve(path)?.0],
@@ -234,27 +255,27 @@ fn print_line(context: &CliContext, path: Option<&Path>) -> Result<ExitCode> {
         match client::status(store)? {
             Some(status) => statuses.push(status),
             None => match mount_table::abandoned(&store.data).len() {
-                0 => return Err(no_server(store)),
+                0 => return Err(not_running_error(store)),
                 mounts => dead += mounts,
             },
         }
     }
-    let text = line::summarise(&statuses, dead);
+    let text = line::summarize(&statuses, dead);
     context.print(&text, &json!({ "text": text }));
     Ok(ExitCode::SUCCESS)
 }
 
-/// Asks the process that has the drive open. It never opens the drive itself, because that would keep a
-/// server from starting.
-pub fn ask_server(store: &StoreSettings, request: &ControlRequest) -> Result<Value> {
-    client::ask_running(store, request)?.ok_or_else(|| no_server(store))
+/// Sends `request` to the process that has the drive open. Never opens the drive itself, because that would
+/// keep a server from starting.
+pub fn send_to_server(store: &StoreSettings, request: &ControlRequest) -> Result<Value> {
+    client::send_to_running(store, request)?.ok_or_else(|| not_running_error(store))
 }
 
 /// Returns the error for a drive that no process has open.
-pub fn no_server(store: &StoreSettings) -> Error {
+pub fn not_running_error(store: &StoreSettings) -> Error {
     if let Some(mount) = mount_table::abandoned(&store.data).first() {
-        return Error::unavailable(mount.death());
+        return Error::unavailable(mount.dead_message());
     }
-    let what = format!("no server or mount is running for {}", store.data.display());
-    Error::unavailable(what).advise("start it, or name a path in a running mount")
+    let message = format!("no server or mount is running for {}", store.data.display());
+    Error::unavailable(message).with_hint("start the server, or give a path inside a running mount")
 }

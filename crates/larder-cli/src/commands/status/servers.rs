@@ -1,81 +1,84 @@
-//! What `larder status` and `larder doctor` say about the servers of a machine: whether it reaches them, and
-//! what is mounted.
+//! The reachability and mounts of this machine's servers, for `larder status` and `larder doctor`.
 
-use crate::cli::commands::mount::lasting;
-use crate::cli::context::CliContext;
-use crate::cli::output::{Fields, count};
-use crate::cli::target;
-use crate::control::client;
-use crate::control::protocol::ControlRequest;
-use crate::control::status::StatusAnswer;
-use crate::remote::address::{RemoteAddress, devices_folder};
-use crate::remote::credentials::RegisteredServer;
+use crate::commands::mount::autostart;
+use crate::context::CliContext;
+use crate::output::{Fields, count};
+use crate::target;
 use larder_core::Error;
+use larder_daemon::control::client;
+use larder_daemon::control::protocol::ControlRequest;
+use larder_daemon::control::status::StatusResponse;
+use larder_daemon::remote::credentials::RegisteredServer;
+use larder_daemon::remote::project_url::{ProjectUrl, devices_folder};
 use serde::Serialize;
 use std::path::PathBuf;
 
-/// A server at which this machine is logged in.
+/// The status of a server that this machine is logged in to.
 #[derive(Serialize)]
 pub struct ServerState {
     pub url: String,
     pub user: Option<String>,
-    /// Why the server cannot be reached or does not let this machine in.
+    /// Why the server is unreachable or rejects this machine.
     pub trouble: Option<String>,
     /// The mount points of its projects.
     pub mounts: Vec<PathBuf>,
-    /// Mounts at log-ins that have failed, with the reasons.
+    /// Autostart mounts that have failed, with the reasons.
     pub failed: Vec<String>,
-    /// The names of projects that are not mounted, and how many changes in each are not sent.
+    /// Unmounted projects that have unsent changes, with the number of changes.
     pub unsent: Vec<(String, u64)>,
 }
 
-/// Returns the state of all servers at which this machine is logged in.
+/// Returns the status of every server that this machine is logged in to.
 pub fn all(context: &CliContext) -> Vec<ServerState> {
     let mounted = target::mounted().unwrap_or_default();
-    let lasting = lasting::all();
+    let autostart = autostart::all();
     let state = |url: String| {
         let server = RegisteredServer::load(&url);
         let trouble = server.as_ref().map_or_else(
-            |error| Some(with_advice(error)),
-            |server| server.check().err().map(|error| with_advice(&error)),
+            |error| Some(format_with_hint(error)),
+            |server| server.check().err().map(|error| format_with_hint(&error)),
         );
         let mounts = mounted
             .iter()
             .filter(|(data, _)| target::mirrors(data, &url))
             .map(|(_, dir)| dir.clone())
             .collect();
-        let of_server = lasting.iter().filter(|mount| mount.url.starts_with(&url));
-        let failed = of_server
-            .filter_map(|mount| mount.failure.as_ref().map(|why| format!("{}: {why}", mount.dir.display())));
+        let server_mounts = autostart.iter().filter(|mount| mount.url.starts_with(&url));
+        let failed = server_mounts.filter_map(|mount| {
+            mount.failure.as_ref().map(|reason| format!("{}: {reason}", mount.dir.display()))
+        });
         let failed = failed.collect();
         let folders = devices_folder(&url).and_then(|folder| std::fs::read_dir(folder).ok());
         let folders = folders.into_iter().flatten().flatten().map(|entry| entry.path());
-        let idle = folders
+        let unmounted = folders
             .filter(|data| target::mirrors(data, &url) && mounted.iter().all(|(other, _)| other != data));
-        let unsent = idle.filter_map(|data| unsent(context, data)).collect();
+        let unsent = unmounted.filter_map(|data| unsent(context, data)).collect();
         let user = server.ok().map(|server| server.user);
         ServerState { url, user, trouble, mounts, failed, unsent }
     };
-    RegisteredServer::known().into_iter().map(state).collect()
+    RegisteredServer::registered_urls().into_iter().map(state).collect()
 }
 
-/// Returns an error with what to do about it.
-fn with_advice(error: &Error) -> String {
-    let what = error.to_string();
-    error.hint().filter(|hint| !what.contains(hint)).map_or(what.clone(), |hint| format!("{what}: {hint}"))
+/// Formats an error together with its hint.
+fn format_with_hint(error: &Error) -> String {
+    let message = error.to_string();
+    error
+        .hint()
+        .filter(|hint| !message.contains(hint))
+        .map_or(message.clone(), |hint| format!("{message}: {hint}"))
 }
 
-/// Returns the name of a project that is not mounted, and how many changes the server has not got.
+/// Returns the name of an unmounted project and its number of unsent changes, if it has any.
 fn unsent(context: &CliContext, data: PathBuf) -> Option<(String, u64)> {
-    let project = RemoteAddress::read(&data).ok()??.project;
+    let project = ProjectUrl::read(&data).ok()??.project;
     let store = context.store_in(Some(data)).ok()?;
-    let answer = client::ask(&store, ControlRequest::Status { path: None }, &|_| {}).ok()?;
-    let changes = client::decoded::<StatusAnswer>(&answer).ok()?.not_sent?.changes;
+    let response = client::execute(&store, ControlRequest::Status { path: None }, &|_| {}).ok()?;
+    let changes = client::decode::<StatusResponse>(&response).ok()?.not_sent?.changes;
     (changes > 0).then_some((project, changes))
 }
 
 impl ServerState {
-    /// Returns the state as text, with the next step.
+    /// Formats the status, with a suggested next step.
     pub fn text(&self) -> String {
         let mut fields = Fields::default();
         let user = self.user.as_ref().map_or_else(String::new, |user| format!(", logged in as {user}"));
@@ -92,7 +95,7 @@ impl ServerState {
             unsent.map(|(name, changes)| format!("{} in {name}", count(*changes, "change"))),
         );
         if self.mounts.is_empty() {
-            fields.add("Next", format!("`larder mount {}` shows the files in ~/Shared", self.url));
+            fields.add("Next", format!("run `larder mount {}` to see your files in ~/Shared", self.url));
         }
         fields.to_string()
     }
@@ -103,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_without_mounts_shows_its_server_and_the_next_step() {
+    fn shows_the_server_and_next_step_when_nothing_is_mounted() {
         let state = ServerState {
             url: "https://drive:4918".into(),
             user: Some("anna".into()),
@@ -113,10 +116,10 @@ mod tests {
             unsent: vec![("home".into(), 2)],
         };
         let text = state.text();
-        for shown in
+        for expected in
             ["reachable, logged in as anna", "not empty", "2 changes in home", "`larder mount https://"]
         {
-            assert!(text.contains(shown), "{shown}: {text}");
+            assert!(text.contains(expected), "{expected}: {text}");
         }
     }
 }

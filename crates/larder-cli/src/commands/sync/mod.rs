@@ -1,37 +1,37 @@
-//! `larder sync`: makes an ordinary folder and a folder of a project equal. `larder_sync::folder` does the
-//! work.
+//! `larder sync`: two-way sync between a local folder and a project folder, implemented by
+//! `larder_sync::folder`.
 //!
-//! - `pairs` knows which folders were synchronised, and deals with their conflicts.
-//! - `watch` goes on with every change.
+//! - `pairs` tracks which folders have been synced, and handles their conflicts.
+//! - `watch` keeps syncing as changes happen.
 
 pub mod pairs;
 mod watch;
 
-use crate::cli::context::CliContext;
-use crate::cli::escape;
-use crate::cli::failure::exit_code;
-use crate::cli::interruption;
-use crate::cli::output::{Table, count, size};
-use crate::cli::progress;
-use crate::cli::target;
-use crate::config::options::Conflicts;
-use crate::config::paths;
-use crate::random;
+use crate::context::CliContext;
+use crate::escape;
+use crate::failure::exit_code;
+use crate::interruption;
+use crate::output::{Table, count, size};
+use crate::progress;
+use crate::target;
 use clap::Args;
+use larder_client::PeerSocket;
+use larder_client::{RateLimiter, Unlimited};
 use larder_core::{DrivePath, Error, ErrorKind, Result};
+use larder_daemon::config::options::ConflictMode;
+use larder_daemon::config::paths;
+use larder_daemon::random;
+use larder_daemon::remote::meter::BandwidthMeter;
+use larder_device_proto::Origin;
 use larder_drive::{Clock, Worker};
-use larder_http::bandwidth::limit_table::{LimitTable, LimitTexts, RateLimits};
-use larder_http::bandwidth::limiter::{Limiter, LimiterStop};
-use larder_http::bandwidth::meter::BandwidthMeter;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::{MaxDelete, Options, SyncAction, SyncPlan};
-use larder_protocol::Origin;
-use larder_remote::PeerSocket;
-use larder_remote::{RateLimiter, Unlimited};
+use larder_server::bandwidth::limit_table::{LimitTable, LimitTexts, RateLimits};
+use larder_server::bandwidth::limiter::{Limiter, LimiterStop};
+use larder_services::HOME;
 use larder_sync::ChangedFolders;
-use larder_sync::folder::{FolderParts, FolderSettings, FolderSync, Summary};
-use larder_team::HOME;
-use pairs::{SyncPair, dated};
+use larder_sync::folder::{FolderDeps, FolderSettings, FolderSync, SyncSummary};
+use pairs::{SyncPair, trash_folder_name};
 use serde_json::{Value, json};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
@@ -40,129 +40,137 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Synchronise an ordinary folder with a folder of a project
+/// Sync a local folder with a project folder in both directions
 ///
-/// Both get the changes of the other one since the last run. `.larderignore` in the folder lists what is left
-/// out, in the format of .gitignore.
+/// Each side receives the changes that the other side made since the last run. To exclude files, list them in
+/// a `.larderignore` file in the folder, which has the same format as .gitignore.
 #[derive(Args, Debug)]
 pub struct SyncArgs {
-    /// Folder on this machine
+    /// Local folder to sync
     #[arg(value_name = "LOCALDIR")]
     dir: PathBuf,
-    /// Name or id of the project, and a folder in it, such as home/docs; the first run creates it
+    /// Project and folder to sync with, such as home/docs. The first run creates the folder
     #[arg(value_name = "PROJECT/PATH")]
     remote: String,
-    /// Server at which this machine is logged in [default: the only one]
+    /// Server to use, which this machine must be logged in to [default: the only such server]
     #[arg(long, value_name = "URL")]
     server: Option<String>,
-    /// Go on, and synchronise each change as it happens
+    /// Keep running, and sync changes as they happen
     #[arg(long, conflicts_with = "dry_run")]
     watch: bool,
-    /// What a file contains that both sides changed: keep-both (the server's content, and a second file with
-    /// this device's), keep-newest, keep-local or keep-server; the other content stays in the history of the
-    /// server, or in .larder-trash [default: keep-both]
+    /// How to resolve files that changed on both sides: keep-both (save the local version as a conflict
+    /// copy), keep-newest, keep-local or keep-server. The losing version stays in the server's history or in
+    /// .larder-trash [default: keep-both]
     #[arg(long, value_enum, value_name = "POLICY", hide_possible_values = true)]
-    resolve: Option<Conflicts>,
-    /// Keep on one side what was deleted on the other
-    #[arg(long)]
+    #[arg(help_heading = "Conflicts and deletions")]
+    resolve: Option<ConflictMode>,
+    /// Do not propagate deletions to the other side
+    #[arg(long, help_heading = "Conflicts and deletions")]
     keep_deleted: bool,
-    /// Show what would be done, and do nothing
+    /// Show what would be done without changing anything
     #[arg(long, conflicts_with = "start_over")]
     dry_run: bool,
-    /// Delete nothing on a side if it would be more than this percentage of the files [default: 50 if these
-    /// are more than 20 files, and at most 1000 files]
+    /// Skip deletions if they would remove more than this percentage of the files on one side [default: 50 if
+    /// that is more than 20 files, and at most 1000 files]
     #[arg(long, value_name = "PCT", value_parser = clap::value_parser!(u8).range(0..=100))]
+    #[arg(help_heading = "Conflicts and deletions")]
     max_delete: Option<u8>,
-    /// File with further patterns of what is left out
+    /// Read additional exclude patterns from this file
     #[arg(long, value_name = "FILE")]
     exclude_from: Option<PathBuf>,
-    /// Synchronise extended attributes, too
+    /// Also sync extended attributes
     #[arg(long)]
     xattrs: bool,
-    /// Forget the last run: copy what either side lacks, and delete nothing
-    #[arg(long)]
+    /// Discard the saved sync state: copy missing files in both directions, and delete nothing
+    #[arg(long, help_heading = "Conflicts and deletions")]
     start_over: bool,
-    /// Maximum rate at which this device receives, such as 2MiB/s
-    #[arg(long, value_name = "RATE")]
+    /// Download rate limit, such as 2MiB/s
+    #[arg(long, value_name = "RATE", help_heading = "Bandwidth")]
     limit_down: Option<String>,
-    /// Maximum rate at which this device sends
-    #[arg(long, value_name = "RATE")]
+    /// Upload rate limit, such as 500KiB/s
+    #[arg(long, value_name = "RATE", help_heading = "Bandwidth")]
     limit_up: Option<String>,
 }
 
-/// Waiting files that are shown by name. A program that installs another one may write thousands.
-const WAITING_SHOWN: usize = 20;
+/// Maximum number of deferred files listed by name. An installer may write thousands.
+const MAX_DEFERRED_LISTED: usize = 20;
 
-/// The limit of the connection, and the thread that enforces it.
-type Pace = (Arc<dyn RateLimiter>, Option<Worker<LimiterStop>>);
+/// The connection's rate limiter, and the thread that drives it.
+type RateLimiting = (Arc<dyn RateLimiter>, Option<Worker<LimiterStop>>);
 
 impl SyncArgs {
-    /// Synchronises both folders, and prints what was done. With `--watch`, it goes on until it is ended.
+    /// Syncs the folders and prints a summary. With `--watch`, keeps running until stopped.
     ///
     /// # Errors
-    /// `Invalid` for wrong arguments; `Denied` if this machine is not logged in; errors from
+    /// `Invalid` for bad arguments; `Denied` if this machine is not logged in; errors from
     /// [`FolderSync::run`].
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let local =
             std::fs::canonicalize(&self.dir).map_err(|e| Error::io(self.dir.display().to_string(), e))?;
-        target::check_outside(&local)?;
+        target::check_outside_mounts(&local)?;
         let remote = self.remote.as_str();
         let (project, folder) = remote.split_once('/').unwrap_or((remote, ""));
         if project.is_empty() || remote.contains("://") {
-            let what = format!("invalid folder {remote:?}: expected a project and a path: home/docs");
-            return Err(Error::invalid(what).advise("for another server, add --server URL"));
+            let problem =
+                format!("invalid folder {remote:?}: expected a project and a path, such as home/docs");
+            return Err(Error::invalid(problem).with_hint("for another server, add --server URL"));
         }
         let folder = DrivePath::parse(folder)?;
         let server = target::server(self.server.as_deref())?;
-        // Has to last until the end.
-        let (pace, _running) = self.pace()?;
-        let origin = Arc::new(server.origin(project, pace)?);
-        // Has to last until the end, too.
+        // The limiter thread must live until the sync finishes.
+        let (rate_limiter, _limiter_worker) = self.rate_limiter()?;
+        let origin = Arc::new(server.origin(project, rate_limiter)?);
+        // The peer socket must also live until the sync finishes.
         let _peers =
             context.has_peers().then(|| PeerSocket::start(&origin, None, random::jitter)).transpose()?;
         let id = if project == HOME { HOME.to_owned() } else { origin.project_id()? };
         let pair = SyncPair::new(context, &server.url, &format!("{id}{folder}"), &local)?;
-        let parts = FolderParts {
+        let deps = FolderDeps {
             origin: origin.clone(),
             ids: pair.shared_ids(&server.url, &id),
             project: id,
             remote: folder,
             local,
-            data: pair.data.clone(),
+            data_dir: pair.data.clone(),
             clock: Clock::system(),
-            dated,
+            trash_folder_name,
             random: random::fill,
         };
         let mut settings = self.settings(server.device)?;
-        // Last, because the last pattern wins.
-        settings.excluded.push_str(&patterns_of(&paths::private_folders(&pair.local, None)));
-        let sync = FolderSync::open(parts, settings)?;
+        // Append the patterns for private folders last, so that the user's patterns cannot override them: the
+        // last matching pattern wins.
+        settings.excluded.push_str(&exclude_patterns(&paths::private_folders(&pair.local, None)));
+        let sync = FolderSync::open(deps, settings)?;
         if self.dry_run {
             let plan = sync.preview()?;
-            context.show(&steps(&plan), |_: Value| listed(&plan))?;
+            context.show(&steps(&plan), |_: Value| format_plan(&plan))?;
             return Ok(ExitCode::SUCCESS);
         }
         pair.save()?;
         if self.watch {
             return watch::run(context, &sync, &origin, &pair.local).map(|()| ExitCode::SUCCESS);
         }
-        let ended = origin.clone();
-        let was_interrupted = interruption::end_calls(Box::new(move || ended.end()))?;
+        let to_cancel = origin.clone();
+        let was_interrupted = interruption::cancel_on_signal(Box::new(move || to_cancel.shut_down()))?;
         let outcome = progress::show_during(|report| sync.run(ChangedFolders::All, report));
         let summary = outcome.map_err(|error| {
-            let done = sync.take_interrupted();
-            if !done.is_quiet() {
-                show(context, &done);
+            let partial_summary = sync.take_interrupted();
+            if !partial_summary.is_empty() {
+                print_summary(context, &partial_summary);
             }
-            let is_wanted = was_interrupted.load(Ordering::Relaxed);
-            if is_wanted { Error::unavailable("interrupted: the next run goes on") } else { error }
+            let was_requested = was_interrupted.load(Ordering::Relaxed);
+            if was_requested {
+                Error::unavailable("interrupted: run the command again to resume")
+            } else {
+                error
+            }
         })?;
-        show(context, &summary);
+        print_summary(context, &summary);
         if summary.needs_user() {
             return Ok(ExitCode::FAILURE);
         }
-        let is_later = !summary.waiting.is_empty();
-        Ok(if is_later { ExitCode::from(exit_code(ErrorKind::Unavailable)) } else { ExitCode::SUCCESS })
+        let has_deferred = !summary.waiting.is_empty();
+        Ok(if has_deferred { ExitCode::from(exit_code(ErrorKind::Unavailable)) } else { ExitCode::SUCCESS })
     }
 
     fn settings(&self, device: String) -> Result<FolderSettings> {
@@ -176,93 +184,97 @@ impl SyncArgs {
             max_delete: MaxDelete { percent: self.max_delete },
             excluded: excluded.transpose()?.unwrap_or_default(),
             with_xattrs: self.xattrs,
-            starts_over: self.start_over,
-            quiet: if self.watch { watch::QUIET } else { Duration::ZERO },
+            start_over: self.start_over,
+            quiet_period: if self.watch { watch::QUIET_PERIOD } else { Duration::ZERO },
         })
     }
 
-    /// Returns the limit of the connection, and the thread that enforces it.
+    /// Returns the connection's rate limiter, and the thread that drives it.
     ///
     /// # Errors
-    /// `Invalid` for a malformed limit, and for one of 0; errors from starting a thread.
-    fn pace(&self) -> Result<Pace> {
+    /// `Invalid` for a malformed or zero limit; errors from starting a thread.
+    fn rate_limiter(&self) -> Result<RateLimiting> {
         if self.limit_down.is_none() && self.limit_up.is_none() {
             return Ok((Arc::new(Unlimited), None));
         }
         let texts =
             LimitTexts { down: self.limit_down.clone(), up: self.limit_up.clone(), ..LimitTexts::default() };
-        let whole = RateLimits::parse(&texts)?;
-        if whole.have_pauses() {
-            // Nothing here waits for the end of a pause, so the files would be sent without a limit.
-            let what = "`larder sync` cannot have a limit of 0, only mounts and published folders";
-            return Err(Error::invalid(what).advise("synchronise at set times with `larder admin schedule`"));
+        let global = RateLimits::parse(&texts)?;
+        if global.has_pauses() {
+            // A limit of 0 pauses transfers. `larder sync` cannot wait for such a pause to end, so the limit
+            // would have no effect.
+            let problem = "`larder sync` does not support a limit of 0; only mounts and published folders do";
+            return Err(
+                Error::invalid(problem).with_hint("to sync at set times, use `larder admin schedule`")
+            );
         }
-        let limiter = Limiter::new(LimitTable { whole, ..LimitTable::default() });
-        let running = limiter.spawn()?;
-        let meter = BandwidthMeter::new(limiter.top().clone(), limiter.accounts().clone());
-        Ok((Arc::new(meter), Some(running)))
+        let limiter = Limiter::new(LimitTable { global, ..LimitTable::default() });
+        let worker = limiter.spawn()?;
+        let meter = BandwidthMeter::new(limiter.root().clone(), limiter.accounts().clone());
+        Ok((Arc::new(meter), Some(worker)))
     }
 }
 
-/// Returns patterns that leave out `folders`, whose paths are relative to the synchronised one.
-fn patterns_of(folders: &[PathBuf]) -> String {
-    // Other bytes may have a meaning in patterns. A `?` stands for any one.
-    let plain = |byte: &u8| if byte.is_ascii_alphanumeric() || b"/.-_".contains(byte) { *byte } else { b'?' };
+/// Returns exclude patterns for `folders`, which are relative to the synced folder.
+fn exclude_patterns(folders: &[PathBuf]) -> String {
+    // Other bytes may be special in patterns, so replace each with the wildcard `?`.
+    let mask_special =
+        |byte: &u8| if byte.is_ascii_alphanumeric() || b"/.-_".contains(byte) { *byte } else { b'?' };
     let pattern = |folder: &PathBuf| {
-        let path: Vec<u8> = folder.as_os_str().as_bytes().iter().map(plain).collect();
+        let path: Vec<u8> = folder.as_os_str().as_bytes().iter().map(mask_special).collect();
         format!("\n/{}", String::from_utf8_lossy(&path))
     };
     folders.iter().map(pattern).collect()
 }
 
-/// Prints what a run did.
-fn show(context: &CliContext, summary: &Summary) {
-    let value = serde_json::to_value(summary).expect("plain values become JSON");
-    context.print(described(summary).trim_end(), &value);
+/// Prints the summary of a run.
+fn print_summary(context: &CliContext, summary: &SyncSummary) {
+    let value = serde_json::to_value(summary).expect("plain values always serialize");
+    context.print(format_summary(summary).trim_end(), &value);
 }
 
-fn described(summary: &Summary) -> String {
-    let Summary { sent, received, renamed, deleted, kept, waiting, .. } = summary;
+fn format_summary(summary: &SyncSummary) -> String {
+    let SyncSummary { sent, received, renamed, deleted, kept, waiting, .. } = summary;
     let mut lines = Vec::new();
-    if summary.is_quiet() && waiting.is_empty() && summary.warnings.is_empty() {
+    if summary.is_empty() && waiting.is_empty() && summary.warnings.is_empty() {
         lines.push("Nothing to do".to_owned());
-    } else if !summary.is_quiet() {
+    } else if !summary.is_empty() {
         let [up, down] = [summary.sent_bytes, summary.received_bytes].map(size);
         lines.push(format!(
             "Sent {sent} ({up}), received {received} ({down}), renamed {renamed}, deleted {deleted}"
         ));
     }
-    lines.extend(summary.conflicts.iter().map(|path| format!("Conflict, both contents were kept: {path}")));
+    lines.extend(summary.conflicts.iter().map(|path| format!("Conflict, kept both versions: {path}")));
     lines.extend(summary.second_names.iter().map(|(path, name)| {
-        format!("Has another name here, because the disk confuses names: {path} is {name}")
+        format!("Renamed locally, because this file system cannot tell the names apart: {path} is {name}")
     }));
-    lines.extend(summary.failed.iter().map(|(path, why)| format!("Not synchronised: {path}: {why}")));
-    let later = waiting.iter().map(|(path, why)| format!("Left to a later run: {path}: {why}"));
-    lines.extend(later.take(WAITING_SHOWN));
-    if waiting.len() > WAITING_SHOWN {
-        let others = count((waiting.len() - WAITING_SHOWN) as u64, "other file");
-        lines.push(format!("Left to a later run: {others}, which --json lists"));
+    lines.extend(summary.failed.iter().map(|(path, reason)| format!("Not synced: {path}: {reason}")));
+    let deferred = waiting.iter().map(|(path, reason)| format!("Deferred to a later run: {path}: {reason}"));
+    lines.extend(deferred.take(MAX_DEFERRED_LISTED));
+    if waiting.len() > MAX_DEFERRED_LISTED {
+        let others = count((waiting.len() - MAX_DEFERRED_LISTED) as u64, "other file");
+        lines.push(format!("Deferred to a later run: {others} (use --json to list them)"));
     }
     lines.extend(summary.warnings.iter().map(|warning| format!("Warning: {warning}")));
     lines.extend(summary.mounted.iter().map(|path| {
-        format!("Left out: {path}: something is mounted there; if that is meant, name it in .larderignore")
+        format!("Skipped: {path} is a mount point; if that is intended, add it to .larderignore")
     }));
     if summary.excluded > 0 {
-        lines.push(format!("Left out by patterns: {} here", count(summary.excluded, "item")));
+        lines.push(format!("Excluded by patterns: {} on this machine", count(summary.excluded, "item")));
     }
     if *kept > 0 {
         lines.push(format!("{} kept on the other side", count(*kept, "deleted file")));
     }
-    // The name of a file may have line ends.
+    // File names may contain newlines.
     let lines: Vec<_> = lines.iter().map(|line| escape::line(line)).collect();
     lines.join("\n")
 }
 
-/// Returns what `--dry-run --json` prints.
+/// Returns the output of `--dry-run --json`.
 fn steps(plan: &SyncPlan) -> Value {
     let text = |path: &[u8]| String::from_utf8_lossy(path).into_owned();
     let step = |action: &SyncAction| {
-        let (what, path, to) = match action {
+        let (label, path, to) = match action {
             SyncAction::Adopt(_) | SyncAction::Forget(_) => return None,
             SyncAction::MakeFolder(Side::Remote, path) | SyncAction::Copy(Side::Remote, path) => {
                 ("send", path, None)
@@ -276,12 +288,12 @@ fn steps(plan: &SyncPlan) -> Value {
             SyncAction::Rename { on: Side::Remote, from, to, .. } => ("rename at the server", from, Some(to)),
             SyncAction::Rename { on: Side::Local, from, to, .. } => ("rename here", from, Some(to)),
         };
-        Some(json!({ "step": what, "path": text(path), "to": to.map(|to| text(to)) }))
+        Some(json!({ "step": label, "path": text(path), "to": to.map(|to| text(to)) }))
     };
     plan.actions.iter().filter_map(step).collect()
 }
 
-fn listed(plan: &SyncPlan) -> String {
+fn format_plan(plan: &SyncPlan) -> String {
     let steps = steps(plan);
     let steps = steps.as_array().map(Vec::as_slice).unwrap_or_default();
     if steps.is_empty() {
@@ -300,54 +312,57 @@ mod tests {
     use clap::Parser;
 
     #[derive(Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         sync: SyncArgs,
     }
 
     #[test]
-    fn a_limit_of_0_is_refused() {
-        for (limit, is_refused) in [("0 mon-fri 08:00-18:00", true), ("1M mon-fri 08:00-18:00", false)] {
+    fn rejects_a_limit_of_zero() {
+        for (limit, is_rejected) in [("0 mon-fri 08:00-18:00", true), ("1M mon-fri 08:00-18:00", false)] {
             let line = ["sync", "docs", "home/docs", "--limit-up", limit];
-            let paced = Line::try_parse_from(line).expect("the arguments are valid").sync.pace();
-            assert_eq!(paced.is_err(), is_refused, "{limit}");
+            let result = TestCli::try_parse_from(line).expect("the arguments are valid").sync.rate_limiter();
+            assert_eq!(result.is_err(), is_rejected, "{limit}");
         }
     }
 
     #[test]
-    fn folders_become_patterns_for_their_exact_place() {
+    fn folders_become_anchored_patterns() {
         let folders = [".config/larder/servers", "J\u{f6}rg [old]/data"].map(PathBuf::from);
-        assert_eq!(patterns_of(&folders), "\n/.config/larder/servers\n/J??rg??old?/data");
-        assert_eq!(patterns_of(&[]), "", "the patterns of other folders stay as they are");
+        assert_eq!(exclude_patterns(&folders), "\n/.config/larder/servers\n/J??rg??old?/data");
+        assert_eq!(exclude_patterns(&[]), "", "the patterns of other folders stay as they are");
     }
 
     #[test]
-    fn a_summary_names_what_needs_attention() {
-        let mut summary = Summary::default();
-        assert_eq!(described(&summary), "Nothing to do");
+    fn summary_lists_files_that_need_attention() {
+        let mut summary = SyncSummary::default();
+        assert_eq!(format_summary(&summary), "Nothing to do");
         summary.sent = 2;
         summary.kept = 1;
         summary.failed.insert("a".into(), "no space".into());
-        let text = described(&summary);
+        let text = format_summary(&summary);
         assert!(text.starts_with("Sent 2 (0 B), received 0"), "{text}");
-        assert!(text.contains("\nNot synchronised: a: no space\n1 deleted file kept"), "{text}");
+        assert!(text.contains("\nNot synced: a: no space\n1 deleted file kept"), "{text}");
         summary.conflicts.insert("b\nSent 9".into());
-        assert!(described(&summary).contains(": b\\x0aSent 9\n"));
+        assert!(format_summary(&summary).contains(": b\\x0aSent 9\n"));
         let waiting = |count: usize| (0..count).map(|file| (file.to_string(), "locked".to_owned())).collect();
-        let summary = Summary { waiting: waiting(1), ..Summary::default() };
-        assert_eq!(described(&summary), "Left to a later run: 0: locked");
-        let summary = Summary { waiting: waiting(30), ..Summary::default() };
-        assert!(described(&summary).ends_with("\nLeft to a later run: 10 other files, which --json lists"));
+        let summary = SyncSummary { waiting: waiting(1), ..SyncSummary::default() };
+        assert_eq!(format_summary(&summary), "Deferred to a later run: 0: locked");
+        let summary = SyncSummary { waiting: waiting(30), ..SyncSummary::default() };
+        assert!(
+            format_summary(&summary)
+                .ends_with("\nDeferred to a later run: 10 other files (use --json to list them)")
+        );
     }
 
     #[test]
-    fn a_preview_lists_each_step() {
+    fn dry_run_lists_each_step() {
         let path = b"a".to_vec();
         let to = b"b".to_vec();
-        let rename = SyncAction::Rename { on: Side::Local, was: path.clone(), from: path.clone(), to };
+        let rename = SyncAction::Rename { on: Side::Local, base_path: path.clone(), from: path.clone(), to };
         let actions = vec![rename, SyncAction::Adopt(path.clone()), SyncAction::Copy(Side::Remote, path)];
         let plan = SyncPlan { actions, ..SyncPlan::default() };
-        assert_eq!(listed(&plan), "Step         Path  New path\nrename here  a     b\nsend         a\n");
-        assert_eq!(listed(&SyncPlan::default()), "Nothing to do\n");
+        assert_eq!(format_plan(&plan), "Step         Path  New path\nrename here  a     b\nsend         a\n");
+        assert_eq!(format_plan(&SyncPlan::default()), "Nothing to do\n");
     }
 }

@@ -1,18 +1,20 @@
-//! Synchronises a pair of folders again whenever something changes in one of them. `FolderSync` does each
-//! run, and this file decides when. A thread waits for the server, and reports its changes like local ones.
+//! Syncs a pair of folders whenever either side changes.
+//!
+//! `FolderSync` performs each run, and this module decides when to run. A background thread waits for changes
+//! on the server and reports them like local changes.
 
-use super::show;
-use crate::cli::context::CliContext;
-use crate::cli::{failure, progress};
-use crate::clock::tick;
-use crate::random;
+use super::print_summary;
+use crate::context::CliContext;
+use crate::{failure, progress};
+use larder_client::HttpOrigin;
 use larder_core::{Cursor, Error, Result};
+use larder_daemon::clock::tick;
+use larder_daemon::random;
+use larder_device_proto::{Origin, WaitOutcome};
 use larder_drive::{Stoppable, Worker};
 use larder_policy::Retry;
-use larder_policy::retry::SYNC_CEILING;
-use larder_protocol::{Origin, WaitOutcome};
-use larder_remote::HttpOrigin;
-use larder_sync::folder::{FolderSync, Summary, TIMES_DELAY};
+use larder_policy::retry::MAX_SYNC_DELAY;
+use larder_sync::folder::{FolderSync, SyncSummary, TIMES_DELAY};
 use larder_sync::{ChangedFolders, FolderChanges};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -20,161 +22,168 @@ use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
-/// A file that was changed within this time may not be complete yet.
-pub const QUIET: Duration = Duration::from_millis(800);
-/// Time between two comparisons of all folders. Some file systems report no changes.
-const PERIOD: Duration = Duration::from_secs(600);
-/// The same if some folders cannot be watched.
-const UNWATCHED_PERIOD: Duration = Duration::from_secs(30);
-/// The longest time for which a file that is being written delays the next run.
-const REST_MAX: Duration = Duration::from_secs(4);
+/// A file modified within this period may still be incomplete.
+pub const QUIET_PERIOD: Duration = Duration::from_millis(800);
+/// Interval between full scans, which are needed because some file systems do not report changes.
+const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(600);
+/// Interval between full scans if some folders cannot be watched.
+const UNWATCHED_SCAN_INTERVAL: Duration = Duration::from_secs(30);
+/// Maximum time by which a file that is being written delays the next run.
+const MAX_BUSY_DELAY: Duration = Duration::from_secs(4);
 
-/// Synchronises the folders, and then each change. Prints the first run, and each later run that has changed
-/// something or has another warning. After the first run, errors are printed, too, and the next change leads
-/// to another attempt: what a program deletes is often back a moment later.
+/// Syncs the folders once, and then again after every change.
+///
+/// Prints a summary of the first run, and of each later run that changed something or has different warnings.
+/// Errors after the first run are printed and retried on the next change, because something that an
+/// application deletes often reappears a moment later.
 ///
 /// # Errors
 /// Errors from the first [`FolderSync::run`], except `Unavailable`; errors from starting a thread.
 pub fn run(context: &CliContext, sync: &FolderSync, origin: &Arc<HttpOrigin>, local: &Path) -> Result<()> {
     let watcher = sync.watcher();
-    let (_listening, server) = ServerWatch::start(origin, watcher.changes().clone(), local.to_owned())?;
-    let mut retry = Retry::new(SYNC_CEILING);
-    let mut busy = Retry::new(REST_MAX);
-    let mut wait = QUIET;
+    let (_watch_thread, server) = ServerWatch::start(origin, watcher.changes().clone(), local.to_owned())?;
+    let mut retry = Retry::new(MAX_SYNC_DELAY);
+    let mut busy_backoff = Retry::new(MAX_BUSY_DELAY);
+    let mut deferred_retry_delay = QUIET_PERIOD;
     let mut is_first = true;
-    let mut printed = Printed { context, warnings: Vec::new(), trouble: String::new() };
-    let mut reported = Some(ChangedFolders::All);
-    let mut compared_all = tick();
+    let mut last_output = LastOutput { context, warnings: Vec::new(), error_text: String::new() };
+    let mut reported_changes = Some(ChangedFolders::All);
+    let mut last_full_scan = tick();
     loop {
-        let is_reported = reported.is_some();
-        let changed = reported.unwrap_or(ChangedFolders::Some(BTreeSet::new()));
-        let is_whole = changed == ChangedFolders::All;
+        let has_reported_changes = reported_changes.is_some();
+        let changed = reported_changes.unwrap_or(ChangedFolders::Some(BTreeSet::new()));
+        let is_full_scan = changed == ChangedFolders::All;
         let outcome = if is_first {
             progress::show_during(|report| sync.run(changed, report))
         } else {
             sync.run(changed, &|_| {})
         };
-        if is_whole {
-            compared_all = tick();
+        if is_full_scan {
+            last_full_scan = tick();
         }
-        let period = if watcher.is_limited() { UNWATCHED_PERIOD } else { PERIOD };
-        let mut pause = period.saturating_sub(tick().since(compared_all));
-        // Changes wait for at least this part of the pause.
-        let least = match outcome {
+        let period = if watcher.is_limited() { UNWATCHED_SCAN_INTERVAL } else { FULL_SCAN_INTERVAL };
+        let mut pause = period.saturating_sub(tick().since(last_full_scan));
+        // The minimum delay before the next run, even if changes arrive.
+        let min_delay = match outcome {
             Ok(summary) => {
-                printed.note(&summary, is_first);
+                last_output.print_summary(&summary, is_first);
                 if !summary.waiting.is_empty() {
-                    // A file that is being written is complete soon. A lock may last for hours.
-                    pause = pause.min(wait);
-                    wait = (2 * wait).min(UNWATCHED_PERIOD);
+                    // Retry the deferred files with a growing delay: a file that is being written is finished
+                    // soon, but a lock may last for hours.
+                    pause = pause.min(deferred_retry_delay);
+                    deferred_retry_delay = (2 * deferred_retry_delay).min(UNWATCHED_SCAN_INTERVAL);
                 }
-                // The next run sends them, also if nothing changes any more.
-                if sync.has_late_times() {
+                // Schedule a run to send the delayed timestamps, even if nothing else changes.
+                if sync.has_pending_times() {
                     pause = pause.min(TIMES_DELAY);
                 }
                 is_first = false;
                 retry.succeeded();
-                // If the thread has not taken the last one yet, it notices the changes since then.
+                // Have the server watch thread wait for changes after this cursor. If the thread has not
+                // consumed the previous cursor yet, this one is dropped, because waiting from the older
+                // cursor detects the same changes.
                 let _ = sync.cursor().map(|cursor| server.cursors.try_send(Some(cursor)));
-                wait_after(&mut busy, &summary, is_reported)
+                delay_after_run(&mut busy_backoff, &summary, has_reported_changes)
             }
-            Err(error) if error.is_passing() => {
+            Err(error) if error.is_transient() => {
                 if retry.failures() == 0 {
                     tracing::warn!(%error, "connection to the server lost");
                 }
                 let now = tick();
                 pause = retry.failed(now, error.retry_after(), random::jitter()).since(now);
-                least_pause(&error, pause)
+                min_pause(&error, pause)
             }
             Err(error) if is_first => return Err(error),
             Err(error) => {
-                printed.note_failure(&error);
-                pause = pause.min(UNWATCHED_PERIOD);
+                last_output.print_failure(&error);
+                pause = pause.min(UNWATCHED_SCAN_INTERVAL);
                 Duration::ZERO
             }
         };
-        watcher.changes().pause(least);
-        reported = watcher.changes().wait(pause.saturating_sub(least));
-        if reported.is_some() {
-            wait = QUIET;
+        watcher.changes().pause(min_delay);
+        reported_changes = watcher.changes().wait(pause.saturating_sub(min_delay));
+        if reported_changes.is_some() {
+            deferred_retry_delay = QUIET_PERIOD;
         }
-        if tick().since(compared_all) >= period {
-            reported = Some(ChangedFolders::All);
+        if tick().since(last_full_scan) >= period {
+            reported_changes = Some(ChangedFolders::All);
         }
     }
 }
 
-/// What was printed last. Nothing is repeated with each run.
-struct Printed<'a> {
+/// Remembers the last output, to avoid repeating it on every run.
+struct LastOutput<'a> {
     context: &'a CliContext,
     warnings: Vec<String>,
-    trouble: String,
+    error_text: String,
 }
 
-impl Printed<'_> {
-    fn note(&mut self, summary: &Summary, is_first: bool) {
-        if is_first || !summary.is_quiet() || summary.warnings != self.warnings {
-            show(self.context, summary);
+impl LastOutput<'_> {
+    fn print_summary(&mut self, summary: &SyncSummary, is_first: bool) {
+        if is_first || !summary.is_empty() || summary.warnings != self.warnings {
+            print_summary(self.context, summary);
         }
         self.warnings.clone_from(&summary.warnings);
-        self.trouble.clear();
+        self.error_text.clear();
     }
 
-    fn note_failure(&mut self, error: &Error) {
-        let trouble = error.to_string();
-        if trouble != self.trouble {
-            failure::report(error, self.context.common.json);
-            self.trouble = trouble;
+    fn print_failure(&mut self, error: &Error) {
+        let error_text = error.to_string();
+        if error_text != self.error_text {
+            failure::report(error, self.context.options.json);
+            self.error_text = error_text;
         }
     }
 }
 
-/// Returns for how much of the `pause` after a failure changes wait, too: for all of it if the server has
-/// said when to return. Otherwise, a change may be the end of the trouble.
-fn least_pause(error: &Error, pause: Duration) -> Duration {
+/// Returns how much of the `pause` after a failure must elapse even if changes arrive.
+///
+/// This is the whole pause if the server specified a retry delay. Otherwise it is zero, because a change may
+/// mean that the problem is gone.
+fn min_pause(error: &Error, pause: Duration) -> Duration {
     if error.retry_after().is_some() { pause } else { Duration::ZERO }
 }
 
-/// Returns how long changes wait after a run with this summary. That time grows while changes are reported
-/// that lead to nothing, because a file is being written.
-fn wait_after(busy: &mut Retry, summary: &Summary, is_reported: bool) -> Duration {
-    let done = summary.sent + summary.received + summary.renamed + summary.deleted;
-    if summary.waiting.is_empty() || done > 0 || !is_reported {
-        busy.succeeded();
+/// Returns the minimum delay after a run. The delay grows as long as changes keep being reported but the runs
+/// make no progress, which happens while a file is still being written.
+fn delay_after_run(busy_backoff: &mut Retry, summary: &SyncSummary, has_reported_changes: bool) -> Duration {
+    let completed = summary.sent + summary.received + summary.renamed + summary.deleted;
+    if summary.waiting.is_empty() || completed > 0 || !has_reported_changes {
+        busy_backoff.succeeded();
         return Duration::ZERO;
     }
-    // With the most jitter, it is the whole time.
-    busy.next_delay(u32::MAX)
+    // Maximum jitter yields the full delay.
+    busy_backoff.next_delay(u32::MAX)
 }
 
-/// The wait for changes at the server.
+/// Watches the server for changes.
 struct ServerWatch {
     origin: Arc<HttpOrigin>,
-    /// Takes the cursor after which changes are new; `None` ends the thread.
+    /// Sends the thread the cursor to wait from. `None` stops the thread.
     cursors: SyncSender<Option<Cursor>>,
 }
 
 impl ServerWatch {
-    /// Starts a thread that reports changes at the server as if they were in the folder `local`.
+    /// Starts a thread that reports changes on the server as if they had happened in the folder `local`.
     fn start(
         origin: &Arc<HttpOrigin>,
         changes: Arc<FolderChanges>,
         local: PathBuf,
     ) -> Result<(Worker<Self>, Arc<Self>)> {
-        let (cursors, latest) = sync_channel(1);
+        let (cursors, cursor_receiver) = sync_channel(1);
         let server = Arc::new(Self { origin: origin.clone(), cursors });
         let listen = move |Self { origin, .. }: &Self| {
-            let mut rules = 0;
-            while let Ok(Some(cursor)) = latest.recv() {
-                // A change of rules concerns only the mounts of this device.
-                while let Ok(WaitOutcome { changes: false, rules: true }) =
-                    origin.wait(&cursor, rules, PERIOD)
+            let mut rules_version = 0;
+            while let Ok(Some(cursor)) = cursor_receiver.recv() {
+                // Rule changes only affect this device's mounts, so keep waiting.
+                while let Ok(WaitOutcome { has_changes: false, rules_changed: true }) =
+                    origin.wait(&cursor, rules_version, FULL_SCAN_INTERVAL)
                 {
-                    let Ok(known) = origin.rules(None) else { break };
-                    rules = known.version;
+                    let Ok(record) = origin.rules(None) else { break };
+                    rules_version = record.version;
                 }
-                // After a failure, the next run finds the reason.
-                changes.note(&local);
+                // Trigger a run after a failure too, so that the run discovers the cause.
+                changes.mark_changed(&local);
             }
         };
         Ok((Worker::spawn("larder-watch", &server, listen)?, server))
@@ -183,8 +192,8 @@ impl ServerWatch {
 
 impl Stoppable for ServerWatch {
     fn stop(&self) {
-        self.origin.end();
-        // Fails only if the thread has ended.
+        self.origin.shut_down();
+        // Fails only if the thread has already exited.
         let _ = self.cursors.send(None);
     }
 }
@@ -192,12 +201,12 @@ impl Stoppable for ServerWatch {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use larder_client::{ApiClient, Credentials};
     use larder_core::ErrorKind;
-    use larder_remote::{ApiClient, Credentials};
     use std::net::TcpListener;
 
     #[test]
-    fn the_wait_for_the_server_ends_with_the_command() {
+    fn server_watch_stops_when_dropped() {
         let silent = TcpListener::bind("127.0.0.1:0").expect("a port is free");
         let url = format!("http://{}", silent.local_addr().expect("the address is known"));
         let client = ApiClient::new(&url, &Credentials::Token(""), Vec::new()).expect("a client starts");
@@ -205,32 +214,37 @@ mod tests {
         let (listening, server) =
             ServerWatch::start(&origin, Arc::default(), PathBuf::new()).expect("the thread starts");
         server.cursors.send(Some(Cursor::default())).expect("the thread runs");
-        let _request = silent.accept().expect("the thread asks the server");
+        let _request = silent.accept().expect("the thread connects to the server");
         drop(listening);
-        assert_eq!(Arc::strong_count(&server), 1, "the thread has ended");
+        assert_eq!(Arc::strong_count(&server), 1, "the thread has exited");
     }
 
     #[test]
-    fn changes_wait_as_long_as_the_server_has_asked() {
-        let asked = Duration::from_secs(7);
+    fn changes_respect_retry_after() {
+        let retry_after = Duration::from_secs(7);
         for kind in [ErrorKind::Unavailable, ErrorKind::RateLimited] {
             let error = |wait| Error::new(kind, "busy").with_retry_after(wait);
-            assert_eq!(least_pause(&error(Some(asked)), 2 * asked), 2 * asked);
-            assert_eq!(least_pause(&error(None), 2 * asked), Duration::ZERO);
+            assert_eq!(min_pause(&error(Some(retry_after)), 2 * retry_after), 2 * retry_after);
+            assert_eq!(min_pause(&error(None), 2 * retry_after), Duration::ZERO);
         }
     }
 
     #[test]
-    fn a_file_that_keeps_changing_causes_few_runs() {
-        let mut busy = Retry::new(REST_MAX);
+    fn constantly_changing_file_causes_few_runs() {
+        let mut busy_backoff = Retry::new(MAX_BUSY_DELAY);
         let busy_file = [("a".to_owned(), "a program is writing it".to_owned())];
-        let waiting = |sent| Summary { waiting: busy_file.clone().into(), sent, ..Summary::default() };
-        let rests: Vec<Duration> = (0..10).map(|_| wait_after(&mut busy, &waiting(0), true)).collect();
-        assert!(rests.is_sorted() && rests.ends_with(&[REST_MAX; 5]), "{rests:?}");
-        // Others are delayed no longer once something was done, or no more changes come.
-        for (sent, is_reported) in [(1, true), (0, false)] {
-            assert_eq!(wait_after(&mut busy, &waiting(sent), is_reported), Duration::ZERO);
-            assert!(wait_after(&mut busy, &waiting(0), true) < QUIET);
+        let waiting =
+            |sent| SyncSummary { waiting: busy_file.clone().into(), sent, ..SyncSummary::default() };
+        let delays: Vec<Duration> =
+            (0..10).map(|_| delay_after_run(&mut busy_backoff, &waiting(0), true)).collect();
+        assert!(delays.is_sorted() && delays.ends_with(&[MAX_BUSY_DELAY; 5]), "{delays:?}");
+        // The delay resets once a run makes progress, or once changes stop arriving.
+        for (sent, has_reported_changes) in [(1, true), (0, false)] {
+            assert_eq!(
+                delay_after_run(&mut busy_backoff, &waiting(sent), has_reported_changes),
+                Duration::ZERO
+            );
+            assert!(delay_after_run(&mut busy_backoff, &waiting(0), true) < QUIET_PERIOD);
         }
     }
 }

@@ -1,30 +1,30 @@
-//! `larder up`: a server, with a mount unless it is not wanted. `service` gives its drive to the system
-//! service.
+//! `larder up`: starts a server and, by default, mounts its drive. `service` hands the drive over to the
+//! system service.
 
 mod service;
 
 use super::serve::serve;
-use crate::cli::context::CliContext;
-use crate::cli::target::absolute;
-use crate::config::options::{MountOptions, ServerOptions};
-use crate::config::paths;
-use crate::daemon::run::MountPlan;
-use crate::drive::mounts::parse_options;
+use crate::context::CliContext;
+use crate::target::absolute;
 use clap::Args;
 use larder_core::{Error, Result};
+use larder_daemon::config::options::{MountOptions, ServerOptions};
+use larder_daemon::config::paths;
+use larder_daemon::drive::mounts::parse_options;
+use larder_daemon::run::MountPlan;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Serve a drive, and mount it on this machine
+/// Start a server, and mount its drive on this machine
 #[derive(Args, Debug)]
 pub struct UpArgs {
     /// Mount point [default: ~/Larder]
     dir: Option<PathBuf>,
-    /// Let the system service serve the drive from now on, also after a restart. Needs sudo; the drive moves
-    /// to /var/lib/larder, and --listen becomes a setting of the service
+    /// Hand the drive over to the system service, so that it starts at boot. Requires sudo. The drive moves
+    /// to /var/lib/larder, and --listen is saved in the service's configuration
     #[arg(long, conflicts_with = "dir")]
     service: bool,
-    /// Serve only
+    /// Serve the drive without mounting it
     #[arg(long, conflicts_with_all = ["dir", "options"])]
     no_mount: bool,
     #[command(flatten)]
@@ -37,29 +37,31 @@ impl UpArgs {
     /// Serves the drive, and mounts it.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         if self.service {
-            if self.server.drive.is_some() {
-                let advice = "write `drive` into /etc/larder/larder.toml";
-                return Err(Error::invalid("--service does not take --drive").advise(advice));
+            if self.server.cluster.is_some() {
+                let hint = "set `cluster` in /etc/larder/larder.toml instead";
+                return Err(Error::invalid("--service cannot be used with --cluster").with_hint(hint));
             }
-            if self.server.copy.copy.is_some() || self.server.copy.from.is_some() {
-                let advice = "start the drive once with it: a drive keeps its copy when the service gets it";
-                return Err(Error::invalid("--service takes neither --copy nor --from").advise(advice));
+            if self.server.backup.backup.is_some() || self.server.backup.restore_from.is_some() {
+                let hint = "start the drive once with that flag first: it keeps its backup when it moves to the \
+                     service";
+                return Err(Error::invalid("--service cannot be used with --backup or --restore-from")
+                    .with_hint(hint));
             }
-            return service::take_over(context, self.server.listen).map(|()| ExitCode::SUCCESS);
+            return service::hand_over(context, self.server.listen).map(|()| ExitCode::SUCCESS);
         }
         if self.no_mount {
             return serve(context, &self.server, None);
         }
-        let home = || Error::invalid("DIR is needed: this user has no home directory");
+        let no_home = || Error::invalid("DIR is required: this user has no home directory");
         let dir = match self.dir {
             Some(dir) => dir,
-            None => paths::home().ok_or_else(home)?.join("Larder"),
+            None => paths::home().ok_or_else(no_home)?.join("Larder"),
         };
         let dir = absolute(&dir)?;
         let source = context.store()?.data;
-        // A mistake is reported before any file is created.
+        // Validate the mount options before creating any files.
         parse_options(&source, &self.mount.options)?;
-        let mount = MountPlan { source, dir, options: self.mount.options, optional: true };
+        let mount = MountPlan { source, dir, options: self.mount.options, is_optional: true };
         serve(context, &self.server, Some(mount))
     }
 }

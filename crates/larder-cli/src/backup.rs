@@ -1,0 +1,257 @@
+//! `larder backup`: manages the backup of a drive in an S3 bucket.
+
+use crate::context::CliContext;
+use crate::output::{Fields, count, duration, number, size};
+use crate::{progress, prompt};
+use clap::Subcommand;
+use larder_core::{Error, Result};
+use larder_daemon::backup::drill::DrillResponse;
+use larder_daemon::backup::status::{BackupResponse, Role, USD_PER_GIB_MONTH, USD_PER_THOUSAND_PUTS};
+use larder_daemon::control::backup::{BackupChangeResponse, VerifyResponse};
+use larder_daemon::control::client::decode;
+use larder_daemon::control::protocol::{BackupRequest, ControlRequest};
+use larder_daemon::time::to_local;
+use std::process::ExitCode;
+
+/// Subcommands of `larder backup`.
+#[derive(Subcommand, Clone, Copy, Debug)]
+pub enum BackupCommand {
+    /// Show the state, size and estimated cost of the backup
+    ///
+    /// Exits with status 1 if uploads are failing or overdue, or if another server has taken over the backup.
+    Status,
+    /// Upload all pending changes now
+    Run,
+    /// Read every object in the bucket, and upload damaged ones again
+    Verify,
+    /// Test a restore from the backup while the server keeps running
+    Drill,
+    /// Free disk space by offloading data that is already backed up
+    ///
+    /// Offloaded data is stored only in the bucket, and is downloaded again when it is read. The newest part
+    /// of the drive, up to 256 MiB, always stays on the disk.
+    Offload,
+    /// Delete backup data that is older than the retention period
+    Prune {
+        /// Allow deleting more than a tenth of the backup in one day
+        #[arg(long)]
+        force: bool,
+    },
+    /// Download all offloaded data, and stop backing up
+    Stop {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+impl BackupCommand {
+    /// Runs the command. `status` exits with status 1 if the backup needs an admin's attention.
+    ///
+    /// # Errors
+    /// `Corrupt` if `verify` finds damage that it cannot repair; errors from the request.
+    pub fn run(self, context: &CliContext) -> Result<ExitCode> {
+        let request = match self {
+            Self::Status => BackupRequest::Status,
+            Self::Run => BackupRequest::Send,
+            Self::Verify => BackupRequest::Verify,
+            Self::Drill => BackupRequest::Drill,
+            Self::Offload => BackupRequest::Evict,
+            Self::Prune { force } => BackupRequest::Prune { force },
+            Self::Stop { yes: true } => BackupRequest::Stop,
+            Self::Stop { yes: false } => confirm_stop(context).map(|()| BackupRequest::Stop)?,
+        };
+        let response = progress::send_request(&context.store()?, ControlRequest::Backup { request })?;
+        let show_change = |text: fn(BackupChangeResponse) -> String| context.show(&response, text);
+        match self {
+            Self::Status | Self::Run => context.show(&response, |backup| format_status(&backup)),
+            Self::Verify => context.show(&response, format_verify),
+            Self::Drill => context.show(&response, format_drill),
+            Self::Offload => show_change(|change| {
+                format!("Offloaded  {}; the newest data always stays on disk\n", size(change.offloaded_bytes))
+            }),
+            Self::Prune { .. } => {
+                show_change(|change| format!("Deleted  {}\n", count(change.deleted_objects, "object")))
+            }
+            Self::Stop { .. } => show_change(format_stopped),
+        }?;
+        match self {
+            Self::Status if !decode::<BackupResponse>(&response)?.is_healthy() => Ok(ExitCode::FAILURE),
+            Self::Verify if !decode::<VerifyResponse>(&response)?.damaged.is_empty() => {
+                let hint = "restore these objects from another copy of the bucket, or upload the affected files \
+                     again";
+                Err(Error::corrupt("the backup is damaged").with_hint(hint))
+            }
+            _ => Ok(ExitCode::SUCCESS),
+        }
+    }
+}
+
+/// Asks for confirmation before stopping the backup. A view of a restore point has no backup to lose, so it
+/// skips the prompt.
+fn confirm_stop(context: &CliContext) -> Result<()> {
+    let store = context.store()?;
+    let backup: BackupResponse =
+        decode(&progress::send_request(&store, ControlRequest::Backup { request: BackupRequest::Status })?)?;
+    let consequence = format!("the drive in {} would no longer have a backup", store.data.display());
+    if backup.role == Role::View
+        || prompt::confirm(&format!(
+            "Download everything and stop backing up? Afterward, {consequence}. [y/N] "
+        ))?
+    {
+        return Ok(());
+    }
+    Err(Error::invalid(consequence).with_hint("pass `--yes` to stop backing up"))
+}
+
+/// Summarizes in one line how up to date the backup is.
+pub fn summary(backup: &BackupResponse) -> String {
+    let unsent = size(backup.unsent_bytes);
+    let state = match backup.role {
+        Role::Replaced => {
+            let host = backup.replaced_by.as_deref().unwrap_or_default();
+            return format!(
+                "{host} has taken over this drive. This server is no longer backed up, and its last \
+                 {unsent} of changes exist only here. Save any files that you need, then stop it"
+            );
+        }
+        Role::View => {
+            let at = backup.view_of.as_deref().map_or_else(|| "an earlier time".to_owned(), to_local);
+            format!("this is a view of the drive as of {at}; changes made here are not backed up")
+        }
+        _ if !backup.is_complete => format!("cannot be restored yet: {unsent} not uploaded"),
+        _ if backup.unsent_bytes == 0 => "up to date".to_owned(),
+        // This is an upper bound, because the data directory does not record every small object that was
+        // uploaded.
+        Role::Unknown => format!("not checked against the bucket yet: up to {unsent} not uploaded"),
+        Role::Owner if backup.late_s <= backup.lag_s => format!("{unsent} waiting to be uploaded"),
+        Role::Owner => format!("{} behind: {unsent} not uploaded", duration(backup.late_s)),
+    };
+    backup.error.iter().fold(state, |state, error| format!("{state}: {error}"))
+}
+
+/// Summarizes the backup's size and cost in one line.
+pub fn size_and_cost(backup: &BackupResponse) -> String {
+    let stored = size(backup.copied_bytes + backup.kept_bytes);
+    format!("{stored} in the bucket, up to ${:.2} a month", backup.storage_usd + backup.requests_usd)
+}
+
+fn format_status(backup: &BackupResponse) -> String {
+    let mut fields = Fields::default();
+    fields.add("Backup", &backup.url);
+    fields.add("State", summary(backup));
+    if backup.role == Role::View {
+        return fields.to_string();
+    }
+    fields.add("Interval", format!("changes are uploaded within {}", duration(backup.lag_s)));
+    fields.add(
+        "Bucket",
+        format!("{}, plus {} for older restore points", size(backup.copied_bytes), size(backup.kept_bytes)),
+    );
+    fields.add("Disk", size(backup.local_bytes));
+    fields.add_each("Oldest", backup.oldest.as_deref().map(to_local));
+    let BackupResponse { storage_usd, requests_usd, .. } = backup;
+    let costs = [
+        format!("${storage_usd:.2} a month for storage, plus up to ${requests_usd:.2} for requests"),
+        format!(
+            "at Amazon's list prices: ${USD_PER_GIB_MONTH} per GiB, ${USD_PER_THOUSAND_PUTS} per 1,000 \
+             requests"
+        ),
+    ];
+    fields.add_each("Cost", costs);
+    fields.add("Key", format!("{} (needed to restore, so keep a copy somewhere safe)", backup.key_file));
+    fields.to_string()
+}
+
+fn format_verify(response: VerifyResponse) -> String {
+    let mut fields = Fields::default();
+    match response.damaged.len() as u64 {
+        0 => fields.add("Result", "the backup is intact"),
+        damaged => fields.add("Result", format!("{} damaged", count(damaged, "object"))),
+    }
+    fields
+        .add("Checked", format!("{} in {}", size(response.checked_bytes), count(response.objects, "object")));
+    if response.repaired > 0 {
+        fields.add("Repaired", format!("{} from the local disk", count(response.repaired, "object")));
+    }
+    fields.add_each("Damaged", &response.damaged);
+    fields.to_string()
+}
+
+fn format_drill(response: DrillResponse) -> String {
+    let seconds = |ms: u64| format!("{:.1} s", ms as f64 / 1000.0);
+    let mut fields = Fields::default();
+    fields.add("Result", format!("the drive can be restored as of {}", to_local(&response.as_of)));
+    fields.add(
+        "Opened",
+        format!("in {}, after downloading {}", seconds(response.opened_ms), size(response.received_bytes)),
+    );
+    let projects = count(response.projects, "project");
+    let nodes = number(response.nodes.saturating_sub(response.projects));
+    fields.add("Counted", format!("{nodes} files and folders in {projects}, including deleted ones"));
+    fields.add("Read", format!("{} from {}", size(response.read_bytes), count(response.read_files, "file")));
+    fields.add("Took", seconds(response.took_ms));
+    fields.to_string()
+}
+
+fn format_stopped(response: BackupChangeResponse) -> String {
+    let mut fields = Fields::default();
+    fields.add("Result", "the whole drive is on this disk, and is no longer backed up");
+    fields.add("Fetched", size(response.fetched_bytes));
+    fields.add(
+        "Next",
+        "remove `backup` and `restore-from` from the settings; the objects remain in the bucket",
+    );
+    fields.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use expect_test::expect;
+
+    #[test]
+    fn status_output() {
+        let healthy = BackupResponse {
+            url: "s3://family/larder".into(),
+            key_file: "/srv/larder/copy-key".into(),
+            role: Role::Owner,
+            is_complete: true,
+            lag_s: 60,
+            copied_bytes: 800 << 30,
+            kept_bytes: 9 << 30,
+            local_bytes: 200 << 30,
+            storage_usd: 18.61,
+            requests_usd: 0.26,
+            ..BackupResponse::default()
+        };
+        expect![[r#"
+            Backup    s3://family/larder
+            State     up to date
+            Interval  changes are uploaded within 1 min 0 s
+            Bucket    800.0 GiB, plus 9.0 GiB for older restore points
+            Disk      200.0 GiB
+            Cost      $18.61 a month for storage, plus up to $0.26 for requests
+                      at Amazon's list prices: $0.023 per GiB, $0.005 per 1,000 requests
+            Key       /srv/larder/copy-key (needed to restore, so keep a copy somewhere safe)
+        "#]]
+        .assert_eq(&format_status(&healthy));
+        let error = Some("the store cannot be reached".into());
+        let failing = BackupResponse { late_s: 600, unsent_bytes: 5 << 20, error, ..healthy };
+        expect!["10 min 0 s behind: 5.0 MiB not uploaded: the store cannot be reached"]
+            .assert_eq(&summary(&failing));
+    }
+
+    #[test]
+    fn verify_output() {
+        let damaged = vec!["segments/7".into()];
+        let response = VerifyResponse { objects: 120, checked_bytes: 3 << 30, repaired: 2, damaged };
+        expect![[r#"
+            Result    1 object damaged
+            Checked   3.0 GiB in 120 objects
+            Repaired  2 objects from the local disk
+            Damaged   segments/7
+        "#]]
+        .assert_eq(&format_verify(response));
+    }
+}

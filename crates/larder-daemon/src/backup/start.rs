@@ -1,0 +1,204 @@
+//! Determines which backup a server starts with, and restores a drive from a backup.
+//!
+//! New settings are first tested against the bucket, and the data directory is left untouched if they are
+//! wrong. Starting with unchanged settings must work even if the bucket is unreachable.
+
+use crate::config::StoreSettings;
+use crate::config::backup::BackupConfig;
+use crate::config::backup_record::{BackupRecord, DriveBackup, KEY_FILE, PointInTimeView};
+use crate::config::key_file::read_key;
+use crate::drive::open_drive::{log_deps, prepare_directory};
+use crate::time;
+use larder_core::{Error, ErrorKind, Result, hex};
+use larder_drive::Clock;
+use larder_store::log::backup::{self, ObjectStore, RestoreMode, Standby, has_backup};
+use std::path::Path;
+
+/// Returns the drive's backup, if it already has one or `config` adds one, and saves its settings in the data
+/// directory.
+///
+/// # Errors
+/// - `Invalid` if the settings are incomplete or do not match the drive.
+/// - `Exists` if the backup location contains another drive.
+/// - `Denied` or `Unavailable` from the bucket, if the settings are new.
+pub fn prepare(store: &StoreSettings, config: &BackupConfig) -> Result<Option<DriveBackup>> {
+    let data = &store.data;
+    let saved = BackupRecord::read(data)?;
+    let Some(url) = url(config, saved.as_ref()) else { return Ok(None) };
+    let existing_key = existing_key(data, config, saved.as_ref())?;
+    if existing_key.is_none() && has_backup(data) {
+        return Err(Error::invalid("the backup key for this drive is missing")
+            .with_hint("provide it with --backup-key"));
+    }
+    let record = record(url, existing_key.unwrap_or_else(crate::random::array), config, saved.as_ref())?;
+    // An earlier start may have generated the key and then failed before showing it.
+    let has_new_key =
+        config.key.is_none() && (!has_backup(data) || saved.as_ref().is_some_and(|last| last.has_new_key));
+    let backup = BackupRecord { has_new_key, ..record }.connect()?;
+    let is_verified = match &saved {
+        Some(saved) if saved.url == backup.record.url => {
+            saved.credentials == backup.record.credentials || test_credentials(&backup)?
+        }
+        _ => check_location(store, &backup, config.is_shared).map(|()| true)?,
+    };
+    if is_verified && saved.as_ref() != Some(&backup.record) {
+        prepare_directory(data)?;
+        backup.record.save(data)?;
+    }
+    Ok(Some(backup))
+}
+
+/// Restores the backup into an empty data directory, or creates a point-in-time view if `at` is given. Does
+/// nothing if the directory has already been restored in the same way. Calls `prompt_for_key` if the settings
+/// do not include the key.
+///
+/// # Errors
+/// - `Exists` if the directory contains another drive.
+/// - `NotFound` if there is no backup, or no restore point for that time.
+/// - `Denied` if the key is wrong.
+/// - `Unavailable` if the bucket is unreachable.
+pub fn restore(
+    store: &StoreSettings,
+    config: &BackupConfig,
+    at: Option<&str>,
+    prompt_for_key: impl FnOnce() -> Result<[u8; 32]>,
+) -> Result<()> {
+    let data = &store.data;
+    let saved = BackupRecord::read(data)?;
+    let url = url(config, saved.as_ref()).ok_or_else(|| Error::invalid("--restore-from needs a URL"))?;
+    let occupied_error = |what: &str| {
+        Error::exists(format!("{} {what}", data.display())).with_hint("choose an empty directory with --data")
+    };
+    if let Some(saved) = saved {
+        return match saved.view {
+            _ if saved.url != url => Err(occupied_error("contains a drive with a different backup")),
+            Some(view) if at != Some(&view.asked) => {
+                Err(occupied_error(&format!("shows the drive as it was at {}", time::to_local(&view.as_of))))
+            }
+            None if at.is_some() => Err(occupied_error("contains the live drive")),
+            _ => Ok(()),
+        };
+    }
+    let mode = match at {
+        Some(at) => RestoreMode::Inspect { at: Some(time::parse(at, Clock::system().now())?) },
+        None => RestoreMode::TakeOver,
+    };
+    let deps = log_deps(store)?;
+    let record = record(url, [0; 32], config, None)?;
+    let key = config.key.map_or_else(prompt_for_key, Ok)?;
+    let DriveBackup { mut record, deps: backup, .. } = BackupRecord { key, ..record }.connect()?;
+    prepare_directory(data)?;
+    let restored = backup::restore(data, &deps, &backup, mode).map_err(|error| match error.kind() {
+        ErrorKind::Exists if data.join(KEY_FILE).exists() => {
+            Error::exists(format!("{} already contains a drive, and its backup was stopped", data.display()))
+                .with_hint(
+                    "remove `restore-from` from the settings: that backup is missing all later changes",
+                )
+        }
+        ErrorKind::Exists => occupied_error("already contains a drive"),
+        ErrorKind::NotFound if at.is_none() => {
+            error.context(&record.url).with_hint("use the URL shown by `larder backup status`")
+        }
+        _ => error.context(&record.url),
+    })?;
+    if at.is_none() {
+        let as_of = time::to_local(&time::rfc3339(restored.as_of));
+        tracing::warn!(as_of, "drive restored; later changes are missing");
+    }
+    record.view = at.map(|at| PointInTimeView { asked: at.to_owned(), as_of: time::rfc3339(restored.as_of) });
+    record.save(data)
+}
+
+/// Returns the configured URL, or the saved URL if none is configured. The saved URL is also used if it only
+/// adds query parameters to the configured one. Otherwise, forgetting to set `AWS_ENDPOINT_URL` would
+/// silently send the backup to the same bucket and prefix on Amazon S3.
+fn url(config: &BackupConfig, saved: Option<&BackupRecord>) -> Option<String> {
+    let configured = config.url.as_ref().map(ToString::to_string);
+    let saved = saved.map(|saved| saved.url.clone());
+    let matching_saved = saved.filter(|url| {
+        configured.as_ref().is_none_or(|configured| url.starts_with(&format!("{configured}?")))
+    });
+    matching_saved.or(configured)
+}
+
+/// Returns the configured key, falling back to the key saved in the data directory.
+fn existing_key(
+    data: &Path,
+    config: &BackupConfig,
+    saved: Option<&BackupRecord>,
+) -> Result<Option<[u8; 32]>> {
+    let file = data.join(KEY_FILE);
+    match (config.key, saved) {
+        (Some(key), Some(saved)) if key != saved.key => {
+            let hint = format!("omit the flag: the correct key is in {}", file.display());
+            Err(Error::invalid("--backup-key does not match this drive's backup key").with_hint(hint))
+        }
+        (Some(key), _) => Ok(Some(key)),
+        (None, _) => file.exists().then(|| read_key(&file, "the backup key")).transpose(),
+    }
+}
+
+/// Builds the backup record. Settings that are not given keep their saved values.
+fn record(
+    url: String,
+    key: [u8; 32],
+    config: &BackupConfig,
+    saved: Option<&BackupRecord>,
+) -> Result<BackupRecord> {
+    let credentials = config.credentials.clone().or_else(|| Some(saved?.credentials.clone()));
+    let credentials = credentials.ok_or_else(|| {
+        Error::invalid(format!("{url} needs credentials")).with_hint(
+            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; the service reads /etc/larder/environment",
+        )
+    })?;
+    let tuning = config.tuning.or(saved.map(|saved| saved.numbers).unwrap_or_default());
+    let view = saved.and_then(|saved| saved.view.clone());
+    Ok(BackupRecord { url, credentials, numbers: tuning, view, has_new_key: false, key })
+}
+
+/// Tests new credentials. Returns false if the bucket is unreachable, in which case the credentials are used
+/// but not saved.
+fn test_credentials(backup: &DriveBackup) -> Result<bool> {
+    match backup.deps.objects.get("probe", None) {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == ErrorKind::Unavailable => Ok(false),
+        Err(error) => Err(error.context(&backup.record.url).with_hint(
+            "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or unset them to use the saved credentials",
+        )),
+    }
+}
+
+/// Checks a backup location that this data directory has not used before. It must be empty, unless the backup
+/// was moved there or is shared by a cluster.
+fn check_location(store: &StoreSettings, backup: &DriveBackup, is_shared: bool) -> Result<()> {
+    let url = &backup.record.url;
+    probe(&*backup.deps.objects).map_err(|error| error.context(url))?;
+    let is_new = !is_shared && !has_backup(&store.data);
+    let has_drive = match Standby::new(&store.data, &log_deps(store)?, &backup.deps).latest_epoch() {
+        // The location holds a backup that is encrypted with a different key.
+        Err(error) if error.kind() == ErrorKind::Denied && is_new => true,
+        epoch => epoch.map_err(|error| error.context(url))? > 0,
+    };
+    if has_drive && is_new {
+        let hint = "choose another prefix, or restore that drive with `larder up --restore-from` and an empty \
+             --data";
+        return Err(Error::exists(format!("{url} already contains a drive")).with_hint(hint));
+    }
+    if !has_drive && has_backup(&store.data) {
+        let hint = "move the backup's objects there first, or run `larder backup stop` to start a new backup";
+        return Err(Error::invalid(format!("this drive has a backup, but not at {url}")).with_hint(hint));
+    }
+    Ok(())
+}
+
+/// Checks that an object can be stored, read and deleted.
+fn probe(objects: &dyn ObjectStore) -> Result<()> {
+    let name = format!("probe-{}", hex::encode(&crate::random::array::<8>()));
+    objects.put(&name, name.clone().into())?;
+    let read_back = objects.get(&name, None)?;
+    objects.delete(&name)?;
+    if read_back.as_deref() != Some(name.as_bytes()) {
+        return Err(Error::unsupported("the bucket did not return an object that was just written to it"));
+    }
+    Ok(())
+}

@@ -1,0 +1,112 @@
+//! Implements `larder backup status` and the other backup commands. Their responses never contain secrets.
+
+use super::protocol::{BackupRequest, encode};
+use crate::backup::drill::drill;
+use crate::backup::status::BackupResponse;
+use crate::config::backup_record::BackupRecord;
+use crate::drive::open_drive::OpenDrive;
+use larder_core::{Error, Result};
+use larder_drive::maintenance::TaskProgress;
+use larder_store::log::backup::LogBackup;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The response to `larder backup verify`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VerifyResponse {
+    /// Number of objects checked.
+    pub objects: u64,
+    /// Number of bytes checked.
+    pub checked_bytes: u64,
+    /// The objects that are missing or corrupt and could not be repaired from the local disk.
+    pub damaged: Vec<String>,
+    /// Number of objects that were re-uploaded from the local disk.
+    pub repaired: u64,
+}
+
+/// The response to `larder backup offload`, `prune` and `stop`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupChangeResponse {
+    /// Bytes offloaded from the local disk by `offload`.
+    pub offloaded_bytes: u64,
+    /// Number of objects deleted from the bucket by `prune`.
+    pub deleted_objects: u64,
+    /// Offloaded bytes that `stop` downloaded back to the local disk.
+    pub fetched_bytes: u64,
+}
+
+/// Executes a backup command. Blocks until it completes.
+///
+/// # Errors
+/// `NotFound` if the drive has no backup, and errors from the store or the bucket.
+pub fn execute(opened: &OpenDrive, request: BackupRequest, progress: &dyn Fn(TaskProgress)) -> Result<Value> {
+    let (backup, drive_backup) = opened.backup().ok_or_else(|| {
+        Error::not_found("this drive has no backup")
+            .with_hint("start one with `larder up --backup s3://BUCKET/PREFIX`")
+    })?;
+    let report_step = |what: &str| progress(TaskProgress { what: what.into(), ..TaskProgress::default() });
+    let unchanged = BackupChangeResponse::default();
+    match request {
+        BackupRequest::Status => encode(Ok(BackupResponse::read(opened))),
+        BackupRequest::Send => {
+            report_step("Sending");
+            encode(backup.flush().map(|()| BackupResponse::read(opened)))
+        }
+        BackupRequest::Verify => encode(verify(backup, progress)),
+        BackupRequest::Drill => encode(match drill(opened.settings(), drive_backup, progress) {
+            // The drill ran out of disk space, so offload as much as possible and retry. Automatic offloading
+            // keeps only a sixteenth of a small disk free, which is less than the drill needs.
+            Err(error) if error.kind().is_full() && backup.offload_all().is_ok_and(|bytes| bytes > 0) => {
+                drill(opened.settings(), drive_backup, progress)
+            }
+            result => result,
+        }),
+        BackupRequest::Evict => {
+            report_step("Offloading");
+            encode(
+                backup
+                    .offload_all()
+                    .map(|offloaded_bytes| BackupChangeResponse { offloaded_bytes, ..unchanged }),
+            )
+        }
+        BackupRequest::Prune { force } => {
+            report_step("Deleting");
+            let deleted_objects = backup.delete_expired(force)?;
+            encode(Ok(BackupChangeResponse { deleted_objects, ..unchanged }))
+        }
+        BackupRequest::Stop => {
+            let mut fetched_bytes = 0;
+            backup.detach(&mut progress_counter("Fetching", &mut fetched_bytes, 0, progress))?;
+            opened.mark_backup_stopped();
+            BackupRecord::remove(opened.data())?;
+            encode(Ok(BackupChangeResponse { fetched_bytes, ..unchanged }))
+        }
+    }
+}
+
+fn verify(backup: &LogBackup, progress: &dyn Fn(TaskProgress)) -> Result<VerifyResponse> {
+    let report =
+        backup.verify(&mut progress_counter("Verifying", &mut 0, backup.status().current_bytes, progress))?;
+    Ok(VerifyResponse {
+        objects: report.objects,
+        checked_bytes: report.bytes,
+        damaged: report.damaged,
+        repaired: report.repaired,
+    })
+}
+
+/// Returns a callback that adds a byte count to `done` and reports progress. `total` is 0 if unknown.
+fn progress_counter(
+    what: &'static str,
+    done: &mut u64,
+    total: u64,
+    progress: &dyn Fn(TaskProgress),
+) -> impl FnMut(u64) {
+    move |bytes| {
+        *done += bytes;
+        let total = if total == 0 { 0 } else { total.max(*done) };
+        progress(TaskProgress { what: what.into(), done: *done, total, bytes: true });
+    }
+}

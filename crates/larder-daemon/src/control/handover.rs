@@ -1,0 +1,81 @@
+//! Mounts a drive on behalf of an unprivileged server. A command running as root creates the mount and hands
+//! it over to the server.
+//!
+//! The server trusts whatever root sends, because root could do the same things without the server. No other
+//! user may hand over a mount.
+
+use super::handlers::RequestHandler;
+use super::protocol::{ControlRequest, MountPoint};
+use crate::drive::mount_table::{self, MountEntry};
+use crate::drive::mounts::{REPLACE_DEAD_OPTION, parse_options};
+use larder_core::{Error, Result};
+use larder_fuse::{FuseOptions, MountRequest, PassedMount};
+use std::ffi::OsString;
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+
+/// What a command running as root did on behalf of another user's server.
+pub enum Handover {
+    /// No handover is needed, because the server can execute the request itself.
+    NotNeeded,
+    /// The drive was already mounted and now has an additional mount point. The server does not need to be
+    /// told.
+    BindMounted(MountPoint),
+    /// A new mount, and the request to send with it.
+    NewMount(PassedMount, ControlRequest),
+}
+
+/// Creates the mount for `request`, if the server at the other end of `stream` runs as a different user and
+/// this process has permission to mount.
+///
+/// # Errors
+/// `Invalid` for an unknown option, and errors from mounting.
+pub fn prepare(stream: &UnixStream, request: &ControlRequest) -> Result<Handover> {
+    let ControlRequest::Mount { source, dir, options, ways } = request else {
+        return Ok(Handover::NotNeeded);
+    };
+    let (server_pid, server_uid) =
+        larder_fuse::credentials(stream.as_fd()).map_err(|e| Error::io("control socket", e))?;
+    if server_uid == rustix::process::getuid().as_raw() || !larder_fuse::may_mount() {
+        return Ok(Handover::NotNeeded);
+    }
+    // Let the kernel check permissions, so that one user's process cannot decide what other users may do.
+    let options: Vec<String> = options.iter().cloned().chain(["default_permissions".into()]).collect();
+    let mut all_options = options.clone();
+    if options.iter().any(|option| option == REPLACE_DEAD_OPTION) {
+        // A dead mount is being replaced. The given options are those of the drive's first mount point, so
+        // add any restrictions that this mount point had of its own.
+        all_options.extend(mount_table::find_at(dir)?.iter().flat_map(MountEntry::remount_options));
+    }
+    let parsed = FuseOptions { allow_other: true, ..parse_options(source, &all_options)? };
+    if let Some(existing_mount) = mount_table::live(source)? {
+        larder_fuse::bind_mount(&existing_mount.dir, dir, &parsed)?;
+        return Ok(Handover::BindMounted(MountPoint { dir: dir.clone() }));
+    }
+    let mut all_options = options.clone();
+    all_options.retain(|option| option != REPLACE_DEAD_OPTION);
+    all_options.push(REPLACE_DEAD_OPTION.into());
+    let remount_args =
+        vec!["mount".into(), "-o".into(), OsString::from(all_options.join(",")), source.into()];
+    let (passed, dir) = PassedMount::mount(MountRequest { server_pid, dir, options: &parsed, remount_args })?;
+    let request = ControlRequest::Mount { source: source.clone(), dir, options, ways: *ways };
+    Ok(Handover::NewMount(passed, request))
+}
+
+/// Starts serving the mount that was handed over with `request`.
+///
+/// # Errors
+/// `Invalid` if `request` is not a mount request, or if the mount is writable but the drive is read-only
+/// here. Also errors from serving the mount.
+pub fn accept(handler: &RequestHandler, passed: PassedMount, request: ControlRequest) -> Result<MountPoint> {
+    let (ControlRequest::Mount { source, dir, options, ways: policy }, Some(mounts)) =
+        (request, handler.mounts())
+    else {
+        return Err(Error::invalid("a mount was passed with a request that does not accept one"));
+    };
+    let opened = handler.opened();
+    let fuse_options = opened.validate_mount_options(&source, &options)?;
+    opened.set_mount_policy(policy);
+    mounts.adopt(&opened.drive, passed, dir.clone(), fuse_options)?;
+    Ok(MountPoint { dir })
+}

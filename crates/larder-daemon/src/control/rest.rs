@@ -1,0 +1,41 @@
+//! Executes REST API calls for commands, using the same handlers that serve HTTP requests.
+//!
+//! See `docs/decisions/0180-commands-call-the-rest-api.md`.
+
+use super::handlers::RequestHandler;
+use super::protocol::{ControlReply, ControlRequest, parse_request};
+use crate::actor;
+use larder_core::{Error, Node, NodeId, Result};
+use larder_drive::Drive;
+use larder_rest_api::{MountUser, RestCall};
+use larder_services::Caller;
+use serde_json::Value;
+
+impl RequestHandler {
+    /// Executes a REST call on behalf of `user`, and returns its JSON response.
+    pub fn call(&self, call: &RestCall, user: String) -> Result<Value> {
+        let response = call.run(&self.opened().services()?, Caller::operator(user))?;
+        if call.method != "GET" {
+            // The call may have removed a user or a device.
+            self.remove_orphaned_limits()?;
+        }
+        Ok(response)
+    }
+}
+
+/// Handles a request that arrived through a mount, from a user with write permission on `node`. See
+/// [`MountUser`] for what that user may do.
+pub fn handle_mount_request(
+    drive: &Drive,
+    node: NodeId,
+    request: &[u8],
+    may_read: &dyn Fn(&Node) -> bool,
+) -> Vec<u8> {
+    let response = parse_request(request).and_then(|request| match request {
+        ControlRequest::RestOnDrive { call } => {
+            call.run_on_drive(drive, actor::server(), Some(MountUser { node, may_read }))
+        }
+        _ => Err(Error::denied("only the drive's owner can do that").with_hint("run this with `sudo`")),
+    });
+    serde_json::to_vec(&ControlReply::from_result(response)).expect("strings and numbers serialize to JSON")
+}

@@ -1,0 +1,160 @@
+//! Implements `rules`, `pin` and `unpin`, which show and change a device's selective sync rules. The rules
+//! are stored on the server, so a device sends its changes there.
+
+use crate::drive::open_drive::OpenDrive;
+use crate::remote::session::RemoteSession;
+use larder_api_common::rules::{self, RuleAuthor};
+use larder_core::{Error, ErrorKind, Result, Timestamp};
+use larder_device_proto::{RulesRecord, WireRulesUpdate};
+use larder_drive::Drive;
+use larder_policy::selective_sync::RulesChange;
+use larder_services::{Caller, Services, Token};
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of attempts to update rules that are being modified concurrently.
+const MAX_ATTEMPTS: usize = 8;
+/// The author recorded for changes made on the server itself.
+const OPERATOR: &str = "the server's operator";
+
+/// A device's selective sync rules.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RulesResponse {
+    /// Increases with every change. 0 if no rules have ever been set.
+    pub version: u64,
+    /// The rules, without comments.
+    pub rules: Vec<String>,
+    /// The rules' source text, exactly as written.
+    pub text: String,
+    /// The user who last changed the rules. Empty if no rules have ever been set.
+    pub by: String,
+    /// The device on which the rules were last changed. Empty if they were changed on the server.
+    pub on: String,
+    /// When the rules were last changed.
+    pub changed: Option<String>,
+    /// After pinning a file or folder, the number of bytes that still need to be fetched.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missing_bytes: Option<u64>,
+}
+
+/// Reads and updates one device's rules, wherever they are stored.
+pub struct RulesEditor<'a> {
+    drive: &'a Drive,
+    location: RulesLocation<'a>,
+}
+
+/// Where the rules of a device are stored.
+enum RulesLocation<'a> {
+    /// In this drive.
+    Local(Box<Token>),
+    /// On this mirror's server. The second field is the device ID, if the rules belong to another device.
+    Remote(&'a RemoteSession, Option<&'a str>),
+}
+
+impl<'a> RulesEditor<'a> {
+    /// Opens the rules of `device`, or of this device if it is `None`. A device is identified by its ID or,
+    /// on the server itself, also by its name.
+    ///
+    /// # Errors
+    /// `NotFound` if the device does not exist. `Invalid` if no device is given and the drive is not a
+    /// mirror.
+    pub fn open(opened: &'a OpenDrive, device: Option<&'a str>) -> Result<Self> {
+        let location = match (opened.sync(), device) {
+            (Some(sync), device) => RulesLocation::Remote(sync, device),
+            (None, Some(device)) => {
+                RulesLocation::Local(Box::new(find_device(&*opened.services()?, device)?))
+            }
+            (None, None) => {
+                return Err(Error::invalid(
+                    "no device given: choose one from `larder access list` with --device ID",
+                ));
+            }
+        };
+        Ok(Self { drive: &opened.drive, location })
+    }
+
+    fn read(&self) -> Result<RulesRecord> {
+        match &self.location {
+            RulesLocation::Local(device) => rules::read(self.drive, &device.id),
+            RulesLocation::Remote(sync, id) => sync.origin().rules(*id),
+        }
+    }
+
+    fn write(&self, expected_version: u64, text: String) -> Result<RulesRecord> {
+        match &self.location {
+            RulesLocation::Local(device) => {
+                let update = WireRulesUpdate { text, version: expected_version };
+                rules::set(self.drive, device, update, &RuleAuthor { user: OPERATOR, device: "" })
+            }
+            RulesLocation::Remote(sync, None) => sync.set_rules(self.drive, expected_version, &text),
+            RulesLocation::Remote(sync, id) => sync.origin().set_rules(*id, expected_version, &text),
+        }
+    }
+
+    /// Returns the rules. This device's own rules are also available offline.
+    pub fn current(&self) -> Result<RulesResponse> {
+        let local =
+            self.drive.placements().filter(|_| matches!(self.location, RulesLocation::Remote(_, None)));
+        Ok(to_response(&local.map_or_else(|| self.read(), |local| Ok(local.current().record.clone()))?))
+    }
+
+    /// Updates the rules on the server.
+    ///
+    /// # Errors
+    /// - `Invalid` if the text is not a valid rule. The message marks the mistake.
+    /// - `NotFound` if the rule does not exist.
+    /// - `Unavailable` if the server is unreachable. Rules cannot be edited offline, because the server
+    ///   stores them and others may change them concurrently.
+    pub fn change(&self, change: &RulesChange) -> Result<RulesResponse> {
+        for _ in 1..MAX_ATTEMPTS {
+            match self.try_change(change) {
+                Err(error) if error.kind() == ErrorKind::Conflict => {}
+                Err(error) if error.kind() == ErrorKind::Unavailable => {
+                    let message = "cannot reach the server, which stores the rules: nothing was changed";
+                    return Err(Error::unavailable(message).with_source(error));
+                }
+                result => return result,
+            }
+        }
+        self.try_change(change)
+    }
+
+    fn try_change(&self, change: &RulesChange) -> Result<RulesResponse> {
+        let record = self.read()?;
+        let text = change.apply(&record.text)?;
+        if text == record.text {
+            Ok(to_response(&record))
+        } else {
+            Ok(to_response(&self.write(record.version, text)?))
+        }
+    }
+}
+
+fn find_device(services: &Services, device: &str) -> Result<Token> {
+    match services.tokens().find(&Caller::operator(""), device) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            let mut matches = services.tokens().devices_named(device)?;
+            if matches.len() > 1 {
+                return Err(Error::invalid(format!(
+                    "{} devices are named {device}: use an ID instead",
+                    matches.len()
+                )));
+            }
+            matches.pop().ok_or(error)
+        }
+        found => found.map(|versioned| versioned.record),
+    }
+}
+
+fn to_response(record: &RulesRecord) -> RulesResponse {
+    let is_rule = |line: &&str| !line.is_empty() && !line.starts_with('#');
+    RulesResponse {
+        version: record.version,
+        rules: record.text.lines().map(str::trim).filter(is_rule).map(str::to_owned).collect(),
+        text: record.text.clone(),
+        by: record.by.clone(),
+        on: record.on.clone(),
+        changed: record.changed.parse().ok().map(|ns| crate::time::rfc3339(Timestamp(ns))),
+        missing_bytes: None,
+    }
+}

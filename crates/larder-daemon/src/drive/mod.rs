@@ -1,0 +1,16 @@
+//! The drive that this process has open, and its mounts.
+//!
+//! - `open_drive` assembles the drive from its components.
+//! - `mounts` serves the drive at its mount points, and `mount_table` lists the mounts on this machine.
+//! - `projects_folder` manages the folder in which all of a server's projects are mounted.
+//! - `backup_sender` runs the thread that keeps the backup up to date.
+//! - `instance_lock` marks a data directory as belonging to a server in a cluster, and records that server's
+//!   state.
+
+pub mod backup_sender;
+pub mod instance_lock;
+mod lease;
+pub mod mount_table;
+pub mod mounts;
+pub mod open_drive;
+pub mod projects_folder;

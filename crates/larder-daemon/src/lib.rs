@@ -1,0 +1,96 @@
+//! Assembles the other Larder crates into a running server or device.
+//!
+//! This crate covers configuration, startup and shutdown, and the control socket through which commands reach
+//! a running process. `larder-cli` builds the `larder` binary on top of it. These two are the only crates
+//! that read the environment or get randomness from the operating system; the others receive such things as
+//! parameters. See `docs/design/application.md`.
+//!
+//! [`config::Config`] merges flags, environment variables and the configuration file into settings. A
+//! [`run::DaemonPlan`] combines those settings into a description of what the process should do: serve a
+//! drive over HTTP, mount it, publish a local folder, or several of these. [`start`] executes the plan. It
+//! opens the data directory as a [`drive::open_drive::OpenDrive`], which only one process can do at a time,
+//! and serves requests from other processes with a [`control::handlers::RequestHandler`].
+//!
+//! Start reading at [`run`], which starts the components and shuts them down in the right order. From there:
+//!
+//! - [`http_server`] assembles the HTTP services, and [`drive`] opens and mounts the drive.
+//! - [`control`] is the control socket, including its client.
+//! - [`remote`] is the device side: logins, and keeping a mirror in sync with its server.
+//! - [`backup`] sets up backups and restores from them, and [`cluster`] runs a server in a high-availability
+//!   cluster.
+//! - [`process`], [`background`], [`signals`], [`ready`] and [`sd_notify`] integrate with the operating
+//!   system and systemd.
+//!
+//! # Example
+//!
+//! Serve the default data directory over HTTP until the process receives SIGINT or SIGTERM:
+//!
+//! ```no_run
+//! use larder_daemon::config::Config;
+//! use larder_daemon::config::options::{GlobalOptions, ServerOptions};
+//! use larder_daemon::run::DaemonPlan;
+//!
+//! larder_daemon::process::init();
+//! let common = GlobalOptions::default();
+//! let config = Config::load(&common)?;
+//! let plan = DaemonPlan {
+//!     store: config.store(&common)?,
+//!     http: Some(config.server(&ServerOptions::default())?),
+//!     mount: None,
+//!     publish: None,
+//!     admin_password: None,
+//!     command_prefix: "larder".to_owned(),
+//!     json: false,
+//! };
+//! larder_daemon::start(plan, false)?;
+//! # Ok::<(), larder_core::Error>(())
+//! ```
+
+pub mod actor;
+#[cfg(target_env = "gnu")]
+mod allocator;
+pub mod background;
+pub mod backup;
+pub mod clock;
+pub mod cluster;
+pub mod config;
+pub mod control;
+pub mod drive;
+pub mod health;
+pub mod http_server;
+mod maintenance;
+mod metrics;
+pub mod process;
+pub mod random;
+pub mod ready;
+pub mod remote;
+mod reports;
+pub mod run;
+mod scheduler;
+pub mod sd_notify;
+pub mod signals;
+mod standby;
+pub mod time;
+
+use larder_core::Result;
+use run::DaemonPlan;
+use std::process::ExitCode;
+
+/// Runs `plan` in this process or, if `in_background` is true, in a child process that outlives the command.
+///
+/// # Errors
+/// Errors from starting the child, and from [`run::run`].
+pub fn start(plan: DaemonPlan, in_background: bool) -> Result<ExitCode> {
+    start_with(in_background, || run::run(plan))
+}
+
+/// Like [`start`], but runs arbitrary `work`, which must announce its readiness through [`ready::Ready`].
+pub fn start_with(in_background: bool, work: impl FnOnce() -> Result<()>) -> Result<ExitCode> {
+    if in_background && !background::is_child() {
+        return background::start();
+    }
+    if background::is_child() {
+        background::detach();
+    }
+    work().map(|()| ExitCode::SUCCESS)
+}

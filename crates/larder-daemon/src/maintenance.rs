@@ -1,0 +1,245 @@
+//! Periodic maintenance in a long-running process: garbage collection, checkpoints, and retrying files that
+//! its mounts could not store.
+//!
+//! A server also removes expired records and hashes large files. Tasks scheduled by admins are run by
+//! `scheduler`.
+
+use super::{reports, scheduler};
+use crate::control::handlers::RequestHandler;
+use crate::drive::open_drive::OpenDrive;
+use larder_core::{Error, Result};
+use larder_drive::maintenance::GcReport;
+use larder_server::counters::HttpCounters;
+use larder_services::ServerTask;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+/// Delay before the first garbage collection, so that it does not disturb a user who has just started Larder.
+const FIRST_GC_DELAY: Duration = Duration::from_secs(3600);
+/// Interval between garbage collections.
+const GC_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// Minimum pause between garbage collections that are triggered by a full disk.
+const MIN_GC_PAUSE: Duration = Duration::from_secs(1);
+/// The pause after such a collection is also at least this many times as long as the collection took.
+const GC_PAUSE_FACTOR: u32 = 4;
+/// Interval at which a server removes expired records and deleted projects.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
+/// Delay before removing expired share links. The delay lets several changes be handled at once, and gives a
+/// file that is in use time to be released.
+const LINK_REMOVAL_DELAY: Duration = Duration::from_millis(200);
+/// How often a server checks for new content to hash.
+const HASH_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// After each batch of hashing or record removal, pause for this many times as long as the batch took. This
+/// limits the work to a quarter of a CPU core.
+const BATCH_PAUSE_FACTOR: u32 = 3;
+/// When clients transfer more bytes per second than this, they need the CPU, so hashing pauses for
+/// [`HASH_POLL_INTERVAL`] after each batch. Below this rate, a transfer uses about 1% of a core.
+const HEAVY_TRAFFIC_BYTES_PER_S: u64 = 16 << 20;
+/// Minimum interval between attempts to store files that mounts could not store.
+const UNSAVED_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause between attempts is also at least this many times as long as the attempt took, because an
+/// attempt may have to chunk a large file.
+const UNSAVED_PAUSE_FACTOR: u32 = 10;
+/// How often the store checks whether a checkpoint is due because of its age.
+const CHECKPOINT_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Spawns the maintenance tasks. `counters` is only given for a server, which also removes expired records,
+/// hashes large files, and runs scheduled tasks.
+pub fn start(handler: &Arc<RequestHandler>, counters: Option<&Arc<HttpCounters>>) -> Vec<JoinHandle<()>> {
+    let mut tasks = vec![tokio::spawn(checkpoint_periodically(handler.clone()))];
+    // A point-in-time view must keep data that has since expired, and schedules are the real server's job.
+    if handler.opened().is_point_in_time_view() {
+        return tasks;
+    }
+    tasks.push(tokio::spawn(collect_daily(handler.clone(), counters.is_some())));
+    tasks.push(tokio::spawn(collect_when_disk_full(handler.clone())));
+    tasks.push(tokio::spawn(retry_unsaved(handler.clone())));
+    tasks.push(tokio::spawn(reports::run(handler.clone())));
+    if let Some(counters) = counters {
+        tasks.push(tokio::spawn(sweep_hourly(handler.clone())));
+        tasks.push(tokio::spawn(remove_expired_links(handler.clone())));
+        tasks.push(tokio::spawn(hash_in_background(handler.clone(), Traffic::new(counters.clone()))));
+        tasks.push(tokio::spawn(scheduler::run(handler.clone())));
+    }
+    tasks
+}
+
+/// Purges old history and collects garbage once a day, unless an admin has set up a schedule for that.
+async fn collect_daily(handler: Arc<RequestHandler>, is_server: bool) {
+    let mut ticks = tokio::time::interval_at(Instant::now() + FIRST_GC_DELAY, GC_INTERVAL);
+    loop {
+        ticks.tick().await;
+        if !is_server || !scheduler::is_scheduled(&handler, ServerTask::GarbageCollection).await {
+            collect_garbage(handler.clone()).await;
+        }
+    }
+}
+
+async fn collect_garbage(handler: Arc<RequestHandler>) {
+    let collected =
+        tokio::task::spawn_blocking(move || handler.opened().collect_garbage(false, &|_| {})).await;
+    match collected {
+        Ok(Ok(GcReport { purged, garbage, freed_bytes })) => {
+            let versions = purged.count;
+            let chunks = garbage.chunks;
+            tracing::info!(versions, chunks, freed_bytes, "garbage collected");
+        }
+        Ok(Err(error)) => tracing::error!(%error, "garbage collection failed"),
+        Err(error) => tracing::error!(%error, "garbage collection failed"),
+    }
+}
+
+/// Removes expired records, and projects that were deleted long ago.
+async fn sweep_hourly(handler: Arc<RequestHandler>) {
+    let mut ticks = tokio::time::interval_at(Instant::now() + SWEEP_INTERVAL, SWEEP_INTERVAL);
+    loop {
+        ticks.tick().await;
+        let sweep = |opened: &OpenDrive| {
+            // Record the current time, because the clock may have been set from the network since boot. After
+            // a restart, that time is only trusted if it was recorded.
+            let recorded = opened.drive.retention().record_time();
+            opened.services()?.sweep().and(recorded).map(|()| false)
+        };
+        sweep_batch(&handler, sweep).await;
+        let mut started = Instant::now();
+        while !sweep_batch(&handler, |opened| opened.services()?.remove_expired_records()).await {
+            tokio::time::sleep(started.elapsed() * BATCH_PAUSE_FACTOR).await;
+            started = Instant::now();
+        }
+    }
+}
+
+/// Removes each share link as soon as it expires, because a parcel's file must be deleted promptly.
+async fn remove_expired_links(handler: Arc<RequestHandler>) {
+    let Ok(services) = handler.opened().services() else { return };
+    let mut changes = services.records().access_changes();
+    loop {
+        let services = services.clone();
+        let next_expiry = tokio::task::spawn_blocking(move || services.shares().remove_expired()).await;
+        // Ignore errors, because the hourly sweep reports them. The wait is capped so that a jump of the
+        // clock cannot delay the removal for long.
+        let wait =
+            next_expiry.ok().and_then(Result::ok).flatten().unwrap_or(SWEEP_INTERVAL).min(SWEEP_INTERVAL);
+        let _ = tokio::time::timeout(wait, changes.changed()).await;
+        tokio::time::sleep(LINK_REMOVAL_DELAY).await;
+    }
+}
+
+/// Runs one batch of a sweep. Returns true if `batch` reports that nothing is left, or if it fails, in which
+/// case the error is logged.
+async fn sweep_batch(handler: &Arc<RequestHandler>, batch: fn(&OpenDrive) -> Result<bool>) -> bool {
+    let handler = handler.clone();
+    let swept = tokio::task::spawn_blocking(move || batch(handler.opened())).await;
+    let swept = swept.unwrap_or_else(|_| Err(Error::internal("removing expired records failed")));
+    swept.unwrap_or_else(|error| {
+        tracing::error!(%error, "failed to remove expired records");
+        true
+    })
+}
+
+/// Hashes large files in the background, a few milliseconds at a time.
+async fn hash_in_background(handler: Arc<RequestHandler>, mut traffic: Traffic) {
+    loop {
+        let handler = handler.clone();
+        let started = Instant::now();
+        let can_wait =
+            tokio::task::spawn_blocking(move || handler.opened().drive.hashes().compute_some()).await;
+        let should_wait = traffic.is_heavy() || can_wait.unwrap_or(true);
+        let pause = if should_wait { HASH_POLL_INTERVAL } else { started.elapsed() * BATCH_PAUSE_FACTOR };
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Measures the rate at which clients transfer data.
+struct Traffic {
+    counters: Arc<HttpCounters>,
+    /// The time of the last measurement. `transferred_bytes` is the total transferred by then.
+    measured_at: Instant,
+    transferred_bytes: u64,
+}
+
+impl Traffic {
+    fn new(counters: Arc<HttpCounters>) -> Self {
+        Self { measured_at: Instant::now(), transferred_bytes: counters.transferred_bytes(), counters }
+    }
+
+    /// Returns true if the transfer rate since the last call exceeded [`HEAVY_TRAFFIC_BYTES_PER_S`].
+    fn is_heavy(&mut self) -> bool {
+        let elapsed = std::mem::replace(&mut self.measured_at, Instant::now()).elapsed();
+        let previous_bytes =
+            std::mem::replace(&mut self.transferred_bytes, self.counters.transferred_bytes());
+        (self.transferred_bytes - previous_bytes) as f64
+            > HEAVY_TRAFFIC_BYTES_PER_S as f64 * elapsed.as_secs_f64()
+    }
+}
+
+/// Reclaims the space of failed and aborted writes whenever the disk is full.
+async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
+    // A mirror evicts chunks instead.
+    if handler.opened().evictor().is_some() {
+        return;
+    }
+    loop {
+        let task_handler = handler.clone();
+        let is_full =
+            tokio::task::spawn_blocking(move || task_handler.opened().maintenance.wait_for_disk_full()).await;
+        if !is_full.unwrap_or(false) {
+            return;
+        }
+        let started = Instant::now();
+        collect_garbage(handler.clone()).await;
+        // Repeated failing uploads must not keep the disk busy with collections.
+        tokio::time::sleep(MIN_GC_PAUSE.max(started.elapsed() * GC_PAUSE_FACTOR)).await;
+    }
+}
+
+/// Retries files that could not be stored when an application closed them, because the disk or a quota was
+/// full.
+async fn retry_unsaved(handler: Arc<RequestHandler>) {
+    // On a device, the pusher thread does this.
+    if handler.opened().sync().is_some() {
+        return;
+    }
+    let mut pause = UNSAVED_RETRY_INTERVAL;
+    loop {
+        tokio::time::sleep(pause).await;
+        let handler = handler.clone();
+        let started = Instant::now();
+        // Ignore a panic. It cannot block the other files, because the next attempt starts with a different
+        // file.
+        let _ = tokio::task::spawn_blocking(move || handler.opened().drive.unsaved().retry()).await;
+        pause = UNSAVED_RETRY_INTERVAL.max(started.elapsed() * UNSAVED_PAUSE_FACTOR);
+    }
+}
+
+/// Writes checkpoints periodically even if there are few writes. This bounds how much of the log the next
+/// start must replay.
+async fn checkpoint_periodically(handler: Arc<RequestHandler>) {
+    let mut checks = tokio::time::interval(CHECKPOINT_CHECK_INTERVAL);
+    loop {
+        checks.tick().await;
+        let opened = handler.opened();
+        opened.store.checkpoint_if_due(opened.drive.now());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::atomic::Ordering;
+
+    #[test]
+    fn traffic_is_heavy_only_during_transfers() {
+        let counters = Arc::<HttpCounters>::default();
+        let mut traffic = Traffic::new(counters.clone());
+        for direction in [&counters.sent_bytes, &counters.received_bytes] {
+            assert!(!traffic.is_heavy());
+            // Large enough to count as heavy even if this thread stalls for hours.
+            direction.fetch_add(1 << 40, Ordering::Relaxed);
+            assert!(traffic.is_heavy());
+        }
+        assert!(!traffic.is_heavy());
+    }
+}
