@@ -1,25 +1,25 @@
-// Takes a picture of each page, at both sizes and in both schemes: `npm run pictures`. They show a real
-// server with made-up files. All go to `pictures/`, which git ignores, and some to the guide. Arguments
-// choose pages.
+// Takes a screenshot of each page, at both sizes and in both color schemes: `npm run pictures`. They show a
+// real server with sample files. All go to `pictures/`, which Git ignores, and some also go to the guide.
+// Arguments select pages.
 
 import { copyFile, mkdir } from "node:fs/promises";
 import { fileURLToPath } from "node:url";
 import { logIn, startBrowser } from "./tests/browser.mjs";
-import { during, moveIn, pages } from "./tests/household.mjs";
+import { withPage, seedDrive, pages } from "./tests/household.mjs";
 import { startServer } from "./tests/server.mjs";
 
 const all = fileURLToPath(new URL("pictures/", import.meta.url));
-const guide = fileURLToPath(new URL("../../../docs/guide/pictures/", import.meta.url));
-/** The pages that the guide shows: in light on a desktop, and in dark on a phone. */
-const ofGuide = {
+const guide = fileURLToPath(new URL("../docs/guide/pictures/", import.meta.url));
+/** The pages shown in the guide: light on desktop, and dark on a phone. */
+const guidePages = {
   "desktop-light": ["files", "photos", "look-back", "share", "health", "room"],
   "phone-dark": ["photos"],
 };
-const chosen = process.argv.slice(2);
-const isChosen = (name) => chosen.length === 0 || chosen.includes(name);
+const selected = process.argv.slice(2);
+const isSelected = (name) => selected.length === 0 || selected.includes(name);
 
-async function take(page, name, size) {
-  if (!isChosen(name)) return;
+async function screenshot(page, name, size) {
+  if (!isSelected(name)) return;
   await page.mouse.move(0, 0);
   await page.waitForTimeout(400);
   await page.waitForFunction(() =>
@@ -29,7 +29,7 @@ async function take(page, name, size) {
     await page.emulateMedia({ colorScheme });
     const path = `${all}${name}-${size}-${colorScheme}.png`;
     await page.screenshot({ path });
-    if (ofGuide[`${size}-${colorScheme}`]?.includes(name))
+    if (guidePages[`${size}-${colorScheme}`]?.includes(name))
       await copyFile(path, `${guide}${name}-${size}.png`);
   }
 }
@@ -37,21 +37,21 @@ async function take(page, name, size) {
 await mkdir(all, { recursive: true });
 const [server, browser] = await Promise.all([startServer(), startBrowser()]);
 try {
-  const { anna, link } = await moveIn(server, browser);
+  const { anna, link } = await seedDrive(server, browser);
   for (const size of ["desktop", "phone"]) {
     const page = await browser.open(link, { size, hasWorker: false });
-    // With an address of this machine, a room would warn that others cannot reach it.
+    // With a loopback URL, a room would warn that others cannot reach it.
     await page.route("**/api/server", async (route) => {
       const about = await (await route.fetch()).json();
       await route.fulfill({ json: { ...about, public_url: "https://drive.example" } });
     });
-    await take(page, "link", size);
+    await screenshot(page, "link", size);
     await page.goto(server.url);
     await page.getByLabel("Password").waitFor();
-    await take(page, "start", size);
+    await screenshot(page, "start", size);
     await logIn(page, anna);
     for (const [name, one] of Object.entries(pages)) {
-      if (isChosen(name)) await during(page, one, () => take(page, name, size));
+      if (isSelected(name)) await withPage(page, one, () => screenshot(page, name, size));
     }
   }
 } finally {

@@ -1,8 +1,9 @@
-// A data channel and nothing else, used in the way of PairDrop, which no registry has. This is not its code.
-// The sender reads 64,000 bytes at a time, and waits for an answer after each megabyte. The receiver keeps
-// all in memory, and saves it at the end. Source: FileChunker and FileDigester in its `network.js`.
+// A bare data channel used the way PairDrop uses it, since PairDrop is in no package registry. This is not
+// its code. The sender reads 64,000 bytes at a time, and waits for an acknowledgment after each megabyte. The
+// receiver buffers everything in memory and saves it at the end. Modeled on FileChunker and FileDigester in
+// PairDrop's `network.js`.
 
-/** Runs in a page. Returns the description of its end. */
+/** Runs in the browser. Returns the session description of this end. */
 async function describe(offer) {
   window.connection = new RTCPeerConnection();
   window.channel = connection.createDataChannel("file", { negotiated: true, id: 0 });
@@ -40,7 +41,9 @@ async function send() {
   channel.send("end");
 }
 
-/** Opens the channel, which is not measured. Returns the receiving page, and what starts the transfer. */
+/**
+ * Opens the channel, which is not timed. Returns the receiving page and a function that starts the transfer.
+ */
 export async function connectBare(browsers, path) {
   const [sender, page] = await Promise.all(browsers.map((one) => one.open("about:blank")));
   await sender.setContent("<input type=file>");

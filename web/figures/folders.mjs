@@ -1,12 +1,12 @@
-// The rows about folders. A time ends with the frame that shows the result.
+// Folder benchmarks. Each measurement ends with the frame that shows the result.
 
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout } from "node:timers/promises";
 import { nameAt } from "../tests/server.mjs";
 
-/** How long a peer may take for a large folder, in milliseconds. */
-const patience = 15_000;
+/** How long a competing server may take for a large folder. */
+const PEER_TIMEOUT_MS = 15_000;
 
 const median = (values) => values.toSorted((one, other) => one - other)[values.length >> 1];
 const ms = (time) => `${Math.round(time).toLocaleString("en")} ms`;
@@ -17,21 +17,21 @@ const within = (work, time, most) => ({
   isMet: time <= most,
 });
 
-/** Runs in a page. Sets `shownAt` to a promise of the time at which a link with this text is shown. */
+/** Runs in the browser. Sets `shownAt` to a promise of the time at which a link with this text appears. */
 function watch({ text, among = "a" }) {
-  const isIt = (one) => one.textContent === text && one.checkVisibility();
+  const isMatch = (one) => one.textContent === text && one.checkVisibility();
   window.pressedAt = undefined;
   for (const type of ["pointerdown", "keydown"]) {
     addEventListener(type, (event) => (window.pressedAt = event.timeStamp), { capture: true, once: true });
   }
   window.shownAt = new Promise((resolve, reject) => {
     window.setTimeout(() => reject(new Error(`${text} is not shown`)), 60_000);
-    // A task that a frame starts runs after its painting.
-    const look = () =>
-      [...document.querySelectorAll(among)].some(isIt)
+    // A task scheduled during a frame runs after that frame is painted.
+    const check = () =>
+      [...document.querySelectorAll(among)].some(isMatch)
         ? window.setTimeout(() => resolve(performance.now()))
-        : requestAnimationFrame(look);
-    requestAnimationFrame(look);
+        : requestAnimationFrame(check);
+    requestAnimationFrame(check);
   });
 }
 
@@ -70,8 +70,8 @@ export async function first({ server, peers, newPage, print }) {
   for (let round = 0; round < 5; round++) {
     for (const [at, address] of addresses.entries()) {
       const page = await newPage();
-      const debug = await page.context().newCDPSession(page);
-      await debug.send("Emulation.setCPUThrottlingRate", { rate: 4 });
+      const cdp = await page.context().newCDPSession(page);
+      await cdp.send("Emulation.setCPUThrottlingRate", { rate: 4 });
       times[at].push(await timeToLoad(page, address));
       await page.context().close();
     }
@@ -94,7 +94,7 @@ export async function large({ server, peers, newPage, print }) {
   await page.goto(`${server.url}/p/home`, { waitUntil: "networkidle" });
   const click = (role, name) => () => page.getByRole(role, { name, exact: true }).click();
   const open = () => timeOf(page, click("link", "Many"), { text: nameAt(0) });
-  // The first request after a start sorts the folder.
+  // The first request after startup sorts the folder.
   const firstOpened = await open();
   await page.goto(`${server.url}/p/home`, { waitUntil: "networkidle" });
   const opened = await open();
@@ -107,15 +107,15 @@ export async function large({ server, peers, newPage, print }) {
   await page.context().close();
 
   fillPeers(peers, "Many", count);
-  const beside = [];
+  const baseline = [];
   for (const { name, url } of peers) {
     const page = await newPage();
     const loading = timeToLoad(page, `${url}/Many/`).catch(() => {});
-    const time = await Promise.race([loading, setTimeout(patience, undefined, { ref: false })]);
-    beside.push(`${name} ${time ? ms(time) : `nothing after ${ms(patience)}`}`);
+    const time = await Promise.race([loading, setTimeout(PEER_TIMEOUT_MS, undefined, { ref: false })]);
+    baseline.push(`${name} ${time ? ms(time) : `nothing after ${ms(PEER_TIMEOUT_MS)}`}`);
     await page.context().close();
   }
-  print({ ...within("folder of 100,000: first rows after a start", firstOpened, 1000), beside });
+  print({ ...within("folder of 100,000: first rows after a start", firstOpened, 1000), beside: baseline });
   print(within("… first rows later", opened, 300));
   print(within("… `End`", end, 300));
   print(within("… the first sort by size", firstSort, 1000));
@@ -123,19 +123,19 @@ export async function large({ server, peers, newPage, print }) {
   print({ ...within("… script and layout of a frame, p99", frame, 8), larder: `${frame.toFixed(1)} ms` });
 }
 
-/** Scrolls by three rows in each of 300 frames. Returns the time of the page in the fourth slowest. */
+/** Scrolls three rows per frame for 300 frames. Returns the page's time in the fourth slowest frame. */
 async function slowFrame(page) {
-  const debug = await page.context().newCDPSession(page);
-  await debug.send("Performance.enable", { timeDomain: "threadTicks" });
+  const cdp = await page.context().newCDPSession(page);
+  await cdp.send("Performance.enable", { timeDomain: "threadTicks" });
   const spent = async () => {
-    const { metrics } = await debug.send("Performance.getMetrics");
+    const { metrics } = await cdp.send("Performance.getMetrics");
     const parts = metrics.filter(({ name }) => /^(Script|Layout|RecalcStyle)Duration$/.test(name));
     return parts.reduce((sum, { value }) => sum + value * 1000, 0);
   };
   const expression = `document.querySelector(".list").scrollTop += 120; new Promise(requestAnimationFrame)`;
   const sums = [await spent()];
   while (sums.length <= 300) {
-    await debug.send("Runtime.evaluate", { expression, awaitPromise: true });
+    await cdp.send("Runtime.evaluate", { expression, awaitPromise: true });
     sums.push(await spent());
   }
   const frames = sums.slice(1).map((sum, at) => sum - sums[at]);
@@ -162,12 +162,12 @@ export async function past(given) {
   const page = await openFolder(given, "Past");
   const times = [];
   for (let at = 0; at < 3; at++) {
-    // Changes that follow one another closely are one moment.
+    // Changes in quick succession count as one moment.
     await setTimeout(2500);
     await given.server.change([{ op: "delete", path: `Past/${nameAt(at)}` }]);
     await page.getByRole("link", { name: nameAt(at) }).waitFor({ state: "detached" });
-    const lookBack = () => page.getByRole("button", { name: "Look back" }).click();
-    times.push(await timeOf(page, lookBack, { text: nameAt(10), among: ".then a" }));
+    const openHistory = () => page.getByRole("button", { name: "History" }).click();
+    times.push(await timeOf(page, openHistory, { text: nameAt(10), among: ".snapshot a" }));
     await page.keyboard.press("Escape");
   }
   given.print(within("look back at a folder of 10,000, median of 3", median(times), 300));
@@ -181,7 +181,7 @@ export async function undo(given) {
   await page.getByRole("toolbar").getByRole("button", { name: "Delete" }).click();
   await page.getByText("Nothing here yet").waitFor();
   const click = () => page.getByRole("button", { name: "Undo" }).click();
-  const time = await timeOf(page, click, { text: "10,000 items", among: ".head p" });
+  const time = await timeOf(page, click, { text: "10,000 items", among: ".page-header p" });
   given.print(within("undo of 10,000 deletions", time, 2000));
   await page.context().close();
 }

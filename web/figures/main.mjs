@@ -1,6 +1,6 @@
-// Measures the app, beside copyparty and dufs where they have the page: `npm run figures` prints a table.
-// Arguments choose rows. LARDER_BIN names the program, which should be a release build; COPYPARTY_BIN and
-// DUFS_BIN name the peers, unless they are in PATH. It needs curl, and 10 GiB of disk.
+// Benchmarks the app against copyparty and dufs, where they have a comparable page. `npm run figures` prints
+// a table, and arguments select rows. LARDER_BIN should point to a release build. COPYPARTY_BIN and DUFS_BIN
+// locate the other servers if they are not in PATH. Requires curl and 10 GiB of disk space.
 
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -14,27 +14,27 @@ import * as transfers from "./transfers.mjs";
 const { first, large, live, past, undo } = folders;
 const { upload, small, thumbnails, zip } = transfers;
 const rows = { first, live, past, undo, thumbnails, small, upload, zip, large };
-const chosen = process.argv.length > 2 ? process.argv.slice(2) : Object.keys(rows);
-if (!chosen.every((name) => name in rows)) {
+const selected = process.argv.length > 2 ? process.argv.slice(2) : Object.keys(rows);
+if (!selected.every((name) => name in rows)) {
   console.error(`The rows are: ${Object.keys(rows).join(" ")}`);
   process.exit(2);
 }
 
-/** Prints a row. `beside` is what others need for the same work. */
-function print({ work, larder, beside = [], target, isMet }) {
+/** Prints a row. `baseline` is the other servers' result for the same work. */
+function print({ work, larder, beside: baseline = [], target, isMet }) {
   const met = isMet === undefined ? "no peer" : isMet ? "yes" : "**no**";
-  console.log(`| ${[work, larder, beside.join("; "), target, met].join(" | ")} |`);
+  console.log(`| ${[work, larder, baseline.join("; "), target, met].join(" | ")} |`);
 }
 
 const folder = await mkdtemp(join(tmpdir(), "larder-figures-"));
 const [server, browser, peers] = await Promise.all([startServer(), startBrowser(), startPeers(folder)]);
 try {
   const anna = await server.addUser("anna");
-  const entrance = await browser.open(server.url);
-  await logIn(entrance, anna);
-  const cookies = await entrance.context().cookies();
-  await entrance.context().close();
-  /** Returns an empty page with empty caches, in which Anna is logged in. */
+  const loginPage = await browser.open(server.url);
+  await logIn(loginPage, anna);
+  const cookies = await loginPage.context().cookies();
+  await loginPage.context().close();
+  /** Returns a blank page with empty caches, logged in as Anna. */
   const newPage = async () => {
     const page = await browser.open("about:blank");
     page.setDefaultTimeout(120_000);
@@ -42,7 +42,7 @@ try {
     return page;
   };
   console.log("| work | Larder | beside it | target | met |\n|---|---|---|---|---|");
-  for (const name of chosen) {
+  for (const name of selected) {
     await rows[name]({ server, anna, peers, folder, newPage, print }).catch((error) => {
       console.error(`${name}: ${error.stack}`);
       process.exitCode = 1;

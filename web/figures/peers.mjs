@@ -1,4 +1,4 @@
-// Starts the other servers that are installed, with their defaults and without a log-in. Both serve `peers/`.
+// Starts whichever competing servers are installed, with default settings and no login. Both serve `peers/`.
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";

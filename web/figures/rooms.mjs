@@ -1,6 +1,6 @@
-// Measures rooms between two browsers, each on a host of its own: `npm run figures:rooms` prints a table.
-// Arguments choose rows, and their sizes in MB, such as `speed=500 direct-memory=10000`. LARDER_BIN names the
-// program, which should be a release build. It needs root, nftables, and twice the largest size on the disk.
+// Benchmarks rooms between two browsers on separate hosts. `npm run figures:rooms` prints a table. Arguments
+// select rows and their sizes in MB, such as `speed=500 direct-memory=10000`. LARDER_BIN should point to a
+// release build. Requires root, nftables, and free disk space of twice the largest size.
 
 import { mkdtemp, rm, stat, truncate } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -14,10 +14,10 @@ import { connectBare } from "./bare-channel.mjs";
 
 const sizes = { speed: 300, line: 200, memory: 10_000, "direct-memory": 500 };
 const rows = { speed, line, memory, "direct-memory": directMemory };
-const chosen = (process.argv.length > 2 ? process.argv.slice(2) : Object.keys(rows)).map((one) =>
+const selected = (process.argv.length > 2 ? process.argv.slice(2) : Object.keys(rows)).map((one) =>
   one.split("="),
 );
-if (!chosen.every(([name]) => name in rows)) {
+if (!selected.every(([name]) => name in rows)) {
   console.error(`The rows are: ${Object.keys(rows).join(" ")}`);
   process.exit(2);
 }
@@ -25,13 +25,16 @@ if (!chosen.every(([name]) => name in rows)) {
 const rate = ({ bytesPerSecond }) => `${(bytesPerSecond / 1e6).toFixed(1)} MB/s`;
 const growth = ({ grown }) =>
   `sender +${Math.round(grown[0] / 1e6)} MB, receiver +${Math.round(grown[1] / 1e6)} MB`;
-const print = (work, larder, beside, target, isMet) =>
-  console.log(`| ${[work, larder, beside, target, isMet ? "yes" : "**no**"].join(" | ")} |`);
+const print = (work, larder, baseline, target, isMet) =>
+  console.log(`| ${[work, larder, baseline, target, isMet ? "yes" : "**no**"].join(" | ")} |`);
 
-/** Sends a file between two new browsers. `prepare` returns the receiving page, and what starts it. */
+/**
+ * Sends a file between two new browsers. `prepare` returns the receiving page and a function that starts the
+ * transfer.
+ */
 async function measure(megabytes, prepare) {
   const size = Math.round(megabytes * 1e6);
-  // Nothing on the way compresses, so the rest of a large file may be a hole.
+  // Nothing on the path compresses, so the rest of a large file can be sparse.
   const path = await writeRandom(join(folder, "Film.bin"), Math.min(size, 500e6));
   await truncate(path, size);
   const browsers = await Promise.all([network.anna, network.ben].map(startBrowserAt));
@@ -55,7 +58,9 @@ async function measure(megabytes, prepare) {
   }
 }
 
-/** Playwright has the page keep 60 KB of each request. Only its own session can end that. */
+/**
+ * Playwright makes the page retain 60 KB of each request. Only Playwright's own session can turn that off.
+ */
 function stopRecording(page) {
   return page._connection.toImpl(page).delegate._mainFrameSession._client.send("Network.disable");
 }
@@ -82,11 +87,11 @@ async function speed(megabytes) {
   const own = await inRoom(network.near, megabytes);
   const bare = await measure(megabytes / 2, connectBare);
   const factor = own.bytesPerSecond / bare.bytesPerSecond;
-  const beside = `bare channel in PairDrop’s way, ${megabytes / 2} MB: ${rate(bare)}; ${growth(bare)}`;
+  const baseline = `bare channel in PairDrop’s way, ${megabytes / 2} MB: ${rate(bare)}; ${growth(bare)}`;
   print(
     `${megabytes} MB, the server nearby`,
     `${rate(own)}, ${factor.toFixed(2)} ×`,
-    beside,
+    baseline,
     "≥ 5 ×",
     factor >= 5,
   );
@@ -133,7 +138,7 @@ const folder = await mkdtemp(join(tmpdir(), "larder-figures-"));
 const network = await startNetwork();
 try {
   console.log("| work | Larder | beside it | target | met |\n|---|---|---|---|---|");
-  for (const [name, megabytes = sizes[name]] of chosen) await rows[name](Number(megabytes));
+  for (const [name, megabytes = sizes[name]] of selected) await rows[name](Number(megabytes));
 } finally {
   network.stop();
   await rm(folder, { recursive: true, force: true });

@@ -1,4 +1,4 @@
-// The rows about contents. No content is sent twice to a server, and none can be compressed.
+// Transfer benchmarks. All content is incompressible, and none is sent to the same server twice.
 
 import { execFile } from "node:child_process";
 import { randomBytes } from "node:crypto";
@@ -11,8 +11,11 @@ import { writeRandom } from "../tests/random.mjs";
 import { nameAt } from "../tests/server.mjs";
 
 const mebibytes = 1024;
-/** How long a peer may take for small files, in seconds. Its rate counts those that have arrived. */
-const patience = 20;
+/**
+ * How long a competing server may take for the small files. Its rate counts the files that have arrived by
+ * then.
+ */
+const PEER_TIMEOUT_SECONDS = 20;
 
 const run = promisify(execFile);
 const speed = (seconds) => `${Math.round(mebibytes / seconds)} MiB/s`;
@@ -33,7 +36,7 @@ function curl({ server, anna }, path, ...options) {
 
 const writeLarge = (path) => writeRandom(path, mebibytes << 20);
 
-/** Adds a large file with curl, in a new folder, and returns the time. */
+/** Uploads a large file to a new folder with curl, and returns the elapsed time. */
 async function putLarge(given, name) {
   const path = join(given.folder, "large.bin");
   await writeLarge(path);
@@ -41,7 +44,7 @@ async function putLarge(given, name) {
   return curl(given, `/dav/home/${name}/large.bin`, "-T", path);
 }
 
-/** Chooses files in a new folder of the app. Returns the time until it says that all have arrived. */
+/** Uploads files to a new folder through the app. Returns the time until it reports that all have arrived. */
 async function addInBrowser({ server, newPage }, name, paths) {
   await server.send("MKCOL", `/dav/home/${name}`);
   const page = await newPage();
@@ -95,10 +98,10 @@ export async function small(given) {
     let arrived = 0;
     const seconds = await secondsOf(async () => {
       await upload(page, paths);
-      const end = performance.now() + patience * 1000;
+      const end = performance.now() + PEER_TIMEOUT_SECONDS * 1000;
       while (arrived < count && performance.now() < end) {
         await setTimeout(100);
-        // copyparty has an empty file and a partial one for each that is on its way.
+        // copyparty keeps an empty file and a partial file for each upload in progress.
         const names = await readdir(join(root, name));
         arrived = names.length - 2 * names.filter((one) => one.endsWith(".PARTIAL")).length;
       }
@@ -115,16 +118,16 @@ export async function small(given) {
   });
 }
 
-/** Runs in a page. Returns a photo of 12 MP with as much grain as those of a phone, in base64. */
+/** Runs in the browser. Returns a 12 MP photo in base64, with as much noise as a phone's camera produces. */
 function photo() {
   const canvas = Object.assign(document.createElement("canvas"), { width: 4000, height: 3000 });
-  const pen = canvas.getContext("2d");
-  const pixels = pen.createImageData(4000, 3000);
+  const context2d = canvas.getContext("2d");
+  const pixels = context2d.createImageData(4000, 3000);
   for (let at = 0; at < 4000 * 3000; at++) {
     const [x, y, grain] = [at % 4000, at / 4000, Math.random() * 18];
     pixels.data.set([x / 20 + grain, y / 15 + grain, 120 + 90 * Math.sin((x + y) / 90) + grain, 255], at * 4);
   }
-  pen.putImageData(pixels, 0, 0);
+  context2d.putImageData(pixels, 0, 0);
   return canvas.toDataURL("image/jpeg", 0.9).split(",")[1];
 }
 
@@ -134,19 +137,19 @@ export async function thumbnails({ server, newPage, print }) {
   const jpeg = Buffer.from(await page.evaluate(photo), "base64");
   await page.context().close();
   await server.send("MKCOL", "/dav/home/Photos");
-  // Bytes after the end give each a hash of its own.
+  // Trailing bytes give each copy a different hash.
   for (let at = 0; at < count; at++)
     await server.put(`Photos/${at}.jpg`, Buffer.concat([jpeg, randomBytes(8)]));
   let next = 0;
-  const ask = async () => {
+  const request = async () => {
     while (next < count) {
       await (
         await server.send("GET", `/api/projects/home/files/Photos/${next++}.jpg?thumb=256`)
       ).arrayBuffer();
     }
   };
-  // As many at a time as a browser asks for.
-  const rate = count / (await secondsOf(() => Promise.all(Array.from({ length: 6 }, ask))));
+  // As many parallel requests as a browser makes.
+  const rate = count / (await secondsOf(() => Promise.all(Array.from({ length: 6 }, request))));
   const work = `thumbnails of 12 MP photos of ${(jpeg.length / 1e6).toFixed(1)} MB`;
   print({ work, larder: `${rate.toFixed(1)} a second`, target: "≥ 20 a second", isMet: rate >= 20 });
 }

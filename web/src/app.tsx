@@ -1,100 +1,98 @@
-// Decides which page is shown.
+// The root component, which maps the route to a page.
 
 import { ErrorBoundary, Match, Show, Suspense, Switch, createEffect, lazy, onMount } from "solid-js";
 import type { Component } from "solid-js";
 import { Dynamic } from "solid-js/web";
-import { address, go, toFolder } from "./address";
-import type { Problem } from "./api/call";
-import { saveDrafts } from "./documents/left";
+import { route, navigate, folderUrl } from "./router";
+import type { Problem } from "./api/client";
+import { recoverDrafts } from "./documents/stored-drafts";
 import { FilesPage } from "./files/files-page";
-import { Frame } from "./frame/frame";
-import { onKeyDown } from "./frame/keys";
-import { loadProjects, projects } from "./frame/projects";
-import { DialogHost } from "./parts/dialog";
-import { MenuHost } from "./parts/menu";
-import { MessageHost, attempt, reportProblem } from "./parts/messages";
-import { Failed } from "./parts/states";
+import { Shell } from "./layout/shell";
+import { handleGlobalShortcut } from "./layout/global-shortcuts";
+import { loadProjects, projects } from "./layout/projects";
+import { DialogHost } from "./components/dialog";
+import { MenuHost } from "./components/menu";
+import { ToastHost, attempt } from "./components/toasts";
+import { ErrorState } from "./components/states";
 import { FirstPasswordPage } from "./session/first-password";
-import { LogInAgain, LogInPage } from "./session/log-in";
-import { greet } from "./people/welcome";
-import { begin, me, server } from "./session/session";
+import { LoginDialog, LoginPage } from "./session/login";
+import { showWelcome } from "./people/welcome";
+import { me, server } from "./session/session";
 import { loadPreferences } from "./settings/preferences";
 import { loadLinks } from "./sharing/links";
 import { loadStars } from "./starred/stars";
+import { withTexts } from "./i18n/load";
 
-const LinkLogIn = lazy(() => import("./phone/link-log-in"));
-const RoomsPage = lazy(() => import("./rooms/rooms-page"));
-const PastPage = lazy(() => import("./past/past-page"));
+const LinkLogIn = lazy(() => withTexts(import("./phone/link-login")));
+const RoomsPage = lazy(() => withTexts(import("./rooms/rooms-page")));
+const PastPage = lazy(() => withTexts(import("./history/history-page")));
 
-/** The pages besides Files, by the first step of their address. They are loaded when they are opened. */
+/** Lazily loaded pages by their first path segment. The files page is always loaded. */
 const pages: Record<string, Component> = {
-  devices: lazy(() => import("./devices/devices-page")),
-  deleted: lazy(() => import("./deleted/deleted-page")),
-  links: lazy(() => import("./sharing/links-page")),
-  phone: lazy(() => import("./phone/phone-page")),
-  recent: lazy(() => import("./recent/recent-page")),
+  devices: lazy(() => withTexts(import("./devices/devices-page"))),
+  deleted: lazy(() => withTexts(import("./deleted/deleted-page"))),
+  links: lazy(() => withTexts(import("./sharing/links-page"))),
+  phone: lazy(() => withTexts(import("./phone/phone-page"))),
+  recent: lazy(() => withTexts(import("./recent/recent-page"))),
   rooms: RoomsPage,
-  search: lazy(() => import("./search/search-page")),
-  server: lazy(() => import("./admin/server-page")),
-  settings: lazy(() => import("./settings/settings-page")),
-  starred: lazy(() => import("./starred/starred-page")),
+  search: lazy(() => withTexts(import("./search/search-page"))),
+  server: lazy(() => withTexts(import("./admin/server-page"))),
+  settings: lazy(() => withTexts(import("./settings/settings-page"))),
+  starred: lazy(() => withTexts(import("./starred/starred-page"))),
 };
 
 export function App() {
-  onMount(() =>
-    begin()
-      .catch(reportProblem)
-      .then(() => import.meta.env.PROD && import("./install/install")),
-  );
-  addEventListener("keydown", onKeyDown);
+  addEventListener("keydown", handleGlobalShortcut);
   return (
     <>
       <Switch>
-        <Match when={me() !== undefined && address() && location.hash.includes("secret=")}>
+        <Match when={me() !== undefined && route() && location.hash.includes("secret=")}>
           <LinkLogIn />
         </Match>
-        <Match when={me() === null && address().steps[0] === "rooms"}>
+        <Match when={me() === null && route().segments[0] === "rooms"}>
           <RoomsPage />
         </Match>
         <Match when={me() === null}>
-          <LogInPage />
+          <LoginPage />
         </Match>
         <Match when={me()?.server_role === "admin" && server()?.first_run}>
           <FirstPasswordPage />
         </Match>
         <Match when={me()}>
-          <Frame>
-            <ErrorBoundary fallback={(error: Problem, again) => <Failed problem={error} onRetry={again} />}>
+          <Shell>
+            <ErrorBoundary
+              fallback={(error: Problem, retry) => <ErrorState problem={error} onRetry={retry} />}
+            >
               <Page />
             </ErrorBoundary>
-          </Frame>
+          </Shell>
         </Match>
       </Switch>
-      <LogInAgain />
+      <LoginDialog />
       <DialogHost />
       <MenuHost />
-      <MessageHost />
+      <ToastHost />
     </>
   );
 }
 
 function Page() {
-  onMount(() => attempt(async () => (projects().length || (await loadProjects()), greet())));
+  onMount(() => attempt(async () => (projects().length || (await loadProjects()), showWelcome())));
   onMount(() => attempt(async () => void (await Promise.all([loadLinks(), loadStars(), loadPreferences()]))));
-  onMount(() => attempt(saveDrafts));
+  onMount(() => attempt(recoverDrafts));
   createEffect(() => {
-    const first = projects()[0];
-    if (!isKnown() && first) go(toFolder(first.name, ""), { replace: true });
+    const firstProject = projects()[0];
+    if (!isKnown() && firstProject) navigate(folderUrl(firstProject.name, ""), { replace: true });
   });
-  const first = () => address().steps[0] ?? "";
-  const isFolder = () => first() === "p" && address().steps.length > 1;
-  const isKnown = () => isFolder() || first() in pages;
-  const isPast = () => isFolder() && address().query.has("at");
+  const firstSegment = () => route().segments[0] ?? "";
+  const isFolder = () => firstSegment() === "p" && route().segments.length > 1;
+  const isKnown = () => isFolder() || firstSegment() in pages;
+  const isHistory = () => isFolder() && route().query.has("at");
   return (
     <Show when={isKnown()}>
-      <Show when={!isFolder() || isPast()} fallback={<FilesPage />}>
+      <Show when={!isFolder() || isHistory()} fallback={<FilesPage />}>
         <Suspense>
-          <Dynamic component={isPast() ? PastPage : pages[first()]} />
+          <Dynamic component={isHistory() ? PastPage : pages[firstSegment()]} />
         </Suspense>
       </Show>
     </Show>

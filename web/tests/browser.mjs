@@ -1,5 +1,5 @@
-// Opens the app in Chromium, and reports what no page may do: errors, violations of the content policy, and
-// requests to other hosts.
+// Opens the app in Chromium, and records what no page may do: throw errors, violate the content security
+// policy, or contact other hosts.
 
 import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
@@ -7,28 +7,31 @@ import { fileURLToPath } from "node:url";
 import { chromium } from "playwright-core";
 
 const axe = await readFile(fileURLToPath(import.meta.resolve("axe-core/axe.min.js")), "utf8");
-export const chromiumProgram = process.env.CHROMIUM ?? "/usr/bin/chromium";
+/** The headless shell is also Playwright's default. It needs half the CPU time of the full browser. */
+export const chromiumPath = process.env.CHROMIUM ?? "/usr/bin/chromium-headless-shell";
 export const sizes = { desktop: { width: 1280, height: 800 }, phone: { width: 390, height: 844 } };
 
-/** With JITTER=300, answers come up to 300 ms late, each by chance. That finds races. */
+/** With JITTER=300, each response is delayed by a random 0 to 300 ms, which exposes races. */
 const jitter = Number(process.env.JITTER ?? 0);
 
-/** Runs in a page. */
-function addJitter(most) {
-  const late = () => new Promise((resolve) => setTimeout(resolve, Math.random() ** 2 * most));
+/** Runs in the browser. */
+function addJitter(maxDelay) {
+  const randomDelay = () => new Promise((resolve) => setTimeout(resolve, Math.random() ** 2 * maxDelay));
   const [send, back] = [fetch, history.back.bind(history)];
-  window.fetch = (...request) => send(...request).finally(late);
-  history.back = () => void late().then(back);
+  window.fetch = (...request) => send(...request).finally(randomDelay);
+  history.back = () => void randomDelay().then(back);
 }
 
 export async function startBrowser() {
   const browser = await chromium.launch({
-    executablePath: chromiumProgram,
-    // A name that is not of this machine: over plain HTTP, browsers leave out features and headers there.
+    executablePath: chromiumPath,
+    // Non-local host names, for which browsers withhold some features and headers over plain HTTP.
     args: ["--host-resolver-rules=MAP drive.test 127.0.0.1, MAP box 127.0.0.1"],
   });
   return {
     close: () => browser.close(),
+    /** Closes all pages. An open page would react to the changes of later tests, and slow them down. */
+    closePages: () => Promise.all(browser.contexts().map((context) => context.close())),
     /** Opens a page in a new session. `size` is `desktop` or `phone`, and `scheme` `light` or `dark`. */
     async open(url, { size = "desktop", scheme = "light", hasWorker = true } = {}) {
       const context = await browser.newContext({
@@ -38,7 +41,7 @@ export async function startBrowser() {
         locale: "en-GB",
         reducedMotion: "reduce",
       });
-      // Playwright does not promise that its routes get the requests of a page with a service worker.
+      // Playwright does not guarantee that routes intercept requests from a page with a service worker.
       if (!hasWorker) await context.addInitScript(() => delete Navigator.prototype.serviceWorker);
       if (jitter) await context.addInitScript(addJitter, jitter);
       return openPage(context, url);
@@ -46,7 +49,7 @@ export async function startBrowser() {
   };
 }
 
-/** Opens a page that notes its faults. */
+/** Opens a page that records its errors in `page.faults`. */
 export async function openPage(context, url) {
   const page = await context.newPage();
   page.setDefaultTimeout(30_000);
@@ -63,8 +66,8 @@ export async function openPage(context, url) {
 }
 
 /**
- * Lets `handle` answer the first requests to `pattern`. Unlike with `times` of Playwright, the route stays,
- * so that no request of the page meets the moment at which routing ends.
+ * Lets `handle` respond to the first requests that match `pattern`. Unlike Playwright's `times` option, this
+ * keeps the route installed, so that no request races with its removal.
  */
 export function routeFirst(page, pattern, handle, times = 1) {
   return page.route(pattern, (route) => (times-- > 0 ? handle(route) : route.fallback()));
@@ -78,16 +81,16 @@ export async function logIn(page, { user, password }) {
   await page.getByRole("heading", { level: 1, name: "Log in" }).waitFor({ state: "detached" });
 }
 
-/** Presses Escape, and waits until the dialog or the viewer has gone. Until then, it gets the keys. */
-export async function closeByKey(page) {
+/** Presses Escape and waits for the dialog or viewer to close, because it captures keys until then. */
+export async function closeWithEscape(page) {
   await page.keyboard.press("Escape");
   await page.getByRole("dialog").waitFor({ state: "detached" });
 }
 
-/** Presses `U`, and chooses files. */
-export async function addByKey(page, files) {
+/** Presses `U` and chooses files. */
+export async function uploadWithShortcut(page, files) {
   const chooser = page.waitForEvent("filechooser");
-  // The browser has to learn first that it is to open no window.
+  // Give the browser time to start intercepting the file chooser.
   await page.evaluate(() => new Promise(requestAnimationFrame));
   await page.keyboard.press("u");
   await (await chooser).setFiles(files);
@@ -95,28 +98,28 @@ export async function addByKey(page, files) {
 
 /** Drops a file or folder onto the page, as a file manager does. */
 export async function dropOn(page, path) {
-  const debug = await page.context().newCDPSession(page);
+  const cdp = await page.context().newCDPSession(page);
   const data = { items: [], files: [path], dragOperationsMask: 1 };
   for (const type of ["dragEnter", "dragOver", "drop"]) {
-    await debug.send("Input.dispatchDragEvent", { type, x: 600, y: 500, data });
+    await cdp.send("Input.dispatchDragEvent", { type, x: 600, y: 500, data });
   }
 }
 
-/** Checks that the page did nothing that no page may do. */
+/** Asserts that the page recorded no errors, policy violations or external requests. */
 export function assertNoFaults(page) {
   assert.deepEqual(page.faults, []);
 }
 
-/** Checks the page with the rules of axe-core for contrast, names, roles and sizes, or with `rules` only. */
+/** Runs axe-core's checks of contrast, names, roles and sizes, or only the given `rules`. */
 export async function assertAccessible(page, rules) {
-  // Through the debugger, because the content policy forbids scripts from elsewhere.
-  const debug = await page.context().newCDPSession(page);
-  const known = await debug.send("Runtime.evaluate", { expression: `"axe" in window` });
+  // Inject through the debugger, because the content security policy blocks external scripts.
+  const cdp = await page.context().newCDPSession(page);
+  const known = await cdp.send("Runtime.evaluate", { expression: `"axe" in window` });
   const options = JSON.stringify({ resultTypes: ["violations"], runOnly: rules });
   const library = known.result.value ? "" : axe;
   const expression = `${library}; axe.run(${options}).then(({ violations }) =>
     violations.map(({ id, nodes }) => id + ": " + nodes.map((node) => node.html).join(" ")))`;
-  const { result } = await debug.send("Runtime.evaluate", {
+  const { result } = await cdp.send("Runtime.evaluate", {
     expression,
     awaitPromise: true,
     returnByValue: true,

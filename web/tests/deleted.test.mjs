@@ -1,7 +1,7 @@
-// The deleted files of all projects: what one person deleted comes back with one click.
+// The deleted files page: one click restores everything that one person deleted.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
+import { after, afterEach, before, test } from "node:test";
 import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
 import { startServer } from "./server.mjs";
 
@@ -11,6 +11,7 @@ before(async () => {
   [anna, ben] = [await server.addUser("anna"), await server.addUser("ben", "owner")];
   await server.send("POST", "/api/projects", { by: ben, body: { name: "Rowing club" } });
 });
+afterEach(() => browser.closePages());
 after(() => Promise.all([server?.stop(), browser?.close()]));
 
 /** Adds files as admin, and deletes them all as `by`. */
@@ -27,7 +28,7 @@ async function openDeleted(user, options) {
   return page;
 }
 
-test("all that a person deleted comes back with one click, and goes with one more", async () => {
+test("one click restores everything a person deleted, and one more undoes that", async () => {
   await server.send("MKCOL", "/dav/home/Photos");
   const photos = Array.from({ length: 214 }, (_, at) => `Photos/${1000 + at}.jpg`);
   await deleteAll(anna, photos);
@@ -49,21 +50,21 @@ test("all that a person deleted comes back with one click, and goes with one mor
   assertNoFaults(page);
 });
 
-test("one file comes back, and an owner deletes another one for good", async () => {
+test("a single file can be restored, and an owner can delete another permanently", async () => {
   await deleteAll(anna, ["Wanted.txt", "Secret.txt"]);
   const page = await openDeleted(ben, { size: "phone" });
   await assertAccessible(page);
   await page.setViewportSize({ width: 1280, height: 800 });
   await page.getByRole("button", { name: "Restore Wanted.txt" }).click();
   await page.getByText("Restored “Wanted.txt”").waitFor();
-  await page.getByRole("button", { name: "Delete Secret.txt for good" }).click();
-  await page.getByRole("dialog").getByRole("button", { name: "Delete for good" }).click();
-  await page.getByText("“Secret.txt” is deleted for good").waitFor();
+  await page.getByRole("button", { name: "Delete Secret.txt forever" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Delete forever" }).click();
+  await page.getByText("Permanently deleted “Secret.txt”").waitFor();
   await page.getByRole("region", { name: /by anna/ }).waitFor({ state: "detached" });
   assertNoFaults(page);
 });
 
-test("only owners delete for good, and viewers restore nothing", async () => {
+test("only owners can delete permanently, and viewers cannot restore", async () => {
   await deleteAll(server.admin, ["Old.txt"]);
   const viewer = await server.addUser("eva", "viewer");
   for (const [user, buttons] of [
@@ -80,12 +81,12 @@ test("only owners delete for good, and viewers restore nothing", async () => {
   }
 });
 
-test("deleted files have the icons of their kinds, and the page says how long they stay", async () => {
+test("deleted files show icons for their types, and the page states the retention period", async () => {
   await deleteAll(await server.addUser("finn"), ["Plan.PDF", "Costs.xlsx"]);
   const page = await openDeleted(anna);
   const group = page.getByRole("region", { name: "2 files deleted by finn" });
   await group.locator("li", { hasText: "Plan.PDF" }).locator(".kind-pdf").waitFor();
   await group.locator("li", { hasText: "Costs.xlsx" }).locator(".kind-sheet").waitFor();
-  await page.getByText(/^Kept .*30 days, then removed for good$/).waitFor();
+  await page.getByText(/^Kept .*30 days, then permanently deleted$/).waitFor();
   assertNoFaults(page);
 });

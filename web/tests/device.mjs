@@ -1,4 +1,4 @@
-// Runs real devices for a test file: each logs in with a home directory of its own.
+// Runs real devices for a test file. Each logs in with its own home directory.
 
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
@@ -8,16 +8,16 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout } from "node:timers/promises";
 import { promisify } from "node:util";
-import { firstLines, program } from "./server.mjs";
+import { firstLines, binary } from "./server.mjs";
 
-/** The longest wait for a state, in milliseconds. */
-const patience = 60_000;
+/** How long to wait for an expected state. */
+const TIMEOUT_MS = 60_000;
 
-/** Logs a device called `name` in as `{ user, password }`. */
+/** Logs in a device called `name` as `{ user, password }`. */
 export async function startDevice(server, { user, password }, name) {
   const home = await mkdtemp(join(tmpdir(), "larder-device-"));
   const env = { PATH: process.env.PATH, HOME: home, XDG_RUNTIME_DIR: home };
-  const start = (...words) => promisify(execFile)(program, words, { env });
+  const start = (...words) => promisify(execFile)(binary, words, { env });
   const logIn = start("login", server.url, "--user", user, "--device", name, "--password-stdin");
   logIn.child.stdin.end(password);
   await logIn;
@@ -29,14 +29,14 @@ export async function startDevice(server, { user, password }, name) {
     folder,
     env,
     path: (...names) => join(folder, ...names),
-    /** Runs a command, and returns its answer. */
+    /** Runs a command and returns its output. */
     ask: async (...words) => JSON.parse((await start("--json", ...words)).stdout),
-    /** Starts a command that keeps running, and waits until it is ready. */
+    /** Starts a long-running command, and waits until it is ready. */
     async begin(...words) {
-      running = spawn(program, words, { env });
+      running = spawn(binary, words, { env });
       await firstLines(running, /\n/);
     },
-    /** Ends that command. */
+    /** Stops the long-running command. */
     async end() {
       if (running?.exitCode !== null) return;
       running.kill();
@@ -50,11 +50,11 @@ export async function startDevice(server, { user, password }, name) {
   return device;
 }
 
-/** Waits until `look` returns `expected`. */
-export async function until(look, expected) {
-  for (const end = Date.now() + patience; ; await setTimeout(100)) {
+/** Polls until `read` returns `expected`. */
+export async function until(read, expected) {
+  for (const end = Date.now() + TIMEOUT_MS; ; await setTimeout(100)) {
     try {
-      return assert.deepEqual(await look(), expected);
+      return assert.deepEqual(await read(), expected);
     } catch (error) {
       if (Date.now() > end) throw error;
     }

@@ -1,7 +1,7 @@
-// How people give devices and programs access to their files, and take it away.
+// Granting and revoking access for devices and applications.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
+import { after, afterEach, before, test } from "node:test";
 import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
 import { startServer } from "./server.mjs";
 
@@ -11,6 +11,7 @@ before(async () => {
   anna = await server.addUser("anna", "owner");
   await server.send("MKCOL", "/dav/home/Videos");
 });
+afterEach(() => browser.closePages());
 after(() => Promise.all([server?.stop(), browser?.close()]));
 
 async function openDevices(options) {
@@ -23,7 +24,7 @@ async function openDevices(options) {
 
 const copied = (page) => page.evaluate(() => navigator.clipboard.readText());
 
-test("a program gets a password of its own, and loses it", async () => {
+test("an app password can be created and revoked", async () => {
   const page = await openDevices();
   await page.getByRole("button", { name: "Add a device" }).click();
   const dialog = page.getByRole("dialog", { name: "Add a device" });
@@ -33,7 +34,7 @@ test("a program gets a password of its own, and loses it", async () => {
   await assertAccessible(page);
 
   await dialog.getByText("Mac", { exact: true }).click();
-  await dialog.getByRole("button", { name: "Make a password for it" }).click();
+  await dialog.getByRole("button", { name: "Create app password" }).click();
   const way = dialog.locator("details[open]");
   await way.getByRole("button", { name: "Copy password" }).click();
   await way.getByText("Copied").waitFor();
@@ -41,7 +42,7 @@ test("a program gets a password of its own, and loses it", async () => {
   await server.send("PROPFIND", "/dav/home/", { by, headers: { Depth: "0" } });
 
   await page.keyboard.press("Escape");
-  await page.getByRole("button", { name: "Commands for Mac" }).click();
+  await page.getByRole("button", { name: "Actions for Mac" }).click();
   await page.getByRole("menuitem", { name: "Remove" }).click();
   await page.getByRole("button", { name: "Remove", exact: true }).click();
   await page.getByText("Removed “Mac”").waitFor();
@@ -49,11 +50,11 @@ test("a program gets a password of its own, and loses it", async () => {
   assertNoFaults(page);
 });
 
-test("a new computer appears by itself, and hides a folder", async () => {
+test("a new computer appears automatically, and can exclude a folder", async () => {
   const page = await openDevices({ size: "phone", scheme: "dark" });
   await page.getByRole("button", { name: "Add a device" }).click();
   await server.send("POST", "/api/devices", { by: anna, body: { name: "Studio" } });
-  await page.getByText("“Studio” can use your files now").waitFor();
+  await page.getByText("“Studio” can now access your files").waitFor();
   await page.keyboard.press("Escape");
   await page.getByRole("link", { name: "Studio" }).click();
   await page.getByRole("button", { name: "Folders in home" }).click();
@@ -69,7 +70,7 @@ test("a new computer appears by itself, and hides a folder", async () => {
   await page.getByLabel("Folder on the device").fill("~/Scans");
   await page.getByRole("combobox", { name: "How often" }).selectOption("Once a week");
   await assertAccessible(page);
-  await page.getByRole("button", { name: "Synchronise" }).click();
+  await page.getByRole("button", { name: "Sync" }).click();
   await page.getByText(/larder admin schedule allow [0-9a-f]{16}/).waitFor();
   await page.keyboard.press("Escape");
   await page.getByText("Every Sunday at 02:00").waitFor();

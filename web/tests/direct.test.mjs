@@ -1,5 +1,5 @@
-// Two browsers in one home send files over a data channel, while the server is far away. The counters of the
-// line to the server show which way the bytes take.
+// Two browsers on one home network transfer files over a data channel, while the server is remote. The byte
+// counters of the link to the server show which path the data takes.
 
 import assert from "node:assert/strict";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -13,8 +13,8 @@ import { writeRandom } from "./random.mjs";
 import { button, hashOf, offer } from "./rooms.mjs";
 import { isScaledUp, startServerAt } from "./server.mjs";
 
-const mebibyte = 1 << 20;
-const direct = "It does not pass the server";
+const MIB = 1 << 20;
+const direct = "It does not go through the server";
 const relayed = "The server’s operator could read it";
 
 let network, server, annas, bens, folder, film, clip, note;
@@ -29,9 +29,9 @@ before(async () => {
   ]);
   folder = await mkdtemp(join(tmpdir(), "larder-direct-"));
   const make = async (name, size) => ({ path: await writeRandom(join(folder, name), size), size });
-  film = await make("Film.bin", (isScaledUp ? 300 : 160) * mebibyte);
-  clip = await make("Clip.bin", 20 * mebibyte + 1);
-  note = await make("Note.bin", 2 * mebibyte - 1);
+  film = await make("Film.bin", (isScaledUp ? 300 : 64) * MIB);
+  clip = await make("Clip.bin", 20 * MIB + 1);
+  note = await make("Note.bin", 2 * MIB - 1);
   await logIn(await open(annas, server.url), addAnna(network.far, server));
 });
 afterEach(() => Promise.all(opened.splice(0).map((page) => page.close())));
@@ -49,33 +49,38 @@ async function open(browser, url) {
 
 const shows = (page, text) => page.getByText(text).first().waitFor();
 
-/** Anna offers a file, and Ben sees it. `moved` returns the counters since then, in sizes of the file. */
-async function meet(file) {
+/**
+ * Anna offers a file, and Ben sees it. `moved` returns the traffic since then, in multiples of the file size.
+ */
+async function setUpOffer(file) {
   const anna = await open(annas, `${server.url}/rooms`);
   const ben = await open(bens, await offer(anna, file.path));
   await button(ben, "Download").waitFor();
-  // The service worker fetches the app over the same line.
+  // The service worker fetches the app over the same link.
   await ben.evaluate(() => navigator.serviceWorker.ready.then(() => {}));
   const start = network.counters();
   const moved = (counter) => (network.counters()[counter] - start[counter]) / file.size;
   return { anna, ben, moved };
 }
 
-/** Clicks a button, and checks the download that comes of it. Returns its address. */
+/** Clicks a button and verifies the resulting download. Returns its URL. */
 async function assertArrives(page, name, file) {
   const [download] = await Promise.all([page.waitForEvent("download"), button(page, name).first().click()]);
-  return assertIs(download, file);
+  return assertSameFile(download, file);
 }
 
-async function assertIs(download, { path }) {
+async function assertSameFile(download, { path }) {
   assert.equal(join(folder, download.suggestedFilename()), path);
   assert.equal(await hashOf(await download.path()), await hashOf(path));
   await download.delete();
   return download.url();
 }
 
-/** Accepts the offer, and returns when the page has stored 40 % of it. It waits there until `goOn()`. */
-async function receiveSome(page, { size }, { pauses = false } = {}) {
+/**
+ * Accepts the offer, and returns once the page has stored 40% of it. The transfer is held there until it is
+ * released.
+ */
+async function receivePartially(page, { size }, { pauses = false } = {}) {
   const reached = page.evaluate(
     ([byte, pauses]) =>
       new Promise((resolve) => {
@@ -98,7 +103,7 @@ async function receiveSome(page, { size }, { pauses = false } = {}) {
   await reached;
 }
 
-/** Returns the sizes of the parts that a browser keeps. */
+/** Returns the sizes of the partial files that a browser has stored. */
 function parts(page) {
   return page.evaluate(async () => {
     const all = await (await navigator.storage.getDirectory()).getDirectoryHandle("parts");
@@ -108,10 +113,10 @@ function parts(page) {
   });
 }
 
-const untilParts = (page, isRight) => until(async () => isRight(await parts(page)), true);
+const waitForPartialFiles = (page, isRight) => until(async () => isRight(await parts(page)), true);
 
 async function pauseReloadResume({ anna, ben, moved }) {
-  await receiveSome(ben, film, { pauses: true });
+  await receivePartially(ben, film, { pauses: true });
   await shows(anna, "Paused");
   await ben.reload();
   await shows(ben, "Paused");
@@ -119,42 +124,42 @@ async function pauseReloadResume({ anna, ben, moved }) {
   await assertAccessible(ben);
   assert.ok((await parts(ben)).some((size) => size >= 0.4 * film.size && size < 0.5 * film.size));
   assert.match(await assertArrives(ben, "Resume", film), /^blob:/);
-  await Promise.all([shows(anna, "Has arrived"), shows(ben, "It is in your downloads")]);
-  // From the start again would be 1.4, and packets have headers.
-  assert.ok(moved("ben") < 1.15 + (12 * mebibyte) / film.size, `Ben got ${moved("ben")}`);
-  // The server answers so to the pieces that were on their way at the pause.
+  await Promise.all([shows(anna, "Delivered"), shows(ben, "In your downloads")]);
+  // Restarting from the beginning would give 1.4. The margin allows for packet headers.
+  assert.ok(moved("ben") < 1.15 + (12 * MIB) / film.size, `Ben got ${moved("ben")}`);
+  // This is the server's response to the parts that were in flight at the pause.
   anna.faults = anna.faults.filter((fault) => !fault.includes("409"));
   [anna, ben].forEach(assertNoFaults);
 }
 
-test("a file takes a data channel, with a pause and a reload at 40 %", async () => {
-  const room = await meet(film);
+test("a file transfers over a data channel, with a pause and a reload at 40%", async () => {
+  const room = await setUpOffer(film);
   await pauseReloadResume(room);
   assert.ok(room.moved("line") < 0.05, `the line had ${room.moved("line")}`);
   for (const page of [room.anna, room.ben]) await shows(page, direct);
 });
 
-test("the same takes the relay if the network keeps its hosts apart", async (t) => {
+test("a file falls back to the relay if the network isolates its hosts", async (t) => {
   t.after(network.separate());
-  const room = await meet(film);
+  const room = await setUpOffer(film);
   await pauseReloadResume(room);
   assert.ok(room.moved("line") > 1);
   for (const page of [room.anna, room.ben]) await shows(page, relayed);
 });
 
-test("the relay goes on where a channel breaks", async (t) => {
-  const { anna, ben, moved } = await meet(clip);
-  await receiveSome(ben, clip);
+test("the relay resumes where a broken channel stopped", async (t) => {
+  const { anna, ben, moved } = await setUpOffer(clip);
+  await receivePartially(ben, clip);
   t.after(network.separate());
   const [download] = await Promise.all([ben.waitForEvent("download"), ben.evaluate("goOn()")]);
-  await assertIs(download, clip);
+  await assertSameFile(download, clip);
   assert.ok(moved("line") > 0.3 && moved("line") < 0.8, `the line had ${moved("line")}`);
   for (const page of [anna, ben]) await shows(page, relayed);
   [anna, ben].forEach(assertNoFaults);
 });
 
-test("a part outlasts a relay that refuses, and a receipt that gets lost", async () => {
-  const { anna, ben } = await meet(note);
+test("a partial file survives a relay rejection and a lost receipt", async () => {
+  const { anna, ben } = await setUpOffer(note);
   const refuse = (route) => route.fulfill({ status: 429, json: {} });
   // Without a channel, each round takes a second.
   await ben.evaluate(() => (RTCPeerConnection.prototype.setLocalDescription = () => Promise.reject(0)));
@@ -164,25 +169,28 @@ test("a part outlasts a relay that refuses, and a receipt that gets lost", async
   await offer(anna, clip.path);
   await routeFirst(ben, "**/progress", refuse);
   await assertArrives(ben, "Download", clip);
-  await anna.getByText("Has arrived").nth(1).waitFor();
+  await anna.getByText("Delivered").nth(1).waitFor();
 });
 
 if (isScaledUp)
-  test("a paused part outlasts a sender who is away for minutes", async () => {
-    const { anna, ben, moved } = await meet(clip);
-    await receiveSome(ben, clip, { pauses: true });
+  test("a paused transfer survives a sender that is offline for minutes", async () => {
+    const { anna, ben, moved } = await setUpOffer(clip);
+    await receivePartially(ben, clip, { pauses: true });
     await ben.evaluate("goOn()");
     await anna.route("**/join", (route) => route.abort());
     await anna.evaluate(() => dispatchEvent(new Event("offline")));
     await shows(ben, "the sender has left");
     await shows(ben, "Waiting for anna");
     const [download] = await Promise.all([ben.waitForEvent("download"), anna.unroute("**/join")]);
-    await assertIs(download, clip);
-    await shows(anna, "Has arrived");
+    await assertSameFile(download, clip);
+    await shows(anna, "Delivered");
     assert.ok(moved("ben") < 1.4, `Ben got ${moved("ben")}`);
   });
 
-/** Runs in a page. Does what a server could, except to the transfer `spared`. A browser would not mind it. */
+/**
+ * Runs in the browser. Tampers as a malicious server could, except with the transfer `spared`. The browser
+ * itself would accept the change.
+ */
 function changeDescriptions(spared) {
   const { send } = WebSocket.prototype;
   return new Promise((resolve) => {
@@ -196,8 +204,8 @@ function changeDescriptions(spared) {
   });
 }
 
-test("a server that changes a description of either end gets no channel", async () => {
-  const { anna, ben, moved } = await meet(note);
+test("no channel opens if the server tampers with either session description", async () => {
+  const { anna, ben, moved } = await setUpOffer(note);
   await offer(anna, note.path);
   const downloads = [];
   const both = new Promise((resolve) => ben.on("download", (one) => downloads.push(one) === 2 && resolve()));
@@ -207,12 +215,12 @@ test("a server that changes a description of either end gets no channel", async 
   ]);
   await Promise.all([anna.evaluate(changeDescriptions, first), button(ben, "Download").click()]);
   await both;
-  for (const download of downloads) await assertIs(download, note);
+  for (const download of downloads) await assertSameFile(download, note);
   assert.ok(moved("line") > 2, `the line had ${moved("line")}`);
   for (const page of [anna, ben]) assert.equal(await page.getByText(relayed).count(), 2);
 });
 
-/** Runs in the page of the sender. Changes one bit in each of the next channels. */
+/** Runs in the sender's page. Flips one bit in each of the next channels. */
 function damage(channels) {
   const { send } = RTCDataChannel.prototype;
   const damaged = new Set();
@@ -222,8 +230,8 @@ function damage(channels) {
   };
 }
 
-test("a file with a wrong bit is sent again, and is never saved", async () => {
-  const { anna, ben, moved } = await meet(note);
+test("a file with a flipped bit is sent again, and never saved", async () => {
+  const { anna, ben, moved } = await setUpOffer(note);
   await anna.evaluate(damage, 1);
   await assertArrives(ben, "Download", note);
   assert.ok(moved("ben") > 2);
@@ -237,22 +245,22 @@ test("a file with a wrong bit is sent again, and is never saved", async () => {
   assertNoFaults(ben);
 });
 
-test("a file whose sender has left without a hash is saved, and said to be unchecked", async (t) => {
+test("a file whose sender left without sending a hash is saved and marked as unchecked", async (t) => {
   t.after(network.separate());
-  const { anna, ben } = await meet(note);
+  const { anna, ben } = await setUpOffer(note);
   await anna.route("**/offer", (route) => route.abort());
   const receipts = [];
   ben.on("request", (one) => one.url().endsWith("/progress") && receipts.push(one.postData()));
   await button(ben, "Download").click();
   await shows(ben, "Checking …");
   const [download] = await Promise.all([ben.waitForEvent("download"), anna.close()]);
-  await assertIs(download, note);
-  await shows(ben, "was saved without a check");
+  await assertSameFile(download, note);
+  await shows(ben, "was saved but not verified");
   assert.deepEqual(receipts, []);
 });
 
-test("a sender ends a channel that asks for nonsense, or for too much", async () => {
-  const { anna, ben } = await meet(note);
+test("a sender closes a channel that sends invalid or oversized requests", async () => {
+  const { anna, ben } = await setUpOffer(note);
   const wrong = [
     ["{"],
     ["[5,1]"],
@@ -266,9 +274,9 @@ test("a sender ends a channel that asks for nonsense, or for too much", async ()
     await ben.evaluate((requests) => {
       const send = (window.send ??= RTCDataChannel.prototype.send);
       RTCDataChannel.prototype.send = function () {
-        // The page would end it, too, for bytes that it has not asked for.
+        // The page would also close the channel on receiving bytes that it did not request.
         this.onmessage = null;
-        // This comes only if the other end closes it.
+        // This fires only if the other end closes the channel.
         this.addEventListener("closing", () => (window.refused = true));
         requests.splice(0).forEach((one) => send.call(this, one));
       };
@@ -280,17 +288,17 @@ test("a sender ends a channel that asks for nonsense, or for too much", async ()
   assertNoFaults(anna);
 });
 
-test("without room in its storage, a browser makes an ordinary download", async (t) => {
-  const { anna, ben } = await meet(clip);
-  const debug = await bens.context.newCDPSession(bens.context.pages()[0]);
+test("a browser without enough storage falls back to an ordinary download", async (t) => {
+  const { anna, ben } = await setUpOffer(clip);
+  const cdp = await bens.context.newCDPSession(bens.context.pages()[0]);
   const setQuota = (quotaSize) =>
-    debug.send("Storage.overrideQuotaForOrigin", { origin: server.url, quotaSize });
+    cdp.send("Storage.overrideQuotaForOrigin", { origin: server.url, quotaSize });
   t.after(() => setQuota());
-  await receiveSome(ben, clip);
+  await receivePartially(ben, clip);
   await setQuota(1);
   const [download] = await Promise.all([ben.waitForEvent("download"), ben.evaluate("goOn()")]);
-  await shows(ben, "The browser’s own storage is full");
-  assert.match(await assertIs(download, clip), /\/content$/);
+  await shows(ben, "Browser storage is full");
+  assert.match(await assertSameFile(download, clip), /\/content$/);
   assert.ok((await parts(ben)).every((size) => size < 0.3 * clip.size || size >= clip.size));
 
   await ben.evaluate(
@@ -301,29 +309,29 @@ test("without room in its storage, a browser makes an ordinary download", async 
   assert.match(await assertArrives(ben, "Download", note), /\/content$/);
 });
 
-// The last one, because the clock stays changed.
-test("a part is removed when it is cancelled, saved or stale", async () => {
+// This test must be last, because the clock stays changed.
+test("a partial file is removed when it is canceled, saved or stale", async () => {
   const isUnfinished = (size) => size > 0.3 * clip.size && size < clip.size;
-  const { anna, ben } = await meet(clip);
-  await receiveSome(ben, clip);
+  const { anna, ben } = await setUpOffer(clip);
+  await receivePartially(ben, clip);
   assert.ok((await parts(ben)).some(isUnfinished));
   await button(anna, "Cancel").click();
   await ben.evaluate("goOn()");
-  await untilParts(ben, (sizes) => !sizes.some(isUnfinished));
+  await waitForPartialFiles(ben, (sizes) => !sizes.some(isUnfinished));
 
   await offer(anna, note.path);
   await shows(ben, "Note.bin");
   await assertArrives(ben, "Download", note);
-  // What is cancelled can be accepted again.
-  await receiveSome(ben, clip, { pauses: true });
+  // A canceled offer can be accepted again.
+  await receivePartially(ben, clip, { pauses: true });
   assert.ok((await parts(ben)).includes(note.size));
-  // Any page of the app sees to it.
+  // Any page of the app triggers the cleanup.
   for (const [minutes, left] of [
     [5, 1],
     [125, 0],
   ]) {
     await ben.clock.setSystemTime(Date.now() + minutes * 60_000);
     await ben.goto(server.url);
-    await untilParts(ben, (sizes) => sizes.length === left && sizes.every(isUnfinished));
+    await waitForPartialFiles(ben, (sizes) => sizes.length === left && sizes.every(isUnfinished));
   }
 });

@@ -1,7 +1,7 @@
 // Markdown, code and PDF files in the viewer.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
+import { after, afterEach, before, test } from "node:test";
 import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
 import { pdf } from "./pdf.mjs";
 import { startServer } from "./server.mjs";
@@ -41,6 +41,7 @@ before(async () => {
   await server.put("book.pdf", pdf(Array.from({ length: 30 }, (_, at) => `Chapter ${at + 1}.`)));
   await server.put("damaged.pdf", "not a document");
 });
+afterEach(() => browser.closePages());
 after(() => Promise.all([browser?.close(), server?.stop()]));
 
 async function open(address, options) {
@@ -49,7 +50,7 @@ async function open(address, options) {
   return page;
 }
 
-test("Markdown shows pictures of the drive only, and leads to its files", async () => {
+test("Markdown shows only images from the drive, and links to its files", async () => {
   const page = await open("/Club?open=guide.md");
   const text = page.getByRole("article");
   await text.getByRole("heading", { name: "Rowing & you" }).waitFor();
@@ -76,7 +77,7 @@ test("Markdown shows pictures of the drive only, and leads to its files", async 
 });
 
 for (const size of ["desktop", "phone"]) {
-  test(`a PDF is drawn page by page on a ${size}`, async () => {
+  test(`a PDF renders page by page on a ${size}`, async () => {
     const page = await open("?open=book.pdf", { size });
     const [first, last] = [1, 30].map((at) => page.getByRole("group", { name: `Page ${at} of 30` }));
     await first.getByText("Chapter 1.").waitFor();
@@ -90,7 +91,7 @@ for (const size of ["desktop", "phone"]) {
     assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), page.viewportSize().width);
 
     await page.keyboard.press("ArrowRight");
-    await page.getByRole("dialog", { name: "damaged.pdf" }).getByText("There is no preview.").waitFor();
+    await page.getByRole("dialog", { name: "damaged.pdf" }).getByText("No preview available.").waitFor();
     assertNoFaults(page);
   });
 }

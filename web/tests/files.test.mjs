@@ -1,8 +1,9 @@
-// The list of files, as people use it with a mouse and with keys, while others change the same folder.
+// The file list, used with mouse and keyboard while others change the same folder.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
-import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
+import { after, afterEach, before, test } from "node:test";
+import { assertAccessible, assertNoFaults, logIn, routeFirst, startBrowser } from "./browser.mjs";
+import { until } from "./device.mjs";
 import { startServer } from "./server.mjs";
 
 let server, browser, anna;
@@ -11,9 +12,10 @@ before(async () => {
   [server, browser] = await Promise.all([startServer(), startBrowser()]);
   anna = await server.addUser("anna");
 });
+afterEach(() => browser.closePages());
 after(() => Promise.all([browser?.close(), server?.stop()]));
 
-/** Opens a folder of its own for a test. */
+/** Opens a separate folder for one test. */
 async function openFolder(name, files, options) {
   await server.send("MKCOL", `/dav/home/${name}`);
   for (const file of files) await server.put(`${name}/${file}`);
@@ -26,9 +28,9 @@ async function openFolder(name, files, options) {
 
 const row = (page, name) =>
   page.getByRole("row").filter({ has: page.getByRole("link", { name, exact: true }) });
-const names = (page) => page.locator(".line .name a").allInnerTexts();
+const names = (page) => page.locator(".file-row .name a").allInnerTexts();
 
-test("a file is renamed, moved and deleted, and each is undone", async () => {
+test("renaming, moving and deleting a file can each be undone", async () => {
   const page = await openFolder("Desk", ["a.txt", "b.txt"]);
   await row(page, "a.txt").click({ position: { x: 300, y: 10 } });
   await page.keyboard.press("F2");
@@ -59,7 +61,7 @@ test("a file is renamed, moved and deleted, and each is undone", async () => {
   assertNoFaults(page);
 });
 
-test("changes of others appear without losing the selection", async () => {
+test("other users' changes appear without clearing the selection", async () => {
   const page = await openFolder("Shared", ["b.txt", "c.txt"]);
   await row(page, "c.txt").click({ position: { x: 300, y: 10 } });
   await server.put("Shared/a.txt");
@@ -72,27 +74,7 @@ test("changes of others appear without losing the selection", async () => {
   assertNoFaults(page);
 });
 
-test("a folder says its size, and a long copy how far it is", async () => {
-  const page = await openFolder("Large", ["a"]);
-  await page.getByText("1 item · 7 B").waitFor();
-  // Each round doubles the folder: 131,072 entries take some seconds.
-  const deltas = [{ op: "mkdir", path: "Large/tree" }];
-  for (let round = 0; round < 17; round++) {
-    deltas.push({ op: "copy", path: "Large/tree", to: "Large/half" });
-    deltas.push({ op: "rename", path: "Large/half", to: `Large/tree/${round}` });
-  }
-  await server.send("POST", "/api/projects/home/changes", { body: { deltas } });
-  await row(page, "tree").click({ button: "right" });
-  await page.getByRole("menuitem", { name: "Copy to" }).click();
-  await page.getByRole("button", { name: "Copy here" }).click();
-  await page.getByText(/Still working: [\d,]+ items so far/).waitFor();
-  await page.getByRole("button", { name: "Cancel" }).waitFor();
-  await page.getByText("Copied to “Large”").waitFor({ timeout: 120_000 });
-  await row(page, "tree (2)").waitFor();
-  assertNoFaults(page);
-});
-
-test("a tap opens a file, or adds it to what a long press has selected", async () => {
+test("a tap opens a file, or extends a selection started by a long press", async () => {
   const page = await openFolder("Pocket", ["a.txt", "b.txt"], { size: "phone" });
   const beside = { position: { x: 250, y: 30 } };
   await row(page, "a.txt").tap(beside);
@@ -101,10 +83,10 @@ test("a tap opens a file, or adds it to what a long press has selected", async (
   assert.equal(await page.getByRole("row", { selected: true }).count(), 0);
 
   const { y } = await row(page, "a.txt").boundingBox();
-  const debug = await page.context().newCDPSession(page);
-  await debug.send("Input.dispatchTouchEvent", { type: "touchStart", touchPoints: [{ x: 250, y: y + 30 }] });
+  const cdp = await page.context().newCDPSession(page);
+  await cdp.send("Input.dispatchTouchEvent", { type: "touchStart", touchPoints: [{ x: 250, y: y + 30 }] });
   await page.getByRole("toolbar", { name: "1 selected" }).waitFor();
-  await debug.send("Input.dispatchTouchEvent", { type: "touchEnd", touchPoints: [] });
+  await cdp.send("Input.dispatchTouchEvent", { type: "touchEnd", touchPoints: [] });
   await page.getByRole("link", { name: "b.txt" }).tap();
   await page.getByRole("toolbar", { name: "2 selected" }).waitFor();
   await row(page, "a.txt").tap(beside);
@@ -112,7 +94,7 @@ test("a tap opens a file, or adds it to what a long press has selected", async (
   assertNoFaults(page);
 });
 
-test("rows stay where they are while several are selected", async () => {
+test("rows do not shift while several are selected", async () => {
   const page = await openFolder("Boxes", ["a.txt", "b.txt", "c.txt"]);
   const box = (name) => page.getByRole("checkbox", { name: `Select ${name}` });
   await box("a.txt").click();
@@ -128,7 +110,7 @@ test("rows stay where they are while several are selected", async () => {
   assertNoFaults(page);
 });
 
-test("on a phone, menus have the commands of a folder, and the versions of a file", async () => {
+test("on a phone, menus offer a folder's commands and a file's versions", async () => {
   const name = "The second floor and the attic above the garage";
   const page = await openFolder(name, ["a.txt", "b.txt"], { size: "phone" });
   await page.getByRole("button", { name: "More for b.txt" }).tap();
@@ -139,13 +121,13 @@ test("on a phone, menus have the commands of a folder, and the versions of a fil
   await details.getByRole("button", { name: "Close" }).tap();
 
   assert.ok(await page.locator(".main").evaluate((main) => main.scrollWidth <= main.clientWidth));
-  await page.getByRole("button", { name: "Commands for this folder" }).tap();
+  await page.getByRole("button", { name: "Actions for this folder" }).tap();
   await page.getByRole("menuitem", { name: "Share" }).tap();
   await page.getByRole("dialog", { name: `Share “${name}”` }).waitFor();
   assertNoFaults(page);
 });
 
-test("a tap beside a menu or the side bar only closes it", async () => {
+test("a tap outside a menu or the sidebar only closes it", async () => {
   const page = await openFolder("Sheets", ["a.txt"], { size: "phone" });
   await row(page, "a.txt").waitFor();
   const { y } = await row(page, "a.txt").boundingBox();
@@ -162,7 +144,7 @@ test("a tap beside a menu or the side bar only closes it", async () => {
   assertNoFaults(page);
 });
 
-test("a folder is moved into a new one, and never into itself", async () => {
+test("a folder can be moved into a new folder, but not into itself", async () => {
   await server.change(
     ["Box", "Shelf"].map((name) => ({ op: "mkdir", path: `Attic/${name}`, parents: true })),
   );
@@ -183,7 +165,7 @@ test("a folder is moved into a new one, and never into itself", async () => {
   assertNoFaults(page);
 });
 
-test("an empty folder offers to add something", async () => {
+test("an empty folder offers to add files", async () => {
   const page = await openFolder("Bare", []);
   await page.getByRole("button", { name: "Add files" }).waitFor();
   await page.getByRole("button", { name: "New folder" }).click();
@@ -193,7 +175,7 @@ test("an empty folder offers to add something", async () => {
   assertNoFaults(page);
 });
 
-test("a viewer has no commands that the server would refuse", async () => {
+test("a viewer is offered no commands that the server would reject", async () => {
   const ben = await server.addUser("ben", "viewer");
   await server.put("read.txt");
   const page = await browser.open(server.url);
@@ -207,12 +189,12 @@ test("a viewer has no commands that the server would refuse", async () => {
   assert.equal(await page.getByRole("button", { name: "Add" }).count(), 0);
 });
 
-test("names are shown as they are, and never run", async () => {
+test("names are shown literally, and never executed", async () => {
   const odd = [`<img src=x onerror=alert(1)>`, `"'\`$&{{7*7}}`, "a\u202Egpj.exe", "100% #1?.txt"];
   const page = await openFolder("Odd", []);
   for (const name of odd)
     await server.send("PUT", `/dav/home/Odd/${encodeURIComponent(name)}`, { body: "x" });
-  // That character would turn the end of the name around.
+  // That character would reverse the end of the name.
   for (const name of odd) await row(page, name.replace("\u202E", "\uFFFD")).waitFor();
   assertNoFaults(page);
 });
@@ -224,3 +206,47 @@ for (const size of ["desktop", "phone"])
       await row(page, "b.jpg").waitFor();
       await assertAccessible(page);
     });
+
+test("a folder shows its size, keeps it current, and sends one request at a time", async () => {
+  const page = await openFolder("Sized", ["a"], { hasWorker: false });
+  await page.getByText("1 item · 7 B").waitFor();
+  await page.clock.install();
+  const held = [];
+  await routeFirst(page, "**/Sized?meta=true", (route) => held.push(route), 2);
+  for (const name of ["b", "c"]) {
+    await server.put(`Sized/${name}`);
+    await row(page, name).waitFor();
+    await page.clock.fastForward(10_000);
+    await until(() => held.length, 1);
+  }
+  // Any request caused by the last change would have arrived before this one.
+  await page.evaluate(() => fetch("/healthz"));
+  assert.equal(held.length, 1);
+  await held[0].continue();
+  await page.getByText("3 items · 21 B").waitFor();
+  await until(() => held.length, 2);
+});
+
+// This test must be last, because every later page would compute the size of this tree.
+test("a long copy shows its progress, and then its result without waiting for events", async () => {
+  const page = await openFolder("Large", []);
+  await page.routeWebSocket("**/api/events", () => {});
+  const address = page.url();
+  await page.goto("about:blank");
+  // Each round doubles the folder. Copying 131,072 entries takes a few seconds.
+  const deltas = [{ op: "mkdir", path: "Large/tree" }];
+  for (let round = 0; round < 17; round++) {
+    deltas.push({ op: "copy", path: "Large/tree", to: "Large/half" });
+    deltas.push({ op: "rename", path: "Large/half", to: `Large/tree/${round}` });
+  }
+  await server.send("POST", "/api/projects/home/changes", { body: { deltas } });
+  await page.goto(address);
+  await row(page, "tree").click({ button: "right" });
+  await page.getByRole("menuitem", { name: "Copy to" }).click();
+  await page.getByRole("button", { name: "Copy here" }).click();
+  await page.getByText(/Still working: [\d,]+ items so far/).waitFor();
+  await page.getByRole("button", { name: "Cancel" }).waitFor();
+  await page.getByText("Copied to “Large”").waitFor({ timeout: 120_000 });
+  await row(page, "tree (2)").waitFor();
+  assertNoFaults(page);
+});

@@ -1,4 +1,4 @@
-// What admins learn about their server, and users about their space.
+// The server health page for admins, and the storage meter for users.
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -18,7 +18,7 @@ after(() => Promise.all([browser?.close(), server?.stop()]));
 
 const read = async (path, by) => (await server.send("GET", path, { by })).json();
 
-/** Changes a byte of `content` where the server has stored it. */
+/** Corrupts one byte of `content` in the server's storage. */
 async function damage(content) {
   const folder = join(server.data, "segments");
   for (const name of await readdir(folder)) {
@@ -31,7 +31,7 @@ async function damage(content) {
   assert.fail("no segment has the content");
 }
 
-test("a check finds damaged files, and all is well once they are added again", async () => {
+test("a scrub finds damaged files, and the warning clears once they are uploaded again", async () => {
   const ben = await server.addUser("ben");
   await server.send("POST", "/api/projects", { by: ben, body: { name: "Diary" } });
   const [plan, secret] = [randomBytes(50_000), randomBytes(50_000)];
@@ -51,7 +51,7 @@ test("a check finds damaged files, and all is well once they are added again", a
   await damage(secret);
   await page.getByRole("button", { name: "Check now and monthly" }).click();
   await page.getByRole("button", { name: "Checking" }).waitFor();
-  await page.getByRole("heading", { name: "One thing needs you" }).waitFor({ timeout: 60_000 });
+  await page.getByRole("heading", { name: "1 issue needs attention" }).waitFor({ timeout: 60_000 });
   await page.getByText("2 files damaged").waitFor();
   await page.getByText("home/Plan.pdf").waitFor();
   await assertAccessible(page);
@@ -63,11 +63,11 @@ test("a check finds damaged files, and all is well once they are added again", a
   await page.getByRole("button", { name: "Check now", exact: true }).click();
   await page.getByRole("heading", { name: "All is well" }).waitFor({ timeout: 60_000 });
   await page.getByText("Next check").waitFor();
-  assert.equal((await read("/api/sync/schedule/list?server=true")).items.length, 1);
+  assert.equal((await read("/api/schedules?server=true")).items.length, 1);
   assertNoFaults(page);
 });
 
-test("users see the space that they can fill", async () => {
+test("users see how much storage is available to them", async () => {
   const [carla, dan] = [await server.addUser("carla", null), await server.addUser("dan", null)];
   await server.send("PATCH", "/api/users/carla", { body: { quota: 50_000_000 } });
   await server.send("POST", "/api/projects", { by: carla, body: { name: "Own" } });
@@ -80,7 +80,7 @@ test("users see the space that they can fill", async () => {
   await page.getByRole("link", { name: "Recent" }).click();
   await page.getByText("2 MB of 50 MB used").waitFor();
 
-  // Without a quota, the disk is the limit, or the quotas of all projects of the user.
+  // Without a user quota, the limit is the disk, or the combined quotas of the user's projects.
   await server.send("POST", "/api/projects", { by: dan, body: { name: "Boats" } });
   await server.send("PUT", "/dav/Boats/Film.mov", { by: dan, body: Buffer.alloc(2_000_000, "y") });
   const { used, total } = (await read("/api/me", dan)).storage;

@@ -1,14 +1,14 @@
-// Names and contents that try to run in the page, to reach another host, or to look like something else.
+// Names and content that try to run scripts, contact another host, or pass as something else.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
-import { assertNoFaults, closeByKey, logIn, startBrowser } from "./browser.mjs";
+import { after, afterEach, before, test } from "node:test";
+import { assertNoFaults, closeWithEscape, logIn, startBrowser } from "./browser.mjs";
 import { pdf } from "./pdf.mjs";
 import { startServer } from "./server.mjs";
 
 let server, browser, anna;
 
-/** Each has `xss` in it, and would leave a dialog, a request or an element with the class of that name. */
+/** Each contains `xss`, and if it ran would leave a dialog, a request, or an element with that class. */
 const corpus = [
   "<img class=xss src=x onerror=alert(1)>",
   '"><svg class=xss onload=alert(1)>',
@@ -58,6 +58,7 @@ before(async () => {
     await put(`Odd/${name}`, name);
   }
 });
+afterEach(() => browser.closePages());
 after(() => Promise.all([browser?.close(), server?.stop()]));
 
 async function open(address, user = anna) {
@@ -88,7 +89,7 @@ async function linkTo(path) {
   return `/s/${(await made.json()).token}/`;
 }
 
-test("names are text in lists, the viewer, details, search, links and deleted files", async () => {
+test("names render as text in lists, the viewer, details, search, links and deleted files", async () => {
   const page = await open(`/p/home/${folder}`);
   await assertListed(page, page.getByRole("grid"));
   await page.getByRole("button", { name: "Details", exact: true }).click();
@@ -97,7 +98,7 @@ test("names are text in lists, the viewer, details, search, links and deleted fi
     await page.getByRole("dialog").getByRole("heading", { name }).waitFor();
     await page.getByRole("textbox", { name }).waitFor();
     await assertHarmless(page);
-    await closeByKey(page);
+    await closeWithEscape(page);
   }
   await page.keyboard.press("/");
   await page.getByRole("combobox").fill("xss");
@@ -121,23 +122,23 @@ test("names are text in lists, the viewer, details, search, links and deleted fi
   await assertHarmless(page);
 });
 
-test("contents run neither in the viewer nor at their own addresses", async () => {
+test("file content executes neither in the viewer nor at its own URL", async () => {
   const page = await open("/p/home/Files");
   for (const [name, shown] of Object.entries({
     "a.txt": "textarea",
     "a.html": ".hljs-tag",
     "a.md": "article .hljs-tag",
     "deep.md": "article",
-    "a.svg": ".picture img",
+    "a.svg": ".image-view img",
     "a.pdf": ".pdf span",
   })) {
     await page.getByRole("grid").getByRole("link", { name }).click();
     await page.getByRole("dialog").locator(shown).first().waitFor();
     if (name === "a.pdf") await page.getByRole("group", { name: "Page 1" }).click();
     await assertHarmless(page);
-    await closeByKey(page);
+    await closeWithEscape(page);
   }
-  // Even a fault in the app could not make a file of a user its script.
+  // Even a bug in the app could not load a user's file as a script.
   const address = "/api/projects/home/files/Files/a.txt";
   await assert.rejects(
     page.evaluate((script) => void new Worker(script), address),
@@ -149,7 +150,7 @@ test("contents run neither in the viewer nor at their own addresses", async () =
       const tab = await page.context().newPage();
       const dialogs = [];
       tab.on("dialog", (dialog) => (dialogs.push(dialog.message()), dialog.dismiss()));
-      // It is downloaded, or shown without an origin.
+      // The file is either downloaded or shown in an opaque origin.
       const isShown = await tab.goto(server.url + start + name).then(Boolean, (error) => {
         assert.match(error.message, /Download is starting|ERR_ABORTED/);
       });
@@ -160,7 +161,7 @@ test("contents run neither in the viewer nor at their own addresses", async () =
   }
 });
 
-test("odd names are shown as they are, and kept by a new name, a move and an edit", async () => {
+test("unusual names are shown literally, and survive a rename, a move and an edit", async () => {
   const page = await open("/p/home/Odd");
   const shown = ["a\ufffdtxt.exe", "caf\ufffdE8.txt", "caf\ufffdE9.txt", "two␊lines.txt", "\ufffdFF"];
   const row = (name) => page.getByRole("row").filter({ hasText: name });

@@ -1,7 +1,7 @@
-// A drive with made-up files, and a way to each page of the app. Tests check these pages, and
-// `pictures.mjs` takes pictures of them.
+// A drive with sample files, and the steps to reach each page of the app. Tests check these pages, and
+// `pictures.mjs` takes screenshots of them.
 
-import { addByKey } from "./browser.mjs";
+import { uploadWithShortcut } from "./browser.mjs";
 import { offer } from "./rooms.mjs";
 
 const day = 86_400;
@@ -23,7 +23,7 @@ const documents = [
   ["Offer Berg.docx", 160, 33],
 ];
 
-/** Skies, hills and grounds. */
+/** Colors for the sky, hills and ground. */
 const scenes = [
   ["#cfe6d3", "#86b894", "#1c4236"],
   ["#f3d9b1", "#d18f5c", "#7a3b2e"],
@@ -39,9 +39,9 @@ async function photo(page, number) {
     ([[sky, hill, ground], number]) => {
       const canvas = document.createElement("canvas");
       [canvas.width, canvas.height] = [number % 4 === 2 ? 540 : 1200, 800];
-      const pen = canvas.getContext("2d");
-      pen.scale(4, 4);
-      const paint = (colour, path) => ((pen.fillStyle = colour), pen.fill(new Path2D(path)));
+      const context2d = canvas.getContext("2d");
+      context2d.scale(4, 4);
+      const paint = (colour, path) => ((context2d.fillStyle = colour), context2d.fill(new Path2D(path)));
       paint(sky, "M0 0h300v200H0z");
       paint("#fffdf2", `M${40 + ((number * 67) % 200)} 35a20 20 0 1 0 .1 0z`);
       paint(hill, `M0 150Q75 ${70 + ((number * 23) % 60)} 150 140T300 120V200H0z`);
@@ -53,8 +53,8 @@ async function photo(page, number) {
   return Buffer.from(address.split(",")[1], "base64");
 }
 
-/** Fills a new server. Returns Anna, who is an admin and owns `home`, and the address of a link. */
-export async function moveIn(server, browser) {
+/** Populates a new server. Returns Anna, who is an admin and owns `home`, and the URL of a share link. */
+export async function seedDrive(server, browser) {
   await chooseFirstPassword(server);
   const [anna, ben] = [await server.addUser("anna", "owner"), await server.addUser("ben")];
   await server.send("PATCH", "/api/users/anna", { body: { server_role: "admin" } });
@@ -87,15 +87,16 @@ export async function moveIn(server, browser) {
   return { anna, link: new URL(link, server.url).href };
 }
 
-/** Ends the first run, in which admins see nothing but the choice of a password. */
+/** Completes the first run, during which admins see only the password form. */
 export async function chooseFirstPassword(server) {
   const password = "the admin's password";
-  // The server ends the connections of the old password, so this is the first request, and keeps none.
+  // The server closes connections that used the old password, so send this request first and without
+  // keep-alive.
   await server.send("PUT", "/api/me/password", { body: { password }, headers: { Connection: "close" } });
   server.admin.password = password;
 }
 
-/** Shows another address of the app, as a link in it does. */
+/** Navigates within the app, as clicking a link would. */
 export function visit(page, address) {
   return page.evaluate((address) => {
     history.pushState(null, "", address);
@@ -108,7 +109,7 @@ const link = (page, name) => page.getByRole("link", { name, exact: true });
 const button = (page, name) => page.getByRole("button", { name, exact: true });
 const text = (page, words) => page.getByText(words).filter({ visible: true }).first();
 
-/** Opens the menu of a file, and perhaps chooses a command. */
+/** Opens a file's menu, and optionally chooses a command. */
 async function command(page, name) {
   await button(page, "More for Site photos").click();
   if (name) await page.getByRole("menuitem", { name }).click();
@@ -122,16 +123,16 @@ async function showDetails(page) {
 async function addAgain(page) {
   await link(page, "Notes.md").waitFor();
   const file = (name) => ({ name, mimeType: "text/plain", buffer: Buffer.from("newer") });
-  await addByKey(page, ["Budget.xlsx", "Measurements.csv"].map(file));
+  await uploadWithShortcut(page, ["Budget.xlsx", "Measurements.csv"].map(file));
 }
 
 async function endRoom(page) {
-  await button(page, "End the room").click();
-  await button(page.getByRole("dialog"), "End the room").click();
-  await button(page, "Enter the room").waitFor();
+  await button(page, "Close room").click();
+  await button(page.getByRole("dialog"), "Close room").click();
+  await button(page, "Join room").waitFor();
 }
 
-/** The pages: where each begins, what leads on from there, what it shows in the end, and what ends it. */
+/** For each page: its starting URL, the steps from there, the expected content, and how to close it. */
 export const pages = {
   files: { at: folder, shows: (page) => link(page, "Notes.md") },
   details: {
@@ -165,13 +166,13 @@ export const pages = {
   },
   "look-back": {
     at: folder,
-    act: (page) => button(page, "Look back").click(),
+    act: (page) => button(page, "History").click(),
     shows: (page) => text(page, /Deleted since|Same as now/),
   },
   photos: { at: `${folder}/Site photos?view=wall`, shows: (page) => page.locator(".tile img").first() },
   viewer: {
     at: `${folder}/Site photos?open=IMG_2045.jpg`,
-    shows: (page) => page.locator(".stage img").first(),
+    shows: (page) => page.locator(".viewer img").first(),
   },
   empty: { at: "/p/Rowing club", shows: (page) => text(page, "Nothing here yet") },
   results: { at: "/search?q=plan", shows: (page) => link(page, "Plans") },
@@ -185,7 +186,7 @@ export const pages = {
     act: (page) => page.getByRole("link", { name: "Anna's laptop" }).click(),
     shows: (page) => page.getByRole("heading", { level: 1, name: "Anna's laptop" }),
   },
-  rooms: { at: "/rooms", shows: (page) => button(page, "Enter the room") },
+  rooms: { at: "/rooms", shows: (page) => button(page, "Join room") },
   room: {
     at: "/rooms",
     act: (page) =>
@@ -194,9 +195,9 @@ export const pages = {
     end: endRoom,
   },
   settings: { at: "/settings", shows: (page) => text(page, "Language") },
-  server: { at: "/server", shows: (page) => button(page, "Commands for ben") },
+  server: { at: "/server", shows: (page) => button(page, "Actions for ben") },
   health: { at: "/server/health", shows: (page) => text(page, "The last 24 hours") },
-  // The last one, because its panel stays for a while.
+  // This must be last, because its panel stays open for a while.
   conflict: {
     at: folder,
     act: addAgain,
@@ -205,8 +206,8 @@ export const pages = {
   },
 };
 
-/** Shows one of `pages` while `look` runs. */
-export async function during(page, { at, act, shows, end }, look) {
+/** Shows one of `pages` while the callback runs. */
+export async function withPage(page, { at, act, shows, end }, look) {
   await visit(page, at);
   await act?.(page);
   await shows(page).first().waitFor();

@@ -1,8 +1,8 @@
-// The main flows without a pointer, and all keys that `?` lists.
+// The main flows using only the keyboard, and every shortcut that `?` lists.
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
-import { addByKey, assertNoFaults, startBrowser } from "./browser.mjs";
+import { uploadWithShortcut, assertNoFaults, startBrowser } from "./browser.mjs";
 import { startServer } from "./server.mjs";
 
 let server, browser, page;
@@ -21,14 +21,14 @@ after(() => Promise.all([browser?.close(), server?.stop()]));
 
 const heading = (name) => page.getByRole("heading", { name, exact: true });
 const link = (name) => page.getByRole("grid").getByRole("link", { name, exact: true });
-const picked = (name) => page.getByRole("row", { name, selected: true }).waitFor();
+const selected = (name) => page.getByRole("row", { name, selected: true }).waitFor();
 const gone = (what) => what.waitFor({ state: "detached" });
 
 async function press(...keys) {
   for (const key of keys) await page.keyboard.press(key);
 }
 
-/** Presses Tab until something has the focus, and then `key`. */
+/** Presses Tab until the target has focus, then presses `key`. */
 async function tabTo(target, key = "Enter") {
   await target.waitFor();
   for (let count = 0; !(await target.evaluate((one) => one === document.activeElement)); count++) {
@@ -38,7 +38,7 @@ async function tabTo(target, key = "Enter") {
   await press(key);
 }
 
-/** Loads a new folder with these paths in it. Nothing has the focus then. */
+/** Opens a new folder that contains these paths, with nothing focused. */
 async function openFolder(name, paths) {
   const add = (path) => ({ op: "add", path: `${name}/${path}`, content: btoa(path), parents: true });
   await server.change([{ op: "mkdir", path: name }, ...paths.map(add)]);
@@ -50,22 +50,22 @@ async function openFolder(name, paths) {
   await page.getByRole("button", { name: "Add", exact: true }).waitFor();
 }
 
-test("an empty folder is filled, and what is in it is renamed, moved and deleted", async () => {
+test("files can be added, renamed, moved and deleted by keyboard", async () => {
   await openFolder("Desk", []);
   await press("n");
   await page.locator("dialog input:focus").waitFor();
   await page.keyboard.type("Old\n");
   await link("Old").waitFor();
   await gone(page.getByRole("dialog"));
-  await addByKey(page, { name: "a.txt", mimeType: "text/plain", buffer: Buffer.from("a") });
+  await uploadWithShortcut(page, { name: "a.txt", mimeType: "text/plain", buffer: Buffer.from("a") });
   await link("a.txt").waitFor();
   await press("End", "F2");
   await page.keyboard.type("notes\n");
-  await picked("notes.txt");
+  await selected("notes.txt");
 
   await press("m");
   await tabTo(page.getByRole("button", { name: "Old", exact: true }));
-  await page.getByText("No folders in here").waitFor();
+  await page.getByText("No folders here").waitFor();
   await tabTo(page.getByRole("button", { name: "Move here" }));
   await page.getByText("Moved to “Old”").waitFor();
   await gone(link("notes.txt"));
@@ -82,9 +82,9 @@ test("an empty folder is filled, and what is in it is renamed, moved and deleted
   assertNoFaults(page);
 });
 
-test("files are selected, copied, cut and pasted", async () => {
+test("files can be selected, copied, cut and pasted by keyboard", async () => {
   await openFolder("Shelf", ["Zoo/kept.txt", "a 10.txt", "A 9.txt", "b.txt"]);
-  const names = await page.locator(".line .name a").allInnerTexts();
+  const names = await page.locator(".file-row .name a").allInnerTexts();
   assert.deepEqual(names, ["Zoo", "A 9.txt", "a 10.txt", "b.txt"], "as people sort");
   await press("Control+a");
   await page.getByRole("toolbar", { name: "4 selected" }).waitFor();
@@ -95,7 +95,7 @@ test("files are selected, copied, cut and pasted", async () => {
   await press("Control+v");
   await link("a 10.txt").waitFor();
   await press("'", "k", "e");
-  await picked("kept.txt");
+  await selected("kept.txt");
   await press("Control+x", "Backspace");
   await link("b.txt").waitFor();
   await press("Control+v");
@@ -104,7 +104,7 @@ test("files are selected, copied, cut and pasted", async () => {
   assertNoFaults(page);
 });
 
-test("a file is seen, downloaded and shared, and its folder in the past", async () => {
+test("a file can be viewed, downloaded and shared, and its folder's history opened, by keyboard", async () => {
   await openFolder("Post", ["a.txt", "b.txt"]);
   await press("ArrowDown", "Space");
   await page.getByRole("dialog", { name: "a.txt" }).waitFor();
@@ -112,15 +112,15 @@ test("a file is seen, downloaded and shared, and its folder in the past", async 
   await page.getByRole("dialog", { name: "b.txt" }).waitFor();
   await press("Space");
   await gone(page.getByRole("dialog"));
-  await picked("b.txt");
+  await selected("b.txt");
   await press("i");
   await heading("Versions").waitFor();
   await press("i", "v");
   await page.getByRole("listbox").waitFor();
   await press("v");
-  await picked("b.txt");
+  await selected("b.txt");
   await press("'", "a");
-  await picked("a.txt");
+  await selected("a.txt");
   await press("Shift+F10");
   await page.getByRole("menu", { name: "a.txt" }).waitFor();
   const [download] = await Promise.all([page.waitForEvent("download"), press("d", "Enter")]);
@@ -138,7 +138,7 @@ test("a file is seen, downloaded and shared, and its folder in the past", async 
   assertNoFaults(page);
 });
 
-test("keys lead to other pages, and single letters can be turned off", async () => {
+test("shortcuts navigate to other pages, and single-letter shortcuts can be turned off", async () => {
   await openFolder("Far", ["needle.txt"]);
   for (const [key, name] of Object.entries({ r: "Recent", d: "Devices", f: "home" })) {
     await press("g", key);
@@ -154,7 +154,7 @@ test("keys lead to other pages, and single letters can be turned off", async () 
 
   await press("?");
   const stored = page.waitForResponse((answer) => answer.request().method() === "PATCH");
-  await tabTo(page.getByRole("switch", { name: "Single letters are commands" }), "Space");
+  await tabTo(page.getByRole("switch", { name: "Single-key shortcuts" }), "Space");
   await stored;
   await page.reload();
   await link("needle.txt").waitFor();

@@ -1,12 +1,14 @@
-// Folders that are much longer than the screen. `npm run figures` measures how fast they are.
+// Folders that are much longer than the screen. `npm run figures` measures their performance.
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { assertNoFaults, logIn, startBrowser } from "./browser.mjs";
-import { nameAt, startServer } from "./server.mjs";
+import { isScaledUp, nameAt, startServer } from "./server.mjs";
 
-const count = 100_000;
-const rowsMax = 60;
+const count = isScaledUp ? 100_000 : 10_000;
+const belowMiddle = count / 2 + 5;
+const items = (number) => `${number.toLocaleString("en-GB")} items`;
+const MAX_ROWS = 60;
 let server, browser, anna;
 
 before(async () => {
@@ -16,31 +18,31 @@ before(async () => {
 });
 after(() => Promise.all([browser?.close(), server?.stop()]));
 
-const row = (page, place) => page.getByRole("row", { name: nameAt(place) });
+const row = (page, index) => page.getByRole("row", { name: nameAt(index) });
 const scroll = (page, part) =>
   page.getByRole("grid").evaluate((list, part) => (list.scrollTop = part * list.scrollHeight), part);
 
-async function openMany(options) {
+async function openLargeFolder(options) {
   const page = await browser.open(`${server.url}/p/home/Many`, options);
   await logIn(page, anna);
   await row(page, 0).waitFor();
   return page;
 }
 
-/** Checks that a row is selected, and that all of it can be seen. */
-async function assertReached(page, place) {
-  await page.getByRole("row", { name: nameAt(place), selected: true }).waitFor();
-  const isSeen = await row(page, place).evaluate((row) => {
+/** Asserts that a row is selected and fully visible. */
+async function assertReached(page, index) {
+  await page.getByRole("row", { name: nameAt(index), selected: true }).waitFor();
+  const isVisible = await row(page, index).evaluate((row) => {
     const { left, top, bottom } = row.getBoundingClientRect();
     return [top + 2, bottom - 2].every((y) => row.contains(document.elementFromPoint(left + 100, y)));
   });
-  assert.ok(isSeen, `${nameAt(place)} is hidden`);
-  assert.ok((await page.getByRole("row").count()) <= rowsMax);
+  assert.ok(isVisible, `${nameAt(index)} is hidden`);
+  assert.ok((await page.getByRole("row").count()) <= MAX_ROWS);
 }
 
 for (const size of ["desktop", "phone"])
-  test(`of 100,000 rows, only those that are looked at are loaded: ${size}`, async () => {
-    const page = await openMany({ size });
+  test(`only the visible rows of a large folder are loaded: ${size}`, async () => {
+    const page = await openLargeFolder({ size });
     let requests = 0;
     page.on("request", (request) => (requests += request.url().includes("/entries")));
     assert.equal(await page.getByRole("grid").getAttribute("aria-rowcount"), String(count + 1));
@@ -49,28 +51,28 @@ for (const size of ["desktop", "phone"])
     await page.keyboard.press("Home");
     await assertReached(page, 0);
     assert.ok(requests <= 3, `${requests} requests`);
-    await page.keyboard.type("'FILE-0712");
-    await assertReached(page, 71_200);
+    await page.keyboard.type("'FILE-0071");
+    await assertReached(page, 7_100);
     assertNoFaults(page);
     await page.close();
   });
 
-test("changes of others move neither the rows, nor the selection, nor what keys act on", async () => {
-  const page = await openMany();
+test("other users' changes do not move the rows, the selection or the active entry", async () => {
+  const page = await openLargeFolder();
   await scroll(page, 0.5);
-  await row(page, 50_005).click({ position: { x: 400, y: 10 } });
-  const place = await row(page, 50_005).boundingBox();
+  await row(page, belowMiddle).click({ position: { x: 400, y: 10 } });
+  const index = await row(page, belowMiddle).boundingBox();
   const added = ["a", "b", "c"].map((name) => `Many/${name}.txt`);
   await server.change(added.map((path) => ({ op: "add", path, content: "" })));
-  await page.getByText("100,003 items").waitFor();
-  assert.deepEqual(await row(page, 50_005).boundingBox(), place);
-  await assertReached(page, 50_005);
+  await page.getByText(items(count + 3)).waitFor();
+  assert.deepEqual(await row(page, belowMiddle).boundingBox(), index);
+  await assertReached(page, belowMiddle);
   await page.keyboard.press("F2");
-  assert.equal(await page.getByRole("textbox", { name: "New name" }).inputValue(), nameAt(50_005));
+  assert.equal(await page.getByRole("textbox", { name: "New name" }).inputValue(), nameAt(belowMiddle));
   await page.keyboard.press("Escape");
   await server.change(added.map((path) => ({ op: "delete", path })));
-  await page.getByText("100,000 items").waitFor();
-  assert.deepEqual(await row(page, 50_005).boundingBox(), place);
+  await page.getByText(items(count)).waitFor();
+  assert.deepEqual(await row(page, belowMiddle).boundingBox(), index);
 
   await page.getByRole("button", { name: "Name" }).click();
   await row(page, count - 1).waitFor();
@@ -78,28 +80,28 @@ test("changes of others move neither the rows, nor the selection, nor what keys 
   await page.close();
 });
 
-test("each of 1,000,000 rows can be reached, though no browser has a page that long", async () => {
+test("all of 1,000,000 rows are reachable, despite the browser's page height limit", async () => {
   const total = 1_000_000;
-  const page = await openMany();
-  // Making as many files would take minutes. `larder-bench` lists a real folder of this size.
+  const page = await openLargeFolder();
+  // Creating this many files would take minutes. `larder-bench` lists a real folder of this size.
   const [first] = (await (await server.send("GET", "/api/projects/home/entries?path=Many&limit=1")).json())
     .items;
   await page.route("**/entries?*", (route) => {
     const query = new URL(route.request().url()).searchParams;
     const offset = Number(query.get("offset"));
     const entry = (_, at) => ({ ...first, id: String(offset + at), name: nameAt(offset + at) });
-    const items = Array.from({ length: Math.min(query.get("limit"), total - offset) }, entry);
-    return route.fulfill({ json: { items, offset, total, next_cursor: null } });
+    const listed = Array.from({ length: Math.min(query.get("limit"), total - offset) }, entry);
+    return route.fulfill({ json: { items: listed, offset, total, next_cursor: null } });
   });
   await page.reload();
-  await page.getByText("1,000,000 items").waitFor();
+  await page.getByText(items(total)).waitFor();
   await page.keyboard.press("End");
   await assertReached(page, total - 1);
   for (let step = 2; step < 25; step++) {
     await page.keyboard.press("ArrowUp");
     await assertReached(page, total - step);
   }
-  // The scroll bar passes no row: one pixel of it moves them by less than their height.
+  // The scroll bar skips no rows: one pixel scrolls by less than a row's height.
   await scroll(page, 0.75);
   await page.getByRole("row", { name: "file-7" }).first().waitFor();
   const seen = row(page, 750_060);

@@ -1,7 +1,8 @@
 // Logging in: the first time, with a wrong password, and again in the middle of work.
 
+import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
-import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
+import { assertAccessible, assertNoFaults, logIn, routeFirst, startBrowser } from "./browser.mjs";
 import { startServer } from "./server.mjs";
 
 let server, browser;
@@ -11,43 +12,48 @@ before(async () => {
 });
 after(() => Promise.all([browser?.close(), server?.stop()]));
 
-test("an admin chooses a password at the first log-in", async () => {
+test("an admin chooses a password at the first login", async () => {
   const page = await browser.open(server.url);
   await assertAccessible(page);
   await logIn(page, server.admin);
   await page.getByRole("heading", { name: "Choose your password" }).waitFor();
   await assertAccessible(page);
-  await page.getByLabel("The present password").fill(server.admin.password);
+  await page.getByLabel("Current password").fill(server.admin.password);
   server.admin.password = "maple rivet harbour";
   await page.getByLabel("New password").fill(server.admin.password);
   await page.getByRole("button", { name: "Open my drive" }).click();
   await page.getByRole("heading", { name: "Nothing here yet" }).waitFor();
   assertNoFaults(page);
 
-  // The next log-in leads to the files.
+  // The next login goes straight to the files.
   const other = await browser.open(server.url);
   await logIn(other, server.admin);
   await other.getByRole("heading", { name: "Nothing here yet" }).waitFor();
 });
 
-test("a wrong password is refused on the page", async () => {
+test("a wrong password shows an error on the page", async () => {
   const page = await browser.open(server.url);
   await page.getByLabel("Name").fill("admin");
   await page.getByLabel("Password").fill("wrong");
   await page.getByRole("button", { name: "Log in" }).click();
-  await page.getByText("Name or password is wrong.").waitFor();
+  await page.getByText("Wrong name or password.").waitFor();
 });
 
-test("after the end of a session, work goes on where it was", async () => {
+test("after a session expires, work resumes where it stopped", async () => {
   const anna = await server.addUser("anna");
   await server.put("a.txt");
-  const page = await browser.open(server.url);
+  const page = await browser.open(server.url, { hasWorker: false });
   await logIn(page, anna);
   const file = page.getByRole("link", { name: "a.txt", exact: true });
   await file.waitFor();
-  await server.send("DELETE", "/api/auth/sessions", { by: anna });
+  // Revoke the session only now. Any earlier, a background request could open the dialog before the click.
+  await routeFirst(page, "**/changes", async (route) => {
+    await server.send("DELETE", "/api/auth/sessions", { by: anna });
+    await route.continue();
+  });
   await page.getByRole("row", { name: "a.txt" }).click({ position: { x: 300, y: 10 } });
-  await page.keyboard.press("Delete");
+  const [rejected] = await Promise.all([page.waitForResponse("**/changes"), page.keyboard.press("Delete")]);
+  assert.equal(rejected.status(), 401);
   const dialog = page.getByRole("dialog", { name: "Log in" });
   await dialog.getByLabel("Password").fill(anna.password);
   await dialog.getByRole("button", { name: "Log in" }).click();

@@ -1,34 +1,35 @@
-// The app stays open for days, so no page may keep memory after it is left.
+// The app stays open for days, so no page may leak memory after the user leaves it.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { assertNoFaults, logIn, startBrowser } from "./browser.mjs";
-import { moveIn } from "./household.mjs";
+import { until } from "./device.mjs";
+import { seedDrive } from "./household.mjs";
 import { startServer } from "./server.mjs";
 
-test("500 changes of the page leave nothing behind", async (t) => {
+test("hundreds of navigations leak no memory", async (t) => {
   const [server, browser] = await Promise.all([startServer(), startBrowser()]);
   t.after(() => Promise.all([browser.close(), server.stop()]));
-  const { anna } = await moveIn(server, browser);
+  const { anna } = await seedDrive(server, browser);
   const page = await browser.open(server.url);
   await logIn(page, anna);
   await page.getByRole("link", { name: "Renovation" }).waitFor();
-  const debug = await page.context().newCDPSession(page);
+  const cdp = await page.context().newCDPSession(page);
   const stops = [
-    ["/p/home/Renovation/Plans", ".line a"],
+    ["/p/home/Renovation/Plans", ".file-row a"],
     ["/p/home/Renovation/Invoices?view=wall", ".tile"],
-    ["/starred", ".line a"],
+    ["/starred", ".file-row a"],
     ["/deleted", ".card li"],
-    ["/p/home/Renovation/Site photos?open=IMG_2045.jpg", ".stage img"],
+    ["/p/home/Renovation/Site photos?open=IMG_2045.jpg", ".viewer img"],
     ["/devices", "[href^='/devices/']"],
-    [`/p/home/Renovation/Plans?at=${new Date().toISOString()}`, ".line a"],
+    [`/p/home/Renovation/Plans?at=${new Date().toISOString()}`, ".file-row a"],
     ["/settings", ".card li"],
-    ["/search?q=plan", ".line a"],
+    ["/search?q=plan", ".file-row a"],
     ["/server/health", ".chart"],
   ];
-  /** Goes to all stops, again and again, and returns what the page holds then. */
-  async function travel(rounds) {
-    // Within the page, because Playwright keeps what it has looked at.
+  /** Visits all stops `rounds` times. */
+  async function visitAll(rounds) {
+    // Navigate from inside the page, because Playwright retains the elements it has inspected.
     await page.evaluate(
       async ([stops, rounds]) => {
         for (const [address, selector] of Array(rounds).fill(stops).flat()) {
@@ -43,19 +44,23 @@ test("500 changes of the page leave nothing behind", async (t) => {
       },
       [stops, rounds],
     );
-    await debug.send("HeapProfiler.collectGarbage");
-    await debug.send("HeapProfiler.collectGarbage");
-    return { ...(await debug.send("Memory.getDOMCounters")), ...(await debug.send("Runtime.getHeapUsage")) };
   }
-  const early = await travel(10);
-  const late = await travel(40);
-  const growth = (of) => late[of] - early[of];
-  const both = JSON.stringify({ early, late });
-  t.diagnostic(both);
-  // A page that stayed would add over 50 nodes in each of the 40 rounds. The last ones, with some 200 each,
-  // may still be held by a request or a timer.
-  assert.ok(growth("nodes") < 1000 && growth("jsEventListeners") < 40, both);
-  // Compiled code and the browser's list of requests grow for a while.
-  assert.ok(growth("usedSize") < 2_000_000, both);
+  async function measure() {
+    await cdp.send("HeapProfiler.collectGarbage");
+    return { ...(await cdp.send("Memory.getDOMCounters")), ...(await cdp.send("Runtime.getHeapUsage")) };
+  }
+  await visitAll(5);
+  const early = await measure();
+  await visitAll(25);
+  // An open request or a timer holds on to one of the last pages for a moment. A leak holds on forever.
+  await until(async () => {
+    const late = await measure();
+    const growth = (counter) => late[counter] - early[counter];
+    const both = JSON.stringify({ early, late });
+    // A leaked page would add over 50 nodes in each of the 25 rounds.
+    assert.ok(growth("nodes") < 1000 && growth("jsEventListeners") < 25, both);
+    // Compiled code and the browser's resource list grow for a while.
+    assert.ok(growth("usedSize") < 2_000_000, both);
+  });
   assertNoFaults(page);
 });

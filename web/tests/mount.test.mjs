@@ -1,4 +1,4 @@
-// How people look after a computer from a browser. The computer is a real `larder mount`.
+// Managing a device from the browser. The device is a real `larder mount`.
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -35,20 +35,20 @@ const choose = (folder, placement) =>
   page.getByRole("combobox", { name: `${folder} on this device` }).selectOption(placement);
 const content = async (path) => (await server.send("GET", `/dav/home/${path}`)).text();
 
-test("a computer that mounts the files appears, and is online", async () => {
+test("a computer that mounts the drive appears as online", async () => {
   await button("Add a device").click();
   laptop = await startDevice(server, anna, "Laptop");
   await laptop.begin("mount", `${server.url}/home`, laptop.folder);
-  await page.getByText("“Laptop” can use your files now").waitFor();
+  await page.getByText("“Laptop” can now access your files").waitFor();
   await page.keyboard.press("Escape");
-  await page.getByText("Everything is sent").waitFor();
+  await page.getByText("All changes sent").waitFor();
   await assertAccessible(page);
   await page.getByRole("link", { name: "Laptop" }).click();
   await page.getByText("Online", { exact: true }).waitFor();
   await page.getByText(/B kept · .*B free/).waitFor();
 });
 
-test("it keeps, fetches and hides folders as the page says", async () => {
+test("a device pins, fetches and excludes folders as set on the page", async () => {
   await button("Folders in home").click();
   await button("Folders in Trip").click();
   assert.equal(await stateOf("Trip/map.bin"), away);
@@ -69,32 +69,32 @@ test("it keeps, fetches and hides folders as the page says", async () => {
   assert.equal(await stateOf("Trip/map.bin"), here);
 });
 
-test("a paused computer sends nothing, and its conflict is settled from the page", async () => {
+test("a paused computer uploads nothing, and its conflict can be resolved on the page", async () => {
   await button("Pause").click();
   await page.getByText("Paused", { exact: true }).waitFor();
   await writeFile(laptop.path("Budget.txt"), "of the laptop");
-  await page.getByText(/changes? (is|are) not sent yet/).waitFor();
+  await page.getByText(/changes? not sent yet/).waitFor();
   assert.equal(await content("Budget.txt"), "first");
   await server.put("Budget.txt", "of another");
   await button("Resume").click();
   await page.getByRole("link", { name: /Budget \(conflict from Laptop/ }).waitFor();
   await assertAccessible(page);
-  await button("That of this device").click();
+  await button("This device’s").click();
   await until(() => content("Budget.txt"), "of the laptop");
   await page.getByText("changed in two places").first().waitFor({ state: "detached" });
 });
 
-test("its speed is limited, and a fetch is paused, resumed and cancelled", async () => {
-  await page.getByLabel("Download at most").fill("0.2");
+test("a device's speed can be limited, and a fetch paused, resumed and canceled", async () => {
+  await page.getByLabel("Download limit").fill("0.2");
   const saved = page.waitForResponse(
     async (answer) => /limits$/.test(answer.url()) && (await answer.json()).windows.length > 0,
   );
   await button("All week").click();
   await saved;
-  const film = laptop.path("Videos/film.bin");
-  const fetchState = async () => (await laptop.ask("status", film)).fetches[0].state;
-  // Without the limit, it would be complete before the page shows it.
-  await laptop.ask("fetch", film);
+  const video = laptop.path("Videos/film.bin");
+  const fetchState = async () => (await laptop.ask("status", video)).fetches[0].state;
+  // Without the limit, the transfer would finish before the page shows it.
+  await laptop.ask("fetch", video);
   await button("Pause: Videos/film.bin").click();
   await until(fetchState, "paused");
   await button("Resume: Videos/film.bin").click();
@@ -105,7 +105,7 @@ test("its speed is limited, and a fetch is paused, resumed and cancelled", async
   await page.getByText("Nothing at the moment.").waitFor();
 });
 
-test("a download of a program is paused and cancelled", async () => {
+test("a client's download can be paused and canceled", async () => {
   const json = async (...request) => (await server.send(...request)).json();
   const body = { file_path: "Videos/film.bin" };
   const { id } = await json("POST", "/api/projects/home/files/download", { by: anna, body });
@@ -117,14 +117,13 @@ test("a download of a program is paused and cancelled", async () => {
   await until(status, "cancelled");
 });
 
-test("lists say which computer keeps a file, and which one has to be on", async () => {
+test("lists show which computer pins a file, and which one must be online", async () => {
   studio = await startDevice(server, anna, "Studio");
   await writeFile(studio.path("footage.bin"), randomBytes(1_000_000));
   await studio.begin("publish", studio.folder, "home/Footage");
   await until(async () => (await laptop.ask("status", laptop.path("Footage/footage.bin"))).state, away);
   await page.goto(`${server.url}/p/home`);
-  const kept = (name) =>
-    page.getByRole("row", { name }).getByRole("img", { name: "Set to always keep on Laptop" });
+  const kept = (name) => page.getByRole("row", { name }).getByRole("img", { name: "Always kept on Laptop" });
   await kept(/Trip/).waitFor();
   assert.equal(await kept(/Videos/).count(), 0);
   await assertAccessible(page);

@@ -1,7 +1,7 @@
-// A home with two hosts behind one public address, and a server far away. Each has a network namespace, which
-// ends with this program. It needs root, iproute2 and nftables.
+// A home network with two hosts behind one public IP address, and a remote server. Each has its own network
+// namespace, which is removed when this process exits. Requires root, iproute2 and nftables.
 //
-//   anna 192.168.77.10 ─┬─ router 198.18.77.2 ── line ── server 198.18.77.1
+//   anna 192.168.77.10 ─┬─ router 198.18.77.2 ── link ── server 198.18.77.1
 //   ben  192.168.77.11 ─┘
 
 import { execFileSync, spawn } from "node:child_process";
@@ -11,16 +11,16 @@ import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { chromium } from "playwright-core";
-import { chromiumProgram, openPage } from "./browser.mjs";
+import { chromiumPath, openPage } from "./browser.mjs";
 
 async function startHost(address) {
-  const holder = spawn("unshare", ["--net", "sh", "-c", "ip link set lo up; echo; exec cat"]);
-  await once(holder.stdout, "data");
-  const enter = ["nsenter", `--net=/proc/${holder.pid}/ns/net`];
+  const namespaceProcess = spawn("unshare", ["--net", "sh", "-c", "ip link set lo up; echo; exec cat"]);
+  await once(namespaceProcess.stdout, "data");
+  const enter = ["nsenter", `--net=/proc/${namespaceProcess.pid}/ns/net`];
   const run = (script) => execFileSync(enter[0], [enter[1], "sh", "-ec", script], { encoding: "utf8" });
-  // Chromium ends its requests when an address appears, as those of IPv6 do after a while.
+  // Chromium aborts its requests when a new IP address appears, as IPv6 addresses do after a delay.
   run("echo 1 > /proc/sys/net/ipv6/conf/default/disable_ipv6 || true");
-  return { address, enter, run, pid: holder.pid, stop: () => holder.stdin.end() };
+  return { address, enter, run, pid: namespaceProcess.pid, stop: () => namespaceProcess.stdin.end() };
 }
 
 function bytesTo({ pid }, device) {
@@ -52,17 +52,23 @@ export async function startNetwork() {
     far,
     anna,
     ben,
-    /** For a server in the home. */
+    /** For a server on the home network. */
     near,
-    /** Returns the bytes that the home has got over the line, and those that Ben has got from anywhere. */
+    /**
+     * Returns the bytes that the home network has received from the server's link, and Ben's total from any
+     * source.
+     */
     counters: () => ({ line: bytesTo(router, "line"), ben: bytesTo(ben, "home") }),
-    /** Gives the line a speed in each direction, such as `40mbit`. Returns the function that ends this. */
+    /**
+     * Limits the link to a rate in each direction, such as `40mbit`. Returns a function that removes the
+     * limit.
+     */
     limitLine(rate) {
       for (const end of [far, router])
         end.run(`tc qdisc replace dev line root tbf rate ${rate} burst 64kb latency 50ms`);
       return () => [far, router].forEach((end) => end.run("tc qdisc delete dev line root"));
     },
-    /** Drops what Ben gets from Anna, as a network for guests does. Returns the function that ends this. */
+    /** Drops packets from Anna to Ben, as a guest network would. Returns a function that restores them. */
     separate() {
       ben.run(`
         nft 'add table ip wall; add chain ip wall in { type filter hook input priority 0; }'
@@ -73,18 +79,21 @@ export async function startNetwork() {
   };
 }
 
-/** Adds a user to the server on `host`, which this program cannot reach by itself. */
+/** Adds a user to the server on `host`, which this process cannot reach directly. */
 export function addAnna(host, { url, admin }) {
   const body = JSON.stringify({ name: "anna", password: "a long password", role: "editor" });
   host.run(`curl -sSfk --noproxy '*' -u admin:${admin.password} --json '${body}' ${url}/api/users`);
   return { user: "anna", password: "a long password" };
 }
 
-/** Starts a browser on a host, with a profile on the disk: without one, it keeps its storage in memory. */
+/**
+ * Starts a browser on a host. It gets a profile on disk, because it would otherwise keep its storage in
+ * memory.
+ */
 export async function startBrowserAt({ enter }) {
   const folder = await mkdtemp(join(tmpdir(), "larder-browser-"));
   const executablePath = join(folder, "chromium");
-  const script = `#!/bin/sh\necho $$ > ${folder}/pid\nexec ${enter.join(" ")} ${chromiumProgram} "$@"\n`;
+  const script = `#!/bin/sh\necho $$ > ${folder}/pid\nexec ${enter.join(" ")} ${chromiumPath} "$@"\n`;
   await writeFile(executablePath, script, { mode: 0o755 });
   const context = await chromium.launchPersistentContext(join(folder, "profile"), {
     executablePath,
@@ -96,7 +105,7 @@ export async function startBrowserAt({ enter }) {
   return {
     context,
     open: (url) => openPage(context, url),
-    /** Returns the memory of all its processes, without the files that the kernel caches, in bytes. */
+    /** Returns the memory used by all of the browser's processes in bytes, excluding the page cache. */
     memory: () => memoryOf(pid),
     async close() {
       await context.close();
@@ -113,7 +122,7 @@ function memoryOf(session) {
       const status = readFileSync(`/proc/${pid}/status`, "utf8");
       for (const [, kibibytes] of status.matchAll(/Rss(?:Anon|Shmem):\s*(\d+)/g)) bytes += kibibytes * 1024;
     } catch {
-      // It has just ended.
+      // The process has just exited.
     }
   }
   return bytes;

@@ -1,17 +1,17 @@
-// What holds for all pages: they are accessible, offer only what is allowed, and stay out of frames.
+// Checks for every page: it is accessible, offers only permitted actions, and cannot be framed.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { after, before, test } from "node:test";
 import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
-import { during, moveIn, pages, visit } from "./household.mjs";
+import { withPage, seedDrive, pages, visit } from "./household.mjs";
 import { startServer } from "./server.mjs";
 
 let server, browser, anna, link;
 before(async () => {
   [server, browser] = await Promise.all([startServer(), startBrowser()]);
-  ({ anna, link } = await moveIn(server, browser));
+  ({ anna, link } = await seedDrive(server, browser));
 });
 after(() => Promise.all([browser?.close(), server?.stop()]));
 
@@ -34,7 +34,7 @@ for (const size of ["desktop", "phone"])
     await logIn(page, anna);
     const faults = [];
     for (const [name, one] of Object.entries(pages)) {
-      await during(page, one, async () => {
+      await withPage(page, one, async () => {
         await assertAccessibleInBothSchemes(page).catch((error) => faults.push(`${name}: ${error.actual}`));
         const tooWide = (all) => all.some((box) => box.scrollWidth > box.clientWidth);
         if (await page.locator(".main, .body, .list, dialog").evaluateAll(tooWide))
@@ -46,7 +46,7 @@ for (const size of ["desktop", "phone"])
     await page.close();
   });
 
-test("a link shows photos, unless they would use up its downloads", async () => {
+test("a share link shows photos, unless that would use up its downloads", async () => {
   const page = await browser.open(link);
   await page.waitForFunction(() => [...document.images].filter((one) => one.naturalWidth).length === 14);
   const body = { path: "Renovation/Site photos", downloads: 1 };
@@ -58,7 +58,7 @@ test("a link shows photos, unless they would use up its downloads", async () => 
   await page.close();
 });
 
-test("no page offers a viewer a change", async () => {
+test("no page offers a viewer a way to make changes", async () => {
   const page = await browser.open(server.url);
   await logIn(page, await server.addUser("carla", "viewer"));
   const sent = [];
@@ -73,7 +73,7 @@ test("no page offers a viewer a change", async () => {
     .or(page.getByRole("menuitem", { name: changes }));
   const assertNone = async () => assert.deepEqual(await offered.allInnerTexts(), []);
   for (const name of ["details", "photos", "viewer", "look-back", "deleted"]) {
-    await during(page, pages[name], assertNone);
+    await withPage(page, pages[name], assertNone);
   }
   for (const at of ["/p/home/Renovation", "/search?q=budget"]) {
     await visit(page, at);
@@ -105,7 +105,7 @@ test("no page offers a viewer a change", async () => {
   await page.close();
 });
 
-test("other sites cannot show a page in a frame", async (t) => {
+test("other sites cannot embed a page in a frame", async (t) => {
   const framed = [`${server.url}/`, `${server.url}/p/home`, `${server.url}/api/docs`, link];
   const html = framed.map((address) => `<iframe src="${address}"></iframe>`).join("");
   const site = createServer((_, answer) => answer.writeHead(200, { "Content-Type": "text/html" }).end(html));

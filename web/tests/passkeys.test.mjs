@@ -1,4 +1,4 @@
-// Passkeys, with the virtual authenticator of Chromium.
+// Passkeys, using Chromium's virtual authenticator.
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
@@ -34,16 +34,16 @@ async function add(page, name) {
 }
 
 async function logOut(page, { user }) {
-  await page.getByRole("button", { name: `Account of ${user}` }).click();
+  await page.getByRole("button", { name: `Account: ${user}` }).click();
   await page.getByRole("menuitem", { name: "Log out" }).click();
   await page.getByRole("heading", { level: 1, name: "Log in" }).waitFor();
 }
 
-test("a passkey logs in until it is removed", async () => {
+test("a passkey works for login until it is removed", async () => {
   const anna = await server.addUser("anna");
   const page = await withPasskey(anna);
   await add(page, "Again");
-  await page.getByText("This device has a passkey for you already.").waitFor();
+  await page.getByText("This device already has a passkey for you.").waitFor();
   await page.keyboard.press("Escape");
   await page.getByRole("button", { name: "Rename: Laptop" }).click();
   await page.getByRole("dialog").getByLabel("Name").fill("Work");
@@ -59,24 +59,24 @@ test("a passkey logs in until it is removed", async () => {
   assertNoFaults(page);
   await page.getByRole("button", { name: "Remove: Work" }).click();
   await page.getByRole("dialog").getByRole("button", { name: "Remove" }).click();
-  // This session began with it.
+  // This session was started with the passkey.
   await page.getByRole("dialog", { name: "Log in" }).getByRole("button", { name: "Use a passkey" }).click();
-  await page.getByText("this passkey does not log in here").waitFor();
+  await page.getByText("this passkey is not valid on this server").waitFor();
 });
 
-test("a password needs a passkey, until an admin removes the lost one", async () => {
+test("a password login requires a passkey, until an admin removes the lost one", async () => {
   const ben = await server.addUser("ben");
   const page = await withPasskey(ben);
   page.on("request", (request) => request.headers().authorization && page.faults.push("a Basic header"));
-  await page.getByRole("switch", { name: "The password alone is not enough" }).click();
-  await page.getByLabel("Your present password").fill(ben.password);
+  await page.getByRole("switch", { name: "Require a passkey" }).click();
+  await page.getByLabel("Current password").fill(ben.password);
   await page.getByRole("dialog").getByRole("button", { name: "Turn on" }).click();
-  await page.getByRole("switch", { name: "The password alone is not enough", checked: true }).waitFor();
+  await page.getByRole("switch", { name: "Require a passkey", checked: true }).waitFor();
   await assert.rejects(server.send("GET", "/api/me", { by: ben }), /401/);
 
   // Here, the passkey is the second factor.
   await page.getByRole("button", { name: "Change password" }).click();
-  await page.getByLabel("Your present password").fill(ben.password);
+  await page.getByLabel("Current password").fill(ben.password);
   await page.getByLabel("New password").fill((ben.password = "another long password"));
   await page.getByRole("dialog").getByRole("button", { name: "Change password" }).click();
   await page.getByText("Changed your password").waitFor();
@@ -86,7 +86,7 @@ test("a password needs a passkey, until an admin removes the lost one", async ()
   await other.getByLabel("Name").fill("ben");
   await other.getByLabel("Password").fill(ben.password);
   await other.getByRole("button", { name: "Log in" }).click();
-  await other.getByText("The password is not enough.").waitFor();
+  await other.getByText("One more step: enter a code").waitFor();
 
   const carla = { user: "carla", password: "a long password" };
   const body = { name: carla.user, password: carla.password, server_role: "admin" };
@@ -94,7 +94,7 @@ test("a password needs a passkey, until an admin removes the lost one", async ()
   await server.send("PUT", "/api/me/password", { body: { password: "not the first one" } });
   const admin = await browser.open(`${server.url}/server`);
   await logIn(admin, carla);
-  await admin.getByRole("button", { name: "Commands for ben" }).click();
+  await admin.getByRole("button", { name: "Actions for ben" }).click();
   const changed = admin.waitForResponse((answer) => answer.request().method() === "PATCH");
   await admin.getByRole("menuitem", { name: "Remove passkeys" }).click();
   await changed;

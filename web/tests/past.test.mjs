@@ -1,7 +1,7 @@
-// Looks back at a folder, and brings back what others have changed and deleted.
+// Browsing a folder's history, and restoring what others have changed or deleted.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
+import { after, afterEach, before, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
 import { visit } from "./household.mjs";
@@ -12,13 +12,14 @@ before(async () => {
   [server, browser] = await Promise.all([startServer(), startBrowser()]);
   [anna, ben] = [await server.addUser("anna"), await server.addUser("ben", "owner")];
 });
+afterEach(() => browser.closePages());
 after(() => Promise.all([server?.stop(), browser?.close()]));
 
 const put = (path, body, by) => server.send("PUT", `/dav/home/${encodeURI(path)}`, { body, by });
 const row = (page, name) =>
   page.getByRole("row").filter({ has: page.getByRole("link", { name, exact: true }) });
 
-/** Makes a folder as anna, in which ben then changes one file, deletes another one, and adds a third. */
+/** Creates a folder as anna. Then ben changes one file, deletes another and adds a third. */
 async function makeFolder(name) {
   await server.send("MKCOL", `/dav/home/${encodeURI(name)}`, { by: anna });
   await server.send("MKCOL", `/dav/home/${encodeURI(name)}/Quotes`, { by: anna });
@@ -39,10 +40,10 @@ async function openFolder(name, user, options) {
 
 const read = async (path) => (await server.send("GET", `/dav/home/${encodeURI(path)}`)).text();
 
-test("a folder is seen as it was, restored, and that is undone", async () => {
+test("a folder's past state can be viewed and restored, and the restore undone", async () => {
   await makeFolder("Renovation");
   const page = await openFolder("Renovation", anna);
-  await page.getByRole("button", { name: "Look back" }).click();
+  await page.getByRole("button", { name: "History" }).click();
   await row(page, "Letter.txt").getByText("Deleted since").first().waitFor();
   await row(page, "Plan.txt").getByText("Older version").first().waitFor();
   await row(page, "Same.txt").getByText("Same as now").first().waitFor();
@@ -61,7 +62,7 @@ test("a folder is seen as it was, restored, and that is undone", async () => {
   await page.goBack();
   await row(page, "Letter.txt").waitFor();
   await page.getByRole("button", { name: "Restore all of this" }).click();
-  await page.getByText("2 files came back, 1 changed").waitFor();
+  await page.getByText("2 files restored, 1 reverted").waitFor();
   await row(page, "New.txt").waitFor();
   await row(page, "Quotes").waitFor();
   assert.equal(await read("Renovation/Plan.txt"), "Plan.txt by anna");
@@ -74,7 +75,7 @@ test("a folder is seen as it was, restored, and that is undone", async () => {
   assertNoFaults(page);
 });
 
-test("with keys, one file of the past comes back", async () => {
+test("a single past file can be restored by keyboard", async () => {
   await makeFolder("Desk");
   const page = await openFolder("Desk", anna);
   await row(page, "New.txt").click({ position: { x: 300, y: 10 } });
@@ -82,10 +83,10 @@ test("with keys, one file of the past comes back", async () => {
   await row(page, "Letter.txt").waitFor();
   await page.keyboard.press("ArrowRight");
   await row(page, "New.txt").waitFor();
-  await page.getByRole("button", { name: "Look back" }).click();
+  await page.getByRole("button", { name: "History" }).click();
   await row(page, "Letter.txt").click({ button: "right" });
   await page.getByRole("menuitem", { name: "Restore" }).click();
-  await page.getByText("1 file came back, 0 changed").waitFor();
+  await page.getByText("1 file restored, 0 reverted").waitFor();
   await row(page, "Letter.txt").getByText("Same as now").first().waitFor();
   await page.keyboard.press("Escape");
   await row(page, "Letter.txt").waitFor();
@@ -93,10 +94,10 @@ test("with keys, one file of the past comes back", async () => {
   assertNoFaults(page);
 });
 
-test("on a phone, a past folder is copied beside the present one", async () => {
+test("on a phone, a past folder can be copied next to the current one", async () => {
   await makeFolder("Garden");
   const page = await openFolder("Garden", anna, { size: "phone", scheme: "dark" });
-  await page.getByRole("button", { name: "Look back" }).click();
+  await page.getByRole("button", { name: "History" }).click();
   await row(page, "Letter.txt").waitFor();
   await assertAccessible(page);
   await page.getByRole("button", { name: "Copy to a new folder" }).click();
@@ -106,7 +107,7 @@ test("on a phone, a past folder is copied beside the present one", async () => {
   assertNoFaults(page);
 });
 
-test("each of 20 moments has the names, sizes and contents of that time", async () => {
+test("each of 20 moments shows the names, sizes and content of that time", async () => {
   await server.send("MKCOL", "/dav/home/Diary");
   const files = new Map();
   const copies = [];
@@ -122,7 +123,7 @@ test("each of 20 moments has the names, sizes and contents of that time", async 
       files.set(name, `step ${step}`.padEnd(10 + step, "."));
       await server.put(`Diary/${name}`, files.get(name));
     }
-    // The clock of the server is finer.
+    // The server's clock has a higher resolution.
     await setTimeout(2);
     copies.push([new Date().toISOString(), new Map(files)]);
     await setTimeout(2);
@@ -134,7 +135,9 @@ test("each of 20 moments has the names, sizes and contents of that time", async 
     await page.waitForFunction(
       (expected) => {
         const shown = (line) => `${line.querySelector("a")?.innerText} ${line.innerText.match(/\d+ B/)}`;
-        return String([...document.querySelectorAll(".then .rows .line")].map(shown).sort()) === expected;
+        return (
+          String([...document.querySelectorAll(".snapshot .rows .file-row")].map(shown).sort()) === expected
+        );
       },
       String([...copy].map(([name, content]) => `${name} ${content.length} B`).sort()),
     );

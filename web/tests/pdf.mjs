@@ -1,6 +1,6 @@
-// Writes small PDF files. Source: ISO 32000-1 § 7.5.
+// Writes small PDF files. See ISO 32000-1 § 7.5.
 
-/** A blue picture in JPEG 2000, as scanners write it. Only WebAssembly decodes it. */
+/** A blue JPEG 2000 image, as scanners produce. Decoding it requires WebAssembly. */
 const scan = Buffer.from(
   "AAAADGpQICANCocKAAAAFGZ0eXBqcDIgAAAAAGpwMiAAAAAtanAyaAAAABZpaGRyAAAACAAAAAgAAwgHAAAAAAAPY29scgEAAAAA" +
     "ABAAAACPanAyY/9P/1EALwAAAAAACAAAAAgAAAAAAAAAAAAAAQAAAAEAAAAAAAAAAAAAAwcBAQcBAQcBAf9SAAwAAAABAAYCAgAB" +
@@ -8,7 +8,7 @@ const scan = Buffer.from(
   "base64",
 ).toString("hex");
 
-/** Returns a file with a page for each text. `catalog` and `page` are further entries of these objects. */
+/** Returns a file with one page per text. `catalog` and `page` are extra entries for those PDF objects. */
 export function pdf(texts, { catalog = "", page = "" } = {}) {
   const font = "/Font <</F <</Type/Font/Subtype/Type1/BaseFont/Helvetica>> >>";
   const parts = `/Resources <<${font}/XObject <</I ${3 + 2 * texts.length} 0 R>> >>`;
@@ -27,12 +27,12 @@ export function pdf(texts, { catalog = "", page = "" } = {}) {
     `<<${picture}/Length ${scan.length}>>\nstream\n${scan}\nendstream`,
   ];
   let file = "%PDF-1.4\n";
-  let places = "0000000000 65535 f \n";
+  let offsets = "0000000000 65535 f \n";
   for (const [at, object] of objects.entries()) {
-    places += `${String(file.length).padStart(10, "0")} 00000 n \n`;
+    offsets += `${String(file.length).padStart(10, "0")} 00000 n \n`;
     file += `${at + 1} 0 obj\n${object}\nendobj\n`;
   }
   const count = objects.length + 1;
   const end = `trailer <</Size ${count}/Root 1 0 R>>\nstartxref\n${file.length}\n%%EOF\n`;
-  return `${file}xref\n0 ${count}\n${places}${end}`;
+  return `${file}xref\n0 ${count}\n${offsets}${end}`;
 }

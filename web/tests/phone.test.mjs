@@ -1,5 +1,5 @@
-// Phones: they log in with a QR code, install the app, share photos with it, and lose their connection. The
-// server is behind a proxy, below a path.
+// Phones: logging in with a QR code, installing the app, sharing photos to it, and going offline. The server
+// is behind a proxy, at a subpath.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -8,7 +8,7 @@ import { createServer, request } from "node:http";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
-import { assertAccessible, assertNoFaults, closeByKey, logIn, startBrowser } from "./browser.mjs";
+import { assertAccessible, assertNoFaults, closeWithEscape, logIn, startBrowser } from "./browser.mjs";
 import { startServer } from "./server.mjs";
 
 let server, browser, proxy, folder, anna;
@@ -30,11 +30,13 @@ after(async () => {
   await rm(folder, { recursive: true, force: true });
 });
 
-/** Passes requests below `/files` on. With `isUpgraded`, the app has other files, as after an upgrade. */
+/**
+ * Forwards requests under `/files`. With `isUpgraded`, the app's files have new names, as after an upgrade.
+ */
 async function startProxy() {
   const sockets = new Set();
   const own = { isDown: false, isUpgraded: false, asked: [] };
-  const passOn = (from, more) => {
+  const forward = (from, more) => {
     const headers = {
       ...from.headers,
       "x-forwarded-prefix": "/files",
@@ -47,17 +49,21 @@ async function startProxy() {
   };
   const listener = createServer((from, to) => {
     const isRenamed = own.isUpgraded && !from.url.includes("/api/");
-    from.pipe(passOn(from, isRenamed && { "accept-encoding": "identity" })).on("response", async (answer) => {
-      const { "content-length": _, ...headers } = answer.headers;
-      to.writeHead(answer.statusCode, headers);
-      if (!isRenamed || !/html|javascript/.test(headers["content-type"])) return answer.pipe(to);
-      const text = Buffer.concat(await answer.toArray()).toString();
-      const renamed = text.replace(/(-[\w-]{8})\.js\b/g, "$1.next.js");
-      to.end(from.url.endsWith("service-worker.js") ? renamed.replace(/\b[0-9a-f]{8}\b/g, "next") : renamed);
-    });
+    from
+      .pipe(forward(from, isRenamed && { "accept-encoding": "identity" }))
+      .on("response", async (answer) => {
+        const { "content-length": _, ...headers } = answer.headers;
+        to.writeHead(answer.statusCode, headers);
+        if (!isRenamed || !/html|javascript/.test(headers["content-type"])) return answer.pipe(to);
+        const text = Buffer.concat(await answer.toArray()).toString();
+        const renamed = text.replace(/(-[\w-]{8})\.js\b/g, "$1.next.js");
+        to.end(
+          from.url.endsWith("service-worker.js") ? renamed.replace(/\b[0-9a-f]{8}\b/g, "next") : renamed,
+        );
+      });
   });
   listener.on("upgrade", (from, socket) => {
-    const passed = passOn(from).end();
+    const passed = forward(from).end();
     passed.on("response", () => socket.destroy());
     passed.on("upgrade", (answer, inner) => {
       const lines = Object.entries(answer.headers).map(([name, value]) => `${name}: ${value}\r\n`);
@@ -73,7 +79,7 @@ async function startProxy() {
   return own;
 }
 
-/** Opens the files on a phone, once the service worker is there. */
+/** Opens the files page on a phone, once the service worker is active. */
 async function install() {
   const page = await browser.open(proxy.at("localhost"), phone);
   page.setDefaultTimeout(60_000);
@@ -82,7 +88,7 @@ async function install() {
   return page;
 }
 
-/** Returns the addresses of all that a page has stored, by the kind of their store. */
+/** Returns the keys of everything that a page has stored, grouped by type of storage. */
 function storedBy(page) {
   return page.evaluate(async () => {
     const all = { app: [], seen: [] };
@@ -94,7 +100,7 @@ function storedBy(page) {
   });
 }
 
-/** Returns the start of a JPEG file that was taken at a time, in the zone +02:00. */
+/** Returns the start of a JPEG file with the given capture time, in the time zone +02:00. */
 function photo(time) {
   const tag = (id, type, count, value) => [id >> 8, id & 255, 0, type, 0, 0, 0, count, 0, 0, 0, value];
   const first = [0, 1, ...tag(0x8769, 4, 1, 26), 0, 0, 0, 0];
@@ -108,18 +114,18 @@ async function timeOf(path) {
   return new Date(entry.modified_at).toISOString();
 }
 
-test("a link logs one phone in, and the page notices it", async () => {
+test("a login link works for one phone, and the page detects its use", async () => {
   const page = await browser.open(proxy.at("drive.test"));
   await logIn(page, anna);
-  await page.getByRole("button", { name: "Account of anna" }).click();
+  await page.getByRole("button", { name: "Account: anna" }).click();
   await page.getByRole("menuitem", { name: "Add a phone" }).click();
   await page.getByRole("button", { name: "Show a code" }).click();
-  await page.getByRole("img", { name: "In its browser" }).waitFor();
+  await page.getByRole("img", { name: "In the browser" }).waitFor();
   assert.equal(await page.getByText("A phone cannot reach").count(), 0);
   await assertAccessible(page);
   const link = await page.locator("code").innerText();
 
-  // A preview may even run the scripts of the page.
+  // A link preview may even run the page's scripts.
   const [preview, own] = [await browser.open(link, phone), await browser.open(link, phone)];
   await preview.getByRole("heading", { name: "Log in as anna" }).waitFor();
   await assertAccessible(preview);
@@ -127,7 +133,7 @@ test("a link logs one phone in, and the page notices it", async () => {
   await own.getByRole("heading", { name: "Nothing here yet" }).waitFor();
   await page.getByText("The phone at 192.0.2.7 is logged in.").waitFor();
   await preview.getByRole("button", { name: "Open my drive" }).click();
-  await preview.getByText("This link was used or has ended.").waitFor();
+  await preview.getByText("This link has expired or was already used.").waitFor();
 
   const secret = link.split("secret=")[1];
   const audit = await (await server.send("GET", "/api/audit?actor=anna")).text();
@@ -135,19 +141,19 @@ test("a link logs one phone in, and the page notices it", async () => {
   assert.ok(secret.length > 40 && ![audit, own.url(), ...proxy.asked].some((text) => text.includes(secret)));
   [page, own].forEach(assertNoFaults);
 
-  // The phone cannot pass its access on without the password.
+  // The phone cannot grant access to others without the password.
   await own.goto(`${proxy.at("drive.test")}phone`);
   await own.getByRole("button", { name: "Show a code" }).click();
   await own.getByRole("dialog", { name: "Log in" }).waitFor();
   await Promise.all([page, own, preview].map((one) => one.context().close()));
 });
 
-test("the page warns of a local address, and lets an app of Nextcloud in", async () => {
+test("the page warns about a loopback URL, and logs in a Nextcloud app", async () => {
   const page = await browser.open(`${server.url}/phone`, { scheme: "dark" });
   await logIn(page, anna);
   await page.getByText("A phone cannot reach 127.0.0.1").waitFor();
-  await page.getByRole("button", { name: "Make a password for it" }).click();
-  const code = page.getByRole("img", { name: "In the app of Nextcloud" });
+  await page.getByRole("button", { name: "Create app password" }).click();
+  const code = page.getByRole("img", { name: "In the Nextcloud app" });
   const [, user, password, address] = /^nc:\/\/login\/user:(.*)&password:(.*)&server:(.*)$/.exec(
     await scan(code),
   );
@@ -177,12 +183,12 @@ async function scan(code) {
   return decode(picture);
 }
 
-test("chosen and shared photos arrive with their dates", async () => {
+test("picked and shared photos keep their dates", async () => {
   await server.send("MKCOL", "/dav/home/Camera");
   const page = await install();
-  const debug = await page.context().newCDPSession(page);
-  const { errors, data } = await debug.send("Page.getAppManifest");
-  const { installabilityErrors } = await debug.send("Page.getInstallabilityErrors");
+  const cdp = await page.context().newCDPSession(page);
+  const { errors, data } = await cdp.send("Page.getAppManifest");
+  const { installabilityErrors } = await cdp.send("Page.getInstallabilityErrors");
   assert.deepEqual(
     [...errors, ...installabilityErrors.filter(({ errorId }) => errorId !== "in-incognito")],
     [],
@@ -201,7 +207,7 @@ test("chosen and shared photos arrive with their dates", async () => {
   assert.equal(await timeOf("copy.jpg"), "2019-07-14T10:30:05.000Z");
   assert.equal(await timeOf("old.jpg"), "2020-09-13T12:26:40.000Z");
 
-  // The system sends a form, as the manifest describes it.
+  // The operating system submits a form, as described in the manifest.
   const share = async ({ action, method, enctype, params }) => {
     const form = Object.assign(document.createElement("form"), { method, enctype });
     form.action = new URL(action, document.querySelector("link[rel=manifest]").href);
@@ -222,20 +228,20 @@ test("chosen and shared photos arrive with their dates", async () => {
   await page.getByRole("heading", { level: 1, name: "Camera" }).waitFor();
   await page.getByRole("link", { name: "copy.jpg" }).waitFor();
   assert.equal(await timeOf("Camera/copy.jpg"), "2019-07-14T10:30:05.000Z");
-  // These photos have no pictures in them.
+  // These photos contain no image data.
   page.faults = page.faults.filter((fault) => !fault.includes("Failed to load resource"));
   assertNoFaults(page);
   await page.context().close();
 });
 
-test("folders that were seen stay readable without a connection, until the log-out", async () => {
+test("visited folders stay readable offline until logout", async () => {
   await server.send("MKCOL", "/dav/home/Trip");
   await server.put("Trip/plan.txt", "leave at nine");
   const page = await install();
   await page.getByRole("link", { name: "Trip" }).click();
   await page.getByRole("link", { name: "plan.txt" }).click();
   assert.equal(await page.getByRole("textbox", { name: "plan.txt" }).inputValue(), "leave at nine");
-  await closeByKey(page);
+  await closeWithEscape(page);
   const { app, seen } = await storedBy(page);
   assert.deepEqual(
     app.filter((path) => !path.startsWith("/files/assets/")),
@@ -256,7 +262,7 @@ test("folders that were seen stay readable without a connection, until the log-o
   await page.getByRole("button", { name: "Close" }).click();
   await page.getByRole("button", { name: "More for plan.txt" }).click();
   await page.getByRole("menuitem", { name: "Delete" }).click();
-  await page.getByText("Try it again when the connection is back.").waitFor();
+  await page.getByText("Try again when you’re back online.").waitFor();
   await assertAccessible(page);
 
   await server.put("Trip/meanwhile.txt");
@@ -264,7 +270,7 @@ test("folders that were seen stay readable without a connection, until the log-o
   await page.getByRole("link", { name: "meanwhile.txt" }).waitFor();
   await page.getByRole("link", { name: "plan.txt" }).waitFor();
   await strip.waitFor({ state: "detached" });
-  await page.getByRole("button", { name: "Account of anna" }).click();
+  await page.getByRole("button", { name: "Account: anna" }).click();
   await page.getByRole("menuitem", { name: "Log out" }).click();
   await page.getByRole("heading", { name: "Log in" }).waitFor();
   assert.deepEqual((await storedBy(page)).seen, []);
@@ -273,7 +279,7 @@ test("folders that were seen stay readable without a connection, until the log-o
   await page.context().close();
 });
 
-test("after an upgrade, the next page is the new app, and the old one is gone", async () => {
+test("after an upgrade, the next navigation loads the new app and removes the old one", async () => {
   await server.send("MKCOL", "/dav/home/Later");
   const page = await install();
   await page.getByRole("link", { name: "Later" }).waitFor();

@@ -1,7 +1,7 @@
-// Pictures in the list, as a wall, and one by one; texts, details, and earlier versions.
+// Images in the list, the gallery and the viewer, as well as text files, details and earlier versions.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
+import { after, afterEach, before, test } from "node:test";
 import { crc32, deflateSync } from "node:zlib";
 import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
 import { startServer } from "./server.mjs";
@@ -18,9 +18,10 @@ before(async () => {
   await server.put("Trip/notes.md", "first");
   await server.put("Trip/notes.md", "second");
 });
+afterEach(() => browser.closePages());
 after(() => Promise.all([browser?.close(), server?.stop()]));
 
-/** Returns a picture of one colour. Source: PNG, third edition. */
+/** Returns a solid-color image. See the PNG specification, third edition. */
 function png(width, height, colour) {
   const part = (name, data) => {
     const body = Buffer.concat([Buffer.from(name), data]);
@@ -34,7 +35,7 @@ function png(width, height, colour) {
   return Buffer.concat([start, part("IHDR", head), part("IDAT", pixels), part("IEND", Buffer.alloc(0))]);
 }
 
-/** Returns ten minutes of silence, which browsers play as a film, too. Source: RFC 2361. */
+/** Returns ten minutes of silence, which browsers also play as a video. See RFC 2361. */
 function silence() {
   const sound = Buffer.alloc(8000 * 600, 128);
   const numbers = (...values) => Buffer.from(new Uint32Array(values).buffer);
@@ -64,21 +65,21 @@ const widthOf = (picture) =>
     return shown.naturalWidth;
   });
 
-test("pictures are seen in the list, as a wall, and one by one", async () => {
+test("images appear in the list, the gallery and the viewer", async () => {
   const page = await openTrip();
   const first = page.getByRole("row").filter({ hasText: "0.png" });
   assert.equal(await widthOf(first.locator("img")), 64);
   await page.getByRole("grid").press("v");
-  const wall = page.getByRole("listbox", { name: "Files" });
-  assert.equal(await widthOf(wall.getByRole("option", { name: "1.png" }).locator("img")), 192);
-  assert.equal(await wall.getByRole("option").count(), 4);
+  const gallery = page.getByRole("listbox", { name: "Files" });
+  assert.equal(await widthOf(gallery.getByRole("option", { name: "1.png" }).locator("img")), 192);
+  assert.equal(await gallery.getByRole("option").count(), 4);
   await assertAccessible(page);
 
-  await wall.getByRole("option", { name: "2.png" }).click();
+  await gallery.getByRole("option", { name: "2.png" }).click();
   const viewer = page.getByRole("dialog");
   assert.equal(await widthOf(viewer.getByRole("img", { name: "2.png" })), 1500);
   await assertAccessible(page);
-  // The newest is first.
+  // Newest first.
   await page.keyboard.press("ArrowRight");
   await viewer.getByRole("img", { name: "1.png" }).waitFor();
   await page.keyboard.press("Delete");
@@ -88,11 +89,11 @@ test("pictures are seen in the list, as a wall, and one by one", async () => {
   await viewer.getByRole("img", { name: "1.png" }).waitFor();
   await page.keyboard.press("Escape");
   await viewer.waitFor({ state: "detached" });
-  assert.equal(await wall.getByRole("option", { name: "1.png" }).getAttribute("aria-selected"), "true");
+  assert.equal(await gallery.getByRole("option", { name: "1.png" }).getAttribute("aria-selected"), "true");
   assertNoFaults(page);
 });
 
-test("an address opens a text, and an earlier version of it comes back", async () => {
+test("a URL opens a text file, and an earlier version can be restored", async () => {
   const page = await openTrip("?open=notes.md", { scheme: "dark" });
   const viewer = page.getByRole("dialog", { name: "notes.md" });
   await viewer.getByText("second").waitFor();
@@ -107,7 +108,7 @@ test("an address opens a text, and an earlier version of it comes back", async (
   assertNoFaults(page);
 });
 
-test("the open file gets a star and a link", async () => {
+test("the open file can be starred and shared", async () => {
   const page = await openTrip("?open=0.png");
   const viewer = page.getByRole("dialog", { name: "0.png", exact: true });
   await viewer.getByRole("button", { name: "Star", pressed: false }).click();
@@ -123,39 +124,39 @@ test("the open file gets a star and a link", async () => {
   assertNoFaults(page);
 });
 
-test("the film strip shows the middle of upright pictures, and the arrows its ends", async () => {
+test("the filmstrip centers portrait images, and the arrows indicate its ends", async () => {
   const page = await openTrip("?open=0.png");
   await page.getByRole("button", { name: "Previous", disabled: true }).waitFor();
   await page.getByRole("button", { name: "Next", disabled: false }).waitFor();
-  const upright = page.getByRole("dialog").getByRole("button", { name: "1.png" });
-  await widthOf(upright.locator("img"));
-  assert.deepEqual(await upright.locator("img").boundingBox(), await upright.boundingBox());
+  const portrait = page.getByRole("dialog").getByRole("button", { name: "1.png" });
+  await widthOf(portrait.locator("img"));
+  assert.deepEqual(await portrait.locator("img").boundingBox(), await portrait.boundingBox());
   assertNoFaults(page);
 });
 
-test("a film begins by itself, and Esc closes it after a click on its controls", async () => {
+test("a video autoplays, and Esc closes it after a click on its controls", async () => {
   await server.put("film.webm", silence());
   const page = await browser.open(server.url);
   await logIn(page, anna);
   await page.getByRole("link", { name: "film.webm" }).click();
   await page.waitForFunction(() => document.querySelector("video")?.currentTime > 0);
-  const film = page.locator("video");
-  const { height } = await film.boundingBox();
+  const video = page.locator("video");
+  const { height } = await video.boundingBox();
   assert.ok(height > 600, "it fills the page");
-  await film.evaluate((video) => (video.onpause = () => (video.dataset.paused = "")));
+  await video.evaluate((video) => (video.onpause = () => (video.dataset.paused = "")));
   // The browser's own button, for which there is no locator.
-  await film.click({ position: { x: 26, y: height - 27 } });
+  await video.click({ position: { x: 26, y: height - 27 } });
   await page.locator("video[data-paused]").waitFor();
   await page.keyboard.press("Escape");
-  await film.waitFor({ state: "detached" });
-  // It has no picture for a thumbnail.
+  await video.waitFor({ state: "detached" });
+  // It has no frame to make a thumbnail from.
   page.faults = page.faults.filter((fault) => !fault.includes("Failed to load resource"));
   assertNoFaults(page);
 });
 
-test("the wall and the viewer fit a phone", async () => {
+test("the gallery and the viewer fit a phone", async () => {
   const page = await openTrip("?view=wall", { size: "phone" });
-  // The rows take the shape of the pictures once these are there.
+  // The rows adapt to the images' aspect ratios once they have loaded.
   await page.waitForLoadState("networkidle");
   await page.getByRole("option", { name: "0.png" }).tap();
   await page.getByRole("dialog").getByRole("img", { name: "0.png" }).waitFor();

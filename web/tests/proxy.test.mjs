@@ -1,19 +1,19 @@
-// The app below a path of a host that it shares with others.
+// The app at a subpath of a shared host.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer, request } from "node:http";
 import { connect } from "node:net";
 import { test } from "node:test";
-import { addByKey, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
-import { during, moveIn, pages } from "./household.mjs";
+import { uploadWithShortcut, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
+import { withPage, seedDrive, pages } from "./household.mjs";
 import { startServer } from "./server.mjs";
 
 const named = (page, name) => page.getByRole("link", { name, exact: true });
 
 const forwarded = { "X-Forwarded-For": "192.0.2.1", "X-Forwarded-Proto": "http" };
 
-/** Starts a proxy that removes `/drive` from addresses, and knows no others. It needs `port` to be set. */
+/** Starts a proxy that strips `/drive` from URLs and serves nothing else. Set `port` before using it. */
 async function startProxy() {
   const inner = (path) => path.match(/^\/drive(\/.*)/)?.[1];
   const proxy = createServer((asked, answer) => {
@@ -39,21 +39,25 @@ async function startProxy() {
   return proxy;
 }
 
-test("the app works below a path, behind a proxy", async (t) => {
+test("the app works at a subpath behind a proxy", async (t) => {
   const [proxy, browser] = await Promise.all([startProxy(), startBrowser()]);
   const url = `http://127.0.0.1:${proxy.address().port}/drive`;
   const behind = await startServer("--public-url", url, "--trusted-proxy", "127.0.0.1");
   t.after(() => Promise.all([browser.close(), behind.stop(), proxy.close()]));
   proxy.port = new URL(behind.url).port;
-  const { anna } = await moveIn(behind, browser);
+  const { anna } = await seedDrive(behind, browser);
   const page = await browser.open(`${url}/p/home/Renovation`);
   await logIn(page, anna);
-  for (const one of Object.values(pages)) await during(page, { ...one, at: `/drive${one.at}` }, () => {});
+  for (const one of Object.values(pages)) await withPage(page, { ...one, at: `/drive${one.at}` }, () => {});
 
   await named(page, "Rowing club").click();
   await page.getByText("Nothing here yet").waitFor();
-  // So large that it is sent in parts, whose addresses the server names.
-  await addByKey(page, { name: "Film.bin", mimeType: "text/plain", buffer: Buffer.alloc(17 << 20) });
+  // Large enough to be uploaded in parts, at URLs that the server provides.
+  await uploadWithShortcut(page, {
+    name: "Film.bin",
+    mimeType: "text/plain",
+    buffer: Buffer.alloc(17 << 20),
+  });
   await named(page, "Film.bin").waitFor();
   await behind.send("PUT", "/dav/Rowing%20club/Live.txt", { by: anna, body: "x" });
   await named(page, "Live.txt").waitFor();

@@ -1,4 +1,4 @@
-// Large files that cannot be compressed.
+// Large, incompressible files.
 
 import { createCipheriv, randomBytes } from "node:crypto";
 import { open } from "node:fs/promises";

@@ -10,10 +10,10 @@ import { runnerImport } from "vite";
 const path = (relative) => fileURLToPath(new URL(relative, import.meta.url));
 
 test("room keys and signatures match the test vectors", async () => {
-  const page = await readFile(path("../../../../docs/design/room-keys.md"), "utf8");
+  const page = await readFile(path("../../docs/design/room-keys.md"), "utf8");
   const vector = (label) => page.split(`${label}\n    `)[1].slice(0, 64);
-  const { keysOf, readCode } = (await runnerImport(path("../src/rooms/keys.ts"))).module;
-  const { proof, sign } = await keysOf(readCode("4827-apple-fox-river-stone"));
+  const { deriveKeys, parseCode } = (await runnerImport(path("../src/rooms/keys.ts"))).module;
+  const { proof, sign } = await deriveKeys(parseCode("4827-apple-fox-river-stone"));
   const id = "0f3c9be1d2a84c57b6e0a1f29d7c8e35";
   assert.equal(proof, vector("\nproof"));
   assert.equal(sign(["offer", id, "grüße.txt", 5, 65_536, false]), vector("5:65536,1:0,"));

@@ -1,21 +1,21 @@
-// What tests and pictures of rooms share: to send, to receive, and to stop a transfer at a known byte.
+// Helpers for tests and screenshots of rooms: sending, receiving, and holding a transfer at a known offset.
 
 import { createHash } from "node:crypto";
 import { createReadStream } from "node:fs";
 
 export const button = (page, name) => page.getByRole("button", { name, exact: true });
 
-/** Clicks a button, and chooses files, or a folder. */
-export async function chooseBy(opener, files) {
+/** Clicks a button and chooses files or a folder. */
+export async function chooseFilesVia(opener, files) {
   const chooser = opener.page().waitForEvent("filechooser");
   await opener.click();
   await (await chooser).setFiles(files);
 }
 
-/** Offers files on the page of rooms. Returns the link of the room. */
+/** Offers files on the rooms page. Returns the room's link. */
 export async function offer(page, files, name = "Send files") {
   const before = await page.getByRole("article").count();
-  await chooseBy(button(page, name), files);
+  await chooseFilesVia(button(page, name), files);
   await page.getByRole("article").nth(before).waitFor();
   return page.url();
 }
@@ -27,7 +27,7 @@ export async function receive(page) {
   return started;
 }
 
-/** Holds back what a page sends from a byte on, until the returned function is called. */
+/** Holds back a page's uploads from an offset onward, until the returned function is called. */
 export async function holdFrom(page, byte) {
   let release;
   const released = new Promise((resolve) => (release = resolve));

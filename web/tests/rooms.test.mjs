@@ -1,4 +1,4 @@
-// People hand files to one another in rooms, through the server.
+// Sending files between people in rooms, relayed by the server.
 
 import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
@@ -12,13 +12,13 @@ import { after, afterEach, before, test } from "node:test";
 import { promisify } from "node:util";
 import { assertAccessible, assertNoFaults, dropOn, logIn, routeFirst, startBrowser } from "./browser.mjs";
 import { startDevice, until } from "./device.mjs";
-import { button, chooseBy, hashOf, holdFrom, offer, receive } from "./rooms.mjs";
-import { firstLines, isScaledUp, program, startServer } from "./server.mjs";
+import { button, chooseFilesVia, hashOf, holdFrom, offer, receive } from "./rooms.mjs";
+import { firstLines, isScaledUp, binary, startServer } from "./server.mjs";
 
 const run = promisify(execFile);
-const pieceBytes = 15 * 65_536;
-/** 40 % of it are whole pieces. Scaled up, it has 300 MiB. */
-const filmBytes = (isScaledUp ? 320 : 25) * pieceBytes;
+const PART_BYTES = 15 * 65_536;
+/** 40% of this is a whole number of parts. In the soak tier it is 300 MiB. */
+const VIDEO_BYTES = (isScaledUp ? 320 : 25) * PART_BYTES;
 const inTrip = {
   "a.txt": "first",
   "days/empty.txt": "",
@@ -28,27 +28,22 @@ const inTrip = {
 const note = { name: "Note.txt", mimeType: "text/plain", buffer: Buffer.from("hello") };
 
 let server, browser, anna, folder, film, trip;
-let opened = [];
 
 before(async () => {
   [server, browser] = await Promise.all([startServer("--trusted-proxy", "127.0.0.1"), startBrowser()]);
   anna = await server.addUser("anna", "owner");
   folder = await mkdtemp(join(tmpdir(), "larder-rooms-"));
   [film, trip] = [join(folder, "Film.bin"), join(folder, "Trip")];
-  await writeFile(film, randomBytes(filmBytes));
+  await writeFile(film, randomBytes(VIDEO_BYTES));
   await mkdir(join(trip, "days"), { recursive: true });
   for (const [path, content] of Object.entries(inTrip)) await writeFile(join(trip, path), content);
 });
-afterEach(() => Promise.all(opened.splice(0).map((page) => page.context().close())));
+afterEach(() => browser.closePages());
 after(() => Promise.all([browser?.close(), server?.stop(), rm(folder, { recursive: true })]));
 
-async function open(url, options) {
-  const page = await browser.open(url, { hasWorker: false, ...options });
-  opened.push(page);
-  return page;
-}
+const open = (url, options) => browser.open(url, { hasWorker: false, ...options });
 
-/** Returns a page of a member who has opened *Rooms*. */
+/** Returns a page on which a member has opened *Rooms*. */
 async function member(who = anna, url = server.url) {
   const page = await open(url);
   await logIn(page, who);
@@ -57,9 +52,9 @@ async function member(who = anna, url = server.url) {
 }
 
 const shows = (page, text) => page.getByText(text).first().waitFor();
-/** The same address over plain HTTP, where browsers have no cryptography. */
+/** The same URL over plain HTTP, where browsers have no Web Crypto. */
 const plain = (url) => url.replace("127.0.0.1", "drive.test");
-const assertIsFilm = async (path) => assert.equal(await hashOf(await path), await hashOf(film));
+const assertIsVideo = async (path) => assert.equal(await hashOf(await path), await hashOf(film));
 const warnsOfLeaving = (page) =>
   page.evaluate(() => !dispatchEvent(new Event("beforeunload", { cancelable: true })));
 
@@ -70,7 +65,7 @@ async function assertIsTrip(path) {
 /** Runs `larder receive` as a guest, which verifies the sender's hash. Returns the folder with the files. */
 async function receiveInShell(link) {
   const into = await mkdtemp(join(folder, "shell-"));
-  await run(program, ["receive", link, into], { env: { HOME: into } });
+  await run(binary, ["receive", link, into], { env: { HOME: into } });
   return into;
 }
 
@@ -83,12 +78,12 @@ async function unpacked(download) {
   return into;
 }
 
-test("a transfer is paused at 40 %, both ends reload, and it goes on", async () => {
+test("a transfer paused at 40% resumes after both ends reload", async () => {
   const sender = await member();
   await sender.evaluate(() => {
     navigator.wakeLock.request = async () => ((window.isAwake = true), { release() {} });
   });
-  const release = await holdFrom(sender, 0.4 * filmBytes);
+  const release = await holdFrom(sender, 0.4 * VIDEO_BYTES);
   const pieces = [];
   sender.on("request", (one) => one.method() === "PUT" && pieces.push(one));
   const guest = await open(await offer(sender, film));
@@ -110,20 +105,20 @@ test("a transfer is paused at 40 %, both ends reload, and it goes on", async () 
   await button(guest, "Resume").click();
   await shows(guest, "Waiting for anna");
   await sender.goto(link);
-  await chooseBy(button(sender, "Choose it again"), film);
-  await assertIsFilm(download.path());
-  await shows(sender, "Has arrived");
-  await shows(guest, "It is in your downloads");
-  assert.equal(pieces.length, (0.6 * filmBytes) / pieceBytes);
+  await chooseFilesVia(button(sender, "Choose it again"), film);
+  await assertIsVideo(download.path());
+  await shows(sender, "Delivered");
+  await shows(guest, "In your downloads");
+  assert.equal(pieces.length, (0.6 * VIDEO_BYTES) / PART_BYTES);
   assert.equal(await warnsOfLeaving(sender), false);
   [sender, guest].forEach(assertNoFaults);
 });
 
-/** Starts a way to the server, over plain HTTP, whose connections a test can cut or hold. */
-async function startLine(t) {
+/** Starts a plain HTTP proxy to the server, whose connections a test can cut or stall. */
+async function startProxy(t, target = server) {
   const sockets = new Set();
   const line = createServer((near) => {
-    const far = connect(new URL(server.url).port, "127.0.0.1");
+    const far = connect(new URL(target.url).port, "127.0.0.1");
     for (const end of [near, far]) sockets.add(end.on("error", () => {}));
     near.pipe(far).pipe(near);
   });
@@ -137,39 +132,47 @@ async function startLine(t) {
   };
 }
 
-test("a download waits for a sender whose lid is closed", async (t) => {
-  const { url, cut, hold } = await startLine(t);
+/** Starts a server whose room timeouts are a third of the defaults. */
+async function startShortTimeoutServer(t) {
+  const impatient = await startServer("--trusted-proxy", "127.0.0.1", "--client-timeout", "10");
+  t.after(() => impatient.stop());
+  await impatient.addUser("anna", "owner");
+  return impatient;
+}
+
+test("a download waits for a sender whose laptop is asleep", async (t) => {
+  const server = await startShortTimeoutServer(t);
+  const { url, cut, hold } = await startProxy(t, server);
   const sender = await member(anna, url);
-  const release = await holdFrom(sender, 0.4 * filmBytes);
+  const release = await holdFrom(sender, 0.4 * VIDEO_BYTES);
   const guest = await open((await offer(sender, film)).replace(url, server.url));
   const download = await receive(guest);
   await shows(guest, "40 %");
-  // A machine that sleeps closes no connection. It finds them broken when it wakes.
+  // A sleeping machine does not close its connections. It finds them broken when it wakes.
   hold();
-  await guest.getByText("Waiting for anna").waitFor({ timeout: 60_000 });
+  await guest.getByText("Waiting for anna").waitFor();
   cut();
   release();
-  await assertIsFilm(download.path());
-  await shows(sender, "Has arrived");
+  await assertIsVideo(download.path());
+  await shows(sender, "Delivered");
 });
 
-if (isScaledUp)
-  test("a sender repeats its offer after a transfer has stalled", async () => {
-    const sender = await member();
-    const release = await holdFrom(sender, 0.4 * filmBytes);
-    const guest = await open(await offer(sender, film));
-    const download = await receive(guest);
-    const isOffer = (answer) => answer.url().endsWith("/offer") && answer.request().postDataJSON().filename;
-    await sender.waitForResponse(isOffer, { timeout: 120_000 });
-    release();
-    const rest = await guest.request.get(download.url(), { headers: { Range: `bytes=${filmBytes - 5}-` } });
-    assert.deepEqual(await rest.body(), (await readFile(film)).subarray(-5));
-  });
+test("a sender repeats its offer after a transfer has stalled", async (t) => {
+  const sender = await member(anna, (await startShortTimeoutServer(t)).url);
+  const release = await holdFrom(sender, 0.4 * VIDEO_BYTES);
+  const guest = await open(await offer(sender, film));
+  const download = await receive(guest);
+  const isOffer = (answer) => answer.url().endsWith("/offer") && answer.request().postDataJSON().filename;
+  await sender.waitForResponse(isOffer);
+  release();
+  const rest = await guest.request.get(download.url(), { headers: { Range: `bytes=${VIDEO_BYTES - 5}-` } });
+  assert.deepEqual(await rest.body(), (await readFile(film)).subarray(-5));
+});
 
-test("a download goes on by itself after its connection was cut", async (t) => {
-  const { url, cut } = await startLine(t);
+test("a download resumes automatically after its connection is cut", async (t) => {
+  const { url, cut } = await startProxy(t);
   const sender = await member(anna, url);
-  const release = await holdFrom(sender, 0.4 * filmBytes);
+  const release = await holdFrom(sender, 0.4 * VIDEO_BYTES);
   const guest = await open(await offer(sender, film));
   await shows(guest, "Without HTTPS, so could others");
   const download = await receive(guest);
@@ -177,24 +180,24 @@ test("a download goes on by itself after its connection was cut", async (t) => {
   cut();
   await shows(sender, "No connection");
   release();
-  await assertIsFilm(download.path());
-  await shows(sender, "Has arrived");
-  await shows(guest, "It is in your downloads");
+  await assertIsVideo(download.path());
+  await shows(sender, "Delivered");
+  await shows(guest, "In your downloads");
 });
 
 test("a sender reads its file while the browser collects garbage", async () => {
   const sender = await member();
   const link = await offer(sender, film);
-  const debug = await sender.context().newCDPSession(sender);
-  // Until the page is closed. A file of some gigabytes meets collections without any help.
-  const collect = () => void debug.send("HeapProfiler.collectGarbage").then(collect, () => {});
+  const cdp = await sender.context().newCDPSession(sender);
+  // Runs until the page closes. A multi-gigabyte file would trigger garbage collection on its own.
+  const collect = () => void cdp.send("HeapProfiler.collectGarbage").then(collect, () => {});
   collect();
-  await assertIsFilm(join(await receiveInShell(link), "Film.bin"));
+  await assertIsVideo(join(await receiveInShell(link), "Film.bin"));
 });
 
-test("a guest with a phone gets a folder with one tap", async () => {
+test("a guest on a phone receives a folder with one tap", async () => {
   const sender = await member();
-  // The second and last click, after that on *Rooms*.
+  // The second and last click. The first was on *Rooms*.
   const link = await offer(sender, trip, "Send a folder");
   assert.equal(await sender.locator(".room-code").textContent(), link.split("/").at(-1).replace("#", "-"));
   const phone = await open(plain(link), { size: "phone", scheme: "dark" });
@@ -211,20 +214,20 @@ test("a guest with a phone gets a folder with one tap", async () => {
   [sender, phone].forEach(assertNoFaults);
 });
 
-test("a sender is warned of an address that a phone may not know", async () => {
+test("a sender is warned about a host name that a phone may not resolve", async () => {
   const sender = await member(anna, server.url.replace("127.0.0.1", "box"));
   await offer(sender, note);
-  await shows(sender, "Phones may not know the name “box”");
+  await shows(sender, "Phones may not recognize the name “box”");
 });
 
-test("a code is typed from the log-in page, and keys are enough", async () => {
+test("a room code can be entered from the login page using only the keyboard", async () => {
   const sender = await member();
   const [number, words] = (await offer(sender, note)).split("/").at(-1).split("#");
   const guest = await open(server.url);
   await guest.getByRole("link", { name: "Got a code?" }).press("Enter");
   const type = async (code) => (await guest.getByLabel("Code").fill(code), guest.keyboard.press("Enter"));
   await type(`${number}-apple-fox-rivver-stone`);
-  await shows(guest, "Codes do not have the word “rivver”");
+  await shows(guest, "“rivver” is not a valid code word");
   await type(`${number}-apple-fox-river-stone`);
   await shows(guest, "No room has this code");
   await assertAccessible(guest);
@@ -237,7 +240,7 @@ test("a code is typed from the log-in page, and keys are enough", async () => {
   assert.equal(await guest.evaluate(() => document.activeElement.ariaLabel), "Note.txt");
 });
 
-test("an offer to one is hidden from a third, and hostile names do no harm", async () => {
+test("a private offer is hidden from other participants, and hostile names are harmless", async () => {
   const sender = await member();
   const link = await offer(sender, note);
   const [ben, third] = [await open(link), await open(link)];
@@ -254,15 +257,15 @@ test("an offer to one is hidden from a third, and hostile names do no harm", asy
 
   await button(sender, `Send to ${hostile}`).click();
   const secret = { ...note, name: `${hostile}secret\u202etxt.exe` };
-  await chooseBy(sender.getByRole("menuitem", { name: "Send files" }), secret);
+  await chooseFilesVia(sender.getByRole("menuitem", { name: "Send files" }), secret);
   const card = ben.getByRole("article", { name: `${hostile}secret\ufffdtxt.exe` });
   const started = ben.waitForEvent("download");
   await button(card, "Download").click();
   const download = await started;
-  await shows(sender, "Has arrived");
+  await shows(sender, "Delivered");
   for (const asking of [third, await open(server.url)])
     assert.ok([401, 403, 404].includes((await asking.request.get(download.url())).status()));
-  // This comes after all that the third could have got.
+  // This arrives after anything that the third participant could have received.
   await offer(sender, { ...note, name: "Last.txt" });
   await shows(third, "Last.txt");
   assert.doesNotMatch(frames.join(), /secret/);
@@ -270,17 +273,17 @@ test("an offer to one is hidden from a third, and hostile names do no harm", asy
   [sender, ben, third].forEach(assertNoFaults);
 });
 
-test("an offer that the server has changed cannot be accepted", async () => {
+test("an offer that the server has tampered with cannot be accepted", async () => {
   const sender = await member();
   await routeFirst(sender, "**/offer", (route) =>
     route.continue({ postData: route.request().postData().replace("Note.txt", "Note.exe") }),
   );
   const guest = await open(await offer(sender, note));
-  await shows(guest, "This offer was changed on its way");
+  await shows(guest, "This offer was modified in transit");
   assert.ok(await button(guest, "Download").isDisabled());
 });
 
-test("a file that changes while it is sent does not arrive", async () => {
+test("a file that changes during the transfer is not delivered", async () => {
   const sender = await member();
   const path = join(folder, "Draft.txt");
   await writeFile(path, "first");
@@ -288,15 +291,15 @@ test("a file that changes while it is sent does not arrive", async () => {
   await rm(path);
   await button(guest, "Download").click();
   await shows(sender, "“Draft.txt” was changed or removed");
-  await shows(guest, /Failed|Cancelled/);
+  await shows(guest, /Failed|Canceled/);
 });
 
 test("a guest drops a folder, and a member downloads it", async () => {
   const ben = await member(await server.addUser("ben"));
   await button(ben, "Open an empty room").click();
-  await shows(ben, "Nothing is offered yet");
+  await shows(ben, "No files yet");
   const sender = await open(plain(ben.url()));
-  await shows(sender, "Nothing is offered yet");
+  await shows(sender, "No files yet");
   await dropOn(sender, trip);
   await assertIsTrip(await unpacked(await receive(ben)));
   await button(sender, "Stop offering Trip").click();
@@ -304,7 +307,7 @@ test("a guest drops a folder, and a member downloads it", async () => {
   assertNoFaults(ben);
 });
 
-test("a file is left as a link, which works once", async () => {
+test("a file can be left as a one-time link", async () => {
   await server.put("Note.txt", "another one");
   const sender = await member();
   await offer(sender, note);
@@ -328,49 +331,49 @@ test("a file is left as a link, which works once", async () => {
   assert.equal((await fetch(link)).ok, false);
 });
 
-test("a shell sends to a browser, and a browser to a shell", async (t) => {
+test("the CLI sends to a browser, and a browser to the CLI", async (t) => {
   const device = await startDevice(server, anna, "Laptop");
   t.after(() => device.stop());
-  const shell = spawn(program, ["send", film], { env: device.env });
+  const shell = spawn(binary, ["send", film], { env: device.env });
   t.after(() => shell.kill());
   const ended = once(shell, "exit");
   const [link] = (await firstLines(shell, /#[a-z-]+\s/)).match(/http\S+#[a-z-]+/);
   const guest = await open(link);
-  await assertIsFilm((await receive(guest)).path());
+  await assertIsVideo((await receive(guest)).path());
   assert.equal(await guest.getByRole("alert").count(), 0);
   assert.deepEqual(await ended, [0, null]);
 
   const sender = await member();
   const own = await offer(sender, trip, "Send a folder");
-  await run(program, ["receive", own, device.folder], { env: device.env });
+  await run(binary, ["receive", own, device.folder], { env: device.env });
   await assertIsTrip(device.path("Trip"));
-  await shows(sender, "Has arrived");
+  await shows(sender, "Delivered");
 });
 
-test("a room comes back after a restart of the server, and its creator ends it", async () => {
+test("a room survives a server restart, and its creator can end it", async () => {
   const sender = await member();
   const guest = await open(await offer(sender, note));
   await button(guest, "Download").waitFor();
   await server.restart(() => shows(guest, "No connection"));
   await guest.getByText("No connection").waitFor({ state: "detached" });
   assert.equal(await readFile(await (await receive(guest)).path(), "utf8"), "hello");
-  await button(sender, "End the room").click();
-  await button(sender.getByRole("dialog"), "End the room").click();
-  await shows(guest, "This room has ended");
+  await button(sender, "Close room").click();
+  await button(sender.getByRole("dialog"), "Close room").click();
+  await shows(guest, "This room was closed");
 });
 
-test("an offer to one participant comes back after a restart of the server", async () => {
+test("a private offer survives a server restart", async () => {
   const sender = await member();
   await button(sender, "Open an empty room").click();
-  await shows(sender, "Nothing is offered yet");
+  await shows(sender, "No files yet");
   const guest = await open(sender.url());
   await sender.getByRole("button", { name: /^Send to / }).click();
-  await chooseBy(sender.getByRole("menuitem", { name: "Send files" }), note);
+  await chooseFilesVia(sender.getByRole("menuitem", { name: "Send files" }), note);
   await button(guest, "Download").waitFor();
   let admit;
   const admitted = new Promise((resolve) => (admit = resolve));
   await guest.route("**/join", (route) => admitted.then(() => route.continue()));
-  const lost = "No connection. All goes on";
+  const lost = "No connection. Transfers resume";
   await server.restart(() => Promise.all([sender, guest].map((page) => shows(page, lost))));
   await sender.getByText(lost).waitFor({ state: "detached" });
   admit();
@@ -378,7 +381,7 @@ test("an offer to one participant comes back after a restart of the server", asy
   assert.equal(await readFile(await (await receive(guest)).path(), "utf8"), "hello");
 });
 
-test("a hash that got lost is sent again", async () => {
+test("a lost hash is sent again", async () => {
   const sender = await member();
   const link = await offer(sender, note);
   await sender.route("**/offer", (route) => route.abort());
@@ -387,12 +390,12 @@ test("a hash that got lost is sent again", async () => {
   await Promise.all([lost, shows(sender, "Checking …")]);
   await sender.unroute("**/offer");
   assert.equal(await readFile(join(await received, "Note.txt"), "utf8"), "hello");
-  await shows(sender, "Has arrived");
+  await shows(sender, "Delivered");
 });
 
 test("a room that was ended elsewhere stays ended", async () => {
   const sender = await member();
   const [number] = (await offer(sender, note)).split("/").at(-1).split("#");
   await server.send("DELETE", `/api/rooms/${number}`, { by: anna });
-  await shows(sender, "This room has ended");
+  await shows(sender, "This room was closed");
 });

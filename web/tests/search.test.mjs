@@ -1,7 +1,7 @@
-// The search over all projects.
+// Search across all projects.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
+import { after, afterEach, before, test } from "node:test";
 import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
 import { startServer } from "./server.mjs";
 
@@ -16,10 +16,11 @@ before(async () => {
   await server.put("Notes.md");
   await server.send("PUT", "/dav/Rowing%20club/Season%20plan%202027.xlsx", { by: ben, body: "x" });
 });
+afterEach(() => browser.closePages());
 after(() => Promise.all([server?.stop(), browser?.close()]));
 
 for (const size of ["desktop", "phone"]) {
-  test(`files are found in all projects while typing, on a ${size}`, async () => {
+  test(`search finds files in all projects while typing, on a ${size}`, async () => {
     const page = await browser.open(server.url, { size });
     await logIn(page, ben);
     await page.getByRole("link", { name: "Notes.md" }).waitFor();
@@ -33,7 +34,7 @@ for (const size of ["desktop", "phone"]) {
     assert.deepEqual((await page.locator("mark").allInnerTexts()).sort(), ["Plan", "plan", "plán"]);
     await assertAccessible(page);
 
-    await page.getByRole("button", { name: "Pictures", exact: true }).click();
+    await page.getByRole("button", { name: "Photos", exact: true }).click();
     await page.getByText("1 result").waitFor();
     await field.press("Alt+Enter");
     await page.getByRole("heading", { level: 1, name: "Renovation" }).waitFor();
@@ -41,13 +42,13 @@ for (const size of ["desktop", "phone"]) {
   });
 }
 
-test("all results are a list from which files can be deleted", async () => {
+test("the full results are a list from which files can be deleted", async () => {
   const page = await browser.open(`${server.url}/search?q=plan`);
   await logIn(page, ben);
   await page.getByRole("heading", { level: 1, name: "Results for “plan”" }).waitFor();
   await page.getByText("3 results").waitFor();
   await page.getByRole("checkbox", { name: "Select all" }).click();
   await page.getByRole("button", { name: "Delete" }).click();
-  await page.getByText("Nothing has this in its name.").waitFor();
+  await page.getByText("No matching files or folders.").waitFor();
   assertNoFaults(page);
 });

@@ -1,5 +1,5 @@
-// Starts a real server with an empty drive for a test file. Set LARDER_BIN to the program; otherwise, the one
-// that `cargo build` made is used.
+// Starts a real server with an empty drive for a test file. Set LARDER_BIN to choose the binary. The default
+// is the one from `cargo build`.
 
 import { execFile, spawn } from "node:child_process";
 import { writeFileSync } from "node:fs";
@@ -10,40 +10,40 @@ import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 
 const run = promisify(execFile);
-const built = fileURLToPath(new URL("../../../../target/debug/larder", import.meta.url));
-export const program = process.env.LARDER_BIN ?? built;
+const debugBinary = fileURLToPath(new URL("../../target/debug/larder", import.meta.url));
+export const binary = process.env.LARDER_BIN ?? debugBinary;
 
 /** True in the soak tier, which uses larger files and waits out real timeouts. */
 export const isScaledUp = Number(process.env.LARDER_TEST_SCALE) > 1;
 
-export const nameAt = (place) => `file-${String(place).padStart(6, "0")}.txt`;
+export const nameAt = (index) => `file-${String(index).padStart(6, "0")}.txt`;
 
-/** Starts a server. `options` are further arguments of `larder up`. */
+/** Starts a server. `options` are extra arguments for `larder up`. */
 export const startServer = (...options) => startServerAt({ address: "127.0.0.1", enter: [] }, ...options);
 
-/** Does the same on a host of `network.mjs`. With an address that others can reach, the server has HTTPS. */
+/** Starts a server on a host from `network.mjs`. On a non-loopback address, the server uses HTTPS. */
 export async function startServerAt(host, ...options) {
   const folder = await mkdtemp(join(tmpdir(), "larder-web-"));
   const env = { ...process.env, HOME: folder, XDG_RUNTIME_DIR: folder };
   for (const name of ["XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_CACHE_HOME", "XDG_STATE_HOME"])
     delete env[name];
   const own = ["--data", join(folder, "data")];
-  let child, ended;
+  let child, exited;
   function start(address) {
-    const [first, ...rest] = [...host.enter, program, ...own];
+    const [first, ...rest] = [...host.enter, binary, ...own];
     child = spawn(first, [...rest, "up", "--no-mount", "--listen", address, ...options], { env });
-    ended = new Promise((resolve) => child.once("exit", resolve));
+    exited = new Promise((resolve) => child.once("exit", resolve));
     return firstLines(child);
   }
-  const said = await start(`${host.address}:0`);
-  const url = said.match(new RegExp(`https?://${host.address}:\\d+`))[0];
-  const password = said.match(/password (\S+)/)[1];
+  const output = await start(`${host.address}:0`);
+  const url = output.match(new RegExp(`https?://${host.address}:\\d+`))[0];
+  const password = output.match(/password (\S+)/)[1];
   const server = {
     url,
     pid: child.pid,
     data: join(folder, "data"),
     admin: { user: "admin", password },
-    /** Sends a request of a program, such as one over WebDAV. Throws for an error. */
+    /** Sends a request as a non-browser client, for example over WebDAV. Throws on an error status. */
     async send(method, path, { body, headers, by = server.admin } = {}) {
       const basic = Buffer.from(`${by.user}:${by.password}`).toString("base64");
       const all = { Authorization: `Basic ${basic}`, ...headers };
@@ -61,15 +61,15 @@ export async function startServerAt(host, ...options) {
       await server.send("POST", "/api/users", { body: { name: user, password: added.password, role } });
       return added;
     },
-    /** Changes files in `home`, in as few requests as possible. Throws if a change is refused. */
+    /** Changes files in `home`, in as few requests as possible. Throws if a change is rejected. */
     async change(deltas, by) {
       for (let at = 0; at < deltas.length; at += 1000) {
         const body = { deltas: deltas.slice(at, at + 1000) };
         const { results } = await (
           await server.send("POST", "/api/projects/home/changes", { by, body })
         ).json();
-        const refused = results.find(({ problem }) => problem);
-        if (refused) throw new Error(refused.problem.what);
+        const rejected = results.find(({ problem }) => problem);
+        if (rejected) throw new Error(rejected.problem.what);
       }
     },
     /** Adds a folder with `count` empty files, whose names `nameAt` returns. */
@@ -78,28 +78,28 @@ export async function startServerAt(host, ...options) {
       const local = join(folder, name);
       await mkdir(local);
       for (let at = 0; at < count; at++) writeFileSync(join(local, nameAt(at)), "");
-      const logIn = run(program, ["login", url, "--user", "admin", "--password-stdin"], { env });
+      const logIn = run(binary, ["login", url, "--user", "admin", "--password-stdin"], { env });
       logIn.child.stdin.end(server.admin.password);
       await logIn;
-      await run(program, ["sync", local, `home/${name}`], { env, maxBuffer: Infinity });
+      await run(binary, ["sync", local, `home/${name}`], { env, maxBuffer: Infinity });
     },
-    /** Ends the server, waits for `meanwhile`, and starts it at the same address. */
+    /** Stops the server, awaits `meanwhile`, and restarts it at the same address. */
     async restart(meanwhile) {
       child.kill();
-      await ended;
+      await exited;
       await meanwhile();
       await start(new URL(url).host);
     },
     async stop() {
       child.kill();
-      await ended;
+      await exited;
       await rm(folder, { recursive: true, force: true });
     },
   };
   return server;
 }
 
-/** Returns what the program prints until it is ready. */
+/** Returns the process's output up to the point where it is ready. */
 export function firstLines(child, ready = /Ready\./) {
   return new Promise((resolve, reject) => {
     let text = "";

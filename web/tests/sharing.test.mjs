@@ -1,9 +1,9 @@
-// Links, invitations and stars, as the people on both ends see them.
+// Share links, invitations and stars, from the perspective of both sender and recipient.
 
 import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
-import { after, before, test } from "node:test";
-import { assertAccessible, assertNoFaults, closeByKey, logIn, startBrowser } from "./browser.mjs";
+import { after, afterEach, before, test } from "node:test";
+import { assertAccessible, assertNoFaults, closeWithEscape, logIn, startBrowser } from "./browser.mjs";
 import { until } from "./device.mjs";
 import { startServer } from "./server.mjs";
 
@@ -14,6 +14,7 @@ before(async () => {
   await server.send("MKCOL", "/dav/home/Site%20photos");
   await server.put("Site photos/front.txt", "the front door");
 });
+afterEach(() => browser.closePages());
 after(() => Promise.all([server?.stop(), browser?.close()]));
 
 /** Opens `home` as a user. */
@@ -27,7 +28,7 @@ async function openHome(user, options) {
 
 const copied = (page) => page.evaluate(() => navigator.clipboard.readText());
 
-test("a link is made with one click, limited, and ended", async () => {
+test("a link can be created with one click, restricted and revoked", async () => {
   const page = await openHome(anna);
   await page
     .getByRole("button", { name: "Select Site photos" })
@@ -36,7 +37,7 @@ test("a link is made with one click, limited, and ended", async () => {
   await page.keyboard.press("s");
   const dialog = page.getByRole("dialog", { name: "Share “Site photos”" });
   await dialog.getByRole("switch").click();
-  await dialog.getByText("Link copied. It ends on").waitFor();
+  await dialog.getByText("Link copied. It expires on").waitFor();
   const link = await copied(page);
   assert.match(link, /^http:\/\/127\.0\.0\.1:\d+\/s\/\S{43}$/);
 
@@ -48,7 +49,7 @@ test("a link is made with one click, limited, and ended", async () => {
   await dialog.getByText("Password copied.").waitFor();
   const password = await copied(page);
   assert.match(password, /^[a-z]+-[a-z]+-\d\d$/);
-  await dialog.getByRole("combobox", { name: "Ends" }).selectOption("7");
+  await dialog.getByRole("combobox", { name: "Expires" }).selectOption("7");
   await assertAccessible(page);
 
   await guest.reload();
@@ -82,11 +83,11 @@ async function send(page, name) {
   await page.getByText("Link copied. It works for one download").waitFor();
   await page.locator("[aria-label='Copy link']:focus").waitFor();
   await assertAccessible(page);
-  await closeByKey(page);
+  await closeWithEscape(page);
   return copied(page);
 }
 
-test("Send makes a link that works for one download, and keeps the file", async () => {
+test("Send creates a link that works for one download, and keeps the file", async () => {
   await server.put("contract.txt", "signed");
   const page = await openHome(anna);
   const link = await send(page, "contract.txt");
@@ -99,7 +100,7 @@ test("Send makes a link that works for one download, and keeps the file", async 
   assertNoFaults(page);
 });
 
-test("a one-time link is listed and revoked apart from the file's ordinary link", async () => {
+test("a one-time link is listed and revoked separately from the file's ordinary link", async () => {
   await server.put("offer.txt");
   const page = await openHome(anna);
   const oneTime = await send(page, "offer.txt");
@@ -107,9 +108,9 @@ test("a one-time link is listed and revoked apart from the file's ordinary link"
   await page.getByRole("menuitem", { name: "Share" }).click();
   await page.getByText("a link with a download limit still works").waitFor();
   await page.getByRole("switch", { checked: false }).click();
-  await page.getByText("Link copied. It ends on").waitFor();
+  await page.getByText("Link copied. It expires on").waitFor();
   const ordinary = await copied(page);
-  await closeByKey(page);
+  await closeWithEscape(page);
 
   await page.getByRole("link", { name: "Links I shared" }).click();
   const row = page.getByRole("listitem").filter({ hasText: "1 download left" });
@@ -120,7 +121,7 @@ test("a one-time link is listed and revoked apart from the file's ordinary link"
   assertNoFaults(page);
 });
 
-test("the button above a list shares what is selected, and else the folder", async () => {
+test("the Share button shares the selection, or the folder if nothing is selected", async () => {
   await server.put("menu.txt");
   const page = await openHome(anna);
   const share = page.getByRole("button", { name: "Share", exact: true });
@@ -134,15 +135,15 @@ test("the button above a list shares what is selected, and else the folder", asy
   assertNoFaults(page);
 });
 
-test("someone without an account joins a new project by a link", async () => {
+test("someone without an account joins a new project through an invitation link", async () => {
   const page = await openHome(anna);
   await page.getByRole("button", { name: "New project" }).click();
   await page.getByLabel("Name").fill("Rowing club");
-  await page.getByRole("button", { name: "Make project" }).click();
+  await page.getByRole("button", { name: "Create project" }).click();
   await page.getByRole("heading", { level: 1, name: "Rowing club" }).waitFor();
   await page.getByRole("button", { name: "Share" }).click();
   await page.getByRole("button", { name: "Invite someone to Rowing club" }).click();
-  await page.getByRole("combobox", { name: "They" }).selectOption("viewer");
+  await page.getByRole("combobox", { name: "Role" }).selectOption("viewer");
   await assertAccessible(page);
   await page.getByRole("button", { name: "Copy invitation link" }).click();
   await page.getByText("Link copied.").waitFor();
@@ -157,15 +158,15 @@ test("someone without an account joins a new project by a link", async () => {
   await guest.getByRole("heading", { level: 1, name: "Rowing club" }).waitFor();
   assert.equal(await guest.getByRole("button", { name: "Share" }).count(), 0, "a viewer shares nothing");
 
-  await page.getByLabel("Name of a user").fill("adm");
-  await page.getByLabel("Name of a user").fill("admin");
+  await page.getByLabel("User name").fill("adm");
+  await page.getByLabel("User name").fill("admin");
   await page.getByRole("dialog").getByRole("button", { name: "Add" }).click();
-  await page.getByText("admin is in the project now.").waitFor();
+  await page.getByText("admin was added to the project.").waitFor();
   guest.faults = guest.faults.filter((fault) => !fault.includes(server.url));
   [page, guest].forEach(assertNoFaults);
 });
 
-test("stars lead back to a file that was renamed", async () => {
+test("a star follows a renamed file", async () => {
   const page = await openHome(anna);
   await page.getByRole("link", { name: "Site photos" }).click({ button: "right" });
   await page.getByRole("menuitem", { name: "Add star" }).click();

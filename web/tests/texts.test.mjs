@@ -1,4 +1,4 @@
-// Texts are edited: with a lock, beside other users and programs, and without a connection.
+// Editing text files: locking, concurrent users and applications, and offline edits.
 
 import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
@@ -44,14 +44,14 @@ async function until(read, expected) {
 
 const contains = (name, text) => until(async () => String(await bytes(name)), text);
 
-/** Ends a page. Browsers report each refused request; `refusals` are those that the flow provokes. */
+/** Closes a page. Browsers log every rejected request, and `refusals` are the ones that the test expects. */
 async function end(page, refusals) {
   if (refusals) page.faults = page.faults.filter((fault) => !refusals.test(fault));
   assertNoFaults(page);
   await page.context().close();
 }
 
-test("a new text is saved by itself, and locked while it is edited", async () => {
+test("a new text file is saved automatically, and locked while it is edited", async () => {
   const page = await browser.open(server.url);
   await logIn(page, anna);
   await page.getByRole("button", { name: "Add", exact: true }).click();
@@ -60,7 +60,7 @@ test("a new text is saved by itself, and locked while it is edited", async () =>
   await page.keyboard.press("Enter");
   await page.locator("textarea:focus").waitFor();
   assert.equal(await locker("list.txt"), null);
-  // These keys mean something else outside of the text.
+  // These keys are shortcuts outside the editor.
   await page.keyboard.type("i / milk");
   await page.keyboard.press("ArrowLeft");
   await page.keyboard.press("Delete");
@@ -76,7 +76,7 @@ test("a new text is saved by itself, and locked while it is edited", async () =>
   await end(page);
 });
 
-test("a second user watches, or makes a copy", async () => {
+test("a second user can watch or make a copy", async () => {
   await server.put("plan.txt", "one");
   const [first, second] = [await open(anna, "plan.txt"), await open(ben, "plan.txt", { size: "phone" })];
   await append(first, " two");
@@ -98,10 +98,10 @@ test("a second user watches, or makes a copy", async () => {
   await end(second, /status of 423/);
 });
 
-test("a lost race keeps both texts", async () => {
+test("losing a save race keeps both versions", async () => {
   await server.put("race.txt", "start");
   const page = await open(anna, "race.txt", { hasWorker: false });
-  // Another program of the same user is not bound by the lock. It comes at the last moment.
+  // Another application of the same user ignores the lock, and writes at the last moment.
   const race = async (route) => {
     await server.send("PUT", "/dav/home/race.txt", { body: "from the laptop", by: anna });
     await route.continue();
@@ -114,7 +114,7 @@ test("a lost race keeps both texts", async () => {
   await end(page, /status of 412/);
 });
 
-test("nothing typed is lost with the connection, an answer, the session or the page", async () => {
+test("edits survive losing the connection, a response, the session or the page", async () => {
   await server.put("diary.txt", "0");
   const page = await open(ben, "diary.txt");
   const context = page.context();
@@ -132,7 +132,12 @@ test("nothing typed is lost with the connection, an answer, the session or the p
   await contains("diary.txt", "012");
   await saved(page);
 
-  await context.clearCookies();
+  // The session expires during the save. Any earlier, and the login dialog could appear before the typing.
+  await routeFirst(page, "**/api/tus*", async (route) => {
+    await context.clearCookies();
+    const headers = { ...route.request().headers(), cookie: "" };
+    await route.fulfill({ response: await route.fetch({ headers }) });
+  });
   await append(page, "3");
   await page.getByLabel("Password").fill(ben.password);
   await page.getByRole("button", { name: "Log in" }).click();
@@ -151,11 +156,11 @@ test("nothing typed is lost with the connection, an answer, the session or the p
   await contains("diary.txt", "01234");
   await until(() => next.evaluate(() => Object.keys(localStorage).join().includes("draft")), false);
   await assert.rejects(bytes("diary (2).txt"), /: 404 /);
-  // The save whose answer was lost is sent again, and refused.
+  // The save whose response was lost is retried, and rejected.
   await end(page, /net::ERR_|status of (401|412)/);
 });
 
-test("a text that the server refuses can be downloaded", async () => {
+test("text that the server rejects can be downloaded", async () => {
   await server.put("last.txt", "bye");
   const page = await open(await server.addUser("cleo"), "last.txt");
   await append(page, "!");
@@ -173,14 +178,14 @@ test("a text that the server refuses can be downloaded", async () => {
   await end(page, /net::ERR_|status of 403/);
 });
 
-test("line ends, marks and other encodings stay as they are", async () => {
+test("line endings, byte order marks and other encodings are preserved", async () => {
   await server.put("windows.txt", "\ufeffa\r\nb");
   const page = await open(anna, "windows.txt");
   await append(page, "\nä");
   await contains("windows.txt", "\ufeffa\r\nb\r\nä");
   await saved(page);
 
-  // More than a batch of changes takes.
+  // Larger than a batch of changes allows.
   const long = `${"x".repeat(999)}\n`.repeat(1900);
   await server.put("long.txt", long);
   await page.goto(`${server.url}/p/home?open=long.txt`);
@@ -202,11 +207,11 @@ test("line ends, marks and other encodings stay as they are", async () => {
   }
   await server.put("program", Buffer.from([127, 0, 1]));
   await page.goto(`${server.url}/p/home?open=program`);
-  await page.getByText("There is no preview.").waitFor();
+  await page.getByText("No preview available.").waitFor();
   await end(page);
 });
 
-test("viewers read, and get no editor", async () => {
+test("viewers can read but not edit", async () => {
   await server.put("rules.txt", "read me");
   const page = await open(await server.addUser("vic", "viewer"), "rules.txt");
   assert.deepEqual([await page.field.inputValue(), await page.field.isEditable()], ["read me", false]);

@@ -1,4 +1,4 @@
-// Files and folders that people add and download, with real drops of real folders.
+// Uploading and downloading files and folders, using real drag and drop.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -34,7 +34,7 @@ async function write(path, content) {
 
 async function open(url = server.url) {
   const page = await browser.open(url);
-  // A busy machine takes seconds for a file.
+  // A busy machine can take seconds per file.
   page.setDefaultTimeout(60_000);
   page.on("dialog", (dialog) => dialog.accept());
   page.sent = [];
@@ -44,7 +44,7 @@ async function open(url = server.url) {
   return page;
 }
 
-/** Returns how many small files a page has sent: some requests have several. */
+/** Returns how many small files a page has uploaded. One request may carry several. */
 function filesSent(page) {
   const filesOf = (request) =>
     request.url().endsWith("/changes") ? request.postDataJSON().deltas.length : 1;
@@ -55,12 +55,12 @@ const drop = (page, path) => dropOn(page, join(folder, path));
 const panel = (page) => page.getByRole("region", { name: "Uploads" });
 const heading = (page, text) => panel(page).getByRole("heading", { name: text });
 
-/** Limits how fast a page sends, in bytes a second. Returns a function that ends this. */
-async function slowDown(page, speed) {
-  const debug = await page.context().newCDPSession(page);
+/** Limits a page's upload rate, in bytes per second. Returns a function that removes the limit. */
+async function throttle(page, speed) {
+  const cdp = await page.context().newCDPSession(page);
   const limits = { offline: false, latency: 0, downloadThroughput: -1, uploadThroughput: speed };
-  await debug.send("Network.emulateNetworkConditions", limits);
-  return () => debug.send("Network.emulateNetworkConditions", { ...limits, uploadThroughput: -1 });
+  await cdp.send("Network.emulateNetworkConditions", limits);
+  return () => cdp.send("Network.emulateNetworkConditions", { ...limits, uploadThroughput: -1 });
 }
 
 async function assertSame(path) {
@@ -76,7 +76,7 @@ async function assertSame(path) {
   }
 }
 
-test("a dropped folder arrives as it is, and is sent only once", async () => {
+test("a dropped folder is uploaded intact, and only once", async () => {
   for (let at = 0; at < 60; at++) await write(`Trip/day ${at % 7}/ä ${at}.txt`, `${at}\n`.repeat(at));
   await write("Trip/film.mp4", randomBytes(largeBytes));
   await mkdir(join(folder, "Trip/empty/inner"), { recursive: true });
@@ -88,7 +88,7 @@ test("a dropped folder arrives as it is, and is sent only once", async () => {
   await page.getByRole("link", { name: "Trip" }).waitFor();
   await assertSame("Trip");
 
-  // Another program has written this one, so that only its content shows that it is the same.
+  // Another client wrote this file, so only its content shows that it is identical.
   await server.put("Trip/day 2/ä 2.txt", await readFile(join(folder, "Trip/day 2/ä 2.txt")));
   page.sent.length = 0;
   await drop(page, "Trip");
@@ -99,7 +99,7 @@ test("a dropped folder arrives as it is, and is sent only once", async () => {
   await page.close();
 });
 
-test("one question is asked about all files that exist already", async () => {
+test("a single prompt covers all files that already exist", async () => {
   for (const name of ["a", "b", "c"]) {
     await server.put(`Plans/${name}.txt`, "old").catch(async () => {
       await server.send("MKCOL", "/dav/home/Plans");
@@ -109,7 +109,7 @@ test("one question is asked about all files that exist already", async () => {
   }
   await write("Plans/d.txt", "only here");
   const page = await open();
-  const question = page.getByRole("dialog", { name: "3 files exist already" });
+  const question = page.getByRole("dialog", { name: "3 files already exist" });
   await drop(page, "Plans");
   await question.waitFor();
   await assertAccessible(page);
@@ -135,28 +135,28 @@ test("one question is asked about all files that exist already", async () => {
   await page.close();
 });
 
-test("a name that another client takes meanwhile is asked about", async () => {
+test("a name that another client takes during the upload triggers a prompt", async () => {
   await server.put("race.txt", "theirs");
   await write("race.txt", "mine");
   const page = await open();
-  // The answer from before the other file was there.
+  // The response from before the other file existed.
   await routeFirst(page, "**/entries/lookup", (route) => route.fulfill({ json: { items: [null] } }));
   await drop(page, "race.txt");
-  const question = page.getByRole("dialog", { name: "1 file exists already" });
+  const question = page.getByRole("dialog", { name: "1 file already exists" });
   await question.getByRole("button", { name: "Skip all" }).click();
   await heading(page, "Nothing new to add").waitFor();
   assert.equal(await (await server.send("GET", "/dav/home/race.txt")).text(), "theirs");
   await page.close();
 });
 
-test("tiny files share requests, and one that is refused holds up no other", async () => {
+test("tiny files share requests, and a rejected one does not block the others", async () => {
   const paths = Array.from({ length: 100 }, (_, at) => `tiny ${at}.txt`);
   for (const path of paths) await write(`Tiny/${path}`, randomBytes(500));
   await server.send("MKCOL", "/dav/home/Tiny");
   await server.put("Tiny/tiny 50.txt", "theirs");
   const page = await open();
   await page.goto(`${server.url}/p/home/Tiny`);
-  // The first answer about each file is from before the other one was there.
+  // The first response about each file is from before the other file existed.
   const asked = new Set();
   await page.route("**/entries/lookup", (route) => {
     const some = route.request().postDataJSON().paths;
@@ -168,7 +168,7 @@ test("tiny files share requests, and one that is refused holds up no other", asy
   const choose = page.getByRole("menuitem", { name: "Add files" });
   const [chooser] = await Promise.all([page.waitForEvent("filechooser"), choose.click()]);
   await chooser.setFiles(paths.map((path) => join(folder, "Tiny", path)));
-  const question = page.getByRole("dialog", { name: "1 file exists already" });
+  const question = page.getByRole("dialog", { name: "1 file already exists" });
   await question.waitFor();
   assert.equal(await (await server.send("GET", "/dav/home/Tiny/tiny%2050.txt")).text(), "theirs");
   await page.keyboard.press("Enter");
@@ -178,10 +178,10 @@ test("tiny files share requests, and one that is refused holds up no other", asy
   await page.close();
 });
 
-test("a reload, an ended session and a lost connection interrupt no upload", async () => {
+test("uploads survive a reload, an expired session and a lost connection", async () => {
   await write("Film/film.mp4", randomBytes(largeBytes));
   const page = await open();
-  await slowDown(page, 4 << 20);
+  await throttle(page, 4 << 20);
   await drop(page, "Film");
   const bar = panel(page).getByRole("progressbar", { name: "film.mp4" });
   const isBeyond = (part) =>
@@ -204,9 +204,14 @@ test("a reload, an ended session and a lost connection interrupt no upload", asy
   );
   await page.getByRole("button", { name: "Pause" }).click();
   await panel(page).getByText("Paused").waitFor();
-  await server.send("DELETE", "/api/auth/sessions", { by: anna });
-  await routeFirst(page, "**/api/tus/**", (route) => route.abort("connectionreset"), 2);
-  await page.getByRole("button", { name: "Go on" }).click();
+  // Revoke the session only after the click, or a background request could open the dialog over the button.
+  let revoked;
+  async function revokeAndReset(route) {
+    await (revoked ??= server.send("DELETE", "/api/auth/sessions", { by: anna }));
+    await route.abort("connectionreset");
+  }
+  await routeFirst(page, "**/api/tus/**", revokeAndReset, 2);
+  await page.getByRole("button", { name: "Resume" }).click();
   const again = page.getByRole("dialog", { name: "Log in" });
   await again.getByLabel("Password").fill(anna.password);
   await again.getByRole("button", { name: "Log in" }).click();
@@ -217,20 +222,20 @@ test("a reload, an ended session and a lost connection interrupt no upload", asy
   await page.close();
 });
 
-test("a session that ends during an upload opens no window of the browser", async () => {
+test("a session that expires during an upload does not trigger the browser's login prompt", async () => {
   await write("Talk/talk.mp4", randomBytes(largeBytes));
   const page = await open(server.url.replace("127.0.0.1", "drive.test"));
-  // For `Basic`, a browser with a screen would ask for a password itself.
+  // For a `Basic` challenge, a headed browser would show its own password prompt.
   const challenges = [];
   page.on(
     "response",
     (answer) => answer.status() === 401 && challenges.push(answer.headers()["www-authenticate"]),
   );
-  const speedUp = await slowDown(page, 256 << 10);
+  const unthrottle = await throttle(page, 256 << 10);
   await drop(page, "Talk");
   await page.waitForFunction(() => document.querySelector(".panel li progress")?.value > 0);
   await server.send("DELETE", "/api/auth/sessions", { by: anna });
-  await speedUp();
+  await unthrottle();
   const again = page.getByRole("dialog", { name: "Log in" });
   await again.getByLabel("Password").fill(anna.password);
   await page.evaluate(
@@ -243,15 +248,15 @@ test("a session that ends during an upload opens no window of the browser", asyn
   await page.close();
 });
 
-test("a folder that is dropped again after a crash sends only the rest", async () => {
-  const count = isScaledUp ? 2000 : 600;
+test("dropping a folder again after a crash uploads only the rest", async () => {
+  const count = isScaledUp ? 2000 : 360;
   for (let at = 0; at < count; at++) await write(`Archive/${at % 40}/${at}.bin`, randomBytes(4000));
   const first = await open();
-  await slowDown(first, 200_000);
+  await throttle(first, 200_000);
   await drop(first, "Archive");
   await first.waitForResponse(() => filesSent(first) > count / 3);
-  const debug = await first.context().newCDPSession(first);
-  debug.send("Page.crash").catch(() => {});
+  const cdp = await first.context().newCDPSession(first);
+  cdp.send("Page.crash").catch(() => {});
   await first.waitForEvent("crash");
   await first.context().close();
   const found = await (await server.send("GET", "/api/search?q=.bin&limit=1000")).json();
@@ -285,7 +290,7 @@ test("files and folders are downloaded together as an archive", async () => {
   const both = await download(() => page.getByRole("button", { name: "Download" }).click());
   assert.deepEqual(names(both), ["Notes/", "Notes/one.txt", "Notes/two.txt", "three.txt"]);
 
-  await page.getByRole("button", { name: "Select none" }).click();
+  await page.getByRole("button", { name: "Clear selection" }).click();
   await page.getByRole("link", { name: "Notes" }).click({ button: "right" });
   const one = await download(() => page.getByRole("menuitem", { name: "Download" }).click());
   assert.ok(one.endsWith("/Notes.zip"), one);

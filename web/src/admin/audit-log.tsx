@@ -1,42 +1,27 @@
-// Who changed users, devices, projects and links. The newest is first.
+// The audit log: who changed users, devices, projects and links, newest first.
 
 import { For, Show, createSignal, onMount } from "solid-js";
-import { call } from "../api/call";
-import type { Page, Project, Schemas } from "../api/types";
-import { exactly, moment } from "../format";
-import { Card } from "../parts/card";
-import { attempt } from "../parts/messages";
-import { words } from "../words";
+import { api } from "../api/client";
+import type { Project, Schemas } from "../api/types";
+import { formatExactTime, formatDateTime } from "../format";
+import { Card } from "../components/card";
+import { attempt } from "../components/toasts";
+import { featureTexts } from "../i18n";
 import { eventName } from "./events";
 
-type Event = Schemas["Event"];
+type AuditEvent = Schemas["Event"];
 
-const pageSize = 50;
+const PAGE_SIZE = 50;
 
-const texts = words({
-  en: {
-    title: "Who changed what",
-    more: "Earlier",
-    failed: "refused",
-    from: (address: string) => `from ${address}`,
-    others: (n: number) => `and ${n} more like it`,
-  },
-  de: {
-    title: "Wer was geändert hat",
-    more: "Frühere",
-    failed: "abgelehnt",
-    from: (address) => `von ${address}`,
-    others: (n) => `und ${n} weitere`,
-  },
-});
+const texts = () => featureTexts().admin.auditLog;
 
-export function LogCard(props: { projects: Project[] }) {
-  const [events, setEvents] = createSignal<Event[]>([]);
+export function AuditLogCard(props: { projects: Project[] }) {
+  const [events, setEvents] = createSignal<AuditEvent[]>([]);
   const [cursor, setCursor] = createSignal<string | null>(null);
   const load = () =>
     attempt(async () => {
-      const query = { limit: pageSize, cursor: cursor() ?? undefined };
-      const page = await call<Page<Event>>("GET", "/api/audit", { query });
+      const query = { limit: PAGE_SIZE, cursor: cursor() ?? undefined };
+      const page = await api.get("/api/audit", { query });
       setEvents([...events(), ...page.items]);
       setCursor(page.next_cursor);
     });
@@ -55,16 +40,16 @@ export function LogCard(props: { projects: Project[] }) {
   );
 }
 
-/** Of devices, sessions and links, the log has ids, which say nothing to people. */
-const id = /^[0-9a-f]{16}$/;
+/** The log identifies devices, sessions and links by IDs, which mean nothing to a reader. */
+const OPAQUE_ID = /^[0-9a-f]{16}$/;
 
-function EventRow(props: { event: Event; projects: Project[] }) {
-  const about = () => {
+function EventRow(props: { event: AuditEvent; projects: Project[] }) {
+  const subject = () => {
     const { object, project } = props.event;
-    const named = props.projects.find((one) => one.id === (project ?? object))?.name;
-    return named ?? (id.test(object) ? undefined : object);
+    const projectName = props.projects.find((candidate) => candidate.id === (project ?? object))?.name;
+    return projectName ?? (OPAQUE_ID.test(object) ? undefined : object);
   };
-  const facts = () => {
+  const details = () => {
     const { outcome, reason, settings, address, others } = props.event;
     return [
       outcome === "failure" && (reason ?? texts().failed),
@@ -78,10 +63,10 @@ function EventRow(props: { event: Event; projects: Project[] }) {
       <span class="grow">
         <span class="strong">{props.event.actor}</span> {eventName(props.event.event)}
         <br />
-        <small class="dim">{[about(), ...facts()].filter(Boolean).join(" · ")}</small>
+        <small class="muted">{[subject(), ...details()].filter(Boolean).join(" · ")}</small>
       </span>
-      <small class="dim num" title={exactly(props.event.time)}>
-        {moment(props.event.time)}
+      <small class="muted num" title={formatExactTime(props.event.time)}>
+        {formatDateTime(props.event.time)}
       </small>
     </li>
   );

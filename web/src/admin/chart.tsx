@@ -1,55 +1,58 @@
-// One number for each quarter of an hour of the last day, as bars.
+// A bar chart of the last 24 hours, with one bar per 15 minutes.
 
 import { Index } from "solid-js";
 import type { Schemas } from "../api/types";
-import { moment } from "../format";
-import { words } from "../words";
+import { formatDateTime } from "../format";
+import { featureTexts } from "../i18n";
 
 type Activity = Schemas["Activity"];
 
-/** The server has this many samples after a day. */
-const bars = 96;
-const height = 48;
+/** The number of samples the server collects in a day. */
+const BAR_COUNT = 96;
+const HEIGHT = 48;
 
-const texts = words({
-  en: { ago: "24 hours ago", now: "now", most: (most: string) => `up to ${most}` },
-  de: { ago: "vor 24 Stunden", now: "jetzt", most: (most) => `bis zu ${most}` },
-});
+const texts = () => featureTexts().admin.chart;
 
 interface ChartProps {
   title: string;
   activity: Activity[];
-  of: Exclude<keyof Activity, "until">;
-  shown: (value: number) => string;
+  metric: Exclude<keyof Activity, "until">;
+  format: (value: number) => string;
 }
 
 export function Chart(props: ChartProps) {
-  const values = () => props.activity.map((sample) => sample[props.of]);
-  const most = () => Math.max(...values());
-  // Space is a level; all others add up.
-  const whole = () => (props.of === "used" ? values().at(-1)! : values().reduce((sum, one) => sum + one));
-  const bar = (value: number) => value && Math.max(1.5, (value / most()) * height);
+  const values = () => props.activity.map((sample) => sample[props.metric]);
+  const max = () => Math.max(...values());
+  // Used space is a gauge. The other metrics are counters, so they are summed.
+  const summary = () =>
+    props.metric === "used" ? values().at(-1)! : values().reduce((sum, value) => sum + value);
+  const barHeight = (value: number) => value && Math.max(1.5, (value / max()) * HEIGHT);
   return (
-    <figure class="card chart" classList={{ faults: props.of === "errors" }}>
+    <figure class="card chart" classList={{ errors: props.metric === "errors" }}>
       <figcaption class="row">
-        <span class="grow dim">{props.title}</span>
-        <strong>{props.shown(whole())}</strong>
+        <span class="grow muted">{props.title}</span>
+        <strong>{props.format(summary())}</strong>
       </figcaption>
       <svg
-        viewBox={`0 0 ${bars} ${height}`}
+        viewBox={`0 0 ${BAR_COUNT} ${HEIGHT}`}
         preserveAspectRatio="none"
         role="img"
-        aria-label={texts().most(props.shown(most()))}
+        aria-label={texts().max(props.format(max()))}
       >
         <Index each={values()}>
-          {(value, at) => (
-            <rect x={bars - values().length + at} y={height - bar(value())} width="0.8" height={bar(value())}>
-              <title>{`${moment(props.activity[at]!.until)}: ${props.shown(value())}`}</title>
+          {(value, index) => (
+            <rect
+              x={BAR_COUNT - values().length + index}
+              y={HEIGHT - barHeight(value())}
+              width="0.8"
+              height={barHeight(value())}
+            >
+              <title>{`${formatDateTime(props.activity[index]!.until)}: ${props.format(value())}`}</title>
             </rect>
           )}
         </Index>
       </svg>
-      <p class="row small dim">
+      <p class="row small muted">
         <span class="grow">{texts().ago}</span>
         {texts().now}
       </p>

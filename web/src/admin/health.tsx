@@ -1,87 +1,48 @@
-// Shows that the server is well, or what to do.
+// Shows the server's health, and how to fix any problems.
 
 import { For, Show, createEffect, createResource, createSignal, onCleanup } from "solid-js";
-import { call } from "../api/call";
-import type { Page, Schedule, Schemas } from "../api/types";
-import { date, moment, number, size } from "../format";
-import { Card } from "../parts/card";
-import { Icon } from "../parts/icon";
-import { attempt } from "../parts/messages";
-import { words } from "../words";
+import { api } from "../api/client";
+import type { Schemas } from "../api/types";
+import { formatDate, formatDateTime, formatNumber, formatSize } from "../format";
+import { Card } from "../components/card";
+import { Icon } from "../components/icon";
+import { attempt } from "../components/toasts";
+import { featureTexts } from "../i18n";
 import { Chart } from "./chart";
 import { warnings, type Warning } from "./warnings";
 
 type Status = Schemas["ServerStatus"];
 
-/** The time between two looks at the server, and that while a check runs, in milliseconds. */
-const period = 30_000;
-const periodOfCheck = 1000;
+/** The polling intervals: normally, and while a scrub is running. */
+const POLL_MS = 30_000;
+const POLL_DURING_SCRUB_MS = 1000;
 
-const texts = words({
-  en: {
-    well: "All is well",
-    unwell: (n: number) => (n === 1 ? "One thing needs you" : `${n} things need you`),
-    since: (time: string) => `Running since ${time}`,
-    space: "Space",
-    free: (used: string, free: string) => `${used} of files, with deleted ones · ${free} free`,
-    check: "Check for damage",
-    never: "Not checked yet. A check reads every stored byte, while work goes on.",
-    checked: (time: string, bytes: string) => `Last check: ${time} · ${bytes} read`,
-    damaged: (n: number) => (n === 1 ? "1 file damaged" : `${n ? number(n) : "no"} files damaged`),
-    next: (day: string) => `Next check: ${day}`,
-    begin: "Check now and monthly",
-    now: "Check now",
-    running: "Checking …",
-    day: "The last 24 hours",
-    received: "Received",
-    sent: "Sent",
-    requests: "Requests",
-    errors: "Failed requests",
-    used: "Size of all files",
-  },
-  de: {
-    well: "Alles in Ordnung",
-    unwell: (n) => (n === 1 ? "Eine Sache braucht dich" : `${n} Dinge brauchen dich`),
-    since: (time) => `Läuft seit ${time}`,
-    space: "Platz",
-    free: (used, free) => `${used} Dateien, mit gelöschten · ${free} frei`,
-    check: "Auf Schäden prüfen",
-    never: "Noch nicht geprüft. Eine Prüfung liest jedes gespeicherte Byte, die Arbeit geht dabei weiter.",
-    checked: (time, bytes) => `Letzte Prüfung: ${time} · ${bytes} gelesen`,
-    damaged: (n) => (n === 1 ? "1 Datei beschädigt" : `${n ? number(n) : "keine"} Dateien beschädigt`),
-    next: (day) => `Nächste Prüfung: ${day}`,
-    begin: "Jetzt und monatlich prüfen",
-    now: "Jetzt prüfen",
-    running: "Prüfung läuft …",
-    day: "Die letzten 24 Stunden",
-    received: "Empfangen",
-    sent: "Gesendet",
-    requests: "Anfragen",
-    errors: "Gescheiterte Anfragen",
-    used: "Größe aller Dateien",
-  },
-});
+const texts = () => featureTexts().admin.health;
 
 async function load() {
-  // The schedule first: once it says that a check is over, the status has the result.
-  const { items } = await call<Page<Schedule>>("GET", "/api/sync/schedule/list", { query: { server: true } });
+  // Load the schedule first: if it says that a scrub has finished, the status loaded afterward is sure to
+  // include the result.
+  const { items } = await api.get("/api/schedules", { query: { server: true } });
   const schedule = items.find(({ task, enabled }) => task === "scrub" && enabled);
-  return { schedule, status: await call<Status>("GET", "/api/server/status") };
+  return { schedule, status: await api.get("/api/server/status") };
 }
 
 export function Health() {
-  const [known, { refetch }] = createResource(load);
-  /** The run before the one that was asked for here. The server takes some seconds to begin another one. */
-  const [before, setBefore] = createSignal<string>();
-  const lastRun = () => known.latest!.schedule?.last_run_at ?? "";
-  const isBusy = () => known.latest!.schedule?.running || before() === lastRun();
+  const [health, { refetch }] = createResource(load);
+  /**
+   * The time of the latest scrub when the user requested a new one. The server takes a few seconds to start
+   * the new scrub, so the page shows it as running until that time changes.
+   */
+  const [previousRun, setPreviousRun] = createSignal<string>();
+  const lastRun = () => health.latest!.schedule?.last_run_at ?? "";
+  const isBusy = () => health.latest!.schedule?.running || previousRun() === lastRun();
   createEffect(() => {
-    if (!known.latest) return;
-    const timer = setTimeout(refetch, isBusy() ? periodOfCheck : period);
+    if (!health.latest) return;
+    const timer = setTimeout(refetch, isBusy() ? POLL_DURING_SCRUB_MS : POLL_MS);
     onCleanup(() => clearTimeout(timer));
   });
 
-  const check = () =>
+  const startScrub = () =>
     attempt(async () => {
       const { timeZone } = Intl.DateTimeFormat().resolvedOptions();
       const monthly = {
@@ -89,22 +50,24 @@ export function Health() {
         day_of_month: 1,
         time_of_day: "03:00",
         time_zone: timeZone,
-      };
-      const body = { task: "scrub", ...monthly };
-      const { schedule_id } =
-        known.latest!.schedule ?? (await call<Schedule>("POST", "/api/sync/schedule/create", { body }));
-      await call("POST", `/api/sync/schedule/${schedule_id}/run`);
-      setBefore(lastRun());
+      } as const;
+      const body = { task: "scrub", ...monthly } as const;
+      const { id } = health.latest!.schedule ?? (await api.post("/api/schedules", { body }));
+      await api.post("/api/schedules/{id}/runs", { params: { id } });
+      setPreviousRun(lastRun());
       await refetch();
     });
 
   return (
-    <Show when={known.latest?.status}>
+    <Show when={health.latest?.status}>
       {(status) => (
         <>
-          <Verdict status={status()} />
+          <HealthSummary status={status()} />
           <div class="cols">
-            <Card title={texts().space} note={texts().free(size(status().used), size(status().available))}>
+            <Card
+              title={texts().space}
+              note={texts().free(formatSize(status().used), formatSize(status().available))}
+            >
               <li>
                 <progress
                   aria-label={texts().space}
@@ -115,13 +78,13 @@ export function Health() {
             </Card>
             <Card title={texts().check} note={lastCheck(status())}>
               <li>
-                <small class="grow dim">
-                  <Show when={!isBusy() && known.latest!.schedule?.next_run_at}>
-                    {(next) => texts().next(date(next()))}
+                <small class="grow muted">
+                  <Show when={!isBusy() && health.latest!.schedule?.next_run_at}>
+                    {(next) => <>{texts().next(formatDate(next()))}</>}
                   </Show>
                 </small>
-                <button class="btn" disabled={isBusy()} onClick={check}>
-                  {isBusy() ? texts().running : known.latest!.schedule ? texts().now : texts().begin}
+                <button class="btn" disabled={isBusy()} onClick={startScrub}>
+                  {isBusy() ? texts().running : health.latest!.schedule ? texts().now : texts().begin}
                 </button>
               </li>
             </Card>
@@ -129,12 +92,12 @@ export function Health() {
           <h2 class="card-title">{texts().day}</h2>
           <div class="charts">
             <For each={["received", "sent", "used", "requests", "errors"] as const}>
-              {(of) => (
+              {(metric) => (
                 <Chart
-                  title={texts()[of]}
+                  title={texts()[metric]}
                   activity={status().activity}
-                  of={of}
-                  shown={of === "requests" || of === "errors" ? number : size}
+                  metric={metric}
+                  format={metric === "requests" || metric === "errors" ? formatNumber : formatSize}
                 />
               )}
             </For>
@@ -147,41 +110,41 @@ export function Health() {
 
 function lastCheck({ last_scrub: last }: Status): string {
   if (!last) return texts().never;
-  const checked = texts().checked(moment(last.ended_at), size(last.checked));
+  const checked = texts().checked(formatDateTime(last.ended_at), formatSize(last.checked));
   return `${checked} · ${texts().damaged(last.damaged_files)}`;
 }
 
-function Verdict(props: { status: Status }) {
+function HealthSummary(props: { status: Status }) {
   const count = () => props.status.warnings.length;
   return (
-    <section class="card verdict" classList={{ unwell: count() > 0 }}>
+    <section class="card health-summary" classList={{ "has-warnings": count() > 0 }}>
       <header aria-live="polite">
         <Icon name={count() > 0 ? "warning" : "check"} />
-        <h2 class="grow">{count() > 0 ? texts().unwell(count()) : texts().well}</h2>
-        <small class="desk">{texts().since(moment(props.status.started_at))}</small>
+        <h2 class="grow">{count() > 0 ? texts().unhealthy(count()) : texts().healthy}</h2>
+        <small class="desktop-only">{texts().since(formatDateTime(props.status.started_at))}</small>
       </header>
       <ul>
         <For each={props.status.warnings}>
-          {(warning) => <Advice warning={warning} status={props.status} />}
+          {(warning) => <WarningRow warning={warning} status={props.status} />}
         </For>
       </ul>
     </section>
   );
 }
 
-function Advice(props: { warning: Warning; status: Status }) {
+function WarningRow(props: { warning: Warning; status: Status }) {
   const text = () => warnings()[props.warning];
   return (
     <li>
       <div class="grow">
         <p class="strong">{text()[0]}</p>
         <p>
-          {text()[1]
-            .split("`")
-            .map((part, at) => (at % 2 ? <code>{part}</code> : part))}
+          <For each={text()[1].split("`")}>
+            {(part, index) => <>{index() % 2 ? <code>{part}</code> : part}</>}
+          </For>
         </p>
         <For each={props.warning === "damaged_files" ? props.status.last_scrub?.damaged : []}>
-          {(path) => <p class="dim">{path}</p>}
+          {(path) => <p class="muted">{path}</p>}
         </For>
       </div>
     </li>

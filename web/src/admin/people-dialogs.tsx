@@ -1,93 +1,57 @@
-// The questions before an admin adds, changes or removes a user.
+// Dialogs for adding, changing and removing users.
 
 import { Show, createSignal, type JSX } from "solid-js";
-import { call } from "../api/call";
+import { api } from "../api/client";
 import type { Role, Schemas, User } from "../api/types";
-import { Copied } from "../parts/copied";
-import { Dialog } from "../parts/dialog";
-import { Field } from "../parts/field";
-import { Form } from "../parts/form";
-import { report } from "../parts/messages";
-import { Pick } from "../parts/pick";
-import { roles } from "../people/roles";
-import { words } from "../words";
-import { changeUser } from "./people";
+import { CopyField } from "../components/copy-field";
+import { Dialog } from "../components/dialog";
+import { Field } from "../components/field";
+import { Form } from "../components/form";
+import { showToast } from "../components/toasts";
+import { Select } from "../components/select";
+import { roleOptions } from "../people/roles";
+import { featureTexts } from "../i18n";
 
-export const gigabyte = 1_000_000_000;
+export const GIGABYTE = 1_000_000_000;
 
-const texts = words({
-  en: {
-    add: "Add someone",
-    name: "Name",
-    quota: "Space in GB, empty for no limit",
-    home: "In the project “home”",
-    none: "No access",
-    addIt: "Add",
-    password: (user: string) => `The password of ${user}`,
-    sendIt: "Nothing shows it again. Send it in a way that only they can read.",
-    passwordOf: "password",
-    space: (user: string) => `Space of ${user}`,
-    save: "Save",
-    newPassword: (user: string) => `New password for ${user}`,
-    newNote: "The server makes one. The present one ends, and so do all log-ins in browsers.",
-    make: "Make password",
-    devices: "Also remove all devices and app passwords",
-    remove: (user: string) => `Remove ${user}?`,
-    removeNote: "All access ends at once. Files in projects of other owners stay.",
-    removeIt: "Remove",
-    removed: (user: string) => `Removed ${user}`,
-  },
-  de: {
-    add: "Jemanden hinzufügen",
-    name: "Name",
-    quota: "Platz in GB, leer ohne Grenze",
-    home: "Im Projekt „home“",
-    none: "Kein Zugang",
-    addIt: "Hinzufügen",
-    password: (user) => `Das Passwort von ${user}`,
-    sendIt: "Nichts zeigt es noch einmal. Schick es so, dass niemand sonst es liest.",
-    passwordOf: "Passwort",
-    space: (user) => `Platz von ${user}`,
-    save: "Speichern",
-    newPassword: (user) => `Neues Passwort für ${user}`,
-    newNote: "Der Server macht eines. Das jetzige endet, und alle Anmeldungen in Browsern auch.",
-    make: "Passwort machen",
-    devices: "Auch alle Geräte und App-Passwörter entfernen",
-    remove: (user) => `${user} entfernen?`,
-    removeNote: "Jeder Zugang endet sofort. Dateien in Projekten anderer Besitzer bleiben.",
-    removeIt: "Entfernen",
-    removed: (user) => `${user} entfernt`,
-  },
-});
+const texts = () => featureTexts().admin.peopleDialogs;
 
 interface DialogProps {
   onClose: () => void;
   onChanged: () => void;
 }
 
-/** Returns the bytes of a field with gigabytes; null if it is empty. */
-export function bytesOf(text: string): number | null {
-  return text ? Math.round(Number(text) * gigabyte) : null;
+/** Converts an input in gigabytes to bytes. Returns null if the input is empty. */
+export function parseGigabytes(text: string): number | null {
+  return text ? Math.round(Number(text) * GIGABYTE) : null;
 }
 
-export function NewUser(props: DialogProps) {
+export async function changeUser(user: User, body: Schemas["UserChange"]) {
+  await api.patch("/api/users/{name}", { params: { name: user.name }, body });
+}
+
+export function NewUserDialog(props: DialogProps) {
   const [role, setRole] = createSignal<Role | "none">("editor");
-  const [made, setMade] = createSignal<Schemas["AddedUser"]>();
+  const [created, setCreated] = createSignal<Schemas["AddedUser"]>();
 
   async function add(field: (name: string) => string) {
+    const chosen = role();
     const body = {
       name: field("name").trim(),
-      quota: bytesOf(field("quota")),
-      role: role() === "none" ? null : role(),
+      quota: parseGigabytes(field("quota")),
+      role: chosen === "none" ? null : chosen,
     };
-    setMade(await call<Schemas["AddedUser"]>("POST", "/api/users", { body }));
+    setCreated(await api.post("/api/users", { body }));
     props.onChanged();
   }
 
   return (
     <Dialog title={texts().add} onClose={props.onClose}>
-      <Show when={made()} fallback={<Form button={texts().addIt} onSend={add} children={fields()} />}>
-        {(made) => <OnlyNow user={made().name} password={made().password!} />}
+      <Show
+        when={created()}
+        fallback={<Form submitLabel={texts().submit} onSubmit={add} children={fields()} />}
+      >
+        {(created) => <OneTimePassword user={created().name} password={created().password!} />}
       </Show>
     </Dialog>
   );
@@ -99,11 +63,11 @@ export function NewUser(props: DialogProps) {
         <Field label={texts().quota} name="quota" type="number" min="0" step="any" />
         <div class="row">
           <span class="grow">{texts().home}</span>
-          <Pick
+          <Select
             label={texts().home}
             value={role()}
-            options={[...roles(), ["none", texts().none]]}
-            onPick={setRole}
+            options={[...roleOptions(), ["none", texts().none]]}
+            onChange={setRole}
           />
         </div>
       </>
@@ -111,22 +75,22 @@ export function NewUser(props: DialogProps) {
   }
 }
 
-export function Quota(props: DialogProps & { user: User }) {
+export function QuotaDialog(props: DialogProps & { user: User }) {
   async function save(field: (name: string) => string) {
-    await changeUser(props.user, { quota: bytesOf(field("quota")) });
+    await changeUser(props.user, { quota: parseGigabytes(field("quota")) });
     props.onChanged();
     props.onClose();
   }
   return (
     <Dialog title={texts().space(props.user.name)} onClose={props.onClose}>
-      <Form button={texts().save} onSend={save}>
+      <Form submitLabel={texts().save} onSubmit={save}>
         <Field
           label={texts().quota}
           name="quota"
           type="number"
           min="0"
           step="any"
-          value={props.user.quota ? props.user.quota / gigabyte : ""}
+          value={props.user.quota ? props.user.quota / GIGABYTE : ""}
           autofocus
         />
       </Form>
@@ -134,20 +98,20 @@ export function Quota(props: DialogProps & { user: User }) {
   );
 }
 
-export function NewPassword(props: DialogProps & { user: User }) {
-  const [made, setMade] = createSignal<string>();
+export function ResetPasswordDialog(props: DialogProps & { user: User }) {
+  const [generated, setGenerated] = createSignal<string>();
 
-  async function make(field: (name: string) => string) {
-    const password = newPassword();
+  async function reset(field: (name: string) => string) {
+    const password = generatePassword();
     await changeUser(props.user, { password, end_tokens: field("devices") === "on" });
-    setMade(password);
+    setGenerated(password);
     props.onChanged();
   }
 
   return (
     <Dialog title={texts().newPassword(props.user.name)} onClose={props.onClose}>
-      <Show when={!made()}>
-        <Form button={texts().make} onSend={make}>
+      <Show when={!generated()}>
+        <Form submitLabel={texts().create} onSubmit={reset}>
           <p>{texts().newNote}</p>
           <label class="row">
             <input type="checkbox" name="devices" />
@@ -155,42 +119,44 @@ export function NewPassword(props: DialogProps & { user: User }) {
           </label>
         </Form>
       </Show>
-      <Show when={made()}>{(password) => <OnlyNow user={props.user.name} password={password()} />}</Show>
+      <Show when={generated()}>
+        {(password) => <OneTimePassword user={props.user.name} password={password()} />}
+      </Show>
     </Dialog>
   );
 }
 
-export function RemoveUser(props: DialogProps & { user: User }) {
+export function RemoveUserDialog(props: DialogProps & { user: User }) {
   async function remove() {
-    await call("DELETE", `/api/users/${encodeURIComponent(props.user.name)}`);
+    await api.delete("/api/users/{name}", { params: { name: props.user.name } });
     props.onChanged();
     props.onClose();
-    report(texts().removed(props.user.name));
+    showToast(texts().removed(props.user.name));
   }
   return (
     <Dialog title={texts().remove(props.user.name)} onClose={props.onClose}>
-      <Form button={texts().removeIt} onSend={remove}>
+      <Form submitLabel={texts().confirmRemove} onSubmit={remove}>
         <p>{texts().removeNote}</p>
       </Form>
     </Dialog>
   );
 }
 
-function OnlyNow(props: { user: string; password: string }) {
+function OneTimePassword(props: { user: string; password: string }) {
   return (
     <>
       <p>{texts().password(props.user)}</p>
-      <Copied label={texts().passwordOf} text={props.password} />
-      <small class="dim">{texts().sendIt}</small>
+      <CopyField label={texts().passwordOf} text={props.password} />
+      <small class="muted">{texts().sendHint}</small>
     </>
   );
 }
 
-/** Without letters and digits that look alike. */
-const letters = "abcdefghjkmnpqrstuvwxyz23456789_";
+/** Omits letters and digits that look alike. */
+const PASSWORD_ALPHABET = "abcdefghjkmnpqrstuvwxyz23456789_";
 
-/** Returns 20 random letters: 100 bits. */
-function newPassword(): string {
+/** Returns 20 random characters, which is 100 bits. */
+function generatePassword(): string {
   const random = crypto.getRandomValues(new Uint8Array(20));
-  return Array.from(random, (byte) => letters[byte % letters.length]).join("");
+  return Array.from(random, (byte) => PASSWORD_ALPHABET[byte % PASSWORD_ALPHABET.length]).join("");
 }

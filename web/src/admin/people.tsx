@@ -1,78 +1,39 @@
 import { For, Show, createResource } from "solid-js";
-import { call } from "../api/call";
-import type { Page, Schemas, User } from "../api/types";
-import { size } from "../format";
-import { Card } from "../parts/card";
-import { openDialog } from "../parts/dialog";
-import { Icon } from "../parts/icon";
-import { openMenu, type Command } from "../parts/menu";
-import { attempt, report } from "../parts/messages";
-import { Face } from "../people/face";
+import { api } from "../api/client";
+import type { Schemas, User } from "../api/types";
+import { formatSize } from "../format";
+import { Card } from "../components/card";
+import { openDialog } from "../components/dialog";
+import { Icon } from "../components/icon";
+import { openMenu, type Command } from "../components/menu";
+import { attempt, showToast } from "../components/toasts";
+import { Avatar } from "../people/avatar";
 import { me } from "../session/session";
-import { words } from "../words";
-import { NewPassword, NewUser, Quota, RemoveUser } from "./people-dialogs";
+import { featureTexts } from "../i18n";
+import {
+  changeUser,
+  ResetPasswordDialog,
+  NewUserDialog,
+  QuotaDialog,
+  RemoveUserDialog,
+} from "./people-dialogs";
 
 type Change = Schemas["UserChange"];
 
-const texts = words({
-  en: {
-    title: "People",
-    add: "Add",
-    admin: "Admin",
-    disabled: "Disabled",
-    leaving: "Being removed",
-    used: (used: string, quota?: string) => (quota ? `${used} of ${quota}` : used),
-    devices: (n: number) => (n === 1 ? "1 device or app password" : `${n} devices and app passwords`),
-    more: (user: string) => `Commands for ${user}`,
-    makeAdmin: "Make admin",
-    makeUser: "No longer admin",
-    quota: "Space",
-    password: "New password",
-    noCode: "Log in without a code",
-    noPasskeys: "Remove passkeys",
-    disable: "Disable",
-    enable: "Enable",
-    remove: "Remove",
-    changed: (user: string) => `Changed ${user}`,
-  },
-  de: {
-    title: "Leute",
-    add: "Hinzufügen",
-    admin: "Admin",
-    disabled: "Gesperrt",
-    leaving: "Wird entfernt",
-    used: (used, quota) => (quota ? `${used} von ${quota}` : used),
-    devices: (n) => (n === 1 ? "1 Gerät oder App-Passwort" : `${n} Geräte und App-Passwörter`),
-    more: (user) => `Befehle für ${user}`,
-    makeAdmin: "Zum Admin machen",
-    makeUser: "Nicht mehr Admin",
-    quota: "Platz",
-    password: "Neues Passwort",
-    noCode: "Ohne Code anmelden lassen",
-    noPasskeys: "Passkeys entfernen",
-    disable: "Sperren",
-    enable: "Entsperren",
-    remove: "Entfernen",
-    changed: (user) => `${user} geändert`,
-  },
-});
-
-export async function changeUser(user: User, body: Change) {
-  await call("PATCH", `/api/users/${encodeURIComponent(user.name)}`, { body });
-}
+const texts = () => featureTexts().admin.people;
 
 export function PeopleCard() {
   const [people, { refetch }] = createResource(async () => {
-    return (await call<Page<User>>("GET", "/api/users", { query: { limit: 1000 } })).items;
+    return (await api.get("/api/users", { query: { limit: 1000 } })).items;
   });
   const reload = () => void refetch();
   return (
     <Card
       title={texts().title}
-      side={
+      action={
         <button
           class="btn"
-          onClick={() => openDialog((close) => <NewUser onClose={close} onChanged={reload} />)}
+          onClick={() => openDialog((close) => <NewUserDialog onClose={close} onChanged={reload} />)}
         >
           <Icon name="add" />
           {texts().add}
@@ -85,17 +46,20 @@ export function PeopleCard() {
 }
 
 function PersonRow(props: { user: User; onChanged: () => void }) {
-  const facts = () => {
+  const details = () => {
     const { used, quota, tokens } = props.user;
-    return [texts().used(size(used), quota ? size(quota) : undefined), tokens > 0 && texts().devices(tokens)];
+    return [
+      texts().used(formatSize(used), quota ? formatSize(quota) : undefined),
+      tokens > 0 && texts().devices(tokens),
+    ];
   };
   return (
     <li>
-      <Face user={props.user.name} />
+      <Avatar user={props.user.name} />
       <span class="grow">
         <span class="strong">{props.user.name}</span>
         <br />
-        <small class="dim">{facts().filter(Boolean).join(" · ")}</small>
+        <small class="muted">{details().filter(Boolean).join(" · ")}</small>
       </span>
       <Show when={props.user.server_role === "admin"}>
         <span class="tag">{texts().admin}</span>
@@ -121,15 +85,15 @@ function commandsFor(user: User, onChanged: () => void): Command[] {
     attempt(async () => {
       await changeUser(user, body);
       onChanged();
-      report(texts().changed(user.name));
+      showToast(texts().changed(user.name));
     });
-  const ask = (Dialog: typeof Quota) => () =>
+  const open = (Dialog: typeof QuotaDialog) => () =>
     openDialog((close) => <Dialog user={user} onClose={close} onChanged={onChanged} />);
   const isAdmin = user.server_role === "admin";
   const isDisabled = user.state === "disabled";
-  const all: (Command | false)[] = [
-    { name: texts().quota, icon: "jar", run: ask(Quota) },
-    { name: texts().password, icon: "lock", run: ask(NewPassword) },
+  const allCommands: (Command | false)[] = [
+    { name: texts().quota, icon: "jar", run: open(QuotaDialog) },
+    { name: texts().password, icon: "lock", run: open(ResetPasswordDialog) },
     user.totp && { name: texts().noCode, icon: "phone", run: change({ end_totp: true }) },
     user.passkeys > 0 && { name: texts().noPasskeys, icon: "lock", run: change({ end_passkeys: true }) },
     {
@@ -142,9 +106,9 @@ function commandsFor(user: User, onChanged: () => void): Command[] {
       icon: isDisabled ? "play" : "pause",
       run: change({ disabled: !isDisabled }),
     },
-    { name: texts().remove, icon: "trash", isDangerous: true, run: ask(RemoveUser) },
+    { name: texts().remove, icon: "trash", isDangerous: true, run: open(RemoveUserDialog) },
   ];
-  // Admins change their own password in the settings.
-  const own = all.slice(0, 1);
-  return (user.name === me()!.user ? own : all).filter((command) => command !== false);
+  // Admins can change only the quota of their own account here. They change their password in the settings.
+  const selfCommands = allCommands.slice(0, 1);
+  return (user.name === me()!.user ? selfCommands : allCommands).filter((command) => command !== false);
 }

@@ -1,43 +1,18 @@
 import { For, Show } from "solid-js";
-import { call, ofProject } from "../api/call";
+import { api } from "../api/client";
 import type { Project } from "../api/types";
-import { number, size, until } from "../format";
-import { loadProjects } from "../frame/projects";
-import { Card } from "../parts/card";
-import { Dialog, openDialog } from "../parts/dialog";
-import { Field } from "../parts/field";
-import { Form } from "../parts/form";
-import { Icon } from "../parts/icon";
-import { attempt, report } from "../parts/messages";
-import { words } from "../words";
-import { bytesOf, gigabyte } from "./people-dialogs";
+import { formatSize, formatFutureDate } from "../format";
+import { loadProjects } from "../layout/projects";
+import { Card } from "../components/card";
+import { Dialog, openDialog } from "../components/dialog";
+import { Field } from "../components/field";
+import { Form } from "../components/form";
+import { Icon } from "../components/icon";
+import { attempt, showToast } from "../components/toasts";
+import { featureTexts } from "../i18n";
+import { parseGigabytes, GIGABYTE } from "./people-dialogs";
 
-const texts = words({
-  en: {
-    title: "Projects",
-    members: (n: number) => (n === 1 ? "1 member" : `${number(n)} members`),
-    used: (used: string, quota?: string) => (quota ? `${used} of ${quota}` : used),
-    pays: (user: string) => `${user} pays`,
-    space: (project: string) => `Space of ${project}`,
-    quota: "Space in GB, empty for no limit",
-    save: "Save",
-    purged: (time: string) => `Deleted, gone for good ${time}`,
-    restore: "Restore",
-    restored: (project: string) => `Restored ${project}`,
-  },
-  de: {
-    title: "Projekte",
-    members: (n) => (n === 1 ? "1 Mitglied" : `${number(n)} Mitglieder`),
-    used: (used, quota) => (quota ? `${used} von ${quota}` : used),
-    pays: (user) => `${user} zahlt`,
-    space: (project) => `Platz von ${project}`,
-    quota: "Platz in GB, leer ohne Grenze",
-    save: "Speichern",
-    purged: (time) => `Gelöscht, endgültig weg ${time}`,
-    restore: "Wiederherstellen",
-    restored: (project) => `${project} wiederhergestellt`,
-  },
-});
+const texts = () => featureTexts().admin.projects;
 
 export function ProjectsCard(props: { projects: Project[]; onChanged: () => void }) {
   return (
@@ -50,18 +25,18 @@ export function ProjectsCard(props: { projects: Project[]; onChanged: () => void
 }
 
 function ProjectRow(props: { project: Project; onChanged: () => void }) {
-  const facts = () => {
+  const details = () => {
     const { used, quota, members, payer } = props.project;
-    const space = texts().used(size(used), quota ? size(quota) : undefined);
+    const space = texts().used(formatSize(used), quota ? formatSize(quota) : undefined);
     return [space, texts().members(members), payer && texts().pays(payer)].filter(Boolean).join(" · ");
   };
 
   function restore() {
     attempt(async () => {
-      await call("POST", ofProject(props.project.id, "restore"));
+      await api.post("/api/projects/{project}/restore", { params: { project: props.project.id } });
       props.onChanged();
       await loadProjects();
-      report(texts().restored(props.project.name));
+      showToast(texts().restored(props.project.name));
     });
   }
 
@@ -71,8 +46,8 @@ function ProjectRow(props: { project: Project; onChanged: () => void }) {
       <span class="grow">
         <span class="strong">{props.project.name}</span>
         <br />
-        <small class="dim">
-          {props.project.purged_at ? texts().purged(until(props.project.purged_at)) : facts()}
+        <small class="muted">
+          {props.project.purged_at ? texts().purged(formatFutureDate(props.project.purged_at)) : details()}
         </small>
       </span>
       <Show
@@ -97,20 +72,23 @@ function ProjectRow(props: { project: Project; onChanged: () => void }) {
 
 function ProjectQuota(props: { project: Project; onChanged: () => void; onClose: () => void }) {
   async function save(field: (name: string) => string) {
-    await call("PATCH", ofProject(props.project.id), { body: { quota: bytesOf(field("quota")) } });
+    await api.patch("/api/projects/{project}", {
+      params: { project: props.project.id },
+      body: { quota: parseGigabytes(field("quota")) },
+    });
     props.onChanged();
     props.onClose();
   }
   return (
     <Dialog title={texts().space(props.project.name)} onClose={props.onClose}>
-      <Form button={texts().save} onSend={save}>
+      <Form submitLabel={texts().save} onSubmit={save}>
         <Field
           label={texts().quota}
           name="quota"
           type="number"
           min="0"
           step="any"
-          value={props.project.quota ? props.project.quota / gigabyte : ""}
+          value={props.project.quota ? props.project.quota / GIGABYTE : ""}
           autofocus
         />
       </Form>

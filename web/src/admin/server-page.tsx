@@ -1,41 +1,38 @@
-// For admins: who uses the server, what takes its space, who changed what, and whether it is well.
+// The admin page: users, storage, the audit log and server health.
 
 import { Show, createResource } from "solid-js";
-import { address, to } from "../address";
-import { call } from "../api/call";
-import type { Page, Project } from "../api/types";
+import { route, pageUrl } from "../router";
+import { api } from "../api/client";
+import type { Project } from "../api/types";
 import { server } from "../session/session";
-import { words } from "../words";
+import { featureTexts } from "../i18n";
 import { Health } from "./health";
-import { LogCard } from "./log";
+import { AuditLogCard } from "./audit-log";
 import { PeopleCard } from "./people";
 import { ProjectsCard } from "./projects";
 import "./server.css";
 
-const texts = words({
-  en: { title: "Server", people: "People and projects", health: "Health" },
-  de: { title: "Server", people: "Personen und Projekte", health: "Zustand" },
-});
+const texts = () => featureTexts().admin.page;
 
-/** Returns all projects, also deleted ones and those that the admin cannot open. */
+/** Returns all projects, including deleted ones and those the admin cannot open. */
 async function loadProjects(): Promise<Project[]> {
   const load = async (deleted?: boolean) =>
-    (await call<Page<Project>>("GET", "/api/projects", { query: { limit: 1000, deleted } })).items;
+    (await api.get("/api/projects", { query: { limit: 1000, deleted } })).items;
   return [...(await load()), ...(await load(true))];
 }
 
 export default function ServerPage() {
-  const isHealth = () => address().steps[1] === "health";
+  const isHealth = () => route().segments[1] === "health";
   return (
     <>
-      <header class="head">
+      <header class="page-header">
         <div class="bar">
           <h1 class="grow">{texts().title}</h1>
-          <p class="small dim">{`${server()!.name} ${server()!.version}`}</p>
+          <p class="small muted">{`${server()!.name} ${server()!.version}`}</p>
         </div>
-        <nav class="row parts" aria-label={texts().title}>
-          <PartLink href={to("server")} isHere={!isHealth()} name={texts().people} />
-          <PartLink href={to("server", "health")} isHere={isHealth()} name={texts().health} />
+        <nav class="row page-tabs" aria-label={texts().title}>
+          <TabLink href={pageUrl("server")} isCurrent={!isHealth()} name={texts().people} />
+          <TabLink href={pageUrl("server", "health")} isCurrent={isHealth()} name={texts().health} />
         </nav>
       </header>
       <div class="body">
@@ -47,9 +44,14 @@ export default function ServerPage() {
   );
 }
 
-function PartLink(props: { href: string; isHere: boolean; name: string }) {
+function TabLink(props: { href: string; isCurrent: boolean; name: string }) {
   return (
-    <a class="nav" classList={{ on: props.isHere }} aria-current={props.isHere && "page"} href={props.href}>
+    <a
+      class="nav"
+      classList={{ on: props.isCurrent }}
+      aria-current={props.isCurrent && "page"}
+      href={props.href}
+    >
       {props.name}
     </a>
   );
@@ -57,14 +59,14 @@ function PartLink(props: { href: string; isHere: boolean; name: string }) {
 
 function PeopleAndProjects() {
   const [projects, { refetch }] = createResource(loadProjects);
-  const all = () => projects.latest ?? [];
+  const allProjects = () => projects.latest ?? [];
   return (
     <div class="cols">
       <div class="stack">
         <PeopleCard />
-        <ProjectsCard projects={all()} onChanged={() => void refetch()} />
+        <ProjectsCard projects={allProjects()} onChanged={() => void refetch()} />
       </div>
-      <LogCard projects={all()} />
+      <AuditLogCard projects={allProjects()} />
     </div>
   );
 }

@@ -1,14 +1,14 @@
-// Follows what happens in all projects that the user can see. After a lost connection, pages load what they
-// show again, so nothing has to be remembered here.
+// Subscribes to file events in all projects that the user can see. After a reconnect, pages reload their data,
+// so missed events never have to be replayed.
 
 import { createSignal } from "solid-js";
-import { base } from "../address";
+import { basePath } from "../router";
 import type { Entry } from "./types";
 
 /** Something that happened to a file or folder. */
 export interface FileEvent {
   type: "file_added" | "file_updated" | "file_deleted" | "file_renamed" | string;
-  /** The id of the project. */
+  /** The project ID. */
   project: string;
   path: string | null;
   old_path: string | null;
@@ -16,27 +16,30 @@ export interface FileEvent {
   by: { user: string | null; device: string | null } | null;
 }
 
-/** Learns of events. `null` means that some may be missing, so that pages have to load all again. */
+/** `null` means that events may have been missed, so the listener has to reload its data. */
 type Listener = (events: FileEvent[] | null) => void;
 
-const retryMin = 500;
-const retryMax = 30_000;
-/** How long the first page waits for the events, in milliseconds. */
-const patience = 1000;
+const MIN_RETRY_MS = 500;
+const MAX_RETRY_MS = 30_000;
+/** How long the app waits at startup for the socket to open. */
+const CONNECT_TIMEOUT_MS = 1000;
 
 const listeners = new Set<Listener>();
 const [isOnline, setOnline] = createSignal(true);
 /** False while the server cannot be reached. */
 export { isOnline };
 let isLive = false;
-/** True if pages may have loaded something while no events arrived. */
-let isBehind = false;
+/** True if pages may have loaded data while the socket was closed. */
+let mayHaveMissedEvents = false;
 
 let socket: WebSocket | undefined;
-let wait = retryMin;
+let retryDelay = MIN_RETRY_MS;
 
-addEventListener("offline", checkConnection);
-addEventListener("online", () => wait > retryMin && open());
+/** Reacts immediately when the browser goes offline or comes back online. */
+export function watchNetwork() {
+  addEventListener("offline", checkConnection);
+  addEventListener("online", () => retryDelay > MIN_RETRY_MS && open());
+}
 
 /** Calls `listener` for each event until the returned function is called. */
 export function onEvents(listener: Listener): () => void {
@@ -44,27 +47,27 @@ export function onEvents(listener: Listener): () => void {
   return () => listeners.delete(listener);
 }
 
-/** Begins to follow the events. Resolves when they arrive, or when pages should no longer wait for that. */
+/** Opens the socket. Resolves when it has opened or failed, or after a timeout. */
 export async function connect() {
   if (isLive) return;
   await new Promise((resolve) => {
     const opened = open();
     for (const outcome of ["open", "close"]) opened.addEventListener(outcome, resolve);
-    setTimeout(resolve, patience);
+    setTimeout(resolve, CONNECT_TIMEOUT_MS);
   });
-  isBehind ||= !isLive;
+  mayHaveMissedEvents ||= !isLive;
 }
 
 function open(): WebSocket {
   if (socket) return socket;
-  const opened = new WebSocket(`${location.origin.replace(/^http/, "ws")}${base}/api/events`);
+  const opened = new WebSocket(`${location.origin.replace(/^http/, "ws")}${basePath}/api/events`);
   socket = opened;
   opened.onopen = () => {
-    wait = retryMin;
+    retryDelay = MIN_RETRY_MS;
     isLive = true;
     setOnline(true);
-    if (isBehind) notify(null);
-    isBehind = false;
+    if (mayHaveMissedEvents) notify(null);
+    mayHaveMissedEvents = false;
   };
   opened.onmessage = ({ data }) => {
     const message = JSON.parse(data);
@@ -72,37 +75,45 @@ function open(): WebSocket {
   };
   opened.onclose = () => {
     if (socket !== opened) return;
-    connectLater();
+    reconnectLater();
     void checkConnection();
   };
   return opened;
 }
 
-/** Finds out whether the server can be reached. Some proxies pass no WebSockets. */
+/**
+ * Updates `isOnline`. A closed socket does not mean that the server is unreachable, because some proxies do
+ * not forward WebSockets.
+ */
 export async function checkConnection() {
-  const health = await fetch(`${base}/healthz`).catch(() => undefined);
-  // A socket notices a lost network only after minutes.
-  if (!setOnline(Boolean(health?.ok)) && socket) connectLater();
+  const health = await fetch(`${basePath}/healthz`).catch(() => undefined);
+  // A socket can take minutes to notice that the network is gone.
+  if (!setOnline(Boolean(health?.ok)) && socket) reconnectLater();
 }
 
-function connectLater() {
+function reconnectLater() {
   disconnect();
   isLive = false;
-  isBehind = true;
-  setTimeout(open, wait * (0.5 + Math.random() / 2));
-  wait = Math.min(wait * 2, retryMax);
+  mayHaveMissedEvents = true;
+  setTimeout(open, retryDelay * (0.5 + Math.random() / 2));
+  retryDelay = Math.min(retryDelay * 2, MAX_RETRY_MS);
 }
 
-/** Loads what is shown again after a change by this page, unless its events arrive anyway. */
+/** Reloads the visible data after this page has made a change, unless events will report the change. */
 export function refresh() {
   if (!isLive) notify(null);
 }
 
-/** Ends this after a log-out. */
+/** Reloads the visible data after a large change, whose events can arrive many seconds after its response. */
+export function refreshNow() {
+  notify(null);
+}
+
+/** Closes the socket without reconnecting. */
 export function disconnect() {
-  const last = socket;
+  const previous = socket;
   socket = undefined;
-  last?.close();
+  previous?.close();
 }
 
 function notify(events: FileEvent[] | null) {

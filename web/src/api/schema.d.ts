@@ -13,7 +13,7 @@ export interface paths {
         };
         /**
          * Lists who changed users, tokens and projects, newest first.
-         * @description Admins, and the owners of a project for what is about it.
+         * @description Admins, and project owners for their own projects.
          */
         get: operations["get_api_audit"];
         put?: never;
@@ -35,7 +35,7 @@ export interface paths {
         put?: never;
         /**
          * Returns a challenge, which a passkey can sign within 5 minutes.
-         * @description Anyone, also without logging in.
+         * @description Anyone, even without logging in.
          */
         post: operations["post_api_auth_challenge"];
         delete?: never;
@@ -52,8 +52,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Lists the log-ins at the provider that the caller has linked.
-         * @description Every user, with the password or in a session. Tokens are refused.
+         * Lists the provider identities that the caller has linked.
+         * @description Any user, with the password or a session. Tokens are rejected.
          */
         get: operations["get_api_auth_identities"];
         put?: never;
@@ -75,8 +75,8 @@ export interface paths {
         put?: never;
         post?: never;
         /**
-         * Unlinks one of them, and ends the sessions that began with it.
-         * @description Every user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are refused.
+         * Unlinks an identity, and revokes the sessions that were created with it.
+         * @description Any user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are rejected.
          */
         delete: operations["delete_api_auth_identities_id"];
         options?: never;
@@ -94,8 +94,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Makes a link that logs another browser in: once, within 10 minutes. The last one ends.
-         * @description Every user, with the password or in a session of the last 10 minutes. Tokens are refused.
+         * Creates a link that logs in another browser once, within 10 minutes. It replaces the previous link.
+         * @description Any user, with the password or a session created in the last 10 minutes. Tokens are rejected.
          */
         post: operations["post_api_auth_links"];
         delete?: never;
@@ -113,7 +113,7 @@ export interface paths {
         };
         /**
          * Returns whether a browser has logged in with the link.
-         * @description Every user, with the password or in a session. Tokens are refused.
+         * @description Any user, with the password or a session. Tokens are rejected.
          */
         get: operations["get_api_auth_links_id"];
         put?: never;
@@ -134,8 +134,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Logs a browser in, which gets a cookie. The body has the password.
-         * @description Every user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are refused.
+         * Logs in a browser with the password in the body, and sets a session cookie.
+         * @description Any user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are rejected.
          */
         post: operations["post_api_auth_login"];
         delete?: never;
@@ -154,8 +154,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Logs a browser in with such a link.
-         * @description Anyone, also without logging in.
+         * Logs in a browser with a login link.
+         * @description Anyone, even without logging in.
          */
         post: operations["post_api_auth_login_link"];
         delete?: never;
@@ -174,8 +174,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Logs a browser in with a passkey.
-         * @description Anyone, also without logging in.
+         * Logs in a browser with a passkey.
+         * @description Anyone, even without logging in.
          */
         post: operations["post_api_auth_login_passkey"];
         delete?: never;
@@ -194,8 +194,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Ends the session of the browser that sends this.
-         * @description Every user, with the password or in a session. Tokens are refused.
+         * Logs out the current session.
+         * @description Any user, with the password or a session. Tokens are rejected.
          */
         post: operations["post_api_auth_logout"];
         delete?: never;
@@ -213,8 +213,8 @@ export interface paths {
         };
         get?: never;
         /**
-         * Sets whether the password needs a passkey beside it.
-         * @description Every user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are refused.
+         * Sets whether password logins also require a passkey.
+         * @description Any user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are rejected.
          */
         put: operations["put_api_auth_passkey_need"];
         post?: never;
@@ -234,8 +234,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Returns what a browser needs to make a passkey.
-         * @description Every user, with the password or in a session of the last 10 minutes. Tokens are refused.
+         * Returns the options that a browser needs to create a passkey.
+         * @description Any user, with the password or a session created in the last 10 minutes. Tokens are rejected.
          */
         post: operations["post_api_auth_passkey_options"];
         delete?: never;
@@ -252,14 +252,14 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Lists the passkeys of the caller.
-         * @description Every user, with the password or in a session. Tokens are refused.
+         * Lists the caller's passkeys.
+         * @description Any user, with the password or a session. Tokens are rejected.
          */
         get: operations["get_api_auth_passkeys"];
         put?: never;
         /**
-         * Adds a passkey that a browser has made.
-         * @description Every user, with the password or in a session of the last 10 minutes. Tokens are refused.
+         * Adds a passkey that a browser has created.
+         * @description Any user, with the password or a session created in the last 10 minutes. Tokens are rejected.
          */
         post: operations["post_api_auth_passkeys"];
         delete?: never;
@@ -279,15 +279,15 @@ export interface paths {
         put?: never;
         post?: never;
         /**
-         * Removes a passkey, and ends the sessions that began with it.
-         * @description Every user, with the password or in a session of the last 10 minutes. Tokens are refused.
+         * Removes a passkey, and revokes the sessions that were created with it.
+         * @description Any user, with the password or a session created in the last 10 minutes. Tokens are rejected.
          */
         delete: operations["delete_api_auth_passkeys_id"];
         options?: never;
         head?: never;
         /**
          * Renames a passkey.
-         * @description Every user, with the password or in a session. Tokens are refused.
+         * @description Any user, with the password or a session. Tokens are rejected.
          */
         patch: operations["patch_api_auth_passkeys_id"];
         trace?: never;
@@ -300,8 +300,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns the OpenID provider with which people can log in.
-         * @description Anyone, also without logging in.
+         * Returns the OpenID provider that users can log in with.
+         * @description Anyone, even without logging in.
          */
         get: operations["get_api_auth_provider"];
         put?: never;
@@ -320,15 +320,15 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Lists the browsers in which the caller is logged in.
-         * @description Every user, with the password or in a session. Tokens are refused.
+         * Lists the caller's browser sessions.
+         * @description Any user, with the password or a session. Tokens are rejected.
          */
         get: operations["get_api_auth_sessions"];
         put?: never;
         post?: never;
         /**
-         * Logs the caller out in all browsers.
-         * @description Every user, with the password or in a session. Tokens are refused.
+         * Revokes all of the caller's browser sessions.
+         * @description Any user, with the password or a session. Tokens are rejected.
          */
         delete: operations["delete_api_auth_sessions"];
         options?: never;
@@ -347,8 +347,8 @@ export interface paths {
         put?: never;
         post?: never;
         /**
-         * Logs the caller out in one browser.
-         * @description Every user, with the password or in a session. Tokens are refused.
+         * Revokes one of the caller's browser sessions.
+         * @description Any user, with the password or a session. Tokens are rejected.
          */
         delete: operations["delete_api_auth_sessions_id"];
         options?: never;
@@ -366,13 +366,13 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Makes a secret for an authenticator app, which counts after the first code.
-         * @description Every user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are refused.
+         * Generates a secret for an authenticator app. It takes effect once the first code is confirmed.
+         * @description Any user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are rejected.
          */
         post: operations["post_api_auth_totp"];
         /**
-         * Makes the password enough for log-ins again.
-         * @description Every user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are refused.
+         * Disables two-factor authentication with an authenticator app.
+         * @description Any user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are rejected.
          */
         delete: operations["delete_api_auth_totp"];
         options?: never;
@@ -390,8 +390,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Makes the codes of the app necessary for log-ins, and returns recovery codes.
-         * @description Every user, with the password or in a session. Tokens are refused.
+         * Enables two-factor authentication, and returns the recovery codes.
+         * @description Any user, with the password or a session. Tokens are rejected.
          */
         post: operations["post_api_auth_totp_confirm"];
         delete?: never;
@@ -409,13 +409,13 @@ export interface paths {
         };
         /**
          * Lists devices with their state: the caller's own, or those of all users for an admin.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_devices"];
         put?: never;
         /**
-         * Registers a device of the caller, which then logs in with its token.
-         * @description Every user, with the password or in a session of the last 10 minutes. Tokens are refused.
+         * Registers a device for the caller, and returns the token that the device authenticates with.
+         * @description Any user, with the password or a session created in the last 10 minutes. Tokens are rejected.
          */
         post: operations["post_api_devices"];
         delete?: never;
@@ -433,8 +433,8 @@ export interface paths {
         };
         get?: never;
         /**
-         * Takes the state of the device that sends this, which was asked for it, and returns its orders.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Receives a requested status report from the calling device, and returns its pending commands.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         put: operations["put_api_devices_current_report"];
         post?: never;
@@ -454,8 +454,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Gives the device that sends this its next run, if that is due.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Assigns the calling device its next run, if one is due.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         post: operations["post_api_devices_current_runs"];
         delete?: never;
@@ -473,14 +473,14 @@ export interface paths {
         };
         /**
          * Returns a device with its state.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_devices_id"];
         put?: never;
         post?: never;
         /**
-         * Removes a device, which can then no longer log in. `current` is the one that sends this.
-         * @description Every user, with the password or in a session of the last 10 minutes. A token may end itself.
+         * Removes a device and revokes its token. `current` refers to the device making the request.
+         * @description Any user, with the password or a session created in the last 10 minutes. A token can revoke itself.
          */
         delete: operations["delete_api_devices_id"];
         options?: never;
@@ -496,8 +496,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Lists up to 1,000 folders in a folder, each with its size and its placement on a device.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Lists up to 1,000 subfolders of a folder, each with its size and its placement on a device.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_devices_id_folders"];
         put?: never;
@@ -516,13 +516,13 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns how fast a device may be, over the week.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Returns a device's weekly rate limits.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_devices_id_limits"];
         /**
-         * Sets how fast a device may be, unless an admin has limited it.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Sets a device's rate limits, unless an admin has set them.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         put: operations["put_api_devices_id_limits"];
         post?: never;
@@ -542,8 +542,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Lets a device of the caller pause, resume, free space or settle a conflict, if it is online.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Tells one of the caller's online devices to pause, resume, free space or resolve a conflict.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         post: operations["post_api_devices_id_orders"];
         delete?: never;
@@ -560,8 +560,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns the rules that say what a device keeps, shows and hides.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Returns a device's selective sync rules.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_devices_id_rules"];
         put?: never;
@@ -570,8 +570,8 @@ export interface paths {
         options?: never;
         head?: never;
         /**
-         * Lets a device always keep a folder, fetch its files when they are opened, or hide it.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Sets whether a device always keeps a folder, fetches its files on demand, or hides it.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         patch: operations["patch_api_devices_id_rules"];
         trace?: never;
@@ -584,8 +584,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Shows this description.
-         * @description Anyone, also without logging in.
+         * Returns this API description as an HTML page.
+         * @description Anyone, even without logging in.
          */
         get: operations["get_api_docs"];
         put?: never;
@@ -604,8 +604,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Opens a WebSocket that sends the events of all projects of the caller as they happen.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Opens a WebSocket that sends the events of all of the caller's projects as they happen.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_events"];
         put?: never;
@@ -624,8 +624,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns what an invitation is for.
-         * @description Anyone, also without logging in.
+         * Returns the details of an invitation.
+         * @description Anyone, even without logging in.
          */
         get: operations["get_api_invites_token"];
         put?: never;
@@ -646,8 +646,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Accepts an invitation: for the caller, or for a new user, who gets an account.
-         * @description Everyone who has the invitation, also without logging in.
+         * Accepts an invitation, either for the caller or for a new user who signs up with it.
+         * @description Anyone who has the invitation, even without logging in.
          */
         post: operations["post_api_invites_token_accept"];
         delete?: never;
@@ -664,15 +664,15 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns how far a long change of the caller is, and its answer once it has ended.
-         * @description Owners and editors of the project that gets the file.
+         * Returns the progress of one of the caller's background jobs, and its response once it has finished.
+         * @description Owners and editors of the destination project.
          */
         get: operations["get_api_jobs_id"];
         put?: never;
         post?: never;
         /**
-         * Forgets a long change of the caller, and cancels it unless it has ended.
-         * @description Owners and editors of the project that gets the file.
+         * Removes one of the caller's background jobs, and cancels it if it is still running.
+         * @description Owners and editors of the destination project.
          */
         delete: operations["delete_api_jobs_id"];
         options?: never;
@@ -690,8 +690,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Cancels a long change of the caller. Its answer says what it has done.
-         * @description Owners and editors of the project that gets the file.
+         * Cancels one of the caller's background jobs. The job's response reports what was done.
+         * @description Owners and editors of the destination project.
          */
         post: operations["post_api_jobs_id_cancel"];
         delete?: never;
@@ -708,8 +708,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns who is logged in.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Returns the current user.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_me"];
         put?: never;
@@ -728,13 +728,13 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns how fast all devices of the caller together may be, over the week.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Returns the weekly rate limits for all of the caller's devices combined.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_me_limits"];
         /**
-         * Sets how fast all devices of the caller together may be, unless an admin has limited them.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Sets the rate limits for all of the caller's devices combined, unless an admin has set them.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         put: operations["put_api_me_limits"];
         post?: never;
@@ -753,8 +753,8 @@ export interface paths {
         };
         get?: never;
         /**
-         * Changes the password of the caller, who is logged out in all other browsers.
-         * @description Every user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are refused.
+         * Changes the caller's password, and logs out all other browsers.
+         * @description Any user, with the password in the request. A session sends it in the body, as `current_password`. Tokens are rejected.
          */
         put: operations["put_api_me_password"];
         post?: never;
@@ -772,8 +772,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns what pages have stored for the caller, such as the language.
-         * @description Every user, with the password or in a session. Tokens are refused.
+         * Returns the caller's web app settings, such as the language.
+         * @description Any user, with the password or a session. Tokens are rejected.
          */
         get: operations["get_api_me_settings"];
         put?: never;
@@ -782,8 +782,8 @@ export interface paths {
         options?: never;
         head?: never;
         /**
-         * Changes some of these settings, and returns all. Together, they may have 64 KiB.
-         * @description Every user, with the password or in a session. Tokens are refused.
+         * Updates some of these settings, and returns all of them. Their total size is limited to 64 KiB.
+         * @description Any user, with the password or a session. Tokens are rejected.
          */
         patch: operations["patch_api_me_settings"];
         trace?: never;
@@ -796,8 +796,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns this description, in the format OpenAPI 3.1.
-         * @description Anyone, also without logging in.
+         * Returns this API description in OpenAPI 3.1 format.
+         * @description Anyone, even without logging in.
          */
         get: operations["get_api_openapi_json"];
         put?: never;
@@ -816,8 +816,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Finds users by the beginning of their name, for those who own a project.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Finds users by name prefix. Only available to project owners.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_people"];
         put?: never;
@@ -837,13 +837,13 @@ export interface paths {
         };
         /**
          * Lists the caller's projects, or all projects for an admin.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_projects"];
         put?: never;
         /**
-         * Adds a project, which the caller owns.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Creates a project, owned by the caller.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         post: operations["post_api_projects"];
         delete?: never;
@@ -874,7 +874,7 @@ export interface paths {
         options?: never;
         head?: never;
         /**
-         * Changes a project.
+         * Updates a project.
          * @description Owners of the project, and admins.
          */
         patch: operations["patch_api_projects_project"];
@@ -890,7 +890,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Returns an address at which several files and folders can be downloaded as a zip archive.
+         * Returns a URL from which several files and folders can be downloaded as a zip archive.
          * @description Members of the project.
          */
         post: operations["post_api_projects_project_archives"];
@@ -908,7 +908,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns the archive, with ranges, so that an interrupted download can go on.
+         * Returns the archive. Range requests are supported, so that an interrupted download can be resumed.
          * @description Members of the project.
          */
         get: operations["get_api_projects_project_archives_id"];
@@ -930,7 +930,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Adds, replaces, deletes and renames files: each alone, or all together.
+         * Adds, replaces, deletes and renames files, either individually or atomically.
          * @description Owners and editors of the project.
          */
         post: operations["post_api_projects_project_changes"];
@@ -948,7 +948,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Lists a folder, from any place on.
+         * Lists a folder, starting at any position.
          * @description Members of the project.
          */
         get: operations["get_api_projects_project_entries"];
@@ -970,7 +970,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Returns the files and folders that have some paths.
+         * Looks up several files and folders by path.
          * @description Members of the project.
          */
         post: operations["post_api_projects_project_entries_lookup"];
@@ -988,7 +988,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns what happened in a project since a cursor, in order.
+         * Returns a project's events since a cursor, in order.
          * @description Members of the project.
          */
         get: operations["get_api_projects_project_events"];
@@ -1008,7 +1008,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Lists a folder, from any place on.
+         * Lists a folder, starting at any position.
          * @deprecated
          * @description Members of the project.
          */
@@ -1031,7 +1031,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Requests a file, whose transfer the caller can follow.
+         * Requests a file, and starts a transfer that the caller can follow.
          * @deprecated
          * @description Members of the project.
          */
@@ -1052,7 +1052,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Adds, replaces, deletes and renames files: each alone, or all together.
+         * Adds, replaces, deletes and renames files, either individually or atomically.
          * @deprecated
          * @description Owners and editors of the project.
          */
@@ -1071,7 +1071,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns the content of a file, with ranges and conditions. With `?meta`, or if the client accepts `application/json`, describes the file or folder.
+         * Returns the content of a file, and supports range and conditional requests. With `?meta`, or if the client accepts `application/json`, returns the metadata of the file or folder.
          * @description Members of the project.
          */
         get: operations["get_api_projects_project_files_path"];
@@ -1097,8 +1097,8 @@ export interface paths {
         get: operations["get_api_projects_project_invites"];
         put?: never;
         /**
-         * Invites people to a project. They need no account.
-         * @description Owners of the project, and admins, with the password or in a session of the last 10 minutes. Tokens are refused.
+         * Invites people to a project. They do not need an account.
+         * @description Owners of the project, and admins, with the password or a session created in the last 10 minutes. Tokens are rejected.
          */
         post: operations["post_api_projects_project_invites"];
         delete?: never;
@@ -1118,7 +1118,7 @@ export interface paths {
         put?: never;
         post?: never;
         /**
-         * Removes an invitation. Those who have joined with it stay members.
+         * Revokes an invitation. Users who have already joined with it remain members.
          * @description Owners of the project, and admins.
          */
         delete: operations["delete_api_projects_project_invites_id"];
@@ -1138,7 +1138,7 @@ export interface paths {
         put?: never;
         post?: never;
         /**
-         * Ends the locks of all users that prevent changes to a path. An admin must be a member.
+         * Breaks all locks that prevent changes to a path, whoever holds them. An admin must be a member.
          * @description Owners of the project, and admins.
          */
         delete: operations["delete_api_projects_project_locks"];
@@ -1156,13 +1156,13 @@ export interface paths {
         };
         get?: never;
         /**
-         * Locks a file against other users for two minutes, or renews that lock, and describes the file.
+         * Locks a file against other users for two minutes, or renews that lock, and returns the file's metadata.
          * @description Owners and editors of the project.
          */
         put: operations["put_api_projects_project_locks_path"];
         post?: never;
         /**
-         * Ends that lock. Those of other users and of other programs stay.
+         * Releases that lock. Locks held by other users or applications are not affected.
          * @description Owners and editors of the project.
          */
         delete: operations["delete_api_projects_project_locks_path"];
@@ -1190,14 +1190,14 @@ export interface paths {
          */
         post: operations["post_api_projects_project_members"];
         /**
-         * Removes a member. Members leave with their password. An owner always remains.
-         * @description Owners of the project, admins, and members about themselves.
+         * Removes a member. Members need their password to leave. At least one owner must remain.
+         * @description Owners of the project, admins, and members acting on themselves.
          */
         delete: operations["delete_api_projects_project_members"];
         options?: never;
         head?: never;
         /**
-         * Gives a member another role. An owner always remains.
+         * Changes a member's role. At least one owner must remain.
          * @description Owners of the project, and admins.
          */
         patch: operations["patch_api_projects_project_members"];
@@ -1214,14 +1214,14 @@ export interface paths {
         put?: never;
         post?: never;
         /**
-         * Removes a member. Members leave with their password. An owner always remains.
-         * @description Owners of the project, admins, and members about themselves.
+         * Removes a member. Members need their password to leave. At least one owner must remain.
+         * @description Owners of the project, admins, and members acting on themselves.
          */
         delete: operations["delete_api_projects_project_members_user"];
         options?: never;
         head?: never;
         /**
-         * Gives a member another role. An owner always remains.
+         * Changes a member's role. At least one owner must remain.
          * @description Owners of the project, and admins.
          */
         patch: operations["patch_api_projects_project_members_user"];
@@ -1235,7 +1235,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns when something changed below a folder, as far back as the history goes.
+         * Returns the times at which anything changed under a folder, as far back as the history goes.
          * @description Members of the project.
          */
         get: operations["get_api_projects_project_moments"];
@@ -1257,7 +1257,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Makes a user an owner. Owners who name themselves also pay for the project from then on. An admin can name any user for that.
+         * Makes a user an owner. Owners who name themselves also become the project's payer. An admin can make any user the payer.
          * @description Owners of the project, and admins.
          */
         post: operations["post_api_projects_project_owner"];
@@ -1295,7 +1295,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Finds files and folders by a part of their name, whatever the case and the accents.
+         * Finds files and folders by a substring of their name, ignoring case and accents.
          * @description Members of the project.
          */
         get: operations["get_api_projects_project_search"];
@@ -1321,7 +1321,7 @@ export interface paths {
         get: operations["get_api_projects_project_shares"];
         put?: never;
         /**
-         * Makes a share link, which opens a file or a folder to people without an account.
+         * Creates a share link, which gives people without an account access to a file or folder.
          * @description Owners and editors of the project.
          */
         post: operations["post_api_projects_project_shares"];
@@ -1342,14 +1342,14 @@ export interface paths {
         put?: never;
         post?: never;
         /**
-         * Removes a share link. Members remove their own links, and owners all.
+         * Revokes a share link. Members can revoke their own links, and owners can revoke any link.
          * @description Owners and editors of the project.
          */
         delete: operations["delete_api_projects_project_shares_id"];
         options?: never;
         head?: never;
         /**
-         * Changes what a share link allows. Members change their own links, and owners all.
+         * Updates a share link. Members can update their own links, and owners can update any link.
          * @description Owners and editors of the project.
          */
         patch: operations["patch_api_projects_project_shares_id"];
@@ -1364,7 +1364,7 @@ export interface paths {
         };
         get?: never;
         /**
-         * Marks a file or folder with a star, which only the caller sees.
+         * Stars a file or folder. Stars are only visible to the caller.
          * @description Owners and editors of the project.
          */
         put: operations["put_api_projects_project_stars_id"];
@@ -1387,13 +1387,13 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Lists the transfers of the caller, or of all members for an owner, newest first.
+         * Lists the caller's transfers, or all members' transfers for an owner, newest first.
          * @description Members of the project.
          */
         get: operations["get_api_projects_project_transfers"];
         put?: never;
         /**
-         * Requests a file, whose transfer the caller can follow.
+         * Requests a file, and starts a transfer that the caller can follow.
          * @description Members of the project.
          */
         post: operations["post_api_projects_project_transfers"];
@@ -1411,7 +1411,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns how far a transfer is.
+         * Returns the progress of a transfer.
          * @description Members of the project.
          */
         get: operations["get_api_projects_project_transfers_id"];
@@ -1435,7 +1435,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Lists what happened to a transfer, in order.
+         * Lists the events of a transfer, in order.
          * @description Members of the project.
          */
         get: operations["get_api_projects_project_transfers_id_events"];
@@ -1455,7 +1455,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Lists what was deleted from a folder, by name, or in the whole project, newest first.
+         * Lists the files deleted from a folder, by name, or from the whole project, newest first.
          * @description Members of the project.
          */
         get: operations["get_api_projects_project_trash"];
@@ -1477,12 +1477,12 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Restores many deleted files at once: some, or all by a user, on a device or in a time.
+         * Restores many deleted files at once, selected by ID, or by user, device or time.
          * @description Owners and editors of the project.
          */
         post: operations["post_api_projects_project_trash_restore"];
         /**
-         * Deletes again what the last restore of many files brought back.
+         * Undoes the last bulk restore by deleting the restored files again.
          * @description Owners and editors of the project.
          */
         delete: operations["delete_api_projects_project_trash_restore"];
@@ -1502,7 +1502,7 @@ export interface paths {
         put?: never;
         post?: never;
         /**
-         * Deletes a file for good that was deleted before, or a folder with its contents.
+         * Permanently removes a deleted file, or a deleted folder with its contents.
          * @description Owners of the project, and admins.
          */
         delete: operations["delete_api_projects_project_trash_id"];
@@ -1521,7 +1521,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Restores a deleted file, or a folder with what was deleted with it.
+         * Restores a deleted file, or a folder with everything that was deleted with it.
          * @description Owners and editors of the project.
          */
         post: operations["post_api_projects_project_trash_id_restore"];
@@ -1539,14 +1539,14 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Lists the present and earlier versions of a file or folder, newest first.
+         * Lists the current and earlier versions of a file or folder, newest first.
          * @description Members of the project.
          */
         get: operations["get_api_projects_project_versions"];
         put?: never;
         post?: never;
         /**
-         * Deletes an earlier version of a file for good.
+         * Permanently deletes an earlier version of a file.
          * @description Owners of the project, and admins.
          */
         delete: operations["delete_api_projects_project_versions"];
@@ -1565,7 +1565,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Brings back an earlier version. The present one becomes an earlier one.
+         * Restores an earlier version. The current version is kept in the history.
          * @description Owners and editors of the project.
          */
         post: operations["post_api_projects_project_versions_restore"];
@@ -1603,8 +1603,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns the files of all projects that changed last, the newest first.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Returns the most recently changed files across all projects, newest first.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_recent"];
         put?: never;
@@ -1625,8 +1625,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Opens a room, in which people send files to one another. Its creator joins it like others.
-         * @description Every user.
+         * Opens a room, in which people send files to each other. Its creator joins it like anyone else.
+         * @description Any user.
          */
         post: operations["post_api_rooms"];
         delete?: never;
@@ -1643,15 +1643,15 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns who is in a room, and the transfers that concern the caller.
+         * Returns a room's participants, and the transfers that involve the caller.
          * @description Participants of the room. A user who has joined needs no token.
          */
         get: operations["get_api_rooms_room_id"];
         put?: never;
         post?: never;
         /**
-         * Ends a room with all its transfers.
-         * @description The user who has opened the room.
+         * Closes a room and stops all of its transfers.
+         * @description The user who created the room.
          */
         delete: operations["delete_api_rooms_room_id"];
         options?: never;
@@ -1669,7 +1669,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Offers a file or a folder to one participant, or to all.
+         * Offers a file or folder to one participant, or to everyone.
          * @description Participants of the room. A user who has joined needs no token.
          */
         post: operations["post_api_rooms_room_id_file_transfer_offer"];
@@ -1709,7 +1709,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Accepts an offer. For an offer for all, the answer is a transfer with another id.
+         * Accepts an offer. For an offer made to everyone, the response is a new transfer with its own ID.
          * @description Participants of the room. A user who has joined needs no token.
          */
         post: operations["post_api_rooms_room_id_file_transfer_transfer_id_accept"];
@@ -1747,7 +1747,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns the content to the receiver while the sender sends it. It takes Range and If-Range.
+         * Streams the content to the receiver as the sender uploads it. Supports Range and If-Range.
          * @description Participants of the room. A user who has joined needs no token.
          */
         get: operations["get_api_rooms_room_id_file_transfer_transfer_id_content"];
@@ -1789,7 +1789,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Pauses a transfer, for its sender or its receiver.
+         * Pauses a transfer. Both the sender and the receiver can do this.
          * @description Participants of the room. A user who has joined needs no token.
          */
         post: operations["post_api_rooms_room_id_file_transfer_transfer_id_pause"];
@@ -1813,7 +1813,7 @@ export interface paths {
         get: operations["get_api_rooms_room_id_file_transfer_transfer_id_progress"];
         put?: never;
         /**
-         * Reports what the receiver has, that it has verified everything, or why one end gives up.
+         * Reports the receiver's progress, that it has verified the content, or why either side is giving up.
          * @description Participants of the room. A user who has joined needs no token.
          */
         post: operations["post_api_rooms_room_id_file_transfer_transfer_id_progress"];
@@ -1853,7 +1853,7 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Lets a paused transfer go on.
+         * Resumes a paused transfer.
          * @description Participants of the room. A user who has joined needs no token.
          */
         post: operations["post_api_rooms_room_id_file_transfer_transfer_id_resume"];
@@ -1871,7 +1871,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Lists the offers for all, and what the caller sends or receives.
+         * Lists the offers made to everyone, and the transfers that the caller sends or receives.
          * @description Participants of the room. A user who has joined needs no token.
          */
         get: operations["get_api_rooms_room_id_file_transfers"];
@@ -1893,8 +1893,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Joins a room, as the user who is logged in, or as a guest.
-         * @description Anyone, also without logging in.
+         * Joins a room, as the current user or as a guest.
+         * @description Anyone, even without logging in.
          */
         post: operations["post_api_rooms_room_id_join"];
         delete?: never;
@@ -1911,7 +1911,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Opens the WebSocket of a participant, over which a sender is asked for chunks.
+         * Opens a participant's WebSocket, over which the server requests chunks from a sender.
          * @description Participants of the room. A user who has joined needs no token.
          */
         get: operations["get_api_rooms_room_id_ws"];
@@ -1931,14 +1931,14 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Lists the schedules of the caller, each with its next runs and its last result.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Lists the caller's schedules, each with its next runs and its last result.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_schedules"];
         put?: never;
         /**
-         * Makes a schedule for a folder of the caller's device, or, for admins, a task of the server.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Creates a schedule for a folder on one of the caller's devices or, for admins, for a server task.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         post: operations["post_api_schedules"];
         delete?: never;
@@ -1959,14 +1959,14 @@ export interface paths {
         post?: never;
         /**
          * Removes a schedule, and cancels its run.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         delete: operations["delete_api_schedules_id"];
         options?: never;
         head?: never;
         /**
-         * Stops a schedule and cancels its run, or lets it run again.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Enables or disables a schedule. Disabling it also cancels its run.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         patch: operations["patch_api_schedules_id"];
         trace?: never;
@@ -1981,8 +1981,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Records how a run goes. 404 means that it was cancelled.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Records the progress of a run. 404 means that the run was canceled.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         post: operations["post_api_schedules_id_reports"];
         delete?: never;
@@ -2001,8 +2001,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Lets a schedule run now, once.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Triggers one run of a schedule now.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         post: operations["post_api_schedules_id_runs"];
         delete?: never;
@@ -2019,8 +2019,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Finds files and folders in all projects of the caller by a part of their name.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Finds files and folders in all of the caller's projects by a substring of their name.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_search"];
         put?: never;
@@ -2039,8 +2039,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns what this server is, and how people log in.
-         * @description Anyone, also without logging in.
+         * Returns public information about this server and its login methods.
+         * @description Anyone, even without logging in.
          */
         get: operations["get_api_server"];
         put?: never;
@@ -2059,7 +2059,7 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns whether the server is well, its space, and what it did during the last day.
+         * Returns the server's health, disk usage and activity over the last day.
          * @description Admins.
          */
         get: operations["get_api_server_status"];
@@ -2079,8 +2079,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Lists the share links that the caller has made, in all projects.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Lists the share links that the caller has created, across all projects.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_shares"];
         put?: never;
@@ -2099,8 +2099,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Lists what the caller has marked with a star, in all projects.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * Lists the caller's starred files and folders across all projects.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_stars"];
         put?: never;
@@ -2119,16 +2119,16 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns how fast all devices of the caller together may be.
+         * Returns the bandwidth limits for all of the caller's devices combined.
          * @deprecated
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_sync_bandwidth_limit"];
         put?: never;
         /**
-         * Sets how fast all devices of the caller together may be, unless an admin has limited them.
+         * Sets the bandwidth limits for all of the caller's devices combined, unless an admin has set them.
          * @deprecated
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         post: operations["post_api_sync_bandwidth_limit"];
         delete?: never;
@@ -2147,9 +2147,9 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Makes a schedule for a folder of the caller's device, or, for admins, a task of the server.
+         * Creates a schedule for a folder on one of the caller's devices or, for admins, for a server task.
          * @deprecated
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         post: operations["post_api_sync_schedule_create"];
         delete?: never;
@@ -2166,9 +2166,9 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Lists the schedules of the caller, each with its next runs and its last result.
+         * Lists the caller's schedules, each with its next runs and its last result.
          * @deprecated
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_sync_schedule_list"];
         put?: never;
@@ -2189,32 +2189,11 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Stops a schedule until it is enabled again, and cancels its run.
+         * Disables a schedule, and cancels its run.
          * @deprecated
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         post: operations["post_api_sync_schedule_id_disable"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/api/sync/schedule/{id}/run": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        /**
-         * Lets a schedule run now, once.
-         * @deprecated
-         * @description Every user. To change something, an app password needs the scope `admin`.
-         */
-        post: operations["post_api_sync_schedule_id_run"];
         delete?: never;
         options?: never;
         head?: never;
@@ -2231,9 +2210,9 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Sets which folders a device shows and hides. Its other rules stay.
+         * Sets which folders a device shows and hides. Its other rules are preserved.
          * @deprecated
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         post: operations["post_api_sync_selective_configure"];
         delete?: never;
@@ -2252,7 +2231,7 @@ export interface paths {
         /**
          * Returns which folders a device shows and hides.
          * @deprecated
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_sync_selective_list_id"];
         put?: never;
@@ -2273,9 +2252,9 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Starts an upload that can be resumed, or returns an interrupted one of the same file.
+         * Starts a resumable upload, or returns an interrupted upload of the same file.
          * @deprecated
-         * @description Owners and editors of the project that gets the file.
+         * @description Owners and editors of the destination project.
          */
         post: operations["post_api_sync_upload_start"];
         delete?: never;
@@ -2295,9 +2274,9 @@ export interface paths {
         put?: never;
         post?: never;
         /**
-         * Ends an upload and forgets what has arrived.
+         * Cancels an upload and discards the data received so far.
          * @deprecated
-         * @description Owners and editors of the project that gets the file.
+         * @description Owners and editors of the destination project.
          */
         delete: operations["delete_api_sync_upload_id"];
         options?: never;
@@ -2315,9 +2294,9 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Stores a chunk, in any order. The last missing one publishes the file.
+         * Stores a chunk. Chunks may arrive in any order, and the last missing one publishes the file.
          * @deprecated
-         * @description Owners and editors of the project that gets the file.
+         * @description Owners and editors of the destination project.
          */
         post: operations["post_api_sync_upload_id_chunk_number"];
         delete?: never;
@@ -2334,9 +2313,9 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns how far an upload is.
+         * Returns the progress of an upload.
          * @deprecated
-         * @description Owners and editors of the project that gets the file.
+         * @description Owners and editors of the destination project.
          */
         get: operations["get_api_sync_upload_id_progress"];
         put?: never;
@@ -2359,7 +2338,7 @@ export interface paths {
         /**
          * Renews an upload, and returns which chunks are missing.
          * @deprecated
-         * @description Owners and editors of the project that gets the file.
+         * @description Owners and editors of the destination project.
          */
         post: operations["post_api_sync_upload_id_resume"];
         delete?: never;
@@ -2377,13 +2356,13 @@ export interface paths {
         };
         /**
          * Lists devices and app passwords: the caller's own, or those of all users for an admin.
-         * @description Every user. To change something, an app password needs the scope `admin`.
+         * @description Any user. To make changes, an app password needs the `admin` scope.
          */
         get: operations["get_api_tokens"];
         put?: never;
         /**
          * Creates an app password for the caller.
-         * @description Every user, with the password or in a session of the last 10 minutes. Tokens are refused.
+         * @description Any user, with the password or a session created in the last 10 minutes. Tokens are rejected.
          */
         post: operations["post_api_tokens"];
         delete?: never;
@@ -2403,15 +2382,15 @@ export interface paths {
         put?: never;
         post?: never;
         /**
-         * Removes a device or an app password, which can then no longer log in.
-         * @description Every user, with the password or in a session of the last 10 minutes. A token may end itself.
+         * Revokes a device or an app password.
+         * @description Any user, with the password or a session created in the last 10 minutes. A token can revoke itself.
          */
         delete: operations["delete_api_tokens_id"];
         options?: never;
         head?: never;
         /**
          * Renames a device or an app password.
-         * @description Every user. An app password without the scope `admin` changes only itself.
+         * @description Any user. An app password without the `admin` scope can only change itself.
          */
         patch: operations["patch_api_tokens_id"];
         trace?: never;
@@ -2426,14 +2405,14 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Creates an upload for clients that know tus. Its metadata names the file.
-         * @description Owners and editors of the project that gets the file.
+         * Creates an upload for a tus client. The upload's metadata names the file.
+         * @description Owners and editors of the destination project.
          */
         post: operations["post_api_tus"];
         delete?: never;
         /**
-         * Returns in headers what this server supports of the protocol tus 1.0.
-         * @description Anyone, also without logging in.
+         * Returns the tus 1.0 features that this server supports, in headers.
+         * @description Anyone, even without logging in.
          */
         options: operations["options_api_tus"];
         head?: never;
@@ -2451,19 +2430,19 @@ export interface paths {
         put?: never;
         post?: never;
         /**
-         * Ends an upload and forgets what has arrived.
-         * @description Owners and editors of the project that gets the file.
+         * Cancels an upload and discards the data received so far.
+         * @description Owners and editors of the destination project.
          */
         delete: operations["delete_api_tus_id"];
         options?: never;
         /**
-         * Returns in headers how much of an upload has arrived.
-         * @description Owners and editors of the project that gets the file.
+         * Returns the current offset of an upload, in headers.
+         * @description Owners and editors of the destination project.
          */
         head: operations["head_api_tus_id"];
         /**
          * Appends to an upload. Its last bytes publish the file.
-         * @description Owners and editors of the project that gets the file.
+         * @description Owners and editors of the destination project.
          */
         patch: operations["patch_api_tus_id"];
         trace?: never;
@@ -2476,14 +2455,14 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Lists the unfinished uploads of the caller.
-         * @description Owners and editors of the project that gets the file.
+         * Lists the caller's unfinished uploads.
+         * @description Owners and editors of the destination project.
          */
         get: operations["get_api_uploads"];
         put?: never;
         /**
-         * Starts an upload that can be resumed, or returns an interrupted one of the same file.
-         * @description Owners and editors of the project that gets the file.
+         * Starts a resumable upload, or returns an interrupted upload of the same file.
+         * @description Owners and editors of the destination project.
          */
         post: operations["post_api_uploads"];
         delete?: never;
@@ -2500,22 +2479,22 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Returns how far an upload is.
-         * @description Owners and editors of the project that gets the file.
+         * Returns the progress of an upload.
+         * @description Owners and editors of the destination project.
          */
         get: operations["get_api_uploads_id"];
         put?: never;
         post?: never;
         /**
-         * Ends an upload and forgets what has arrived.
-         * @description Owners and editors of the project that gets the file.
+         * Cancels an upload and discards the data received so far.
+         * @description Owners and editors of the destination project.
          */
         delete: operations["delete_api_uploads_id"];
         options?: never;
         head?: never;
         /**
          * Renews an upload, and returns which chunks are missing.
-         * @description Owners and editors of the project that gets the file.
+         * @description Owners and editors of the destination project.
          */
         patch: operations["patch_api_uploads_id"];
         trace?: never;
@@ -2530,8 +2509,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Stores a chunk, in any order. The last missing one publishes the file.
-         * @description Owners and editors of the project that gets the file.
+         * Stores a chunk. Chunks may arrive in any order, and the last missing one publishes the file.
+         * @description Owners and editors of the destination project.
          */
         post: operations["post_api_uploads_id_chunks_number"];
         delete?: never;
@@ -2555,7 +2534,7 @@ export interface paths {
         put?: never;
         /**
          * Adds a user.
-         * @description Admins, with the password or in a session of the last 10 minutes. Tokens are refused.
+         * @description Admins, with the password or a session created in the last 10 minutes. Tokens are rejected.
          */
         post: operations["post_api_users"];
         delete?: never;
@@ -2579,15 +2558,15 @@ export interface paths {
         put?: never;
         post?: never;
         /**
-         * Removes a user, who loses all access at once. An admin, and an owner of each project, remain.
-         * @description Admins, with the password or in a session of the last 10 minutes. Tokens are refused.
+         * Removes a user, who loses all access immediately. The server must keep an admin, and each project an owner.
+         * @description Admins, with the password or a session created in the last 10 minutes. Tokens are rejected.
          */
         delete: operations["delete_api_users_name"];
         options?: never;
         head?: never;
         /**
-         * Changes a user. An admin always remains.
-         * @description Admins, with the password or in a session of the last 10 minutes. Tokens are refused.
+         * Updates a user. At least one admin must remain.
+         * @description Admins, with the password or a session created in the last 10 minutes. Tokens are rejected.
          */
         patch: operations["patch_api_users_name"];
         trace?: never;
@@ -2596,11 +2575,11 @@ export interface paths {
 export type webhooks = Record<string, never>;
 export interface components {
     schemas: {
-        /** @description What the server did during some time. */
+        /** @description The server's activity during one interval. */
         Activity: {
             /**
              * Format: u-int64
-             * @description The requests that got a status from 500 on.
+             * @description The number of requests that failed with a 5xx status.
              */
             errors: number;
             /**
@@ -2612,73 +2591,79 @@ export interface components {
             requests: number;
             /**
              * Format: u-int64
-             * @description The bytes sent to them.
+             * @description The bytes sent to clients.
              */
             sent: number;
             /**
              * Format: date-time
-             * @description The end of that time.
+             * @description The end of the interval.
              */
             until: string;
             /**
              * Format: u-int64
-             * @description The bytes of all files at the end.
+             * @description The total size of all files at the end of the interval, in bytes.
              */
             used: number;
         };
-        /** @description A user who was added. */
+        /** @description A newly created user. */
         AddedUser: components["schemas"]["User"] & {
-            /** @description The password, if the server generated it. No other answer contains it. */
+            /** @description The password, if the server generated it. It is only returned in this response. */
             password?: string | null;
         };
         /** @description An archive that can be downloaded. */
         ArchiveLink: {
             /**
-             * @description The path of its address on this server. It is valid until the server starts again, or until 64 others
-             *     were requested.
+             * @description The path of the download URL on this server. It stays valid until the server restarts, or until 64
+             *     more archives have been requested.
              */
             address: string;
         };
-        /** @description The limits of a user. */
+        /** @description A user's bandwidth limits. */
         BandwidthLimits: {
-            /** @description The limit of what they receive, as `larder limit` shows it. */
+            /** @description The download limit, as `larder limit` shows it. */
             download_limit: string;
             /**
              * Format: u-int64
-             * @description The same for what they receive.
+             * @description The download limit for the user's devices, in the same form as `upload_speed_limit`.
              */
             download_speed_limit?: number | null;
-            /** @description True if there is a limit, and it applies. */
+            /** @description True if a limit is set and enabled. */
             throttle_enabled: boolean;
             /**
              * Format: u-int8
-             * @description The hour at which it ends.
+             * @description The end hour of that window.
              */
             throttle_end_hour?: number | null;
             /**
              * Format: u-int8
-             * @description The hour at which the only window begins; null if there is another number of them.
+             * @description The start hour of the window. Null unless there is exactly one window.
              */
             throttle_start_hour?: number | null;
-            /** @description The limit of what the devices send, as `larder limit` shows it. */
+            /** @description The upload limit, as `larder limit` shows it. */
             upload_limit: string;
             /**
              * Format: u-int64
-             * @description The most bytes that the user's devices send in a second; null without a limit. If it changes with the
-             *     time, this is the lowest one.
+             * @description The upload limit for the user's devices, in bytes per second. Null if there is no limit. If the limit
+             *     varies over time, this is its lowest value.
              */
             upload_speed_limit?: number | null;
-            /** @description When the limits apply. Empty for always, and if this list cannot say it. */
+            /**
+             * @description When the limits apply. Empty if they always apply, or if their schedule cannot be expressed as such a
+             *     list.
+             */
             windows: string[];
         };
-        /** @description Who made a change, with the names of that time. */
+        /** @description The author of a change. The names are those in use when the change was made. */
         ChangeAuthor: {
-            /** @description The name of the device or app password; null for a browser. `server` is the machine of the server. */
+            /**
+             * @description The name of the device or app password. Null for a browser, and `server` for a change made on the
+             *     server's machine.
+             */
             device?: string | null;
-            /** @description The name of the user; null if that is not known. */
+            /** @description The user name, or null if unknown. */
             user?: string | null;
         };
-        /** @description The changes of a day. */
+        /** @description The changes made on one day. */
         ChangedDay: {
             /**
              * Format: u-int64
@@ -2688,61 +2673,64 @@ export interface components {
             /** @description The day, such as `2026-12-23`. */
             day: string;
         };
-        /** @description The result of a change of the password. */
+        /** @description The result of a password change. */
         ChangedPassword: {
-            /** @description How many devices and app passwords can still log in. */
+            /** @description The number of devices and app passwords that remain valid. */
             devices: number;
         };
-        /** @description Chunks that follow each other. */
+        /** @description A range of consecutive chunks. */
         ChunkRange: {
             /**
              * Format: u-int64
-             * @description The number of the first one.
+             * @description The number of the first chunk.
              */
             first: number;
             /**
              * Format: u-int64
-             * @description The number of the last one.
+             * @description The number of the last chunk (inclusive).
              */
             last: number;
         };
-        /** @description A new app password. */
+        /** @description A newly created app password. */
         CreatedAppPassword: components["schemas"]["TokenEntry"] & {
-            /** @description The password. No other answer contains it. */
+            /** @description The password. It is only returned in this response. */
             token: string;
         };
-        /** @description A new invitation. */
+        /** @description A newly created invitation. */
         CreatedInvite: components["schemas"]["Invite"] & {
             /**
-             * @description The page on which people accept the invitation: a URL, or a path if the server does not know its
-             *     public URL. It contains the secret.
+             * @description The page where the invitation can be accepted. This is a URL, or a path if the server does not know
+             *     its public URL. It contains the secret token.
              */
             link: string;
-            /** @description The secret. No other answer contains it. */
+            /** @description The secret token. It is only returned in this response. */
             token: string;
         };
-        /** @description A link that was made. */
-        CreatedLogInLink: components["schemas"]["LogInLinkEntry"] & {
-            /** @description Its secret. No other answer contains it. The web app logs in at `/#user=USER&secret=SECRET`. */
+        /** @description A newly created login link. */
+        CreatedLoginLink: components["schemas"]["LoginLinkEntry"] & {
+            /**
+             * @description The link's secret, which is only returned in this response. The web app logs in at
+             *     `/#user=USER&secret=SECRET`.
+             */
             secret: string;
         };
-        /** @description A new share link. */
+        /** @description A newly created share link. */
         CreatedShare: components["schemas"]["Share"] & {
-            /** @description The secret, as in the link. */
+            /** @description The secret token, which is also part of the link. */
             token: string;
         };
-        /** @description The password that a session sends again. The server above this API checks it, like that of a log-in. */
+        /** @description The password, sent again from within a session. The server verifies it in the same way as for a login. */
         CurrentPassword: {
-            /** @description The code or the signature of a passkey beside it, if the user needs one. */
+            /** @description A two-factor code or passkey signature, if the user's login requires one. */
             current_code?: string | null;
-            /** @description The present password, in a session. */
+            /** @description The current password. Required when using a session. */
             current_password?: string | null;
         };
-        /** @description How many files were deleted again. */
+        /** @description The result of deleting restored files again. */
         DeletedAgain: {
             /**
              * Format: u-int64
-             * @description Files and folders, without those in these folders.
+             * @description The number of files and folders deleted, not counting the contents of those folders.
              */
             deleted: number;
         };
@@ -2755,21 +2743,21 @@ export interface components {
              * @description When it was deleted.
              */
             deleted_at: string;
-            /** @description For a restore. It is valid as long as the file is in the history. */
+            /** @description The ID to pass to a restore. It is valid for as long as the file remains in the history. */
             id: string;
             /**
              * Format: u-int64
-             * @description How many files and folders were directly in a folder; null for a file, and for more than 10,000.
+             * @description The number of direct children that a folder had. Null for a file, or if there were more than 10,000.
              */
             items?: number | null;
             /**
              * Format: date-time
-             * @description When the content changed.
+             * @description When the content was last modified.
              */
             modified_at: string;
-            /** @description The last name of the path. */
+            /** @description The last component of the path. */
             name: string;
-            /** @description The path that it had. */
+            /** @description The path before deletion. */
             path: string;
             /**
              * Format: u-int64
@@ -2783,28 +2771,28 @@ export interface components {
         DeletedProject: {
             /**
              * Format: date-time
-             * @description Until then it can be restored.
+             * @description When the project will be purged. It can be restored until then.
              */
             purged_at: string;
         };
-        /** @description The deleted files to restore: those with `ids`, or all that the other fields select. */
+        /** @description The deleted files to restore: either those in `ids`, or all that match the other fields. */
         DeletionsToRestore: {
-            /** @description The name of the user who deleted them. */
+            /** @description Only files deleted by the user with this name. */
             by?: string | null;
-            /** @description The name of the device on which they were deleted. */
+            /** @description Only files deleted on the device with this name. */
             device?: string | null;
-            /** @description The ids that the list of deleted files has. */
+            /** @description IDs from the list of deleted files. */
             ids?: string[] | null;
-            /** @description The folder below which they were deleted. */
+            /** @description Only files deleted under this folder. */
             path?: string | null;
             /**
              * Format: date-time
-             * @description The time of the first deletion.
+             * @description Only files deleted since this time.
              */
             since?: string | null;
             /**
              * Format: date-time
-             * @description The time of the last deletion.
+             * @description Only files deleted until this time.
              */
             until?: string | null;
         };
@@ -2812,202 +2800,252 @@ export interface components {
         Device: {
             /** @description True for the device that sent the request. */
             current: boolean;
-            /** @description 16 hexadecimal digits. */
+            /** @description The device's ID: 16 hex digits. */
             id: string;
             /**
              * Format: date-time
-             * @description When it was last online, to some minutes; null if it never was.
+             * @description When the device was last online, accurate to a few minutes. Null if it has never been online.
              */
             last_seen_at?: string | null;
             /**
              * Format: date-time
-             * @description When it was registered.
+             * @description When the device was registered.
              */
             made: string;
             name: string;
-            /** @description True while it is connected, and follows the changes of a project. */
+            /** @description True while the device is connected and following a project's changes. */
             online: boolean;
             state?: components["schemas"]["DeviceState"] | null;
-            /** @description The user for whom it acts. */
+            /** @description The user that the device acts for. */
             user: string;
         };
         /**
-         * @description What a user lets a device do: `pause` or `resume` everything or the fetch of a file, `cancel` that fetch,
-         *     `free` the space of what need not stay, or settle a conflict with `keep_local`, `keep_server` or
-         *     `keep_both`.
+         * @description An action that a user can trigger on a device. `pause` and `resume` apply to everything or to the download
+         *     of one file, and `cancel` cancels such a download. `free` frees the space used by content that does not
+         *     have to stay on the device. `keep_local`, `keep_server` and `keep_both` resolve a conflict.
          * @enum {string}
          */
         DeviceAction: "pause" | "resume" | "cancel" | "free" | "keep_local" | "keep_server" | "keep_both";
-        /** @description An order for a device. */
+        /** @description A command for a device. */
         DeviceOrder: {
-            /** @description What to do. */
+            /** @description The action to perform. */
             action: components["schemas"]["DeviceAction"];
             /**
              * Format: u-int64
-             * @description The id of the file; null for the whole project.
+             * @description The file ID, or null for the whole project.
              */
             file?: number | null;
         };
-        /** @description The answer to a report. A device that gets orders carries them out, and reports again. */
+        /** @description The response to a report. If it contains commands, the device executes them and then reports again. */
         DeviceOrders: {
-            /** @description The orders, oldest first. Each is in one answer only. */
+            /** @description The commands, oldest first. Each command is delivered only once. */
             orders: components["schemas"]["DeviceOrder"][];
         };
-        /** @description The state of a device in one project. */
+        /** @description The status of a device in one project. */
         DeviceReport: {
-            /** @description Up to 10 of them. */
+            /** @description Up to 10 of the conflicting files. */
             conflict_files: components["schemas"]["ReportedConflict"][];
             /**
              * Format: u-int64
-             * @description The number of files that were changed both there and elsewhere.
+             * @description The number of files that were changed both on this device and elsewhere.
              */
             conflicts: number;
-            /** @description Up to 10 of them. */
+            /** @description Up to 10 of the files being downloaded. */
             fetch_files: components["schemas"]["ReportedFetch"][];
             /**
              * Format: u-int64
-             * @description The number of files that it is fetching.
+             * @description The number of files being downloaded.
              */
             fetches: number;
             /**
              * Format: u-int64
-             * @description The free space of its disk, in bytes.
+             * @description The free disk space on the device, in bytes.
              */
             free_bytes: number;
             /**
              * Format: u-int64
-             * @description What the device stores of the project, in bytes.
+             * @description How much of the project is stored on the device, in bytes.
              */
             kept_bytes: number;
             /**
              * Format: u-int64
-             * @description The number in the event that asked for the report.
+             * @description The number from the event that requested this report.
              */
             number: number;
-            /** @description True if it pauses what it sends, what it fetches, or both. */
+            /** @description True if uploads, downloads or both are paused. */
             paused: boolean;
             /** @description The operating system, such as `Debian GNU/Linux 13 (trixie)`. */
             system: string;
             /**
              * Format: u-int64
-             * @description The number of changes that it has not sent yet.
+             * @description The number of local changes that have not been uploaded yet.
              */
             unsent: number;
         };
-        /** @description The state of a device, in all projects that it has mounted or published. */
+        /** @description A device's state, across all projects that it has mounted or published. */
         DeviceState: {
             /**
              * Format: u-int64
-             * @description The number of files that were changed both there and elsewhere.
+             * @description The number of files that were changed both on the device and elsewhere.
              */
             conflicts: number;
             /**
              * Format: u-int64
-             * @description The number of files that it is fetching.
+             * @description The number of files that the device is fetching.
              */
             fetches: number;
             /**
              * Format: u-int64
-             * @description The free space of its disk, in bytes.
+             * @description The free space on the device's disk, in bytes.
              */
             free_bytes: number;
             /**
              * Format: u-int64
-             * @description What it stores, in bytes.
+             * @description The bytes stored on the device.
              */
             kept_bytes: number;
-            /** @description True if it pauses something. */
+            /** @description True if any of the device's transfers are paused. */
             paused: boolean;
-            /** @description The projects, with some of these files. */
+            /** @description The projects, each with a sample of those files. */
             projects: components["schemas"]["ProjectOnDevice"][];
             /** @description The operating system. */
             system: string;
             /**
              * Format: u-int64
-             * @description The number of changes that it has not sent yet.
+             * @description The number of changes that the device has not sent yet.
              */
             unsent: number;
         };
-        /** @description A run that is due. Its lease ends five minutes after the last report. */
+        /** @description A run that is due. Its lease expires five minutes after the last report. */
         DueRun: {
             /**
              * Format: date-time
-             * @description When the run is cancelled; null for `on_change`, which has no end.
+             * @description The deadline at which the run is canceled. Null for `on_change`, which runs indefinitely.
              */
             ends_at?: string | null;
-            /** @description The id of the lease, which each report contains. */
+            /** @description The lease ID, which must be included in every report. */
             lease: string;
-            /** @description The schedule, with the result of the run before this one. */
+            /** @description The schedule, including the result of the previous run. */
             schedule: components["schemas"]["ScheduleEntry"];
         };
-        /** @description A lock that was ended. */
+        /** @description A lock that was released. */
         EndedLock: {
-            /** @description The file or folder that it was on. */
+            /** @description The path of the file or folder that was locked. */
             path: string;
             /**
              * Format: date-time
-             * @description When it would have ended by itself.
+             * @description When the lock would have expired.
              */
             until: string;
-            /** @description The user who held it. */
+            /** @description The user who held the lock. */
             user: string;
         };
-        /** @description The locks that were ended. */
+        /** @description The locks that were released. */
         EndedLocks: {
-            /** @description The first 2,000 or so, and fewer if their paths are long. */
+            /** @description The released locks, limited to about the first 2,000, or fewer if their paths are long. */
             locks: components["schemas"]["EndedLock"][];
         };
-        /** @description What has the paths of a request. */
+        /** @description The result of a path lookup. */
         EntriesFound: {
             /** @description A file, a folder or null for each path, in the same order. */
             items: (components["schemas"]["FileEntry"] | null)[];
         };
-        /** @description An event of the audit log. */
+        /**
+         * @description The cause of an error. Later versions may add codes.
+         *     - `not-found`: The file, record or resource does not exist.
+         *     - `exists`: Another item already has this name or id.
+         *     - `not-a-directory`: The operation needs a folder.
+         *     - `is-a-directory`: The operation does not accept a folder.
+         *     - `not-empty`: The folder is not empty.
+         *     - `invalid`: The request is malformed, or one of its values is not allowed.
+         *     - `name-too-long`: A name or the target of a symlink is too long.
+         *     - `too-large`: The file is too large. `max`, if present, is the limit in bytes.
+         *     - `too-many-links`: The file has the maximum number of hard links.
+         *     - `denied`: The caller does not have permission.
+         *     - `read-only`: The mount or the disk is read-only.
+         *     - `locked`: Another client has locked the file.
+         *     - `conflict`: The state has changed since the caller read it.
+         *     - `no-space`: The disk is full.
+         *     - `quota-exceeded`: A quota is used up. `max`, if present, is the quota in bytes.
+         *     - `rate-limited`: The caller has sent too many requests, or too many wrong passwords.
+         *     - `out-of-memory`: There is not enough memory at the moment.
+         *     - `unavailable`: The resource is temporarily unavailable.
+         *     - `corrupt`: Stored data is damaged.
+         *     - `internal`: Larder has hit a bug.
+         *     - `unsupported`: The operation is not supported.
+         *     - `invalid-credentials`: The name, password, one-time code or token is missing or wrong.
+         *     - `second-factor-required`: The password is correct, but the user must also send a one-time code.
+         *     - `second-factor-wrong`: The one-time code that confirms a new second factor is wrong.
+         *     - `recent-login-required`: The session is too old for this change. Log in again.
+         *     - `csrf-token-required`: A change made with a session cookie needs the X-CSRF-Token header.
+         *     - `password-length`: A new password must be between `min` and `max` bytes long.
+         *     - `name-taken`: Another project is already called `name`.
+         *     - `link-expired`: The link has expired, has been used or revoked, or never existed.
+         *     - `link-full`: The upload link has already received its limit of `max` files.
+         *     - `room-not-found`: No open room has this code.
+         *     - `part-damaged`: A part of a room transfer arrived damaged.
+         *     - `no-activity`: The room transfer stalled. Repeating the offer resumes it.
+         *     - `sender-left`: The sender has left the room.
+         *     - `receiver-left`: The receiver has left the room.
+         *     - `room-closed`: The room was closed, or has expired.
+         *     - `transfer-rejected`: The receiver declined the offer.
+         *     - `transfer-cancelled`: A user stopped the transfer.
+         *     - `transfer-expired`: The transfer was not accepted, resumed or finished in time.
+         *     - `transfer-failed`: The sender or the receiver gave up, for example because a disk is full.
+         *     - `source-failed`: No source could send the correct content.
+         *     - `source-unreachable`: No device that has the file could be reached in time.
+         *     - `unknown-command`: Command line only: the running process is a different version.
+         *     - `interrupted`: Command line only: a signal stopped the command.
+         * @enum {string}
+         */
+        ErrorCode: "not-found" | "exists" | "not-a-directory" | "is-a-directory" | "not-empty" | "invalid" | "name-too-long" | "too-large" | "too-many-links" | "denied" | "read-only" | "locked" | "conflict" | "no-space" | "quota-exceeded" | "rate-limited" | "out-of-memory" | "unavailable" | "corrupt" | "internal" | "unsupported" | "invalid-credentials" | "second-factor-required" | "second-factor-wrong" | "recent-login-required" | "csrf-token-required" | "password-length" | "name-taken" | "link-expired" | "link-full" | "room-not-found" | "part-damaged" | "no-activity" | "sender-left" | "receiver-left" | "room-closed" | "transfer-rejected" | "transfer-cancelled" | "transfer-expired" | "transfer-failed" | "source-failed" | "source-unreachable" | "unknown-command" | "interrupted";
+        /** @description An audit log event. */
         Event: {
             /**
-             * @description The user who did it, `(operator)` for a command on the server's machine, `(server)` for the server
-             *     itself, or `(stranger)` for a client that is not logged in.
+             * @description The user who performed the action. Special values are `(operator)` for a command on the server's
+             *     machine, `(server)` for the server itself, and `(stranger)` for an unauthenticated client.
              */
             actor: string;
-            /** @description The address of the client; null for a command on the server's machine. */
+            /** @description The client's IP address. Null for a command on the server's machine. */
             address?: string | null;
-            /** @description The name of the client, as it introduced itself. */
+            /** @description The client's self-reported name. */
             client?: string | null;
-            /** @description The name of the event, such as `token-made`. */
+            /** @description The event name, such as `token-made`. */
             event: string;
-            /** @description The user, or the id of the device, app password or project, that it is about. */
+            /** @description The affected user, or the ID of the affected device, app password or project. */
             object: string;
             /**
              * Format: u-int64
-             * @description How many earlier events of this kind by the same user this one stands for, too. After 200 events in an
-             *     hour, those of users who are not admins have no entries of their own.
+             * @description The number of earlier events of the same kind and by the same user that this entry also represents.
+             *     Once a non-admin user has caused 200 events in an hour, further events no longer get individual
+             *     entries.
              */
             others?: number;
             /** @enum {string} */
             outcome: "success" | "failure";
-            /** @description The id of the project that it is about. */
+            /** @description The ID of the affected project. */
             project?: string | null;
             /**
              * Format: date-time
-             * @description When the change becomes permanent. Until then, it can be undone. Null for changes that delete no
+             * @description When the change becomes permanent. It can be undone until then. Null for changes that do not delete
              *     files.
              */
             purged_at?: string | null;
-            /** @description Why a log-in has failed, such as `wrong-password`. A scheduled run that has failed has it in `result`. */
+            /** @description Why a login failed, such as `wrong-password`. For a failed scheduled run, see `result` instead. */
             reason?: string | null;
-            /** @description The id of the request, which its answer has in the header `X-Request-Id`. */
+            /** @description The request ID, as returned in the `X-Request-Id` response header. */
             request_id?: string | null;
             result?: components["schemas"]["RunResult"] | null;
-            /** @description The names of the settings that were changed, such as `quota`; empty for other events. */
+            /** @description The names of the changed settings, such as `quota`. Empty for other kinds of event. */
             settings: string[];
             /**
              * Format: date-time
-             * @description When it happened.
+             * @description When the event occurred.
              */
             time: string;
             /**
-             * @description The id of the device, the app password or the session with which the user was logged in; null for the
-             *     password.
+             * @description The ID of the device, app password or session that the user authenticated with. Null if they used
+             *     their password.
              */
             token_id?: string | null;
         };
@@ -3016,83 +3054,84 @@ export interface components {
          * @enum {string}
          */
         EventType: "file_added" | "file_updated" | "file_deleted" | "file_renamed" | "upload_completed" | "member_joined" | "member_left" | "role_changed";
-        /** @description A change of a file or folder. */
+        /** @description A change to a file or folder. */
         FileChange: {
-            /** @description The whole content in base64, for `add` and `update`. */
+            /** @description The entire content in base64, for `add` and `update`. */
             content?: string | null;
             /**
              * Format: u-int64
-             * @description Refuse the change if the file or folder has another version. Not for `add` and `mkdir`.
+             * @description Reject the change unless the file or folder has this version. Not allowed for `add` and `mkdir`.
              */
             if_version?: number | null;
-            /** @description The time of modification, for `add` and `update`. Without it, the time of the change. */
+            /** @description The modification time, for `add` and `update`. Defaults to the time of the change. */
             modified_at?: string | null;
             /** @enum {string|null} */
             on_conflict?: "fail" | "replace" | "keep_both" | null;
             /** @enum {string} */
             op: "add" | "update" | "delete" | "rename" | "mkdir" | "copy";
-            /** @description True to create the folders above the new path that do not exist. */
+            /** @description Whether to create any missing parent folders of the new path. */
             parents?: boolean | null;
             /** @description The path in the project. */
             path: string;
             /** @description The new path, for `rename` and `copy`. */
             to?: string | null;
-            /** @description The id or the name of another project, in which the new path is. */
+            /** @description The ID or name of the destination project, if the new path is in another project. */
             to_project?: string | null;
             /**
-             * @description In place of `content`, an upload whose bytes have all arrived. It was started with `publish` set to
-             *     false, and ends with this change.
+             * @description A fully received upload to use instead of `content`. It must have been started with `publish` set to
+             *     false, and this change completes it.
              */
             upload_id?: string | null;
         };
-        /** @description Changes of files. */
+        /** @description A batch of file changes. */
         FileChanges: {
             /**
-             * @description True to make all of them in one commit, or none: the problem of one is then that of the request. Only
-             *     for `delete` and `rename` within the project, with paths of which none is in another one.
+             * @description Whether to apply all changes in one commit, or none of them. If one change is rejected, the whole
+             *     request fails with its error. Only supported for `delete` and `rename` within the project, and no path
+             *     may be inside another.
              */
             atomic?: boolean | null;
-            /** @description 1 to 1,000 changes, which are made in this order. */
+            /** @description 1 to 1,000 changes, which are applied in order. */
             deltas: components["schemas"]["FileChange"][];
         };
         /** @description A file or a folder. */
         FileEntry: {
             /**
-             * @description The BLAKE3 hash of the content. It is null for a folder, and if the server does not know it: some
-             *     seconds after a change of a file with more than some 100 KiB, or longer if it is large; and for a file
-             *     with more than 1 TiB of holes. For a content that only a device has, it is the one that the device has
-             *     reported.
+             * @description The BLAKE3 hash of the content. Null for a folder, or if the server does not know the hash. For files
+             *     above roughly 100 KiB, the hash becomes available a few seconds after a change, or later for large
+             *     files. Files with more than 1 TiB of holes have no hash. For device-hosted content, this is the hash
+             *     that the device reported.
              */
             hash?: string | null;
-            /** @description The devices that have the content, if one of them published the file. */
+            /** @description The devices that host the content, if the file was published from a device. */
             held_by: components["schemas"]["HoldingDevice"][];
-            /** @description The id in the project. It stays the same when the file or folder gets another path. */
+            /** @description The ID within the project. It does not change when the file or folder is moved or renamed. */
             id: string;
-            /** @description The number of entries in a folder. It is null for a file, and while the server does not know it. */
+            /** @description The number of entries in a folder. Null for a file, or if the server does not know the count yet. */
             items?: number | null;
-            /** @description The user who has locked it; null if none has. */
+            /** @description The user who holds a lock on this entry, or null if it is not locked. */
             locked_by?: string | null;
-            /** @description The media type that the name stands for; null for a folder. */
+            /** @description The media type, derived from the file name. Null for a folder. */
             mime_type?: string | null;
             /**
              * Format: date-time
-             * @description When the content changed.
+             * @description When the content was last modified.
              */
             modified_at: string;
-            /** @description The last name of the path; empty for the project itself. */
+            /** @description The last component of the path. Empty for the project root. */
             name: string;
             /**
-             * @description The devices of the caller whose rules always keep it. They may not have fetched it yet. It is missing
-             *     if there are none, and in events.
+             * @description The caller's devices whose sync rules pin this entry. They may not have downloaded it yet. Omitted if
+             *     there are none, and in events.
              */
             on_devices?: components["schemas"]["PinningDevice"][];
             /** @description The path in the project, such as `Photos/beach.jpg`. */
             path: string;
-            /** @description The permissions of the caller: `read`, `write`. */
+            /** @description The caller's permissions: `read`, `write`. */
             permissions: string[];
             /**
-             * @description How much of the content is at the server: `available`, `partial` or `online-only`. A device has the
-             *     rest.
+             * @description How much of the content is stored on the server: `available`, `partial` or `online-only`. The rest is
+             *     hosted on a device.
              */
             residency: string;
             /**
@@ -3102,115 +3141,118 @@ export interface components {
             size: number;
             /**
              * Format: u-int64
-             * @description The size of all files in and below a folder, in bytes. Only the description of one present folder with
-             *     up to 20,000 files and folders has it; otherwise it is null.
+             * @description The total size of all files in a folder and its subfolders, in bytes. Only set when you request the
+             *     metadata of a single folder in its current state, and the folder holds at most 20,000 files and
+             *     folders. Null otherwise.
              */
             total_size?: number | null;
             /** @enum {string} */
             type: "file" | "folder" | "symlink" | "special";
             /**
              * Format: u-int64
-             * @description It grows with each change. A change can require it with `if_version`.
+             * @description Increases with every change. Pass it as `if_version` to make a change conditional.
              */
             version: number;
         };
-        /** @description Why a change was refused. */
+        /** @description Why a change was rejected. */
         FileProblem: {
-            /** @description The kind of the error, for programs, such as `conflict`. */
+            /** @description The cause of the error. See `ErrorCode`. */
+            code: string;
+            /** @description The machine-readable error kind, such as `conflict`. */
             kind: string;
-            /** @description The message, for people. */
+            /** @description The human-readable message. */
             what: string;
         };
-        /** @description The progress of a file, with the names of earlier interfaces. */
+        /** @description The progress of a file transfer, using the field names of earlier APIs. */
         FileProgress: {
             /**
              * Format: u-int64
-             * @description The time left at this speed; null if nothing moves.
+             * @description The estimated time remaining at the current speed. Null if no data is being transferred.
              */
             eta_seconds?: number | null;
-            /** @description The name of the file. */
+            /** @description The file name. */
             filename: string;
-            /** @description True once all has arrived. */
+            /** @description True once the whole file has been received. */
             is_complete: boolean;
             /**
              * Format: u-int64
-             * @description From 0 to 100, which means all.
+             * @description Progress from 0 to 100, where 100 means complete.
              */
             percentage_complete: number;
             /**
              * Format: u-int64
-             * @description The size of the file.
+             * @description The file size in bytes.
              */
             size_bytes: number;
-            /** @description The same for people, such as `1.5 MiB`. */
+            /** @description The file size in human-readable form, such as `1.5 MiB`. */
             size_human: string;
             /**
              * Format: u-int64
-             * @description How many slices have arrived. A slice is a MiB of the file.
+             * @description The number of slices received. A slice is 1 MiB of the file.
              */
             slices_received: number;
             /**
              * Format: u-int64
-             * @description The mean speed over the last ten seconds.
+             * @description The average speed over the last ten seconds.
              */
             speed_bytes_per_sec: number;
-            /** @description The same for people, such as `1.5 MiB/s`. */
+            /** @description The speed in human-readable form, such as `1.5 MiB/s`. */
             speed_human: string;
             /**
              * Format: u-int64
-             * @description How many there are.
+             * @description The total number of slices.
              */
             total_slices: number;
         };
         /**
-         * @description The result of a change. Fields are null if the change was refused, or if an earlier request with the same
-         *     Idempotency-Key made it.
+         * @description The result of one change. Fields are null if the change was rejected, or if it was applied by an earlier
+         *     request with the same Idempotency-Key.
          */
         FileResult: {
-            /** @description The id among the deleted files, with which it can be restored. */
+            /** @description The file's ID among the deleted files, which can be used to restore it. */
             deleted_id?: string | null;
-            /** @description The id of the file or folder. */
+            /** @description The ID of the file or folder. */
             id?: string | null;
             /** @description The path of the file or folder after the change, or before it was deleted. */
             path?: string | null;
             problem?: components["schemas"]["FileProblem"] | null;
             /**
              * Format: u-int16
-             * @description The status that the change alone would have: 200, 201 or 204 if it was made.
+             * @description The HTTP status that the change would have on its own: 200, 201 or 204 if it was applied.
              */
             status: number;
             /**
              * Format: u-int64
-             * @description The new version. Also null if the file is gone, or was changed again at once.
+             * @description The new version. Also null if the file was deleted, or was immediately changed again.
              */
             version?: number | null;
         };
         /** @description The results of a batch. */
         FileResults: {
-            /** @description One for each change, in the same order. */
+            /** @description One result per change, in the same order. */
             results: components["schemas"]["FileResult"][];
         };
-        /** @description A state that a path had. */
+        /** @description One version in the history of a path. */
         FileVersion: {
-            /** @description Who made this version. */
+            /** @description Who created this version. */
             by: components["schemas"]["ChangeAuthor"];
-            /** @description True if it ended by deletion. */
+            /** @description True if this version stopped being current because it was deleted. */
             deleted: boolean;
             /**
              * Format: date-time
-             * @description When the content changed.
+             * @description When the content was last modified.
              */
             modified_at: string;
-            /** @description The present path of the file, if it was moved. */
+            /** @description The current path of the file, if it has been moved. */
             now_at?: string | null;
             /**
              * Format: u-int64
-             * @description Counts from 1, the oldest. It may change when old versions are deleted.
+             * @description The version number, starting at 1 for the oldest. Numbers may change when old versions are deleted.
              */
             number: number;
             /**
              * Format: date-time
-             * @description When the path got this state. A restore with this time brings it back.
+             * @description When this version became current. Pass this time to a restore to get the version back.
              */
             since: string;
             /**
@@ -3222,23 +3264,23 @@ export interface components {
             type: "file" | "folder" | "symlink" | "special";
             /**
              * Format: date-time
-             * @description When the state ended; null for the present one.
+             * @description When this version stopped being current. Null for the current version.
              */
             until?: string | null;
         };
-        /** @description The first code that the app shows. */
+        /** @description The first code from the authenticator app, which confirms the setup. */
         FirstCode: {
             /** @description Six digits. */
             code: string;
         };
-        /** @description Changes that one person made without a pause. */
+        /** @description A burst of changes that one person made without a pause. */
         FolderMoment: {
             /**
              * Format: date-time
-             * @description When the last of them was made. A folder has all of them at this time.
+             * @description When the last of the changes was made. The folder as of this time includes all of them.
              */
             at: string;
-            /** @description Who made them. */
+            /** @description Who made the changes. */
             by: components["schemas"]["ChangeAuthor"];
             /**
              * Format: u-int64
@@ -3246,122 +3288,131 @@ export interface components {
              */
             changes: number;
         };
-        /** @description When something changed below a folder. */
+        /** @description The times at which anything under a folder changed. */
         FolderMoments: {
-            /** @description The days with changes, oldest first, in UTC. */
+            /** @description The days with changes, in UTC, oldest first. */
             days: components["schemas"]["ChangedDay"][];
-            /** @description The newest 1,000 moments, newest first. */
+            /** @description The 1,000 most recent moments, newest first. */
             moments: components["schemas"]["FolderMoment"][];
         };
-        /** @description A page of a folder. */
+        /** @description One page of a folder listing. */
         FolderPage: {
-            /** @description The entries. There may be fewer than requested, also none, before the last page. */
+            /** @description The entries. Any page may have fewer than requested, or none at all, even if it is not the last. */
             items: components["schemas"]["FileEntry"][];
-            /** @description The cursor of the next page; null at the end. */
+            /** @description The cursor for the next page. Null on the last page. */
             next_cursor?: string | null;
-            /** @description The place of the first entry of the page, from 0 on. */
+            /** @description The zero-based index of the page's first entry. */
             offset: number;
-            /** @description The number of entries of the folder. */
+            /** @description The total number of entries in the folder. */
             total: number;
         };
         /**
-         * @description How a device treats a folder: it always keeps a `pinned` one, fetches the files of one that is `on-demand`
-         *     when they are opened, and hides an `excluded` one.
+         * @description How a device treats a folder. A `pinned` folder is always kept on the device, the files of an
+         *     `on-demand` folder are fetched when they are opened, and an `excluded` folder is hidden.
          * @enum {string}
          */
         FolderPlacement: "pinned" | "on-demand" | "excluded";
-        /** @description What a search has found. */
+        /** @description The results of a search. */
         FoundFiles: {
-            /** @description First those whose names begin with the text, and within these the ones that changed last. */
+            /**
+             * @description The matches. Names that start with the search text come first, and within each group the most recently
+             *     changed come first.
+             */
             items: components["schemas"]["PlacedEntry"][];
-            /** @description How many there are; null for more than 2,000, of which the first 2,000 were compared. */
+            /**
+             * @description The total number of matches. Null if there are more than 2,000, in which case only the first 2,000
+             *     were ranked.
+             */
             total?: number | null;
         };
-        /** @description A device that has the content of a file. */
+        /** @description A device that hosts the content of a file. */
         HoldingDevice: {
-            /** @description The id of the device. */
+            /** @description The device ID. */
             device_id: string;
             /**
              * Format: date-time
-             * @description When the server last received something from it; null if that is not known.
+             * @description When the server last heard from the device, or null if unknown.
              */
             last_seen_at?: string | null;
-            /** @description Its name; empty if it was removed. */
+            /** @description The device name. Empty if the device was removed. */
             name: string;
-            /** @description True if the file can be read from it now. */
+            /** @description True if the file can currently be read from this device. */
             online: boolean;
         };
-        /** @description An invitation, as the invited people see it. */
+        /** @description An invitation, as shown to the invitee. */
         Invitation: {
-            /** @description The user who invites, or `(operator)`. */
+            /** @description The user who created the invitation, or `(operator)`. */
             by: string;
             /**
              * Format: date-time
-             * @description When the invitation ends.
+             * @description When the invitation expires.
              */
             expires: string;
-            /** @description The name of the project. */
+            /** @description The project name. */
             project: string;
             /** @enum {string} */
             role: "owner" | "editor" | "viewer";
         };
         /** @description An invitation to a project. */
         Invite: {
-            /** @description The user who made it, or `(operator)` for a command on the server's machine. */
+            /**
+             * @description The user who created the invitation, or `(operator)` if it was created by a command on the server's
+             *     machine.
+             */
             by: string;
             /**
              * Format: date-time
-             * @description When it ends.
+             * @description When the invitation expires.
              */
             expires: string;
-            /** @description 16 hexadecimal digits. */
+            /** @description The invitation ID: 16 hexadecimal digits. */
             id: string;
             /**
              * Format: date-time
-             * @description When it was made.
+             * @description When the invitation was created.
              */
             made: string;
             /** @enum {string} */
             role: "owner" | "editor" | "viewer";
             /**
              * Format: u-int32
-             * @description How many users can still join with it.
+             * @description How many more users can join with this invitation.
              */
             uses: number;
         };
-        /** @description How far a long change is. */
+        /** @description The progress of a background job. */
         JobState: {
-            /** @description The body that the request would have had: the result, or a problem. */
+            /** @description The body that the request would have returned: either the result or a problem. */
             answer?: unknown;
-            /** @description True if it was cancelled, or its user has lost access. It then ends soon. */
+            /** @description True if the job was canceled, or its user has lost access. The job then stops soon. */
             cancelled: boolean;
             /**
              * Format: u-int64
-             * @description The number of files and folders that it has reached.
+             * @description The number of files and folders processed so far.
              */
             done: number;
-            /** @description Names the job in `/api/jobs/{id}`. */
+            /** @description The job's ID, for use in `/api/jobs/{id}`. */
             id: string;
             /**
              * Format: u-int16
-             * @description The status that the request would have had; null until the job has ended.
+             * @description The HTTP status that the request would have returned. Null until the job has finished.
              */
             status?: number | null;
         };
-        /** @description The place of a participant in a room. */
+        /** @description The ID and token of a participant who has joined a room. */
         JoinedRoom: {
             participant_id: string;
-            /** @description The value of the header `Larder-Room`: 64 hexadecimal digits. */
+            /** @description The value for the `Larder-Room` header: 64 hexadecimal digits. */
             token: string;
         };
-        /** @description What a scrub has found. */
+        /** @description The result of a scrub. */
         LastScrub: {
             /**
              * Format: u-int64
-             * @description The bytes that it read.
+             * @description The number of bytes checked.
              */
             checked: number;
-            /** @description Up to 20 of them, from projects of the caller only, each as `PROJECT/PATH`. */
+            /** @description Up to 20 of the damaged files, each as `PROJECT/PATH`. Only includes the caller's own projects. */
             damaged: string[];
             /** @description The number of damaged files. */
             damaged_files: number;
@@ -3370,21 +3421,21 @@ export interface components {
         };
         /** @description A user who is being removed. */
         LeavingUser: {
-            /** @description The name. */
+            /** @description The user's name. */
             name: string;
             /** @enum {string} */
             state: "active" | "disabled" | "leaving";
         };
-        /** @description A log-in with a link. */
-        LinkLogIn: {
-            /** @description Its secret. */
+        /** @description A request to log in with a link. */
+        LinkLogin: {
+            /** @description The link's secret. */
             secret: string;
-            /** @description The user who has made the link. */
+            /** @description The user who created the link. */
             user: string;
         };
-        /** @description An identity at the provider with which the user can log in. */
-        LinkedLogIn: {
-            /** @description 16 hexadecimal digits. */
+        /** @description An identity at the OpenID provider that the user can log in with. */
+        LinkedLogin: {
+            /** @description The identity's ID: 16 hex digits. */
             id: string;
             /** @description The URL of the provider. */
             issuer: string;
@@ -3392,64 +3443,67 @@ export interface components {
             label: string;
             /**
              * Format: date-time
-             * @description When it was linked.
+             * @description When the identity was linked.
              */
             made: string;
         };
-        /** @description The credentials for a log-in. The server above this API checks it, and passes the request on for the user. */
-        LogIn: {
-            /** @description A code of the authenticator app, a recovery code or the signature of a passkey, if the user needs one. */
+        /** @description The result of a successful login. The response sets a cookie with the session's secret. */
+        LoggedIn: {
+            /**
+             * @description The CSRF token, which must be sent in the `X-CSRF-Token` header of every request that changes
+             *     something.
+             */
+            csrf_token: string;
+            /** @description The ID of the session. */
+            session: string;
+            /** @description The name of the user. */
+            user: string;
+        };
+        /** @description The credentials for a login. The server verifies them before passing the request to the API as that user. */
+        Login: {
+            /** @description An authenticator app code, a recovery code or a passkey signature, if the user's login requires one. */
             code?: string | null;
             /** @description The password. */
             password: string;
             /** @description The name of the user. */
             user: string;
         };
-        /** @description A link that logs a browser in. */
-        LogInLinkEntry: {
-            /** @description The address of that browser. */
+        /** @description A link that logs in a browser. */
+        LoginLinkEntry: {
+            /** @description The IP address of that browser. */
             address?: string | null;
             /**
              * Format: date-time
-             * @description When it ends.
+             * @description When the link expires.
              */
             expires: string;
-            /** @description 16 hexadecimal digits. */
+            /** @description The link's ID: 16 hex digits. */
             id: string;
-            /** @description True once a browser has logged in with it. */
+            /** @description True once a browser has logged in with the link. */
             used: boolean;
         };
-        /** @description The OpenID provider with which people can log in. Both fields are null if there is none. */
-        LogInProvider: {
+        /** @description The OpenID provider that users can log in with. Both fields are null if none is configured. */
+        LoginProvider: {
             /** @description The display name. */
             label?: string | null;
-            /** @description The address that a page opens for a log-in. With `?to=` and a path, the browser comes back there. */
+            /** @description The URL to open to start a login. Append `?to=` and a path to have the browser return there afterward. */
             url?: string | null;
-        };
-        /** @description A user who has logged in. The cookie of the answer has the secret of the session. */
-        LoggedIn: {
-            /** @description The CSRF token, which pages send in the header `X-CSRF-Token` with each change. */
-            csrf_token: string;
-            /** @description The id of the session. */
-            session: string;
-            /** @description The name of the user. */
-            user: string;
         };
         /** @description The user who is logged in. */
         Me: {
             /**
-             * @description The CSRF token, which pages send in the header `X-CSRF-Token` with each change; null without a
-             *     session.
+             * @description The CSRF token, which must be sent in the `X-CSRF-Token` header of every request that changes
+             *     something. Null outside a session.
              */
             csrf_token?: string | null;
-            /** @description True if the password needs a passkey beside it, or a code if `totp` is true. */
+            /** @description True if a password login also requires a passkey or, if `totp` is true, a code. */
             needs_passkey: boolean;
             /** @description The number of passkeys. */
             passkeys: number;
             /**
              * Format: u-int64
-             * @description The most bytes in the projects that the user pays for; null without a limit, and for credentials that
-             *     open one project only.
+             * @description The quota in bytes for the projects that the user pays for. Null if there is no quota, or if the
+             *     credentials are limited to one project.
              */
             quota?: number | null;
             /** @enum {string} */
@@ -3457,14 +3511,14 @@ export interface components {
             /** @enum {string} */
             server_role: "admin" | "user";
             storage?: components["schemas"]["UserStorage"] | null;
-            /** @description True if the user needs a code of an authenticator app to log in. */
+            /** @description True if the user needs a code from an authenticator app to log in. */
             totp: boolean;
             /**
              * Format: u-int64
-             * @description The bytes in these projects; null for credentials that open one project only.
+             * @description The bytes used in those projects. Null if the credentials are limited to one project.
              */
             used?: number | null;
-            /** @description The name. */
+            /** @description The user's name. */
             user: string;
         };
         /** @description A member of a project. */
@@ -3476,147 +3530,153 @@ export interface components {
             joined: string;
             /** @enum {string} */
             role: "owner" | "editor" | "viewer";
-            /** @description The name of the user. */
+            /** @description The user name. */
             user: string;
         };
-        /** @description A new role. */
+        /** @description A request to change a member's role. */
         MemberChange: {
             /** @enum {string} */
             role: "owner" | "editor" | "viewer";
         };
-        /** @description The membership of a user who has accepted an invitation. */
+        /** @description The membership that results from accepting an invitation. */
         Membership: {
-            /** @description The name under which the user sees the project. */
+            /** @description The project name as the user sees it. */
             name: string;
-            /** @description The id of the project. */
+            /** @description The project ID. */
             project: string;
             /** @enum {string} */
             role: "owner" | "editor" | "viewer";
-            /** @description The name of the user. */
+            /** @description The user name. */
             user: string;
         };
-        /** @description The account of a new user. A user who is logged in sends none of this. */
+        /** @description The credentials for a new account. A user who is already logged in omits both fields. */
         NewAccount: {
-            /** @description Letters, digits and `. _ - @`, at most 64 bytes. */
+            /** @description The user name: letters, digits and `. _ - @`, at most 64 bytes. */
             name?: string | null;
-            /** @description 8 to 1,024 bytes. */
+            /** @description The password, 8 to 1,024 bytes. */
             password?: string | null;
         };
-        /** @description An app password to create. */
+        /** @description A request to create an app password. */
         NewAppPassword: {
             /**
              * Format: date-time
-             * @description When it ends.
+             * @description When the app password expires.
              */
             expires?: string | null;
-            /** @description 1 to 64 bytes without slashes. */
+            /** @description A name for the app password: 1 to 64 bytes, without slashes. */
             name: string;
-            /** @description The id or the name of the only project that it opens. */
+            /** @description The ID or name of a project to restrict the app password to. */
             project?: string | null;
             /** @enum {string} */
             scopes: "read" | "write" | "admin";
         };
         /** @description Files and folders to download together. */
         NewArchive: {
-            /** @description Their paths in the project. Folders come with everything in them. */
+            /** @description The paths in the project. A folder includes everything in it. */
             paths: string[];
         };
-        /** @description Limits to set. They replace all that were set before, unless there is only `throttle_enabled`. */
+        /**
+         * @description New bandwidth limits. They replace all previous limits, unless the request only contains
+         *     `throttle_enabled`.
+         */
         NewBandwidthLimits: {
             /**
              * Format: u-int64
-             * @description The same for what they receive.
+             * @description The download limit for the user's devices, in bytes per second. Must be at least 1,024. Use 0 or null
+             *     for no limit.
              */
             download_speed_limit?: number | null;
-            /** @description False if the limits do not apply until it is true again. */
+            /** @description Set to false to suspend the limits, and to true to apply them again. */
             throttle_enabled?: boolean | null;
             /**
              * Format: u-int8
-             * @description The hour at which this window ends.
+             * @description The end hour of that window.
              */
             throttle_end_hour?: number | null;
             /**
              * Format: u-int8
-             * @description The first hour of another window, for each day. It needs `throttle_end_hour`.
+             * @description The start hour of an additional daily window. Requires `throttle_end_hour`.
              */
             throttle_start_hour?: number | null;
             /**
              * Format: u-int64
-             * @description The most bytes that the user's devices send in a second, at least 1,024; 0 or null without a limit.
+             * @description The upload limit for the user's devices, in bytes per second. Must be at least 1,024. Use 0 or null
+             *     for no limit.
              */
             upload_speed_limit?: number | null;
             /**
-             * @description When the limits apply, such as `mon-fri 08:00-18:00`, in the time zone of the server. Without any,
-             *     always.
+             * @description When the limits apply, such as `mon-fri 08:00-18:00`, in the server's time zone. Without any windows,
+             *     they always apply.
              */
             windows?: string[] | null;
         };
-        /** @description A device to register. */
+        /** @description A request to register a device. */
         NewDevice: {
-            /** @description 1 to 64 bytes without slashes. */
+            /** @description The device name: 1 to 64 bytes, without slashes. */
             name: string;
         };
-        /** @description A file to request. */
+        /** @description A request to download a file. */
         NewDownload: {
-            /** @description The device that receives the file: its name or its id. Without it, the one that sends the request. */
+            /** @description The name or ID of the receiving device. Defaults to the device making the request. */
             device_id?: string | null;
             /**
-             * @description The BLAKE3 or SHA-256 hash that the file must have, in 64 hexadecimal digits. If the server does not
-             *     know that of the file yet, it compares them at the end of the transfer.
+             * @description The expected BLAKE3 or SHA-256 hash of the file, as 64 hexadecimal digits. If the server does not know
+             *     the file's hash yet, it checks the hash when the transfer finishes.
              */
             file_hash?: string | null;
             /** @description The path of the file in the project. */
             file_path: string;
             /**
              * Format: u-int8
-             * @description 1 to 10, the most urgent. Programs that send files see it in the list of transfers.
+             * @description The priority from 1 to 10, where 10 is the most urgent. Applications that send files can see it in the
+             *     transfer list.
              */
             priority?: number | null;
             /** @enum {string|null} */
             request_mode?: "full" | "delta" | null;
             /**
              * Format: u-int64
-             * @description After how many milliseconds the transfer fails, even if it moves. With 0 or null, it fails only after
-             *     7 days without progress.
+             * @description A timeout in milliseconds, after which the transfer fails even if it is making progress. If 0 or null,
+             *     the transfer only fails after 7 days without progress.
              */
             ttl_ms?: number | null;
         };
-        /** @description An invitation to make. */
+        /** @description A request to create an invitation. */
         NewInvite: {
             /**
              * Format: date-time
-             * @description When it ends, within a year. Without it, it lasts 7 days.
+             * @description When the invitation expires, at most a year from now. Defaults to 7 days from now.
              */
             expires?: string | null;
             /** @enum {string|null} */
             role?: "owner" | "editor" | "viewer" | null;
             /**
              * Format: u-int32
-             * @description How many users can join with it, up to 1,000. Without it, one.
+             * @description How many users can join with the invitation, up to 1,000. Defaults to 1.
              */
             uses?: number | null;
         };
-        /** @description A member to add, or to give another role. */
+        /** @description A request to add a member, or to change the role of an existing member. */
         NewMember: {
             /** @enum {string} */
             role: "owner" | "editor" | "viewer";
-            /** @description The name of the user. */
+            /** @description The user name. */
             user: string;
         };
-        /** @description An order for a device. */
+        /** @description A command for a device. */
         NewOrder: {
             action: components["schemas"]["DeviceAction"];
-            /** @description The id of a fetch or of a conflict in `project`, as the device has reported it. */
+            /** @description The ID of a fetch or conflict in `project`, as reported by the device. */
             file?: string | null;
-            /** @description The id or the name of the project; all projects without it. */
+            /** @description The ID or name of the project. Defaults to all projects. */
             project?: string | null;
         };
-        /** @description The new owner of a project. */
+        /** @description A request to give a project a new owner. */
         NewOwner: {
-            /** @description The name of the user. */
+            /** @description The user name of the new owner. */
             user: string;
         };
-        /** @description A passkey that a browser has made. Bytes are in base64url. */
+        /** @description A passkey that a browser has created. Binary values are base64url. */
         NewPasskey: {
             /** @description The `attestationObject`. */
             attestation: string;
@@ -3624,50 +3684,50 @@ export interface components {
             client_data: string;
             /** @description The `rawId`. */
             credential: string;
-            /** @description A name for the list: 1 to 64 bytes. */
+            /** @description A display name of 1 to 64 bytes. */
             name: string;
         };
-        /** @description A project to add. */
+        /** @description A request to create a project. */
         NewProject: {
             /**
              * Format: u-int32
-             * @description How many days its history is kept.
+             * @description How many days of history to keep.
              */
             history_days?: number | null;
-            /** @description At most 100 bytes. */
+            /** @description The project name, at most 100 bytes. */
             name: string;
             /**
              * Format: u-int64
-             * @description The most bytes of its files. Only admins may set it.
+             * @description The maximum total size of the project's files in bytes. Only admins can set it.
              */
             quota?: number | null;
         };
-        /** @description A room to open. */
+        /** @description A request to create a room. */
         NewRoom: {
             /**
-             * @description What participants show to join: 16 to 128 letters. Larder's clients derive 64 hexadecimal digits from
-             *     the code.
+             * @description The secret that participants present in order to join: 16 to 128 characters. Larder's clients use 64
+             *     hexadecimal digits derived from the room code.
              */
             proof: string;
-            /** @description 1 to 64 letters, digits, `-` and `_`, which the client chooses, such as `4827`. */
+            /** @description The room ID, chosen by the client, such as `4827`: 1 to 64 letters, digits, `-` and `_`. */
             room_id: string;
         };
-        /** @description A report about a run. */
+        /** @description A progress report or final report for a run. */
         NewRunReport: {
-            /** @description The progress since the last report: numbers by name. */
+            /** @description The progress since the last report, as a map from counter name to value. */
             counts?: {
                 [key: string]: number;
             };
-            /** @description True if the run has ended, false if it goes on. */
+            /** @description True if the run has finished, false if it is still in progress. */
             done: boolean;
-            /** @description Why it failed; null if it did not. */
+            /** @description Why the run failed, or null if it has not failed. */
             error?: string | null;
             /** @description The `lease` of the run. */
             lease: string;
-            /** @description True if another attempt may succeed. */
+            /** @description True if a retry might succeed. */
             retry?: boolean;
         };
-        /** @description A schedule to make, for a folder of a device, or for a task of the server. */
+        /** @description A request to create a schedule that either syncs a folder on a device or runs a server task. */
         NewSchedule: {
             /**
              * Format: int8
@@ -3676,11 +3736,14 @@ export interface components {
             day_of_month?: number | null;
             /** @description For `weekly`: a name such as `monday`, or a number from 1 for Monday to 7 for Sunday */
             day_of_week?: string | number | null;
-            /** @description The device: its name, its id, or `current` for the one that sends this. */
+            /** @description The name or ID of the device, or `current` for the device making the request. */
             device_id?: string | null;
-            /** @description The folder on the device. Without it, one in the home directory with the name of the other folder. */
+            /**
+             * @description The folder on the device. Defaults to a folder in the home directory with the same name as the remote
+             *     folder.
+             */
             local_path?: string | null;
-            /** @description The project, and a folder in it, such as `photos/2026`; `home` without it. */
+            /** @description The project and a folder in it, such as `photos/2026`. Defaults to `home`. */
             remote_path?: string | null;
             /** @enum {string|null} */
             resolve_conflicts?: "keep_both" | "keep_newest" | "keep_local" | "keep_server" | null;
@@ -3688,122 +3751,122 @@ export interface components {
             schedule_type: "daily" | "weekly" | "monthly" | "on_change";
             /** @enum {string|null} */
             short_month?: "last_day" | "skip" | null;
-            /** @description True if files that were deleted on one side are deleted on the other one, too. */
+            /** @description If true, files deleted on one side are also deleted on the other. */
             sync_deletions?: boolean | null;
             /** @enum {string|null} */
             task?: "scrub" | "garbage_collection" | "audit_report" | "restore_drill" | null;
-            /** @description The time at which it runs, such as `02:00`. Only `on_change` has none. */
+            /** @description The time of day to run at, such as `02:00`. Required except for `on_change`. */
             time_of_day?: string | null;
-            /** @description The name of the time zone, such as `Europe/Berlin`; `UTC` without it. */
+            /** @description The time zone name, such as `Europe/Berlin`. Defaults to `UTC`. */
             time_zone?: string | null;
-            /** @description The only times at which a run may begin, such as `mon-fri 20:00-06:00`. */
+            /** @description The time window in which a run may start, such as `mon-fri 20:00-06:00`. */
             window?: string | null;
         };
-        /** @description The folders that a device shows or hides. They replace all that were set before. */
+        /** @description The folders that a device shows or hides. They replace the previous selection. */
         NewSelection: {
-            /** @description The device: its name, its id, or `current` for the one that sends this. */
+            /** @description The device's name or ID, or `current` for the device that sends the request. */
             device_id: string;
-            /** @description For a folder and one within it, the latter applies there. */
+            /** @description The folders. If one is inside another, the inner folder's setting applies to it. */
             folders: components["schemas"]["SelectedFolder"][];
-            /** @description The id or the name of the project; `home` without it. */
+            /** @description The ID or name of the project. Defaults to `home`. */
             project?: string | null;
         };
-        /** @description A share link to make. */
+        /** @description A request to create a share link. */
         NewShare: {
             /**
              * Format: u-int64
-             * @description How many downloads it allows.
+             * @description The maximum number of downloads.
              */
             downloads?: number | null;
             /**
              * Format: date-time
-             * @description When it ends.
+             * @description When the link expires.
              */
             expires?: string | null;
             /**
              * Format: u-int64
-             * @description How many files people can add in all; 10,000 without it.
+             * @description The total number of files that visitors can upload. Defaults to 10,000.
              */
             files?: number | null;
             /** @enum {string|null} */
             kind?: "read" | "upload" | "both" | null;
             /**
-             * @description True for a link to a file that is deleted when the link ends: after one download, or at `expires`,
-             *     which is in an hour without it.
+             * @description If true, creates a one-time link to a file. The file is deleted after one download or at `expires`,
+             *     which defaults to one hour from now.
              */
             parcel?: boolean | null;
-            /** @description The password that it asks for: 8 to 1,024 bytes. */
+            /** @description The password required to open the link, 8 to 1,024 bytes. */
             password?: string | null;
-            /** @description The file or folder in the project; an empty text for the whole project. */
+            /** @description The path of the file or folder to share. An empty string shares the whole project. */
             path: string;
         };
-        /** @description Speeds to set. They replace all that were set before. */
+        /** @description New rate limits, which replace all previous ones. */
         NewSpeeds: {
-            /** @description Up to 168 windows. Where they overlap, the last one applies. Outside of all, there is no limit. */
+            /** @description Up to 168 windows. Where windows overlap, the last one applies. There is no limit outside the windows. */
             windows: components["schemas"]["SpeedWindow"][];
         };
-        /** @description The secret for an authenticator app. No other answer contains it. */
+        /** @description The secret for an authenticator app, which is only returned in this response. */
         NewTotp: {
-            /** @description The secret in Base32, for people who type it. */
+            /** @description The secret in Base32, for manual entry. */
             secret: string;
-            /** @description The address that an app opens, or reads from a QR code. */
+            /** @description The URI that an authenticator app opens, or scans as a QR code. */
             uri: string;
         };
-        /** @description An upload to start. */
+        /** @description A request to start an upload. */
         NewUpload: {
             /**
              * Format: u-int64
-             * @description The size of each chunk but the last, in bytes. The server chooses it otherwise.
+             * @description The size of every chunk except the last, in bytes. Chosen by the server if omitted.
              */
             chunk_size?: number | null;
-            /** @description The device that sends the file, as it calls itself. */
+            /** @description The self-reported name of the uploading device. */
             device_id?: string | null;
             /**
-             * @description The SHA-256 or BLAKE3 hash of the file, in 64 hexadecimal digits. The file is published only if it has
-             *     this hash.
+             * @description The SHA-256 or BLAKE3 hash of the file, as 64 hexadecimal digits. The file is only published if its
+             *     hash matches.
              */
             file_hash?: string | null;
-            /** @description The name of the file. */
+            /** @description The file name. */
             file_name: string;
             /**
-             * @description The folder of the file, which appears with the file if it does not exist. It may also be the path of
-             *     the file, which ends with `file_name`; a slash at the end says that it is a folder.
+             * @description The destination folder. If it does not exist, it is created when the file is published. This can also
+             *     be the full path of the file, ending in `file_name`. A trailing slash always denotes a folder.
              */
             file_path?: string;
             /**
              * Format: u-int64
-             * @description The version of the file that the upload replaces; 0 if there must be none.
+             * @description The version of the file that the upload replaces, or 0 to require that the file does not exist.
              */
             if_version?: number | null;
             /**
              * Format: date-time
-             * @description When the file was modified.
+             * @description The modification time of the file.
              */
             modified_at?: string | null;
-            /** @description The id or the name of the project; `home` without it. */
+            /** @description The project ID or name. Defaults to `home`. */
             project?: string | null;
             /**
-             * @description False if a change of files publishes the content later, by its `upload_id`. Otherwise, the file
-             *     appears once all chunks have arrived.
+             * @description Set to false to publish the content later, by passing its `upload_id` in a file change request. By
+             *     default, the file appears as soon as all chunks have been received.
              */
             publish?: boolean | null;
             /**
              * Format: u-int64
-             * @description The size of the file, in bytes.
+             * @description The file size in bytes.
              */
             total_size: number;
         };
-        /** @description A user to add. */
+        /** @description A request to create a user. */
         NewUser: {
-            /** @description The e-mail address. */
+            /** @description The email address. */
             email?: string | null;
-            /** @description Letters, digits and `. _ - @`, at most 64 bytes. */
+            /** @description The user name: letters, digits and `. _ - @`, at most 64 bytes. */
             name: string;
-            /** @description 8 to 1,024 bytes. Without it, the server generates one and returns it. */
+            /** @description The password, 8 to 1,024 bytes. If omitted, the server generates a password and returns it. */
             password?: string | null;
             /**
              * Format: u-int64
-             * @description The most bytes in the projects that the user pays for.
+             * @description The maximum total size in bytes of the projects that count against this user's quota.
              */
             quota?: number | null;
             /** @enum {string|null} */
@@ -3811,115 +3874,118 @@ export interface components {
             /** @enum {string|null} */
             server_role?: "admin" | "user" | null;
         };
-        /** @description The answer to a device that asks for a run. */
+        /** @description The response to a device that polls for its next run. */
         NextRun: {
             /**
              * Format: date-time
-             * @description When the next one is due; null if that is unknown.
+             * @description When the next run is due, or null if unknown.
              */
             next_at?: string | null;
             run?: components["schemas"]["DueRun"] | null;
         };
         /** @description An unfinished upload. */
         OpenUpload: {
-            /** @description The device that sends the file, as it calls itself. */
+            /** @description The self-reported name of the uploading device. */
             device_id?: string | null;
             /**
              * Format: date-time
-             * @description When the upload ends, unless it is resumed.
+             * @description When the upload expires unless it is resumed.
              */
             expires_at: string;
-            /** @description 32 hexadecimal digits. */
+            /** @description The upload ID: 32 hexadecimal digits. */
             id: string;
-            /** @description The path in the project; empty for a part that is joined with others later. */
+            /** @description The path in the project. Empty for a partial upload that will be concatenated with others later. */
             path: string;
-            /** @description The id of the project. */
+            /** @description The project ID. */
             project?: string | null;
             /**
              * Format: u-int64
-             * @description How many bytes have arrived.
+             * @description The number of bytes received.
              */
             received_size: number;
             /**
              * Format: u-int64
-             * @description The size of the file, in bytes.
+             * @description The file size in bytes.
              */
             total_size: number;
-            /** @description The same, for earlier clients. */
+            /** @description Same as `id`, for older clients. */
             upload_id: string;
         };
-        /** @description A room that is open. */
+        /** @description An open room. */
         OpenedRoom: {
             /** Format: date-time */
             expires_at: string;
             room_id: string;
         };
-        /** @description A new password of the caller. */
+        /** @description A request to change the caller's own password. */
         OwnPassword: {
-            /** @description The code or the signature of a passkey beside it, if the user needs one. */
+            /** @description A two-factor code or passkey signature, if the user's login requires one. */
             current_code?: string | null;
-            /** @description The present password, in a session. */
+            /** @description The current password. Required when using a session. */
             current_password?: string | null;
-            /** @description True to remove all devices, app passwords and passkeys, and the links to accounts at a provider. */
+            /** @description Whether to also remove all devices, app passwords, passkeys and linked OpenID identities. */
             end_devices?: boolean;
-            /** @description 8 to 1,024 bytes. */
+            /** @description The new password: 8 to 1,024 bytes. */
             password: string;
         };
-        /** @description Any values by their names. In a change, null removes one, and absent ones stay. */
+        /** @description Arbitrary values by name. In an update, null removes a setting, and omitted settings are left unchanged. */
         PageSettings: {
             [key: string]: unknown;
         };
-        /** @description What a passkey signs. */
+        /** @description A challenge for a passkey to sign. */
         PasskeyChallenge: {
             /** @description The `challenge` for the browser. */
             challenge: string;
         };
-        /** @description A change of a passkey. */
+        /** @description An update to a passkey. */
         PasskeyChange: {
             /** @description The new name: 1 to 64 bytes. */
             name: string;
         };
-        /** @description A passkey with which the user can log in. */
+        /** @description A passkey that the user can log in with. */
         PasskeyEntry: {
-            /** @description 32 hexadecimal digits. */
+            /** @description The passkey's ID: 32 hex digits. */
             id: string;
             /**
              * Format: date-time
-             * @description Its last use; null if there was none.
+             * @description When the passkey was last used. Null if it has never been used.
              */
             last_used?: string | null;
             /**
              * Format: date-time
-             * @description When it was added.
+             * @description When the passkey was added.
              */
             made: string;
-            /** @description The name that the user gave it. */
+            /** @description The name that the user gave the passkey. */
             name: string;
-            /** @description The only origin at which it works: the scheme, the host and the port of a page. */
+            /** @description The only origin (scheme, host and port) at which the passkey works. */
             origin: string;
         };
-        /** @description A log-in with a passkey. */
-        PasskeyLogIn: {
+        /** @description A request to log in with a passkey. */
+        PasskeyLogin: {
             /**
-             * @description `rawId`, `clientDataJSON`, `authenticatorData` and `signature` in base64url, with dots between them.
-             *     Such a text also replaces the code of an authenticator app.
+             * @description `rawId`, `clientDataJSON`, `authenticatorData` and `signature` in base64url, joined by dots. The same
+             *     string is also accepted in place of an authenticator app's code.
              */
             signature: string;
         };
-        /** @description Whether the password needs a passkey. */
+        /** @description Whether a password login also requires a passkey. */
         PasskeyNeed: {
-            /** @description The code or the signature of a passkey beside it, if the user needs one. */
+            /** @description A two-factor code or passkey signature, if the user's login requires one. */
             current_code?: string | null;
-            /** @description The password, in a session. */
+            /** @description The current password. Required when using a session. */
             current_password?: string | null;
             /** @description True if the password alone is not enough. */
             needed: boolean;
         };
-        /** @description What a browser needs to make a passkey. The passkey has to be discoverable, and to verify its user. */
+        /**
+         * @description The options that a browser needs to create a passkey. The passkey must be discoverable and must verify its
+         *     user.
+         */
         PasskeyOptions: {
             /** @description The `challenge`. */
             challenge: string;
-            /** @description The ids for `excludeCredentials`. */
+            /** @description The IDs for `excludeCredentials`. */
             credentials: string[];
             /** @description The `id` of the `user`. */
             user_handle: string;
@@ -3929,54 +3995,61 @@ export interface components {
             /** @description Up to 1,000 paths in the project. */
             paths: string[];
         };
-        /** @description A user, as other users see one. */
+        /** @description A user, as seen by other users. */
         Person: {
-            /** @description The name. */
+            /** @description The user's name. */
             name: string;
         };
-        /** @description A device whose rules always keep a file. */
+        /** @description A device whose sync rules pin a file, so that the device always keeps it. */
         PinningDevice: {
-            /** @description The id of the device. */
+            /** @description The device ID. */
             id: string;
             name: string;
         };
         /** @description A file or folder, with its project. */
         PlacedEntry: components["schemas"]["FileEntry"] & {
-            /** @description The id of the project. */
+            /** @description The ID of the project. */
             project: string;
         };
         /** @description A folder, and how a device treats it. */
         PlacedFolder: {
-            /** @description The id in the project. */
+            /** @description The folder's ID in the project. */
             id: string;
-            /** @description The last name of the path. */
+            /** @description The folder's name. */
             name: string;
             /** @description The path in the project. */
             path: string;
             placement: components["schemas"]["FolderPlacement"];
             /**
              * Format: u-int64
-             * @description The size of all files below it, in bytes.
+             * @description The total size of all files under the folder, in bytes.
              */
             total_size: number;
-            /** @description False if it has too many files to count: then it has at least `total_size`. */
+            /** @description False if the folder has too many files to count, in which case `total_size` is a lower bound. */
             total_size_known: boolean;
         };
-        /** @description The placement of a folder. Rules for paths below it, and patterns, keep their effect. */
+        /** @description A new placement for a folder. Pattern rules, and rules for paths under the folder, remain in effect. */
         PlacementChange: {
-            /** @description The path in the project; an empty text for the whole project. */
+            /** @description The path in the project, or an empty string for the whole project. */
             path: string;
             placement: components["schemas"]["FolderPlacement"];
-            /** @description The id or the name of the project; `home` without it. */
+            /** @description The ID or name of the project. Defaults to `home`. */
             project?: string | null;
         };
         Problem: {
+            code: components["schemas"]["ErrorCode"];
             /** @description What to do */
             hint?: string;
             /** @description One of `not-found`, `exists`, `not-a-directory`, `is-a-directory`, `not-empty`, `invalid`, `name-too-long`, `too-large`, `too-many-links`, `denied`, `read-only`, `locked`, `conflict`, `no-space`, `quota-exceeded`, `rate-limited`, `out-of-memory`, `unavailable`, `corrupt`, `internal`, `unsupported`. Later versions may add others */
             kind: string;
+            /** @description The parameters of the error code, if it has any */
+            params?: {
+                max?: number;
+                min?: number;
+                name?: string;
+            };
             status: number;
-            /** @description The name of the status */
+            /** @description The name of the HTTP status */
             title: string;
             type: string;
             /** @description What went wrong */
@@ -3986,67 +4059,68 @@ export interface components {
         Project: {
             /**
              * Format: u-int32
-             * @description How many days its history is kept; null for as long as that of `home`.
+             * @description How many days of history are kept. Null means the same as for `home`.
              */
             history_days?: number | null;
             /**
              * Format: date-time
-             * @description When older history is purged because `history_days` was lowered. Until then, a higher number keeps it.
-             *     Null if no purge is pending.
+             * @description When older history will be purged because `history_days` was lowered. Raising the value before then
+             *     keeps that history. Null if no purge is pending.
              */
             history_purged_at?: string | null;
-            /** @description The id, which never changes. URLs take it, or the name. */
+            /** @description The project ID, which never changes. URLs accept either the ID or the name. */
             id: string;
             /**
              * Format: u-int64
              * @description The number of members.
              */
             members: number;
-            /** @description The name under which the caller sees it. */
+            /** @description The project name as the caller sees it. */
             name: string;
-            /** @description The user against whose quota its files count, too; null for `home`. */
+            /** @description The user whose quota the project's files also count against. Null for `home`. */
             payer?: string | null;
             /**
              * Format: date-time
-             * @description When a deleted project is purged; null for one in use.
+             * @description When a deleted project will be purged. Null if the project has not been deleted.
              */
             purged_at?: string | null;
             /**
              * Format: u-int64
-             * @description The most bytes of its files; null without a limit.
+             * @description The maximum total size of the project's files in bytes, or null if unlimited.
              */
             quota?: number | null;
             /** @enum {string|null} */
             role?: "owner" | "editor" | "viewer" | null;
             /**
              * Format: u-int64
-             * @description The bytes of its files.
+             * @description The total size of the project's files in bytes.
              */
             used: number;
             /**
              * Format: u-int64
-             * @description The version, for `if_version`. Answers to a creation lack it.
+             * @description The version to pass as `if_version`. Omitted from the response to a create request.
              */
             version?: number | null;
         };
-        /** @description Changes of a project. Absent fields stay as they are. */
+        /** @description A request to update a project. Omitted fields are left unchanged. */
         ProjectChange: {
             /**
              * Format: u-int32
-             * @description How many days its history is kept; null for as long as that of `home`. A lower number applies after 7
-             *     days.
+             * @description How many days of history to keep. Null means the same as for `home`. A lower value takes effect after
+             *     7 days.
              */
             history_days?: number | null;
             /**
              * Format: u-int64
-             * @description Refuse the change if the project has another version.
+             * @description If set, the update is rejected unless the project is at this version.
              */
             if_version?: number | null;
-            /** @description A new name. */
+            /** @description The new name. */
             name?: string | null;
             /**
              * Format: u-int64
-             * @description The most bytes of its files; null removes the limit. Only admins may change it.
+             * @description The maximum total size of the project's files in bytes. Null removes the limit. Only admins can change
+             *     it.
              */
             quota?: number | null;
         };
@@ -4056,57 +4130,57 @@ export interface components {
             entry?: components["schemas"]["FileEntry"] | null;
             /** @description True for a folder. */
             is_folder?: boolean | null;
-            /** @description The path before a rename; null for other events. */
+            /** @description The path before a rename. Null for other events. */
             old_path?: string | null;
-            /** @description The path of the file or folder; null for a member. */
+            /** @description The path of the file or folder. Null for an event about a member. */
             path?: string | null;
-            /** @description The id of the project. */
+            /** @description The ID of the project. */
             project: string;
-            /** @description The present role of the member. */
+            /** @description The member's current role. */
             role?: string | null;
             type: components["schemas"]["EventType"];
             /** @description The name of the member. */
             user?: string | null;
             /**
              * Format: u-int64
-             * @description The present version of the file or folder.
+             * @description The current version of the file or folder.
              */
             version?: number | null;
         };
-        /** @description Events of a project. */
+        /** @description A page of a project's events. */
         ProjectEvents: {
-            /** @description The cursor for the `since` of the next request. */
+            /** @description The cursor to pass as `since` in the next request. */
             cursor: string;
-            /** @description In the order in which they happened. */
+            /** @description The events, in the order in which they happened. */
             events: components["schemas"]["ProjectEvent"][];
-            /** @description True if there are more events now. */
+            /** @description True if more events are available now. */
             more: boolean;
             /**
-             * @description True if events are missing, so that the project has to be listed again. Only in a WebSocket: a request
-             *     gets the status 409.
+             * @description True if events were lost, so that the client has to list the project again. Only used on a WebSocket:
+             *     a plain request gets status 409 instead.
              */
             resync: boolean;
         };
         /** @description What a device reports about one project. */
         ProjectOnDevice: {
-            /** @description Up to 10 files that were changed both there and elsewhere. */
+            /** @description Up to 10 files that were changed both on the device and elsewhere. */
             conflicts: components["schemas"]["ReportedConflict"][];
-            /** @description Up to 10 files that it is fetching. */
+            /** @description Up to 10 files that the device is fetching. */
             fetches: components["schemas"]["ReportedFetch"][];
-            /** @description The id of the project. */
+            /** @description The ID of the project. */
             id: string;
         };
         /** @description An OpenID provider. */
         Provider: {
             /** @description The display name. */
             name: string;
-            /** @description The address that a page opens for a log-in. With `?to=` and a path, the browser comes back there. */
+            /** @description The URL to open to start a login. Append `?to=` and a path to have the browser return there afterward. */
             url: string;
         };
-        /** @description A file that was uploaded. */
+        /** @description An uploaded file. */
         PublishedFile: {
             /**
-             * @description The hash that was given as `file_hash`; null without one. The description of the file has its BLAKE3
+             * @description The hash that was passed as `file_hash`, or null if none was. The file's metadata includes its BLAKE3
              *     hash as soon as the server knows it.
              */
             hash?: string | null;
@@ -4114,85 +4188,85 @@ export interface components {
             path: string;
             /**
              * Format: u-int64
-             * @description The version, for `if_version`.
+             * @description The version to pass as `if_version`.
              */
             version: number;
         };
-        /** @description The state of an upload once a chunk is stored. */
+        /** @description The state of an upload after a chunk has been stored. */
         ReceivedChunk: components["schemas"]["UploadProgress"] & {
             /** Format: u-int64 */
             chunk_number: number;
         };
-        /** @description The codes for a user without the app. */
+        /** @description Recovery codes, for a user who does not have their authenticator app. */
         RecoveryCodes: {
-            /** @description Each replaces a code of the app once. No other answer contains them. */
+            /** @description Each code can be used once in place of an app code. They are only returned in this response. */
             recovery_codes: string[];
         };
-        /** @description A new device. */
+        /** @description A newly registered device. */
         RegisteredDevice: {
-            /** @description 16 hexadecimal digits. */
+            /** @description The device ID: 16 hexadecimal digits. */
             id: string;
-            /** @description The name. */
+            /** @description The device name. */
             name: string;
-            /** @description The token with which it logs in. No other answer contains it. */
+            /** @description The token that the device authenticates with. It is only returned in this response. */
             token: string;
-            /** @description The user for whom it acts. */
+            /** @description The user that the device belongs to. */
             user: string;
         };
         /** @description A file that was changed both on a device and elsewhere. */
         ReportedConflict: {
-            /** @description The path of the copy with the content of the device. */
+            /** @description The path of the conflict copy, which holds the device's content. */
             copy: string;
-            /** @description The id of the copy, for orders. */
+            /** @description The ID of the conflict copy, for use in commands. */
             id: string;
-            /** @description The path of the file with the content of the server. */
+            /** @description The path of the file that holds the server's content. */
             path: string;
         };
-        /** @description A file that a device is fetching. */
+        /** @description A file that a device is downloading. */
         ReportedFetch: {
             /**
              * Format: u-int64
-             * @description The part of the file that the device has, in bytes.
+             * @description How many bytes of the file the device has.
              */
             bytes_transferred: number;
-            /** @description The id of the file, for orders. */
+            /** @description The file ID, for use in commands. */
             id: string;
             /** @description The path in the project. */
             path: string;
-            /** @description True if the device fetches it because a rule keeps it there. */
+            /** @description True if the device is downloading the file because a sync rule pins it. */
             pinned: boolean;
             /**
              * Format: u-int64
-             * @description The mean speed over the last ten seconds.
+             * @description The average speed over the last ten seconds.
              */
             speed_bytes_per_sec: number;
-            /** @description The state, in the words of transfers: `in_progress`, `pending` or `paused`. */
+            /** @description The download status, with the same values as for transfers: `in_progress`, `pending` or `paused`. */
             status: string;
             /**
              * Format: u-int64
-             * @description The size of the file.
+             * @description The file size in bytes.
              */
             total_bytes: number;
         };
-        /** @description A file that was requested. */
+        /** @description The response to a download request. */
         RequestedDownload: {
-            /** @description The same, for earlier clients. */
+            /** @description Same as `id`, for older clients. */
             download_id: string;
             file: components["schemas"]["RequestedFile"];
-            /** @description The id of the transfer. */
+            /** @description The transfer ID. */
             id: string;
-            /** @description Always true: a refusal is a problem. */
+            /** @description Always true. A rejected request returns a problem details response instead. */
             success: boolean;
             transfer_info: components["schemas"]["TransferInfo"];
         };
         /** @description The metadata of a requested file. */
         RequestedFile: {
             /**
-             * @description The BLAKE3 hash; null if neither the server nor the request has it. The server may not know it for a
-             *     file that was just written.
+             * @description The BLAKE3 hash. Null if the server does not know it and the request did not provide it. The server
+             *     may not know the hash of a file that was just written.
              */
             hash?: string | null;
-            /** @description The media type that the name stands for. */
+            /** @description The media type, derived from the file name. */
             mime_type: string;
             /** @description The path in the project. */
             path: string;
@@ -4204,494 +4278,508 @@ export interface components {
         };
         /** @description A deleted file that could not be restored. */
         RestoreProblem: {
-            /** @description The path that it had. */
+            /** @description The cause of the error. See `ErrorCode`. */
+            code: string;
+            /** @description The path before deletion. */
             path: string;
-            /** @description The reason. */
+            /** @description Why the restore failed. */
             what: string;
         };
         /** @description A file or folder that was restored. */
         RestoredFile: {
-            /** @description The file or folder as it is now. */
+            /** @description The file or folder after the restore. */
             file: components["schemas"]["FileEntry"];
             /**
              * Format: u-int64
-             * @description How many others in it stay deleted.
+             * @description The number of files and folders inside it that remain deleted.
              */
             left: number;
             /**
              * Format: u-int64
-             * @description How many files and folders in it were restored with it. 0 if an earlier request with the same
-             *     Idempotency-Key was interrupted, but had restored it.
+             * @description The number of files and folders that were restored inside it. This is 0 if an earlier request with the
+             *     same `Idempotency-Key` completed the restore but was then interrupted.
              */
             members: number;
         };
-        /** @description What was restored. */
+        /** @description The result of restoring several files. */
         RestoredFiles: {
             /**
              * Format: u-int64
-             * @description How many others came back in these folders.
+             * @description The number of files and folders restored inside those folders.
              */
             members: number;
-            /** @description The paths of the first 1,000. */
+            /** @description The first 1,000 restored paths. */
             paths: string[];
-            /** @description The first 1,000 that could not be restored. */
+            /** @description The first 1,000 entries that could not be restored. */
             problems: components["schemas"]["RestoreProblem"][];
             /**
              * Format: u-int64
-             * @description How many files and folders were restored, without those in these folders.
+             * @description The number of files and folders restored, not counting the contents of those folders.
              */
             restored: number;
         };
-        /** @description An upload that was resumed. */
+        /** @description A resumed upload. */
         ResumedUpload: components["schemas"]["UploadProgress"] & {
-            /** @description The chunks that are missing, in order: the first 1,000 ranges. */
+            /** @description The ranges of missing chunks in order, limited to the first 1,000 ranges. */
             missing_ranges: components["schemas"]["ChunkRange"][];
             /**
              * Format: u-int64
-             * @description The first chunk that is missing; `total_chunks` if none is.
+             * @description The first missing chunk, or `total_chunks` if no chunk is missing.
              */
             resume_from_chunk: number;
         };
-        /** @description How a receiver accepts an offer. A repetition returns the same transfer. */
+        /** @description A request to accept an offer. Repeating it returns the same transfer. */
         RoomAccept: {
             /**
-             * @description True if the receiver can open sealed pieces.
+             * @description True if the receiver can decrypt encrypted parts.
              * @default false
              */
-            sealed: boolean;
+            sealed?: boolean;
             /**
-             * @description The signature of this answer.
+             * @description The signature over this acceptance.
              * @default null
              */
-            signature: string | null;
+            signature?: string | null;
             /**
-             * @description True if the receiver will report `verified`, so that the sender can wait for that.
+             * @description True if the receiver will report `verified`, so that the sender can wait for that report.
              * @default false
              */
-            verifies: boolean;
+            verifies?: boolean;
         };
-        /** @description A room, as one participant sees it. */
+        /** @description A room, as seen by one participant. */
         RoomEntry: {
             /** Format: date-time */
             expires_at: string;
-            /** @description The participant who asks. */
+            /** @description The ID of the participant who made the request. */
             participant_id: string;
             participants: components["schemas"]["RoomParticipant"][];
             room_id: string;
-            /** @description The offers for all, and what this participant sends or receives, oldest first. */
+            /** @description The offers made to everyone, and the transfers that this participant sends or receives, oldest first. */
             transfers: components["schemas"]["RoomTransfer"][];
         };
-        /** @description A file in an offer of several. */
+        /** @description A file in a multi-file offer. */
         RoomFile: {
             executable?: boolean;
             /**
              * Format: int64
-             * @description Milliseconds since 1970.
+             * @description The modification time in milliseconds since the Unix epoch.
              */
             modified_ms?: number | null;
-            /** @description Names with `/` between them. It ends with `/` for an empty folder. */
+            /** @description The path, with `/` as the separator. A trailing `/` denotes an empty folder. */
             path: string;
             /** Format: u-int64 */
             size: number;
         };
-        /** @description The files of a transfer, in the order of their content. The list is empty for a single file. */
+        /** @description The files of a transfer, in the order in which their content is sent. Empty for a single-file transfer. */
         RoomFiles: {
             files: components["schemas"]["RoomFile"][];
         };
         /**
-         * @description A request to join a room. With an earlier token in the header or the cookie, the client is the same
-         *     participant again, also after a restart of the server.
+         * @description A request to join a room. A client that sends its previous token in the header or cookie rejoins as the
+         *     same participant, even after a server restart.
          */
         RoomJoin: {
-            /** @description The name that the others see. The default is that of the user, or `Guest`. */
+            /** @description The display name shown to other participants. Defaults to the user name, or `Guest`. */
             name?: string;
             proof: string;
         };
-        /** @description An offer. A repetition with the same `transfer_id` only adds the hash, and then needs no other fields. */
+        /**
+         * @description An offer to send files. Repeating an offer with the same `transfer_id` only adds the hash, so the other
+         *     fields can then be omitted.
+         */
         RoomOffer: {
             /**
              * Format: u-int32
-             * @description The unit of progress: 16 to 512 KiB, in bytes. The default is 64 KiB.
+             * @description The unit in which progress is counted, in bytes: 16 to 512 KiB. Defaults to 64 KiB.
              * @default null
              */
-            chunk_size: number | null;
+            chunk_size?: number | null;
             /**
              * @description The hash of the content.
              * @default null
              */
-            file_hash: string | null;
+            file_hash?: string | null;
             /**
              * Format: u-int64
-             * @description In bytes. With `files`, it is the sum of their sizes.
+             * @description The size in bytes. If `files` is given, this is the sum of their sizes.
              * @default 0
              */
-            file_size: number;
+            file_size?: number;
             /**
-             * @description The name of the file, or of the whole. It has no `/`.
+             * @description The name of the file, or of the offer as a whole if it has several files. Must not contain `/`.
              * @default
              */
-            filename: string;
+            filename?: string;
             /**
-             * @description Up to 100,000 files. The content of the transfer is theirs, one after the other.
+             * @description Up to 100,000 files. The content of the transfer is their concatenation.
              * @default []
              */
-            files: components["schemas"]["RoomFile"][];
+            files?: components["schemas"]["RoomFile"][];
             /** @default null */
-            hash_signature: string | null;
+            hash_signature?: string | null;
             /** @default null */
-            mime_type: string | null;
+            mime_type?: string | null;
             /**
-             * @description The participant who may accept it; null for all.
+             * @description The participant who can accept the offer, or null for everyone.
              * @default null
              */
-            receiver_id: string | null;
+            receiver_id?: string | null;
             /**
-             * @description True if the sender can seal pieces.
+             * @description True if the sender can encrypt parts.
              * @default false
              */
-            sealed: boolean;
+            sealed?: boolean;
             /**
-             * @description The signature of this description.
+             * @description The signature over the offer's metadata.
              * @default null
              */
-            signature: string | null;
+            signature?: string | null;
             /**
-             * @description 32 hexadecimal digits in lower case. The server chooses them if the sender does not.
+             * @description 32 lowercase hexadecimal digits. Generated by the server if omitted.
              * @default null
              */
-            transfer_id: string | null;
+            transfer_id?: string | null;
         };
-        /** @description A participant of a room. */
+        /** @description A participant in a room. */
         RoomParticipant: {
-            /** @description The name that the participant chose. */
+            /** @description The display name that the participant chose. */
             name: string;
-            /** @description True while the participant has a socket. */
+            /** @description True while the participant has an open WebSocket connection. */
             online: boolean;
             participant_id: string;
-            /** @description The account; null for a guest. */
+            /** @description The participant's user account, or null for a guest. */
             user?: string | null;
         };
-        /** @description Why a receiver rejects an offer. */
+        /** @description A request to reject an offer, with an optional reason. */
         RoomReject: {
             reason?: string | null;
         };
-        /** @description What a receiver reports. An empty report shows that it is still at work. */
+        /** @description A status report from a receiver. An empty report serves as a keepalive. */
         RoomReport: {
             /**
              * Format: u-int64
-             * @description How much it has, if the bytes do not pass the server.
+             * @description The number of bytes received, for transfers that do not go through the server.
              * @default null
              */
-            bytes_transferred: number | null;
+            bytes_transferred?: number | null;
             /**
-             * @description Why it gives up, such as a full disk. The transfer fails, also after `completed`. The sender may
-             *     report this, too, also about an offer: all its transfers then fail.
+             * @description The reason for giving up, such as a full disk. This fails the transfer, even if it is already
+             *     `completed`. The sender can also report an error, either for a transfer or for an offer, which fails
+             *     all transfers of that offer.
              * @default null
              */
-            error: string | null;
+            error?: string | null;
             /**
-             * @description The signature of `verified`.
+             * @description The signature for `verified`.
              * @default null
              */
-            signature: string | null;
+            signature?: string | null;
             /**
-             * @description True if it has stored and verified everything.
+             * @description True if the receiver has stored and verified all content.
              * @default false
              */
-            verified: boolean;
+            verified?: boolean;
         };
         /**
-         * @description A transfer in a room, or an offer for all. Each participant who accepts such an offer gets a transfer with
-         *     an id of its own.
+         * @description A transfer in a room, or an offer made to everyone. Each participant who accepts such an offer gets a
+         *     separate transfer with its own ID.
          */
         RoomTransfer: {
             /**
-             * @description What the receiver has said in `sealed`.
+             * @description The value of `sealed` in the receiver's acceptance.
              * @default false
              */
-            accept_sealed: boolean;
+            accept_sealed?: boolean;
             /** @default null */
-            accept_signature: string | null;
+            accept_signature?: string | null;
             /**
-             * @description True once the receiver has accepted it.
+             * @description True once the receiver has accepted the offer.
              * @default false
              */
-            accepted: boolean;
+            accepted?: boolean;
             /**
              * Format: u-int64
              * @default 0
              */
-            bytes_transferred: number;
+            bytes_transferred?: number;
             /**
              * Format: u-int32
              * @default 0
              */
-            chunk_size: number;
+            chunk_size?: number;
             /**
              * Format: u-int64
              * @default 0
              */
-            chunks_sent: number;
+            chunks_sent?: number;
             /**
              * Format: date-time
              * @default null
              */
-            completed_at: string | null;
+            completed_at?: string | null;
             /**
-             * @description Where the receiver gets the content, once it has accepted. It begins with `/api`: a client puts the
-             *     address of the server before it, with its base path.
+             * @description Where the receiver downloads the content after accepting. This is a path that starts with `/api`, so
+             *     prefix it with the server URL, including any base path.
              * @default null
              */
-            content_url: string | null;
+            content_url?: string | null;
             /**
-             * @description True if both ends are browsers in one network, and the server is not in it.
+             * @description True if both sides are browsers on the same network and the server is outside that network.
              * @default false
              */
-            direct: boolean;
+            direct?: boolean;
             /**
-             * @description Why it failed, or was cancelled or rejected.
+             * @description Why the transfer failed, or was canceled or rejected.
              * @default null
              */
-            error: string | null;
+            error?: string | null;
+            /**
+             * @description The same reason in machine-readable form. See `ErrorCode`.
+             * @default null
+             */
+            error_code?: string | null;
             /**
              * Format: u-int64
              * @default null
              */
-            eta_seconds: number | null;
+            eta_seconds?: number | null;
             /**
              * Format: u-int64
-             * @description The length of the list of files; 0 for a single file.
+             * @description The number of entries in the file list, or 0 for a single file.
              * @default 0
              */
-            file_count: number;
+            file_count?: number;
             /** @default null */
-            file_hash: string | null;
+            file_hash?: string | null;
             /**
              * Format: u-int64
              * @default 0
              */
-            file_size: number;
+            file_size?: number;
             /** @default  */
-            filename: string;
+            filename?: string;
             /** @default null */
-            hash_signature: string | null;
+            hash_signature?: string | null;
             /**
-             * @description True if only a timeout has ended it. It goes on when its sender repeats the offer.
+             * @description True if the transfer only stopped because it timed out. It resumes when the sender repeats the offer.
              * @default false
              */
-            lapsed: boolean;
+            lapsed?: boolean;
             /** @default null */
-            mime_type: string | null;
+            mime_type?: string | null;
             /**
-             * @description The id that the sender chose.
+             * @description The ID of the offer, as chosen by the sender.
              * @default
              */
-            offer_id: string;
+            offer_id?: string;
             /**
-             * @description What the offer says in `sealed`.
+             * @description The value of `sealed` in the offer.
              * @default false
              */
-            offer_sealed: boolean;
+            offer_sealed?: boolean;
             /**
              * Format: double
-             * @description From 0 to 100, with two decimals.
+             * @description Progress from 0 to 100, with two decimal places.
              * @default 0
              */
-            progress_percent: number;
+            progress_percent?: number;
             /**
-             * @description Null in an offer for all.
+             * @description The receiving participant. Null for an offer made to everyone.
              * @default null
              */
-            receiver_id: string | null;
+            receiver_id?: string | null;
             /** @default  */
-            room_id: string;
+            room_id?: string;
             /**
-             * @description True if the pieces are sealed: both ends have said so.
+             * @description True if the parts are encrypted, which is the case when both sides have set `sealed`.
              * @default false
              */
-            sealed: boolean;
+            sealed?: boolean;
             /** @default  */
-            sender_id: string;
+            sender_id?: string;
             /**
              * @description The signature of the offer.
              * @default null
              */
-            signature: string | null;
+            signature?: string | null;
             /**
              * Format: u-int64
              * @default 0
              */
-            speed_bytes_per_s: number;
+            speed_bytes_per_s?: number;
             /**
              * Format: date-time
              * @default null
              */
-            started_at: string | null;
+            started_at?: string | null;
             /** @enum {string} */
             status?: "pending" | "active" | "paused" | "completed" | "failed" | "cancelled" | "rejected";
             /**
              * Format: u-int64
              * @default 0
              */
-            total_chunks: number;
+            total_chunks?: number;
             /**
-             * @description 32 hexadecimal digits.
+             * @description The transfer ID: 32 hexadecimal digits.
              * @default
              */
-            transfer_id: string;
+            transfer_id?: string;
             /**
-             * @description True once the receiver has reported that it has stored and verified everything.
+             * @description True once the receiver has reported that it has stored and verified all content.
              * @default false
              */
-            verified: boolean;
+            verified?: boolean;
             /** @default null */
-            verified_signature: string | null;
+            verified_signature?: string | null;
             /**
              * @description True if the receiver will report `verified`.
              * @default false
              */
-            verifies: boolean;
+            verifies?: boolean;
             /**
-             * @description The participant who is away, and for whom the transfer waits.
+             * @description The disconnected participant that the transfer is waiting for.
              * @default null
              */
-            waiting_for: string | null;
+            waiting_for?: string | null;
         };
-        /** @description The offers for all, and what a participant sends or receives. */
+        /** @description The offers made to everyone, and the transfers that a participant sends or receives. */
         RoomTransfers: {
             transfers: components["schemas"]["RoomTransfer"][];
         };
-        /** @description A rule of a device. */
+        /** @description One of a device's rules. */
         RuleEntry: {
-            /** @description The path that it is for; null for a pattern. */
+            /** @description The path that the rule applies to. Null if the rule is a pattern. */
             path?: string | null;
             placement: components["schemas"]["FolderPlacement"];
-            /** @description The rule as `larder admin rules` shows it, such as `exclude *.iso`. */
+            /** @description The rule as `larder rules` shows it, such as `exclude *.iso`. */
             text: string;
         };
-        /** @description The rules of a device in a project. */
+        /** @description A device's rules for a project. */
         RuleList: {
-            /** @description The id of the device. */
+            /** @description The ID of the device. */
             id: string;
-            /** @description The placement of the project itself, which applies unless a rule says otherwise. */
+            /** @description The placement of the project root, which applies unless a rule overrides it. */
             placement: components["schemas"]["FolderPlacement"];
             /** @description The rules. The last one that matches a path applies. */
             rules: components["schemas"]["RuleEntry"][];
         };
-        /** @description How a run ended. */
+        /** @description The result of a run. */
         RunResult: {
-            /** @description Statistics: numbers by name. */
+            /** @description Statistics, as a map from counter name to value. */
             counts: {
                 [key: string]: number;
             };
-            /** @description Why it failed. */
+            /** @description Why the run failed. */
             error?: string | null;
-            /** @description False if it failed. */
+            /** @description False if the run failed. */
             success: boolean;
         };
-        /** @description A change of a schedule. */
+        /** @description An update to a schedule. */
         ScheduleChange: {
-            /** @description False stops it, and cancels its run. True lets it run again. */
+            /** @description False disables the schedule and cancels its current run. True enables it again. */
             enabled: boolean;
         };
         /** @description A schedule. */
         ScheduleEntry: {
             /**
              * Format: int8
-             * @description The day, and -1 for the last one; null unless it is `monthly`.
+             * @description The day of the month, or -1 for the last day. Only set for `monthly`.
              */
             day_of_month?: number | null;
-            /** @description The name of the day in lower case; null unless it is `weekly`. */
+            /** @description The lowercase name of the weekday. Only set for `weekly`. */
             day_of_week?: string | null;
-            /** @description The id of the device that runs it; null for the server. */
+            /** @description The ID of the device that runs the schedule, or null for a server task. */
             device_id?: string | null;
-            /** @description False while it does not run. */
+            /** @description False if the schedule is disabled. */
             enabled: boolean;
-            /** @description 16 hexadecimal digits. */
+            /** @description The schedule ID: 16 hexadecimal digits. */
             id: string;
             last_result?: components["schemas"]["RunResult"] | null;
             /**
              * Format: date-time
-             * @description When the last run began; null if there was none.
+             * @description When the last run started, or null if the schedule has never run.
              */
             last_run_at?: string | null;
-            /** @description The folder on the device. One that begins with `~/` is in the home directory of its user. */
+            /** @description The folder on the device. A leading `~/` refers to the home directory of the device's user. */
             local_path?: string | null;
             /**
              * Format: date-time
-             * @description The next run; null while it is disabled, and for `on_change`.
+             * @description The time of the next run. Null if the schedule is disabled, and for `on_change`.
              */
             next_run_at?: string | null;
-            /** @description The next five runs. */
+            /** @description The times of the next five runs. */
             next_runs: string[];
-            /** @description The project, and the folder in it. */
+            /** @description The project and the folder in it. */
             remote_path?: string | null;
             /** @enum {string|null} */
             resolve_conflicts?: "keep_both" | "keep_newest" | "keep_local" | "keep_server" | null;
-            /** @description True while it runs. */
+            /** @description True while a run is in progress. */
             running: boolean;
-            /** @description The same, for earlier clients. */
+            /** @description Same as `id`, for older clients. */
             schedule_id: string;
             /** @enum {string} */
             schedule_type: "daily" | "weekly" | "monthly" | "on_change";
             /** @enum {string|null} */
             short_month?: "last_day" | "skip" | null;
-            /** @description True if deletions are synchronised, too. */
+            /** @description True if deletions are also synced. */
             sync_deletions: boolean;
             /** @enum {string|null} */
             task?: "scrub" | "garbage_collection" | "audit_report" | "restore_drill" | null;
-            /** @description The time at which it runs; null for `on_change`. */
+            /** @description The time of day at which the schedule runs. Null for `on_change`. */
             time_of_day?: string | null;
-            /** @description The name of the time zone. */
+            /** @description The time zone name. */
             time_zone: string;
-            /** @description The only times at which a run may begin; null for any. */
+            /** @description The time window in which a run may start, or null for any time. */
             window?: string | null;
         };
         /** @description A folder that a device shows or hides. */
         SelectedFolder: {
             /** @description False for a folder that the device hides and never fetches. */
             enabled: boolean;
-            /** @description False if this applies only to the folder and the files directly in it. */
+            /** @description False if the setting only applies to the folder and the files directly in it. */
             include_subfolders?: boolean;
-            /** @description The path in the project; an empty text for the whole project. */
+            /** @description The path in the project, or an empty string for the whole project. */
             path: string;
         };
-        /** @description The selective sync of a device. */
+        /** @description A device's selective sync settings. */
         Selection: {
-            /** @description The id of the device. */
+            /** @description The ID of the device. */
             device_id: string;
-            /** @description The folders for which this was set. All others are shown. */
+            /** @description The folders that have a setting. All other folders are shown. */
             folders: components["schemas"]["SelectedFolder"][];
-            /** @description The number of these folders. */
+            /** @description The number of entries in `folders`. */
             folders_configured: number;
             /**
-             * @description Other rules of the device, such as `pin Photos` or `exclude *.iso`. They apply after the folders, and
-             *     stay when these are set.
+             * @description The device's other rules, such as `pin Photos` or `exclude *.iso`. They are applied after the folders,
+             *     and are preserved when the folders are replaced.
              */
             other_rules: string[];
-            /** @description Pins that this request has removed, because it hides their paths. */
+            /** @description Pin rules that this request removed, because it hides their paths. */
             removed_rules: string[];
         };
-        /** @description What strangers may know of this server. */
+        /** @description Public information about this server. */
         ServerDescription: {
-            /** @description True while the first admin still has the password that the server has generated. */
+            /** @description True while the first admin still has the password that the server generated. */
             first_run: boolean;
-            /** @description The name of the program: `Larder`. */
+            /** @description The product name: `Larder`. */
             name: string;
             provider?: components["schemas"]["Provider"] | null;
-            /** @description The URL under which people reach this server; null if the operator has named none. */
+            /** @description The server's public URL. Null if none is configured. */
             public_url?: string | null;
-            /** @description The user who is logged in; null for a stranger. */
+            /** @description The user who is logged in. Null for an anonymous client. */
             user?: string | null;
             version: string;
         };
-        /** @description What admins know of this server. */
+        /** @description The server's status, for admins. */
         ServerStatus: {
-            /** @description The last day, at most since the start, in quarters of an hour. The last one has not ended. */
+            /**
+             * @description Activity over the last day, or since startup if that is shorter, in 15-minute intervals. The last
+             *     interval is still in progress.
+             */
             activity: components["schemas"]["Activity"][];
             /**
              * Format: u-int64
-             * @description The approximate bytes that still fit on the disk.
+             * @description The approximate free space on the disk, in bytes.
              */
             available: number;
             last_scrub?: components["schemas"]["LastScrub"] | null;
@@ -4702,23 +4790,23 @@ export interface components {
             started_at: string;
             /**
              * Format: u-int64
-             * @description The bytes of the files of all projects, with deleted ones until their history ends.
+             * @description The bytes used by the files of all projects, including deleted files that are still in the history.
              */
             used: number;
             version: string;
-            /** @description What an admin has to deal with, the most urgent first. It is empty if all is well. */
-            warnings: ("replaced" | "past_view" | "missing_segments" | "damaged_files" | "incomplete_scrub" | "not_stored" | "copy_late" | "low_space" | "certificate_ends" | "few_open_files")[];
+            /** @description Problems that need an admin's attention, most urgent first. Empty if all is well. */
+            warnings: ("replaced" | "past_view" | "missing_segments" | "damaged_files" | "incomplete_scrub" | "not_stored" | "backup_late" | "low_space" | "certificate_ends" | "few_open_files")[];
         };
-        /** @description A browser in which the user is logged in. */
+        /** @description A browser session in which the user is logged in. */
         SessionEntry: {
             /** @description True for the session that sent this request. */
             current: boolean;
             /**
              * Format: date-time
-             * @description When it ends unless it is used.
+             * @description When the session expires unless it is used again.
              */
             expires: string;
-            /** @description 16 hexadecimal digits. */
+            /** @description The session's ID: 16 hex digits. */
             id: string;
             last_used?: components["schemas"]["TokenUse"] | null;
             /**
@@ -4729,346 +4817,357 @@ export interface components {
         };
         /** @description A share link. */
         Share: {
-            /** @description The member who made it. It opens nothing while this user may not change files of the project. */
+            /** @description The member who created the link. The link only works while this user has write access to the project. */
             by: string;
             /**
              * Format: u-int64
-             * @description How many downloads are left; null without a limit.
+             * @description The number of downloads remaining, or null if unlimited.
              */
             downloads?: number | null;
             /**
              * Format: date-time
-             * @description When it ends; null if it lasts until it is removed.
+             * @description When the link expires. If null, the link is valid until it is removed.
              */
             expires?: string | null;
             /**
              * Format: u-int64
-             * @description How many files people can add in all; null if they can add none.
+             * @description The total number of files that visitors can upload, or null if uploads are not allowed.
              */
             files?: number | null;
-            /** @description 16 hexadecimal digits. */
+            /** @description The share link ID: 16 hexadecimal digits. */
             id: string;
-            /** @description True if its target is a folder. */
+            /** @description True if the target is a folder. */
             is_folder: boolean;
             /** @enum {string} */
             kind: "read" | "upload" | "both";
             /**
              * Format: date-time
-             * @description When it was opened last; null if it never was.
+             * @description When the link was last opened, or null if never.
              */
             last_opened_at?: string | null;
             /**
-             * @description The link: a URL, or a path if the server does not know its public URL. It contains the secret, so only
-             *     its maker gets it; null for others, and for a link of an earlier release.
+             * @description The link as a URL, or as a path if the server does not know its public URL. Because it contains the
+             *     secret token, it is only returned to its creator. Null for other users, and for links created by an
+             *     older release.
              */
             link?: string | null;
             /**
              * Format: date-time
-             * @description When it was made.
+             * @description When the link was created.
              */
             made: string;
             /**
              * Format: u-int64
-             * @description How often it was opened.
+             * @description How many times the link has been opened.
              */
             opened: number;
-            /** @description True if it asks for a password. */
+            /** @description True if the link requires a password. */
             password: boolean;
-            /** @description The present path of its target; empty for the whole project, null if the target was deleted. */
+            /**
+             * @description The current path of the shared file or folder. Empty for the whole project, and null if the target was
+             *     deleted.
+             */
             path?: string | null;
-            /** @description The id of the project. */
+            /** @description The project ID. */
             project: string;
         };
-        /** @description Changes of a share link. Absent fields stay as they are. */
+        /** @description A request to update a share link. Omitted fields are left unchanged. */
         ShareUpdate: {
             /**
              * Format: u-int64
-             * @description How many more downloads it allows; null for no limit.
+             * @description The number of downloads remaining. Null removes the limit.
              */
             downloads?: number | null;
             /**
              * Format: date-time
-             * @description When it ends; null if it is to last until it is removed.
+             * @description When the link expires. Null makes the link valid until it is removed.
              */
             expires?: string | null;
             /**
              * Format: u-int64
-             * @description How many files people can add in all.
+             * @description The total number of files that visitors can upload.
              */
             files?: number | null;
             /** @enum {string|null} */
             kind?: "read" | "upload" | "both" | null;
-            /** @description The password that it asks for, 8 to 1,024 bytes; null for none. */
+            /** @description The password required to open the link, 8 to 1,024 bytes. Null removes the password. */
             password?: string | null;
         };
-        /** @description The speeds at some times of the week. */
+        /** @description The rate limits for a time window in the week. */
         SpeedWindow: {
             /**
              * Format: u-int64
-             * @description The same for what is received from it.
+             * @description The download limit in bytes per second, at least 1,024. Null for no limit.
              */
             down?: number | null;
             /**
              * Format: u-int64
-             * @description The most bytes that are sent to the server in a second, at least 1,024; null without a limit.
+             * @description The upload limit in bytes per second, at least 1,024. Null for no limit.
              */
             up?: number | null;
-            /** @description The times, such as `mon-fri 08:00-18:00`, or `00:00-24:00` for always, in the time zone of the server. */
+            /** @description The window in the server's time zone, such as `mon-fri 08:00-18:00`, or `00:00-24:00` for always. */
             window: string;
         };
-        /** @description The speeds of a user or of a device over the week. */
+        /** @description The weekly rate limit schedule of a user or device. */
         Speeds: {
-            /** @description The name of the user, or the id of the device. */
+            /** @description The user's name, or the device's ID. */
             id: string;
-            /** @description The times with a limit. They do not overlap, and none goes beyond midnight. */
+            /** @description The windows that have a limit. They do not overlap, and none crosses midnight. */
             windows: components["schemas"]["SpeedWindow"][];
         };
         /**
-         * @description An upload that was started. The same request returns one that was interrupted, if it has `file_hash` or
-         *     `modified_at`.
+         * @description A started upload. If the request includes `file_hash` or `modified_at`, repeating it returns the
+         *     interrupted upload instead of starting a new one.
          */
         StartedUpload: {
             /**
              * Format: u-int64
-             * @description The size of each chunk but the last, in bytes.
+             * @description The size of every chunk except the last, in bytes.
              */
             chunk_size: number;
             /**
              * Format: date-time
-             * @description When the upload ends, unless it is resumed.
+             * @description When the upload expires unless it is resumed.
              */
             expires_at: string;
-            /** @description 32 hexadecimal digits. */
+            /** @description The upload ID: 32 hexadecimal digits. */
             id: string;
-            /** @description For `resume`. */
+            /** @description The token to pass to `resume`. */
             resume_token: string;
             /**
              * Format: u-int64
-             * @description The number of chunks. They are numbered from 0.
+             * @description The number of chunks. Chunks are numbered from 0.
              */
             total_chunks: number;
-            /** @description The same, for earlier clients. */
+            /** @description Same as `id`, for older clients. */
             upload_id: string;
         };
-        /** @description A new name. */
+        /** @description A request to rename a device or app password. */
         TokenChange: {
-            /** @description 1 to 64 bytes without slashes. */
+            /** @description The new name: 1 to 64 bytes, without slashes. */
             name: string;
         };
         /** @description A device or an app password. */
         TokenEntry: {
             /**
              * Format: date-time
-             * @description When it ends; null if it lasts until it is removed.
+             * @description When the token expires. If null, the token is valid until it is revoked.
              */
             expires?: string | null;
-            /** @description 16 hexadecimal digits. */
+            /** @description The token ID: 16 hexadecimal digits. */
             id: string;
             /** @enum {string} */
             kind: "device" | "app";
             last_used?: components["schemas"]["TokenUse"] | null;
             /**
              * Format: date-time
-             * @description When it was created.
+             * @description When the token was created.
              */
             made: string;
             /** @description The name that the user chose. */
             name: string;
-            /** @description The id of the only project that it opens; null for all of the user's. */
+            /** @description The ID of the project that the token is restricted to, or null for all of the user's projects. */
             project?: string | null;
             /** @enum {string} */
             scopes: "read" | "write" | "admin";
-            /** @description The user for whom it acts. */
+            /** @description The user that the token belongs to. */
             user: string;
         };
-        /** @description The last use of a device, an app password or a session. */
+        /** @description The most recent use of a device, app password or session. */
         TokenUse: {
-            /** @description The address of the client. */
+            /** @description The client's IP address. */
             address?: string | null;
-            /** @description The name of the client, as it introduced itself. */
+            /** @description The client's self-reported name. */
             client: string;
             /**
              * Format: date-time
-             * @description When it was, to a minute.
+             * @description The time of use, accurate to a minute.
              */
             time: string;
         };
         /**
-         * @description A change of a transfer, with an `action` or a new `status`. All other fields belong to `progress`, and
-         *     `error_message` also to `fail`.
+         * @description A request to update a transfer, by giving either an `action` or a new `status`. The other fields apply to
+         *     the `progress` action, and `error_message` also applies to `fail`.
          */
         TransferChange: {
             /** @enum {string|null} */
             action?: "pause" | "resume" | "cancel" | "progress" | "fail" | null;
             /**
              * Format: u-int64
-             * @description How much of the file the receiver has, in bytes. With all of them, the transfer is completed.
+             * @description How many bytes of the file the receiver has. Reporting the full size completes the transfer.
              */
             bytes_transferred?: number | null;
             /**
-             * @description For `progress`, why the present source cannot send the right content. Another one does, or the
-             *     transfer fails. For `fail`, why the receiver gives up, such as a full disk.
+             * @description With `progress`, the reason why the current source cannot deliver the correct content. Another source
+             *     then takes over, or the transfer fails. With `fail`, the reason why the receiver is giving up, such as
+             *     a full disk.
              */
             error_message?: string | null;
             /**
-             * @description The BLAKE3 or SHA-256 hash of what was received. It counts only with all bytes. If it is wrong,
-             *     another source sends the file again, and if there is none, the transfer fails. The status is 503 while
-             *     the server is still computing the hash of the file: send the report again.
+             * @description The BLAKE3 or SHA-256 hash of the received content. It is only checked once all bytes have been
+             *     received. On a mismatch, another source sends the file again, or the transfer fails if there is no
+             *     other source. Status 503 means that the server is still computing the file's hash; retry the report.
              */
             file_hash?: string | null;
             /** @enum {string|null} */
             status?: "in_progress" | "pending" | "paused" | "failed" | "cancelled" | "completed" | null;
         };
-        /** @description A transfer. */
+        /** @description A file transfer. */
         TransferEntry: components["schemas"]["FileProgress"] & {
             /**
              * Format: u-int64
-             * @description The part of the file that the receiver has, in bytes.
+             * @description How many bytes of the file the receiver has.
              */
             bytes_transferred: number;
             /**
              * Format: date-time
-             * @description When it was completed, failed or was cancelled.
+             * @description When the transfer completed, failed or was canceled.
              */
             completed_at?: string | null;
-            /** @description The device that receives the file, if it is known. */
+            /** @description The receiving device, if known. */
             device_id?: string | null;
-            /** @description Why it failed. */
+            /** @description Why the transfer failed or was canceled, in machine-readable form. See `ErrorCode`. */
+            error_code?: string | null;
+            /** @description Why the transfer failed. */
             error_message?: string | null;
-            /** @description 32 hexadecimal digits. */
+            /** @description The transfer ID: 32 hexadecimal digits. */
             id: string;
             /** @description The path that the file had in the project. */
             path: string;
             /**
              * Format: u-int64
-             * @description From 0 to 100, which means all.
+             * @description Progress from 0 to 100, where 100 means complete.
              */
             percent_complete: number;
             /**
              * Format: u-int8
-             * @description 1 to 10, the most urgent; null if the request has none.
+             * @description The priority from 1 to 10, where 10 is the most urgent. Null if the request did not specify one.
              */
             priority?: number | null;
             /**
              * Format: date-time
-             * @description When it was requested.
+             * @description When the transfer was requested.
              */
             requested_at: string;
-            /** @description The device that sends the file; null for the server, and while no device can be reached. */
+            /** @description The device that sends the file. Null if the server sends it, or while no device is reachable. */
             source_device?: string | null;
             /**
              * Format: double
-             * @description Megabits a second, over the last ten seconds.
+             * @description The speed over the last ten seconds, in megabits per second.
              */
             speed_mbps: number;
             /**
              * Format: date-time
-             * @description When the first bytes moved.
+             * @description When the first bytes were transferred.
              */
             started_at?: string | null;
             /** @enum {string} */
             status: "in_progress" | "pending" | "paused" | "failed" | "cancelled" | "completed";
             /** Format: u-int64 */
             total_bytes: number;
-            /** @description The user who requested it. */
+            /** @description The user who requested the transfer. */
             user: string;
         };
-        /** @description The state of a transfer at an event. */
+        /** @description The state of a transfer at the time of an event. */
         TransferEventData: {
             /**
              * Format: u-int64
-             * @description The part of the file that the receiver had, in bytes.
+             * @description The number of bytes that the receiver had.
              */
             bytes_transferred: number;
+            /** @description Why the transfer failed or was canceled, in machine-readable form. See `ErrorCode`. */
+            error_code?: string | null;
             /** @description Why the transfer failed. */
             error_message?: string | null;
-            /** @description The device that sent the file; null for the server. */
+            /** @description The device that sent the file. Null if the server sent it. */
             source_device?: string | null;
         };
-        /** @description Something that happened to a transfer. */
+        /** @description An event in a transfer's log. */
         TransferEventEntry: {
             data: components["schemas"]["TransferEventData"];
             /** @enum {string} */
             event: "started" | "progress" | "paused" | "completed" | "failed" | "cancelled";
             /**
              * Format: date-time
-             * @description When it happened.
+             * @description When the event happened.
              */
             time: string;
         };
-        /** @description How a file is received. */
+        /** @description How to download a requested file. */
         TransferInfo: {
             /**
              * Format: date-time
-             * @description When the transfer fails, unless something arrives before.
+             * @description When the transfer will fail unless it makes progress first.
              */
             expires_at: string;
             /** @enum {string} */
             protocol: "http" | "relay";
-            /** @description The device that has the file; null for the server, and while no device can be reached. */
+            /** @description The device that hosts the file. Null if the server has the file, or while no device is reachable. */
             source_device_id?: string | null;
             /**
-             * @description Where the content is, below the address of the server: for `full` a file that is read with ranges, for
-             *     `delta` the call of the device protocol that returns chunks.
+             * @description The location of the content, relative to the server URL. For `full`, this is a file that supports
+             *     range requests. For `delta`, it is the device protocol endpoint that returns chunks.
              */
             url: string;
         };
         /** @description The progress of an upload. */
         UploadProgress: {
-            /** @description True once the content is published. */
+            /** @description True once the content has been published. */
             completed: boolean;
             /**
              * Format: u-int64
-             * @description The number of chunks that have arrived.
+             * @description The number of chunks received.
              */
             completed_chunks: number;
             /**
              * Format: date-time
-             * @description When the upload ends, unless it is resumed.
+             * @description When the upload expires unless it is resumed.
              */
             expires_at: string;
             file?: components["schemas"]["PublishedFile"] | null;
-            /** @description The id of the upload. */
+            /** @description The upload ID. */
             id: string;
             /**
              * Format: double
-             * @description From 0 to 100, with two decimals.
+             * @description Progress from 0 to 100, with two decimal places.
              */
             progress_percent: number;
             /** Format: u-int64 */
             total_chunks: number;
             /**
              * Format: u-int64
-             * @description The size of the file, in bytes.
+             * @description The file size in bytes.
              */
             total_size: number;
             /**
              * Format: u-int64
-             * @description How many bytes have arrived.
+             * @description The number of bytes received.
              */
             uploaded_bytes: number;
         };
-        /** @description How to resume an upload. */
+        /** @description A request to resume an upload. */
         UploadResumption: {
             /**
              * Format: u-int64
-             * @description The version of the file that the upload now replaces; 0 if there must be none, null for any.
+             * @description The version of the file that the upload should now replace. Use 0 if the file must not exist, and null
+             *     to accept any version.
              */
             if_version?: number | null;
-            /** @description The `resume_token` of the started upload. It is checked if it is given. */
+            /** @description The `resume_token` returned when the upload was started. Optional, but checked if given. */
             resume_token?: string | null;
         };
         /** @description A user of the server. */
         User: {
-            /** @description The e-mail address. */
+            /** @description The email address. */
             email?: string | null;
-            /** @description The name, which never changes. */
+            /** @description The user name, which never changes. */
             name: string;
             /** @description The number of passkeys. */
             passkeys: number;
             /**
              * Format: u-int64
-             * @description The most bytes in the projects that the user pays for; null without a limit.
+             * @description The maximum total size in bytes of the projects that count against this user's quota, or null if
+             *     unlimited.
              */
             quota?: number | null;
             /** @enum {string|null} */
@@ -5082,75 +5181,82 @@ export interface components {
              * @description The number of devices and app passwords.
              */
             tokens: number;
-            /** @description True if the user needs a code of an authenticator app to log in. */
+            /** @description True if the user needs a code from an authenticator app to log in. */
             totp: boolean;
             /**
              * Format: u-int64
-             * @description The bytes in these projects.
+             * @description The total size of those projects in bytes.
              */
             used: number;
             /**
              * Format: u-int64
-             * @description The version, for `if_version`. Lists and answers to a creation lack it.
+             * @description The version to pass as `if_version`. Omitted from lists and from the response to a create request.
              */
             version?: number | null;
         };
-        /** @description Changes of a user. Absent fields stay as they are. */
+        /** @description A request to update a user. Omitted fields are left unchanged. */
         UserChange: {
-            /** @description True if the user cannot log in. */
+            /** @description If true, the user cannot log in. */
             disabled?: boolean | null;
-            /** @description The e-mail address; null removes it. */
+            /** @description The email address. Null removes it. */
             email?: string | null;
-            /** @description True to remove the passkeys of the user, whose password then needs none. */
+            /** @description If true, removes the user's passkeys, so that password logins no longer require one. */
             end_passkeys?: boolean;
-            /** @description True to remove all devices, app passwords and passkeys, and the links to accounts at a provider. */
+            /**
+             * @description If true, revokes all of the user's devices, app passwords and passkeys, and unlinks their identity
+             *     provider accounts.
+             */
             end_tokens?: boolean;
-            /** @description True to let the user log in without an authenticator app that was lost. */
+            /** @description If true, removes the user's authenticator app, so that they can log in after losing it. */
             end_totp?: boolean;
             /**
              * Format: u-int64
-             * @description Refuse the change if the user has another version.
+             * @description If set, the update is rejected unless the user is at this version.
              */
             if_version?: number | null;
-            /** @description A new password. */
+            /** @description The new password. */
             password?: string | null;
             /**
              * Format: u-int64
-             * @description The most bytes in the projects that the user pays for; null removes the limit.
+             * @description The maximum total size in bytes of the projects that count against this user's quota. Null removes the
+             *     limit.
              */
             quota?: number | null;
             /** @enum {string|null} */
             server_role?: "admin" | "user" | null;
         };
-        /** @description The space of a user: in the projects that count against their quota, or, without one, in all of theirs. */
+        /**
+         * @description A user's storage. It covers the projects that count against the user's quota or, without a quota, all of
+         *     the user's projects.
+         */
         UserStorage: {
             /**
              * Format: u-int64
-             * @description These, and the bytes that the quotas and the disk leave.
+             * @description The bytes used, plus the bytes that the quotas and the disk still allow.
              */
             total: number;
             /**
              * Format: u-int64
-             * @description The bytes of the files.
+             * @description The bytes used by files.
              */
             used: number;
         };
-        /** @description A state to bring back. */
+        /** @description Selects the version to restore. */
         VersionToRestore: {
             /**
              * Format: date-time
-             * @description A time at which the path had it. A folder gets back what it contained then. Without a number and a
-             *     time, the newest earlier state comes back.
+             * @description Restores the version that was current at this time. A folder is restored with the contents it had
+             *     then. If both `number` and `at` are omitted, the most recent earlier version is restored.
              */
             at?: string | null;
             /**
              * Format: u-int64
-             * @description Its number.
+             * @description The version number.
              */
             number?: number | null;
-            /** @description The path that had it. */
+            /** @description The path whose history contains the version. */
             path: string;
-            /** @description The path that gets it, if that is another one. */
+            /** @description The destination path, to restore to a different location. */
             to?: string | null;
         };
     };
@@ -5165,15 +5271,15 @@ export interface operations {
     get_api_audit: {
         parameters: {
             query?: {
-                /** @description Only events about this project, which its owners may see, too. */
+                /** @description Only events about this project. Its owners may also see them. */
                 project?: string;
-                /** @description Only what this user did. */
+                /** @description Only events caused by this user. */
                 actor?: string;
                 /** @description Only events since this time. */
                 since?: string;
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -5195,7 +5301,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5224,7 +5330,7 @@ export interface operations {
                     "application/json": components["schemas"]["PasskeyChallenge"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5240,7 +5346,7 @@ export interface operations {
             query?: {
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -5256,13 +5362,13 @@ export interface operations {
                 };
                 content: {
                     "application/json": {
-                        items: components["schemas"]["LinkedLogIn"][];
+                        items: components["schemas"]["LinkedLogin"][];
                         /** @description The cursor of the next page; null at the end */
                         next_cursor: string | null;
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5295,7 +5401,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5321,10 +5427,10 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["CreatedLogInLink"];
+                    "application/json": components["schemas"]["CreatedLoginLink"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5352,10 +5458,10 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["LogInLinkEntry"];
+                    "application/json": components["schemas"]["LoginLinkEntry"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5375,7 +5481,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["LogIn"];
+                "application/json": components["schemas"]["Login"];
             };
         };
         responses: {
@@ -5388,7 +5494,7 @@ export interface operations {
                     "application/json": components["schemas"]["LoggedIn"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5408,7 +5514,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["LinkLogIn"];
+                "application/json": components["schemas"]["LinkLogin"];
             };
         };
         responses: {
@@ -5421,7 +5527,7 @@ export interface operations {
                     "application/json": components["schemas"]["LoggedIn"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5441,7 +5547,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["PasskeyLogIn"];
+                "application/json": components["schemas"]["PasskeyLogin"];
             };
         };
         responses: {
@@ -5454,7 +5560,7 @@ export interface operations {
                     "application/json": components["schemas"]["LoggedIn"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5481,7 +5587,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5512,7 +5618,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5541,7 +5647,7 @@ export interface operations {
                     "application/json": components["schemas"]["PasskeyOptions"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5557,7 +5663,7 @@ export interface operations {
             query?: {
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -5579,7 +5685,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5594,7 +5700,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
             };
             path?: never;
@@ -5615,7 +5721,7 @@ export interface operations {
                     "application/json": components["schemas"]["PasskeyEntry"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5644,7 +5750,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5679,7 +5785,7 @@ export interface operations {
                     "application/json": components["schemas"]["PasskeyEntry"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5705,10 +5811,10 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["LogInProvider"];
+                    "application/json": components["schemas"]["LoginProvider"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5724,7 +5830,7 @@ export interface operations {
             query?: {
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -5746,7 +5852,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5773,7 +5879,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5802,7 +5908,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5835,7 +5941,7 @@ export interface operations {
                     "application/json": components["schemas"]["NewTotp"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5866,7 +5972,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5881,7 +5987,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
             };
             path?: never;
@@ -5902,7 +6008,7 @@ export interface operations {
                     "application/json": components["schemas"]["RecoveryCodes"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5916,11 +6022,11 @@ export interface operations {
     get_api_devices: {
         parameters: {
             query?: {
-                /** @description Only those of this user. */
+                /** @description Only this user's devices. */
                 user?: string;
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -5942,7 +6048,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -5957,7 +6063,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
             };
             path?: never;
@@ -5978,7 +6084,7 @@ export interface operations {
                     "application/json": components["schemas"]["RegisteredDevice"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6011,7 +6117,7 @@ export interface operations {
                     "application/json": components["schemas"]["DeviceOrders"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6040,7 +6146,7 @@ export interface operations {
                     "application/json": components["schemas"]["NextRun"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6071,7 +6177,7 @@ export interface operations {
                     "application/json": components["schemas"]["Device"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6100,7 +6206,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6114,13 +6220,13 @@ export interface operations {
     get_api_devices_id_folders: {
         parameters: {
             query?: {
-                /** @description The id or the name of the project; `home` without it. */
+                /** @description The project ID or name. Defaults to `home`. */
                 project?: string;
-                /** @description The folder; the whole project without it. */
+                /** @description The folder. Defaults to the project root. */
                 path?: string;
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -6144,7 +6250,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6175,7 +6281,7 @@ export interface operations {
                     "application/json": components["schemas"]["Speeds"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6210,7 +6316,7 @@ export interface operations {
                     "application/json": components["schemas"]["Speeds"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6243,7 +6349,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6257,7 +6363,7 @@ export interface operations {
     get_api_devices_id_rules: {
         parameters: {
             query?: {
-                /** @description The id or the name of the project; `home` without it. */
+                /** @description The project ID or name. Defaults to `home`. */
                 project?: string;
             };
             header?: never;
@@ -6277,7 +6383,7 @@ export interface operations {
                     "application/json": components["schemas"]["RuleList"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6312,7 +6418,7 @@ export interface operations {
                     "application/json": components["schemas"]["RuleList"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6341,7 +6447,7 @@ export interface operations {
                     "text/html": string;
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6368,7 +6474,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6399,7 +6505,7 @@ export interface operations {
                     "application/json": components["schemas"]["Invitation"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6414,7 +6520,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
             };
             path: {
@@ -6437,7 +6543,7 @@ export interface operations {
                     "application/json": components["schemas"]["Membership"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6468,7 +6574,7 @@ export interface operations {
                     "application/json": components["schemas"]["JobState"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6497,7 +6603,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6526,7 +6632,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6555,7 +6661,7 @@ export interface operations {
                     "application/json": components["schemas"]["Me"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6584,7 +6690,7 @@ export interface operations {
                     "application/json": components["schemas"]["Speeds"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6617,7 +6723,7 @@ export interface operations {
                     "application/json": components["schemas"]["Speeds"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6650,7 +6756,7 @@ export interface operations {
                     "application/json": components["schemas"]["ChangedPassword"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6679,7 +6785,7 @@ export interface operations {
                     "application/json": components["schemas"]["PageSettings"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6712,7 +6818,7 @@ export interface operations {
                     "application/json": components["schemas"]["PageSettings"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6741,7 +6847,7 @@ export interface operations {
                     "application/json": Record<string, never>;
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6755,11 +6861,11 @@ export interface operations {
     get_api_people: {
         parameters: {
             query: {
-                /** @description The beginning of the name. */
+                /** @description The name prefix. */
                 q: string;
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -6781,7 +6887,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6795,11 +6901,11 @@ export interface operations {
     get_api_projects: {
         parameters: {
             query?: {
-                /** @description `true` for those that can be restored. */
+                /** @description `true` lists deleted projects that can still be restored. */
                 deleted?: "" | "true" | "false";
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -6821,7 +6927,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6836,7 +6942,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
             };
             path?: never;
@@ -6857,7 +6963,7 @@ export interface operations {
                     "application/json": components["schemas"]["Project"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6888,7 +6994,7 @@ export interface operations {
                     "application/json": components["schemas"]["Project"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6919,7 +7025,7 @@ export interface operations {
                     "application/json": components["schemas"]["DeletedProject"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6954,7 +7060,7 @@ export interface operations {
                     "application/json": components["schemas"]["Project"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -6989,7 +7095,7 @@ export interface operations {
                     "application/json": components["schemas"]["ArchiveLink"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7021,7 +7127,7 @@ export interface operations {
                     "application/zip": string;
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7036,9 +7142,9 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
-                /** @description With `respond-async`, what takes longer than a second goes on as a job. */
+                /** @description With `respond-async`, a request that takes longer than a second continues as a background job. */
                 Prefer?: string;
             };
             path: {
@@ -7061,7 +7167,7 @@ export interface operations {
                     "application/json": components["schemas"]["FileResults"];
                 };
             };
-            /** @description It goes on as a job */
+            /** @description The request continues as a background job */
             202: {
                 headers: {
                     [name: string]: unknown;
@@ -7070,7 +7176,7 @@ export interface operations {
                     "application/json": components["schemas"]["JobState"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7084,23 +7190,23 @@ export interface operations {
     get_api_projects_project_entries: {
         parameters: {
             query?: {
-                /** @description The folder; without it, that of the whole project. */
+                /** @description The folder. Defaults to the project root. */
                 path?: string;
-                /** @description What the entries are sorted by. */
+                /** @description The sort key. */
                 sort?: "name" | "size" | "modified_at";
                 /** @description Ascending or descending. */
                 order?: "asc" | "desc";
-                /** @description Begin with the entry at this place, from 0 on. */
+                /** @description Start at the entry with this zero-based index. */
                 offset?: number;
-                /** @description Begin with the entry of this name, or the next one. Only for an order by name. */
+                /** @description Start at the entry with this name, or the next one. Only when sorting by name. */
                 from?: string;
-                /** @description Only the folders in it. */
+                /** @description Only list folders. */
                 type?: "folder";
                 /** @description The folder as it was at this time. */
                 at?: string;
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -7120,7 +7226,7 @@ export interface operations {
                     "application/json": components["schemas"]["FolderPage"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7155,7 +7261,7 @@ export interface operations {
                     "application/json": components["schemas"]["EntriesFound"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7169,9 +7275,9 @@ export interface operations {
     get_api_projects_project_events: {
         parameters: {
             query?: {
-                /** @description The `cursor` of an earlier answer. Without it, only the present one comes. */
+                /** @description The `cursor` of an earlier response. Without it, only the current cursor is returned. */
                 since?: string;
-                /** @description About the most events, up to 1,000; 100 without it. */
+                /** @description The approximate maximum number of events, up to 1,000. Defaults to 100. */
                 limit?: number;
             };
             header?: never;
@@ -7191,7 +7297,7 @@ export interface operations {
                     "application/json": components["schemas"]["ProjectEvents"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7205,23 +7311,23 @@ export interface operations {
     get_api_projects_project_files_paginated: {
         parameters: {
             query?: {
-                /** @description The folder; without it, that of the whole project. */
+                /** @description The folder. Defaults to the project root. */
                 path?: string;
-                /** @description What the entries are sorted by. */
+                /** @description The sort key. */
                 sort?: "name" | "size" | "modified_at";
                 /** @description Ascending or descending. */
                 order?: "asc" | "desc";
-                /** @description Begin with the entry at this place, from 0 on. */
+                /** @description Start at the entry with this zero-based index. */
                 offset?: number;
-                /** @description Begin with the entry of this name, or the next one. Only for an order by name. */
+                /** @description Start at the entry with this name, or the next one. Only when sorting by name. */
                 from?: string;
-                /** @description Only the folders in it. */
+                /** @description Only list folders. */
                 type?: "folder";
                 /** @description The folder as it was at this time. */
                 at?: string;
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -7241,7 +7347,7 @@ export interface operations {
                     "application/json": components["schemas"]["FolderPage"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7256,7 +7362,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
             };
             path: {
@@ -7279,7 +7385,7 @@ export interface operations {
                     "application/json": components["schemas"]["RequestedDownload"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7294,9 +7400,9 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
-                /** @description With `respond-async`, what takes longer than a second goes on as a job. */
+                /** @description With `respond-async`, a request that takes longer than a second continues as a background job. */
                 Prefer?: string;
             };
             path: {
@@ -7319,7 +7425,7 @@ export interface operations {
                     "application/json": components["schemas"]["FileResults"];
                 };
             };
-            /** @description It goes on as a job */
+            /** @description The request continues as a background job */
             202: {
                 headers: {
                     [name: string]: unknown;
@@ -7328,7 +7434,7 @@ export interface operations {
                     "application/json": components["schemas"]["JobState"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7342,17 +7448,17 @@ export interface operations {
     get_api_projects_project_files_path: {
         parameters: {
             query?: {
-                /** @description Describe the file in place of returning its content. */
+                /** @description Return the file's metadata instead of its content. */
                 meta?: "" | "true" | "false";
                 /** @description Return a folder as a zip archive. */
                 zip?: "" | "true" | "false";
-                /** @description As it was at this time. */
+                /** @description Return the file as it was at this time. */
                 at?: string;
-                /** @description The version with this number, as the list of versions says. */
+                /** @description Return the version with this number from the version list. */
                 version?: number;
-                /** @description A small picture, with sides of up to this many pixels. */
+                /** @description Return a thumbnail whose sides are at most this many pixels. */
                 thumb?: "64" | "256" | "1024";
-                /** @description Names the content, so that a browser keeps its thumbnail. */
+                /** @description Identifies the content, so that browsers can cache its thumbnail. */
                 v?: string;
             };
             header?: never;
@@ -7383,21 +7489,21 @@ export interface operations {
                     "*/*": unknown;
                 };
             };
-            /** @description A folder, whose description is at the `Location` */
+            /** @description A folder, whose metadata is at the `Location` */
             303: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content?: never;
             };
-            /** @description The client has the content already */
+            /** @description The client already has the content */
             304: {
                 headers: {
                     [name: string]: unknown;
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7413,7 +7519,7 @@ export interface operations {
             query?: {
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -7437,7 +7543,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7452,7 +7558,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
             };
             path: {
@@ -7475,7 +7581,7 @@ export interface operations {
                     "application/json": components["schemas"]["CreatedInvite"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7505,7 +7611,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7519,7 +7625,7 @@ export interface operations {
     delete_api_projects_project_locks: {
         parameters: {
             query?: {
-                /** @description The file or folder; without it, the whole project. */
+                /** @description The file or folder. Defaults to the whole project. */
                 path?: string;
             };
             header?: never;
@@ -7539,7 +7645,7 @@ export interface operations {
                     "application/json": components["schemas"]["EndedLocks"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7571,7 +7677,7 @@ export interface operations {
                     "application/json": components["schemas"]["FileEntry"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7601,7 +7707,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7617,7 +7723,7 @@ export interface operations {
             query?: {
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -7641,7 +7747,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7656,7 +7762,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
             };
             path: {
@@ -7679,7 +7785,7 @@ export interface operations {
                     "application/json": components["schemas"]["Member"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7711,7 +7817,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7746,7 +7852,7 @@ export interface operations {
                     "application/json": components["schemas"]["Member"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7776,7 +7882,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7812,7 +7918,7 @@ export interface operations {
                     "application/json": components["schemas"]["Member"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7826,7 +7932,7 @@ export interface operations {
     get_api_projects_project_moments: {
         parameters: {
             query?: {
-                /** @description The folder; without it, that of the whole project. */
+                /** @description The folder. Defaults to the project root. */
                 path?: string;
                 /** @description Only changes since this time. */
                 since?: string;
@@ -7850,7 +7956,7 @@ export interface operations {
                     "application/json": components["schemas"]["FolderMoments"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7885,7 +7991,7 @@ export interface operations {
                     "application/json": components["schemas"]["Project"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7916,7 +8022,7 @@ export interface operations {
                     "application/json": components["schemas"]["Project"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7930,11 +8036,11 @@ export interface operations {
     get_api_projects_project_search: {
         parameters: {
             query: {
-                /** @description The part of the name. */
+                /** @description The text to search for in names. */
                 q: string;
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -7958,7 +8064,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -7974,7 +8080,7 @@ export interface operations {
             query?: {
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -7998,7 +8104,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8013,7 +8119,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
             };
             path: {
@@ -8036,7 +8142,7 @@ export interface operations {
                     "application/json": components["schemas"]["CreatedShare"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8066,7 +8172,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8102,7 +8208,7 @@ export interface operations {
                     "application/json": components["schemas"]["Share"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8132,7 +8238,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8162,7 +8268,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8176,11 +8282,11 @@ export interface operations {
     get_api_projects_project_transfers: {
         parameters: {
             query?: {
-                /** @description Only those in this state. */
+                /** @description Only transfers in this state. */
                 status?: "in_progress" | "pending" | "paused" | "failed" | "cancelled" | "completed";
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -8204,7 +8310,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8219,7 +8325,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
             };
             path: {
@@ -8242,7 +8348,7 @@ export interface operations {
                     "application/json": components["schemas"]["RequestedDownload"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8274,7 +8380,7 @@ export interface operations {
                     "application/json": components["schemas"]["TransferEntry"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8310,7 +8416,7 @@ export interface operations {
                     "application/json": components["schemas"]["TransferEntry"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8326,7 +8432,7 @@ export interface operations {
             query?: {
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -8351,7 +8457,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8365,23 +8471,23 @@ export interface operations {
     get_api_projects_project_trash: {
         parameters: {
             query?: {
-                /** @description The folder; without it, that of the whole project. */
+                /** @description The folder. Defaults to the project root. */
                 path?: string;
-                /** @description Also what was deleted from the folders in it, newest first. */
+                /** @description Include files deleted from subfolders, newest first. */
                 recursive?: "" | "true" | "false";
-                /** @description The order of a recursive list. */
+                /** @description The sort key of a recursive list. */
                 sort?: "deleted_at";
-                /** @description Only what this user deleted. This and the next three need `recursive`. */
+                /** @description Only files deleted by this user. This and the next three parameters require `recursive`. */
                 by?: string;
-                /** @description Only what was deleted on the device with this name. */
+                /** @description Only files deleted on the device with this name. */
                 device?: string;
-                /** @description Only what was deleted since this time. */
+                /** @description Only files deleted since this time. */
                 since?: string;
-                /** @description Only what was deleted until this time. */
+                /** @description Only files deleted until this time. */
                 until?: string;
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -8405,7 +8511,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8420,7 +8526,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description With `respond-async`, what takes longer than a second goes on as a job. */
+                /** @description With `respond-async`, a request that takes longer than a second continues as a background job. */
                 Prefer?: string;
             };
             path: {
@@ -8443,7 +8549,7 @@ export interface operations {
                     "application/json": components["schemas"]["RestoredFiles"];
                 };
             };
-            /** @description It goes on as a job */
+            /** @description The request continues as a background job */
             202: {
                 headers: {
                     [name: string]: unknown;
@@ -8452,7 +8558,7 @@ export interface operations {
                     "application/json": components["schemas"]["JobState"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8483,7 +8589,7 @@ export interface operations {
                     "application/json": components["schemas"]["DeletedAgain"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8513,7 +8619,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8527,13 +8633,13 @@ export interface operations {
     post_api_projects_project_trash_id_restore: {
         parameters: {
             query?: {
-                /** @description Another path for it, which must be free. */
+                /** @description A different path to restore to, which must not exist. */
                 to?: string;
             };
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
-                /** @description With `respond-async`, what takes longer than a second goes on as a job. */
+                /** @description With `respond-async`, a request that takes longer than a second continues as a background job. */
                 Prefer?: string;
             };
             path: {
@@ -8553,7 +8659,7 @@ export interface operations {
                     "application/json": components["schemas"]["RestoredFile"];
                 };
             };
-            /** @description It goes on as a job */
+            /** @description The request continues as a background job */
             202: {
                 headers: {
                     [name: string]: unknown;
@@ -8562,7 +8668,7 @@ export interface operations {
                     "application/json": components["schemas"]["JobState"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8580,7 +8686,7 @@ export interface operations {
                 path: string;
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -8604,7 +8710,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8620,7 +8726,7 @@ export interface operations {
             query: {
                 /** @description The file. */
                 path: string;
-                /** @description When the version ended, as the list says. It is needed, too. */
+                /** @description The version's `until` time from the version list. Required. */
                 until?: string;
             };
             header?: never;
@@ -8638,7 +8744,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8653,9 +8759,9 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
-                /** @description With `respond-async`, what takes longer than a second goes on as a job. */
+                /** @description With `respond-async`, a request that takes longer than a second continues as a background job. */
                 Prefer?: string;
             };
             path: {
@@ -8678,7 +8784,7 @@ export interface operations {
                     "application/json": components["schemas"]["RestoredFile"];
                 };
             };
-            /** @description It goes on as a job */
+            /** @description The request continues as a background job */
             202: {
                 headers: {
                     [name: string]: unknown;
@@ -8687,7 +8793,7 @@ export interface operations {
                     "application/json": components["schemas"]["JobState"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8719,7 +8825,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8733,7 +8839,7 @@ export interface operations {
     get_api_recent: {
         parameters: {
             query?: {
-                /** @description The most entries, up to 1,000; 50 without it. */
+                /** @description The maximum number of entries, up to 1,000. Defaults to 50. */
                 limit?: number;
             };
             header?: never;
@@ -8751,7 +8857,7 @@ export interface operations {
                     "application/json": components["schemas"]["FoundFiles"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8784,7 +8890,7 @@ export interface operations {
                     "application/json": components["schemas"]["OpenedRoom"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8815,7 +8921,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomEntry"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8844,7 +8950,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8879,7 +8985,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomTransfer"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8909,7 +9015,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8945,7 +9051,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomTransfer"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8980,7 +9086,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -8994,7 +9100,7 @@ export interface operations {
     get_api_rooms_room_id_file_transfer_transfer_id_content: {
         parameters: {
             query?: {
-                /** @description Returns several files that are not sealed as one archive. */
+                /** @description Returns the files of an unencrypted multi-file transfer as one archive. */
                 as?: "zip";
             };
             header?: never;
@@ -9024,7 +9130,7 @@ export interface operations {
                     "*/*": unknown;
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9056,7 +9162,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomFiles"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9088,7 +9194,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomTransfer"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9120,7 +9226,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomTransfer"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9156,7 +9262,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomTransfer"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9192,7 +9298,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomTransfer"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9224,7 +9330,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomTransfer"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9255,7 +9361,7 @@ export interface operations {
                     "application/json": components["schemas"]["RoomTransfers"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9290,7 +9396,7 @@ export interface operations {
                     "application/json": components["schemas"]["JoinedRoom"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9319,7 +9425,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9333,11 +9439,11 @@ export interface operations {
     get_api_schedules: {
         parameters: {
             query?: {
-                /** @description `true` lists the schedules of the server. Only admins may do that. */
+                /** @description `true` lists the server's schedules. Only available to admins. */
                 server?: "" | "true" | "false";
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -9359,7 +9465,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9374,7 +9480,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
             };
             path?: never;
@@ -9395,7 +9501,7 @@ export interface operations {
                     "application/json": components["schemas"]["ScheduleEntry"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9424,7 +9530,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9459,7 +9565,7 @@ export interface operations {
                     "application/json": components["schemas"]["ScheduleEntry"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9492,7 +9598,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9507,7 +9613,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
             };
             path: {
@@ -9526,7 +9632,7 @@ export interface operations {
                     "application/json": components["schemas"]["ScheduleEntry"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9540,15 +9646,15 @@ export interface operations {
     get_api_search: {
         parameters: {
             query: {
-                /** @description The part of the name. */
+                /** @description The text to search for in names. */
                 q: string;
-                /** @description Only those of this project. */
+                /** @description Only search this project. */
                 project?: string;
-                /** @description Only those of this kind. */
+                /** @description Only return entries of this kind. */
                 kind?: "folder" | "image" | "video" | "audio" | "document";
-                /** @description Only those that changed since this time. */
+                /** @description Only return entries that changed since this time. */
                 changed_since?: string;
-                /** @description The most entries, up to 1,000; 50 without it. */
+                /** @description The maximum number of entries, up to 1,000. Defaults to 50. */
                 limit?: number;
             };
             header?: never;
@@ -9566,7 +9672,7 @@ export interface operations {
                     "application/json": components["schemas"]["FoundFiles"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9595,7 +9701,7 @@ export interface operations {
                     "application/json": components["schemas"]["ServerDescription"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9624,7 +9730,7 @@ export interface operations {
                     "application/json": components["schemas"]["ServerStatus"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9640,7 +9746,7 @@ export interface operations {
             query?: {
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -9662,7 +9768,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9678,7 +9784,7 @@ export interface operations {
             query?: {
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -9700,7 +9806,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9729,7 +9835,7 @@ export interface operations {
                     "application/json": components["schemas"]["BandwidthLimits"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9762,7 +9868,7 @@ export interface operations {
                     "application/json": components["schemas"]["BandwidthLimits"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9777,7 +9883,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
             };
             path?: never;
@@ -9798,7 +9904,7 @@ export interface operations {
                     "application/json": components["schemas"]["ScheduleEntry"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9812,11 +9918,11 @@ export interface operations {
     get_api_sync_schedule_list: {
         parameters: {
             query?: {
-                /** @description `true` lists the schedules of the server. Only admins may do that. */
+                /** @description `true` lists the server's schedules. Only available to admins. */
                 server?: "" | "true" | "false";
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -9838,7 +9944,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9869,41 +9975,7 @@ export interface operations {
                     "application/json": components["schemas"]["ScheduleEntry"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
-            default: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["Problem"];
-                };
-            };
-        };
-    };
-    post_api_sync_schedule_id_run: {
-        parameters: {
-            query?: never;
-            header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
-                "Idempotency-Key"?: string;
-            };
-            path: {
-                id: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            /** @description OK */
-            200: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["ScheduleEntry"];
-                };
-            };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9936,7 +10008,7 @@ export interface operations {
                     "application/json": components["schemas"]["Selection"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9950,7 +10022,7 @@ export interface operations {
     get_api_sync_selective_list_id: {
         parameters: {
             query?: {
-                /** @description The id or the name of the project; `home` without it. */
+                /** @description The project ID or name. Defaults to `home`. */
                 project?: string;
             };
             header?: never;
@@ -9970,7 +10042,7 @@ export interface operations {
                     "application/json": components["schemas"]["Selection"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -9985,7 +10057,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
             };
             path?: never;
@@ -10006,7 +10078,7 @@ export interface operations {
                     "application/json": components["schemas"]["StartedUpload"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10035,7 +10107,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10077,7 +10149,7 @@ export interface operations {
                     "application/json": components["schemas"]["ReceivedChunk"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10108,7 +10180,7 @@ export interface operations {
                     "application/json": components["schemas"]["UploadProgress"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10143,7 +10215,7 @@ export interface operations {
                     "application/json": components["schemas"]["ResumedUpload"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10157,11 +10229,11 @@ export interface operations {
     get_api_tokens: {
         parameters: {
             query?: {
-                /** @description Only those of this user. */
+                /** @description Only this user's tokens. */
                 user?: string;
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -10183,7 +10255,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10198,7 +10270,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
             };
             path?: never;
@@ -10219,7 +10291,7 @@ export interface operations {
                     "application/json": components["schemas"]["CreatedAppPassword"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10248,7 +10320,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10283,7 +10355,7 @@ export interface operations {
                     "application/json": components["schemas"]["TokenEntry"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10297,13 +10369,13 @@ export interface operations {
     post_api_tus: {
         parameters: {
             query?: {
-                /** @description The id or the name of the project, unless the metadata has it. */
+                /** @description The project ID or name, unless it is in the metadata. */
                 project?: string;
-                /** @description The folder, unless the metadata has it. */
+                /** @description The folder, unless it is in the metadata. */
                 path?: string;
             };
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
             };
             path?: never;
@@ -10322,7 +10394,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10349,7 +10421,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10378,7 +10450,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10407,7 +10479,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10440,7 +10512,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10456,7 +10528,7 @@ export interface operations {
             query?: {
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -10478,7 +10550,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10493,7 +10565,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
             };
             path?: never;
@@ -10514,7 +10586,7 @@ export interface operations {
                     "application/json": components["schemas"]["StartedUpload"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10545,7 +10617,7 @@ export interface operations {
                     "application/json": components["schemas"]["UploadProgress"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10574,7 +10646,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10609,7 +10681,7 @@ export interface operations {
                     "application/json": components["schemas"]["ResumedUpload"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10651,7 +10723,7 @@ export interface operations {
                     "application/json": components["schemas"]["ReceivedChunk"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10667,7 +10739,7 @@ export interface operations {
             query?: {
                 /** @description The `next_cursor` of the previous page */
                 cursor?: string;
-                /** @description The most entries in the page, up to 1,000; 100 without it */
+                /** @description The maximum number of entries per page, up to 1,000. Defaults to 100 */
                 limit?: number;
             };
             header?: never;
@@ -10689,7 +10761,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10704,7 +10776,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
-                /** @description Any text, such as a UUID. If the request is sent again with it within a day, nothing is done twice, and the answer is the first one. */
+                /** @description Any text, such as a UUID. If the request is retried with the same key within a day, nothing is done twice and the original response is returned. */
                 "Idempotency-Key"?: string;
             };
             path?: never;
@@ -10725,7 +10797,7 @@ export interface operations {
                     "application/json": components["schemas"]["AddedUser"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10756,7 +10828,7 @@ export interface operations {
                     "application/json": components["schemas"]["User"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10787,7 +10859,7 @@ export interface operations {
                     "application/json": components["schemas"]["LeavingUser"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -10822,7 +10894,7 @@ export interface operations {
                     "application/json": components["schemas"]["User"];
                 };
             };
-            /** @description A problem. `kind` says what a program can do, `what` is for people */
+            /** @description A problem. `kind` is for applications, and `what` is for people */
             default: {
                 headers: {
                     [name: string]: unknown;

@@ -1,5 +1,4 @@
-// Names for the types of the API. `schema.d.ts` has them all; `npm run types` makes it from the server's own
-// description.
+// Short names for the API types. `npm run types` generates `schema.d.ts` from the server's OpenAPI document.
 
 import type { components } from "./schema";
 
@@ -7,48 +6,37 @@ export type Schemas = components["schemas"];
 
 /** A file or a folder. */
 export type Entry = Schemas["FileEntry"] & {
-  /** The id of its project, in a list of several ones. */
+  /** The project ID. Set in lists that span several projects. */
   project?: string;
 };
-/** A present or earlier version of a file. */
-export type Version = Schemas["FileVersion"] & { by?: { user: string | null; device: string | null } };
+/** The current or an earlier version of a file. */
+export type Version = Schemas["FileVersion"];
 export type Me = Schemas["Me"];
-/** What strangers may know about the server. */
+/** Public information about the server. */
 export type Server = Schemas["ServerDescription"];
 export type Project = Schemas["Project"];
-/** A link with which people without an account open a file or a folder. */
+/** A share link, which opens a file or folder without an account. */
 export type Link = Schemas["Share"];
 export type Member = Schemas["Member"];
 export type Role = Member["role"];
 
 /** A device, or an app password. */
 export type Token = Schemas["TokenEntry"];
-/** A computer with Larder, and what it reports. */
+/** A computer that runs Larder, with its last reported state. */
 export type Device = Schemas["Device"];
-/** What a device does with a folder. */
+/** How a device stores a folder. */
 export type Placement = Schemas["FolderPlacement"];
 export type Schedule = Schemas["ScheduleEntry"];
 /** A user, as admins see them. */
 export type User = Schemas["User"];
 
-/** An entry in a list of several projects. */
+/** An entry in a list that spans several projects. */
 export type PlacedEntry = Entry & { project: string };
 
-/** A page of a list. */
-export interface Page<Item> {
-  items: Item[];
-  next_cursor: string | null;
-}
+/** One page of a folder listing. */
+export type EntryPage = Schemas["FolderPage"];
 
-/** A page of a folder. */
-export interface EntryPage extends Page<Entry> {
-  /** The number of entries in the folder. */
-  total: number;
-  /** The place of the first item in it. */
-  offset: number;
-}
-
-/** When something changed below a folder. */
+/** The times at which something in a folder changed. */
 export type FolderMoments = Schemas["FolderMoments"];
 export type Moment = Schemas["FolderMoment"];
 export type DeletedFile = Schemas["DeletedFile"];

@@ -4,12 +4,12 @@ import "./card.css";
 interface CardProps {
   title: string;
   note?: string;
-  /** Beside the title, such as a button. */
-  side?: JSX.Element;
+  /** Shown next to the title, usually a button. */
+  action?: JSX.Element;
   children?: JSX.Element;
 }
 
-/** A group of settings: a title, and rows (`li`) below it, which appear once they are loaded. */
+/** A group of settings: a title followed by `li` rows, which appear once they have loaded. */
 export function Card(props: CardProps) {
   return (
     <section class="card" aria-label={props.title}>
@@ -17,10 +17,10 @@ export function Card(props: CardProps) {
         <span class="grow">
           <h2 class="card-title">{props.title}</h2>
           <Show when={props.note}>
-            <small class="dim">{props.note}</small>
+            <small class="muted">{props.note}</small>
           </Show>
         </span>
-        {props.side}
+        {props.action}
       </header>
       <ul>
         <Suspense>{props.children}</Suspense>

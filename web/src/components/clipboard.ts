@@ -1,5 +1,5 @@
-/** Copies a text. Returns false if the browser does not allow it. */
-export async function copy(text: string): Promise<boolean> {
+/** Copies text to the clipboard. Returns false if the browser does not allow it. */
+export async function copyToClipboard(text: string): Promise<boolean> {
   try {
     await navigator.clipboard.writeText(text);
     return true;
@@ -8,12 +8,14 @@ export async function copy(text: string): Promise<boolean> {
   }
 }
 
-/** The only way for pages without HTTPS. The field has to be in the open dialog, which keeps the focus. */
+/**
+ * The only method that works without HTTPS. The textarea must be inside any open dialog, which traps focus.
+ */
 function copyBySelection(text: string): boolean {
   const focused = document.activeElement as HTMLElement | null;
   const field = document.createElement("textarea");
   field.value = text;
-  field.className = "hide";
+  field.className = "invisible";
   (document.querySelector("dialog[open]") ?? document.body).append(field);
   field.select();
   const isCopied = document.execCommand("copy");

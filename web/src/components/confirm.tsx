@@ -1,32 +1,32 @@
-// Asks before something that cannot be taken back, or that changes much.
+// Asks for confirmation before an irreversible or far-reaching action.
 
 import { Dialog, openDialog } from "./dialog";
-import { attempt } from "./messages";
+import { attempt } from "./toasts";
 
-interface Question {
+interface ConfirmOptions {
   title: string;
   text: string;
-  /** Says what happens, like every button. */
-  button: string;
+  /** The label of the confirm button, which should name the action. */
+  confirmLabel: string;
   isDangerous?: boolean;
   run: () => Promise<void>;
 }
 
-export function confirm(question: Question) {
+export function confirm(options: ConfirmOptions) {
   openDialog((close) => (
-    <Dialog title={question.title} onClose={close}>
-      <p>{question.text}</p>
+    <Dialog title={options.title} onClose={close}>
+      <p>{options.text}</p>
       <div class="row end">
         <button
           class="btn"
-          classList={{ cta: !question.isDangerous, bad: question.isDangerous }}
+          classList={{ cta: !options.isDangerous, danger: options.isDangerous }}
           autofocus
           onClick={() => {
             close();
-            attempt(question.run);
+            attempt(options.run);
           }}
         >
-          {question.button}
+          {options.confirmLabel}
         </button>
       </div>
     </Dialog>

@@ -1,15 +1,12 @@
 import { createSignal } from "solid-js";
-import { words } from "../words";
-import { copy } from "./copy";
+import { featureTexts } from "../i18n";
+import { copyToClipboard } from "./clipboard";
 import { Icon } from "./icon";
 
-const texts = words({
-  en: { copy: (what: string) => `Copy ${what}`, copied: "Copied" },
-  de: { copy: (what) => `${what} kopieren`, copied: "Kopiert" },
-});
+const texts = () => featureTexts().components.copyField;
 
-/** A text to take elsewhere, such as a command, with a button that copies it. */
-export function Copied(props: { label: string; text: string }) {
+/** Shows text such as a command, with a button that copies it. */
+export function CopyField(props: { label: string; text: string }) {
   const [isCopied, setCopied] = createSignal(false);
   return (
     <div class="row">
@@ -18,11 +15,11 @@ export function Copied(props: { label: string; text: string }) {
         class="btn icon"
         type="button"
         aria-label={texts().copy(props.label)}
-        onClick={async () => setCopied(await copy(props.text))}
+        onClick={async () => setCopied(await copyToClipboard(props.text))}
       >
         <Icon name={isCopied() ? "check" : "copy"} class={isCopied() ? "ok" : ""} />
       </button>
-      <span class="hide" role="status">
+      <span class="invisible" role="status">
         {isCopied() ? texts().copied : ""}
       </span>
     </div>

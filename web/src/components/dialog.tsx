@@ -1,28 +1,27 @@
-// A dialog over the page; on a phone, a sheet from below. The browser keeps the focus in it, and gives it
-// back to where it was.
+// A modal dialog, or a bottom sheet on phones. The browser traps focus in it and restores focus on close.
 
 import { Show, createSignal, onMount, type JSX } from "solid-js";
-import { visible } from "../files/paths";
-import { words } from "../words";
+import { displayName } from "../files/paths";
+import { coreTexts } from "../i18n";
 import { Icon } from "./icon";
 
-const texts = words({ en: { close: "Close" }, de: { close: "Schließen" } });
+const texts = () => coreTexts().components.dialog;
 
 type DialogContent = (close: () => void) => JSX.Element;
 
-const [opened, setOpened] = createSignal<DialogContent>();
+const [current, setCurrent] = createSignal<DialogContent>();
 
-/** Opens a dialog. `content` returns it, and gets a function that closes it. */
+/** Opens a dialog. `content` renders it, and receives a function that closes it. */
 export function openDialog(content: DialogContent) {
-  setOpened(() => content);
+  setCurrent(() => content);
 }
 
-/** The place of the dialog that a command has opened. The app has one. */
+/** Renders the dialog opened by `openDialog`. The app has exactly one host. */
 export function DialogHost() {
   return (
-    <Show when={opened()} keyed>
-      {/* A browser reports the end of a dialog late. The next one may be open by then. */}
-      {(content) => content(() => setOpened((now) => (now === content ? undefined : now)))}
+    <Show when={current()} keyed>
+      {/* The close event fires asynchronously, so the next dialog may already be open. */}
+      {(content) => content(() => setCurrent((open) => (open === content ? undefined : open)))}
     </Show>
   );
 }
@@ -31,11 +30,11 @@ interface DialogProps {
   title: string;
   children: JSX.Element;
   onClose?: () => void;
-  /** True if only an answer ends it. */
-  isNeeded?: boolean;
-  isBig?: boolean;
-  /** True if the content begins with a field, so that the title is only for screen readers. */
-  isBare?: boolean;
+  /** True if the user must respond and cannot dismiss the dialog. */
+  isRequired?: boolean;
+  isWide?: boolean;
+  /** Shows the title only to screen readers, for content that starts with an input. */
+  hideTitle?: boolean;
 }
 
 export function Dialog(props: DialogProps) {
@@ -43,25 +42,25 @@ export function Dialog(props: DialogProps) {
   onMount(() => dialog.showModal());
 
   function onClick(event: MouseEvent) {
-    if (event.target === dialog && !props.isNeeded) dialog.close();
+    if (event.target === dialog && !props.isRequired) dialog.close();
   }
 
   return (
     <dialog
       ref={dialog}
       class="dialog"
-      classList={{ big: props.isBig, bare: props.isBare }}
+      classList={{ big: props.isWide, bare: props.hideTitle }}
       aria-label={props.title}
       onMouseDown={onClick}
-      onCancel={(event) => props.isNeeded && event.preventDefault()}
+      onCancel={(event) => props.isRequired && event.preventDefault()}
       onClose={() => props.onClose?.()}
       onKeyDown={(event) => event.stopPropagation()}
     >
       <div class="stack">
-        <Show when={!props.isBare}>
+        <Show when={!props.hideTitle}>
           <div class="row">
-            <h2 class="grow clip">{visible(props.title)}</h2>
-            {!props.isNeeded && (
+            <h2 class="grow truncate">{displayName(props.title)}</h2>
+            {!props.isRequired && (
               <button class="btn icon" aria-label={texts().close} onClick={() => dialog.close()}>
                 <Icon name="close" />
               </button>

@@ -1,26 +1,23 @@
-// Fields of forms, with their labels.
+// Labeled form fields.
 
 import { createSignal, onMount, splitProps, type JSX } from "solid-js";
-import { words } from "../words";
+import { coreTexts } from "../i18n";
 import { Icon } from "./icon";
 
-const texts = words({
-  en: { show: "Show", hide: "Hide" },
-  de: { show: "Anzeigen", hide: "Verbergen" },
-});
+const texts = () => coreTexts().components.field;
 
 interface FieldProps extends JSX.InputHTMLAttributes<HTMLInputElement> {
   label: string;
 }
 
 export function Field(props: FieldProps) {
-  const [own, rest] = splitProps(props, ["label", "autofocus"]);
+  const [local, rest] = splitProps(props, ["label", "autofocus"]);
   let input!: HTMLInputElement;
-  // The attribute counts for the first page only.
-  onMount(() => own.autofocus && input.focus());
+  // The `autofocus` attribute works only on the initial page load.
+  onMount(() => local.autofocus && input.focus());
   return (
     <label class="field">
-      <span>{own.label}</span>
+      <span>{local.label}</span>
       <input ref={input} class="input" {...rest} />
     </label>
   );
@@ -34,14 +31,14 @@ interface PasswordProps {
 }
 
 export function PasswordField(props: PasswordProps) {
-  const [isShown, setShown] = createSignal(false);
+  const [isRevealed, setRevealed] = createSignal(false);
   return (
     <label class="field">
       <span>{props.label}</span>
       <span class="input">
         <input
           class="grow bare"
-          type={isShown() ? "text" : "password"}
+          type={isRevealed() ? "text" : "password"}
           name={props.name}
           autocomplete={props.autocomplete}
           onInput={(event) => props.onInput?.(event.currentTarget.value)}
@@ -50,8 +47,8 @@ export function PasswordField(props: PasswordProps) {
         <button
           class="btn icon"
           type="button"
-          aria-label={isShown() ? texts().hide : texts().show}
-          onClick={() => setShown(!isShown())}
+          aria-label={isRevealed() ? texts().hide : texts().show}
+          onClick={() => setRevealed(!isRevealed())}
         >
           <Icon name="eye" />
         </button>

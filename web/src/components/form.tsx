@@ -1,48 +1,44 @@
 import { createSignal, type JSX } from "solid-js";
-import { Problem } from "../api/call";
-import { words } from "../words";
+import { Problem } from "../api/client";
+import { featureTexts } from "../i18n";
 
-const texts = words({
-  en: { wrong: "The password or the code is wrong." },
-  de: { wrong: "Das Passwort oder der Code ist falsch." },
-});
+const texts = () => featureTexts().components.form;
 
 interface FormProps {
-  /** What its button says. */
-  button: string;
+  submitLabel: string;
   isDisabled?: boolean;
-  /** Gets the fields by their names. What it throws stands above the button. */
-  onSend: (field: (name: string) => string) => Promise<unknown>;
+  /** Receives a getter for field values by name. Errors it throws are shown above the button. */
+  onSubmit: (field: (name: string) => string) => Promise<unknown>;
   children?: JSX.Element;
 }
 
 export function Form(props: FormProps) {
-  const [why, setWhy] = createSignal<string>();
+  const [errorText, setErrorText] = createSignal<string>();
   const [isBusy, setBusy] = createSignal(false);
 
-  async function send(event: SubmitEvent) {
+  async function submit(event: SubmitEvent) {
     event.preventDefault();
     const form = new FormData(event.target as HTMLFormElement);
     setBusy(true);
-    setWhy(undefined);
+    setErrorText(undefined);
     try {
-      await props.onSend((name) => String(form.get(name) ?? ""));
+      await props.onSubmit((name) => String(form.get(name) ?? ""));
     } catch (error) {
-      const isRefused = error instanceof Problem && error.status === 401;
-      setWhy(isRefused ? texts().wrong : (error as Error).message);
+      const isUnauthorized = error instanceof Problem && error.status === 401;
+      setErrorText(isUnauthorized ? texts().wrong : (error as Error).message);
     }
     setBusy(false);
   }
 
   return (
-    <form class="stack" onSubmit={send}>
+    <form class="stack" onSubmit={submit}>
       {props.children}
-      <p class="bad small" role="alert" hidden={!why()}>
-        {why()}
+      <p class="danger small" role="alert" hidden={!errorText()}>
+        {errorText()}
       </p>
       <div class="row end">
         <button class="btn cta" disabled={isBusy() || props.isDisabled}>
-          {props.button}
+          {props.submitLabel}
         </button>
       </div>
     </form>

@@ -1,15 +1,16 @@
-// A menu of commands, below a button or where the user clicked; on a phone, a sheet from below.
-// Keys: W3C ARIA Authoring Practices, menu pattern.
+// A command menu, shown below a button or at the pointer, or as a bottom sheet on phones. Keyboard handling
+// follows the menu pattern of the W3C ARIA Authoring Practices.
 
 import { For, Show, createSignal, onMount, type JSX } from "solid-js";
-import { visible } from "../files/paths";
+import { displayName } from "../files/paths";
+import { isPhone } from "./screen";
 import { Icon, type IconName } from "./icon";
 
 export interface Command {
   name: string;
   icon: IconName;
   run: () => void;
-  /** The key that does the same. */
+  /** The keyboard shortcut. */
   key?: string;
   isDangerous?: boolean;
 }
@@ -24,7 +25,7 @@ interface OpenMenu {
 
 const [menu, setMenu] = createSignal<OpenMenu>();
 
-/** Opens a menu where `event` happened: below a button, or at the pointer. */
+/** Opens a menu where `event` occurred: below the button, or at the pointer. */
 export function openMenu(event: MouseEvent, label: string, commands: Command[]) {
   event.preventDefault();
   event.stopPropagation();
@@ -34,7 +35,7 @@ export function openMenu(event: MouseEvent, label: string, commands: Command[]) 
   setMenu({ label, commands, x, y, opener: document.activeElement });
 }
 
-/** The place of the menu. The app has one. */
+/** Renders the menu opened by `openMenu`. The app has exactly one host. */
 export function MenuHost() {
   return (
     <Show when={menu()} keyed>
@@ -52,7 +53,7 @@ function Menu(props: OpenMenu): JSX.Element {
   onMount(() => {
     list.showPopover();
     const { width, height } = list.getBoundingClientRect();
-    const isSheet = matchMedia("(max-width: 700px)").matches;
+    const isSheet = isPhone();
     if (!isSheet) {
       const left = props.x + width > innerWidth ? props.x - width : props.x;
       list.style.left = `${Math.max(8, left)}px`;
@@ -79,9 +80,14 @@ function Menu(props: OpenMenu): JSX.Element {
   function onKeyDown(event: KeyboardEvent) {
     event.stopPropagation();
     const items = [...list.querySelectorAll("button")];
-    const at = items.indexOf(document.activeElement as HTMLButtonElement);
-    const targets: Record<string, number> = { ArrowDown: at + 1, ArrowUp: at - 1, Home: 0, End: -1 };
-    const target = targets[event.key] ?? startingWith(items, at, event.key);
+    const current = items.indexOf(document.activeElement as HTMLButtonElement);
+    const targets: Record<string, number> = {
+      ArrowDown: current + 1,
+      ArrowUp: current - 1,
+      Home: 0,
+      End: -1,
+    };
+    const target = targets[event.key] ?? findByFirstLetter(items, current, event.key);
     if (event.key === "Escape" || event.key === "Tab") close();
     else if (target !== undefined) focus(target);
     else return;
@@ -95,7 +101,7 @@ function Menu(props: OpenMenu): JSX.Element {
       role="menu"
       popover="auto"
       aria-label={props.label}
-      data-title={visible(props.label)}
+      data-title={displayName(props.label)}
       onClick={(event) => event.target === list && close()}
       onKeyDown={onKeyDown}
       onToggle={(event) => event.newState === "closed" && menu()?.commands === props.commands && close()}
@@ -106,13 +112,13 @@ function Menu(props: OpenMenu): JSX.Element {
             <button
               role="menuitem"
               tabindex="-1"
-              classList={{ bad: command.isDangerous }}
+              classList={{ danger: command.isDangerous }}
               onClick={() => choose(command)}
             >
               <Icon name={command.icon} />
               <span class="grow">{command.name}</span>
               <Show when={command.key}>
-                <kbd class="desk">{command.key}</kbd>
+                <kbd class="desktop-only">{command.key}</kbd>
               </Show>
             </button>
           </li>
@@ -122,10 +128,10 @@ function Menu(props: OpenMenu): JSX.Element {
   );
 }
 
-/** Returns the next item whose name starts with a typed letter. */
-function startingWith(items: HTMLButtonElement[], at: number, key: string): number | undefined {
+/** Returns the index of the next item whose name starts with the typed letter. */
+function findByFirstLetter(items: HTMLButtonElement[], current: number, key: string): number | undefined {
   if (key.length !== 1 || key === " ") return undefined;
   const names = items.map((item) => item.textContent?.trim().toLowerCase() ?? "");
-  const order = names.map((_, step) => (at + 1 + step) % names.length);
+  const order = names.map((_, step) => (current + 1 + step) % names.length);
   return order.find((index) => names[index]?.startsWith(key.toLowerCase()));
 }

@@ -2,22 +2,22 @@ import { For } from "solid-js";
 import "./card.css";
 import { Icon } from "./icon";
 
-interface PickProps<Value extends string> {
+interface SelectProps<Value extends string> {
   label: string;
   value: Value;
-  /** The values with their names. */
+  /** Pairs of value and label. */
   options: readonly (readonly [Value, string])[];
-  onPick: (value: Value) => void;
+  onChange: (value: Value) => void;
 }
 
-/** One of a few values, which counts at once. */
-export function Pick<Value extends string>(props: PickProps<Value>) {
+/** A dropdown whose changes apply immediately. */
+export function Select<Value extends string>(props: SelectProps<Value>) {
   return (
-    <span class="picker">
+    <span class="select-wrapper">
       <select
-        class="pick"
+        class="select"
         aria-label={props.label}
-        onChange={(event) => props.onPick(event.currentTarget.value as Value)}
+        onChange={(event) => props.onChange(event.currentTarget.value as Value)}
       >
         <For each={props.options}>
           {([value, name]) => (

@@ -1,49 +1,36 @@
-// What stands in place of content: nothing there, not there yet, or a reason why not.
+// Placeholders for content: empty, loading and error states.
 
 import { Show, createSignal, onCleanup, type JSX } from "solid-js";
-import type { Problem } from "../api/call";
-import { words } from "../words";
+import type { Problem } from "../api/client";
+import { coreTexts } from "../i18n";
 
-/** Faster answers show no grey rows, which would only flicker. */
-const patience = 150;
+/** Faster responses show no skeleton, because it would only flicker. */
+const SKELETON_DELAY_MS = 150;
 
-const texts = words({
-  en: {
-    again: "Try again",
-    details: "Details",
-    request: "Request",
-    offline: "The server cannot be reached.",
-  },
-  de: {
-    again: "Noch einmal versuchen",
-    details: "Einzelheiten",
-    request: "Anfrage",
-    offline: "Der Server ist nicht erreichbar.",
-  },
-});
+const texts = () => coreTexts().components.states;
 
-export function Empty(props: { title: string; text?: string; children?: JSX.Element }) {
+export function EmptyState(props: { title: string; text?: string; children?: JSX.Element }) {
   return (
-    <div class="mid">
+    <div class="empty-state">
       <h2>{props.title}</h2>
       <Show when={props.text}>
-        <p class="dim">{props.text}</p>
+        <p class="muted">{props.text}</p>
       </Show>
       {props.children}
     </div>
   );
 }
 
-export function Failed(props: { problem: Problem; onRetry: () => void }) {
+export function ErrorState(props: { problem: Problem; onRetry: () => void }) {
   return (
-    <div class="mid" role="alert">
+    <div class="empty-state" role="alert">
       <h2>{props.problem.status === 0 ? texts().offline : props.problem.message}</h2>
-      <p class="dim">{props.problem.hint}</p>
+      <p class="muted">{props.problem.hint}</p>
       <button class="btn" onClick={() => props.onRetry()}>
-        {texts().again}
+        {texts().retry}
       </button>
       <Show when={props.problem.requestId}>
-        <details class="small dim">
+        <details class="small muted">
           <summary>{texts().details}</summary>
           {texts().request} {props.problem.requestId}
         </details>
@@ -52,13 +39,13 @@ export function Failed(props: { problem: Problem; onRetry: () => void }) {
   );
 }
 
-export function Bones() {
-  const [isShown, setShown] = createSignal(false);
-  const timer = setTimeout(() => setShown(true), patience);
+export function Skeleton() {
+  const [isVisible, setVisible] = createSignal(false);
+  const timer = setTimeout(() => setVisible(true), SKELETON_DELAY_MS);
   onCleanup(() => clearTimeout(timer));
   return (
-    <Show when={isShown()}>
-      <div class="bones" aria-busy="true">
+    <Show when={isVisible()}>
+      <div class="skeleton" aria-busy="true">
         <i />
         <i />
         <i />

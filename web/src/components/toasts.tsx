@@ -1,80 +1,63 @@
-// Says what happened, with a way back. `Ctrl Z` does the same as the button.
+// Toasts report what happened and offer to undo it. `Ctrl Z` does the same as the Undo button.
 
 import { Show, createSignal } from "solid-js";
-import { Problem } from "../api/call";
-import { visible } from "../files/paths";
-import { words } from "../words";
+import { Problem } from "../api/client";
+import { displayName } from "../files/paths";
+import { coreTexts } from "../i18n";
 import { Icon } from "./icon";
 
-const shownFor = 10_000;
+const TOAST_MS = 10_000;
 
-const texts = words({
-  en: {
-    undo: "Undo",
-    undone: "Undone",
-    cancel: "Cancel",
-    close: "Close",
-    offline: "The server cannot be reached.",
-    later: "Try it again when the connection is back.",
-  },
-  de: {
-    undo: "Rückgängig",
-    undone: "Rückgängig gemacht",
-    cancel: "Abbrechen",
-    close: "Schließen",
-    offline: "Der Server ist nicht erreichbar.",
-    later: "Versuche es noch einmal, wenn die Verbindung zurück ist.",
-  },
-});
+const texts = () => coreTexts().components.toasts;
 
-interface Message {
+interface Toast {
   text: string;
   hint?: string;
   undo?: () => Promise<void>;
-  /** Ends the work that the message is about. */
+  /** Cancels the operation that the toast describes. */
   cancel?: () => void;
-  isProblem?: boolean;
+  isError?: boolean;
 }
 
-const [message, setMessage] = createSignal<Message>();
+const [toast, setToast] = createSignal<Toast>();
 let timer: number | undefined;
-let lastUndo: Message["undo"];
+let lastUndo: Toast["undo"];
 
-/** Shows a message for 10 seconds. `undo` takes back what it reports. */
-export function report(text: string, undo?: () => Promise<void>) {
+/** Shows a toast for 10 seconds. `undo` reverts the reported change. */
+export function showToast(text: string, undo?: () => Promise<void>) {
   lastUndo = undo;
   show({ text, undo });
 }
 
-/** Shows how far long work is, until `endProgress` or another message. */
-export function reportProgress(text: string, cancel: () => void) {
+/** Shows the progress of a long operation, until `hideProgress` is called or another toast replaces it. */
+export function showProgress(text: string, cancel: () => void) {
   show({ text, cancel });
 }
 
-export function endProgress() {
-  if (message()?.cancel) setMessage(undefined);
+export function hideProgress() {
+  if (toast()?.cancel) setToast(undefined);
 }
 
-/** Shows a hint, or takes it away. The last change can still be undone. */
-export function say(text: string | undefined) {
+/** Shows or clears a hint. The last change can still be undone. */
+export function showHint(text: string | undefined) {
   if (text) show({ text });
-  else setMessage(undefined);
+  else setToast(undefined);
 }
 
-/** Shows why something failed. */
-export function reportProblem(error: unknown) {
-  const isLost = error instanceof Problem && error.status === 0;
-  const text = isLost ? texts().offline : (error as Error).message;
-  const hint = isLost ? texts().later : (error as Partial<Problem>).hint;
-  show({ text, hint, isProblem: true });
+/** Shows an error as a toast. */
+export function showError(error: unknown) {
+  const isOffline = error instanceof Problem && error.status === 0;
+  const text = isOffline ? texts().offline : (error as Error).message;
+  const hint = isOffline ? texts().later : (error as Partial<Problem>).hint;
+  show({ text, hint, isError: true });
 }
 
-/** Runs a command, and shows why it failed. */
-export function attempt(command: () => Promise<void>) {
-  command().catch(reportProblem);
+/** Runs an async command, and shows a toast if it fails. */
+export function attempt(command: () => Promise<unknown>) {
+  command().catch(showError);
 }
 
-/** Takes back the last change, if it can be. */
+/** Undoes the last change, if possible. */
 export function undoLast() {
   const undo = lastUndo;
   lastUndo = undefined;
@@ -85,29 +68,29 @@ export function undoLast() {
   });
 }
 
-export function MessageHost() {
+export function ToastHost() {
   return (
-    <div class="toasts" role="status" aria-live="polite" aria-busy={Boolean(message()?.cancel)}>
-      <Show when={message()}>
-        {(shown) => (
-          <div class="toast" classList={{ problem: shown().isProblem }}>
+    <div class="toasts" role="status" aria-live="polite" aria-busy={Boolean(toast()?.cancel)}>
+      <Show when={toast()}>
+        {(current) => (
+          <div class="toast" classList={{ problem: current().isError }}>
             <span>
-              {visible(shown().text)}
-              <Show when={shown().hint}>
-                <small>{shown().hint}</small>
+              {displayName(current().text)}
+              <Show when={current().hint}>
+                <small>{current().hint}</small>
               </Show>
             </span>
-            <Show when={shown().undo}>
+            <Show when={current().undo}>
               <button class="btn" onClick={undoLast}>
                 {texts().undo}
               </button>
             </Show>
-            <Show when={shown().cancel}>
-              <button class="btn" onClick={() => shown().cancel?.()}>
+            <Show when={current().cancel}>
+              <button class="btn" onClick={() => current().cancel?.()}>
                 {texts().cancel}
               </button>
             </Show>
-            <button class="btn icon" aria-label={texts().close} onClick={() => setMessage(undefined)}>
+            <button class="btn icon" aria-label={texts().close} onClick={() => setToast(undefined)}>
               <Icon name="close" small />
             </button>
           </div>
@@ -117,8 +100,8 @@ export function MessageHost() {
   );
 }
 
-function show(next: Message) {
+function show(next: Toast) {
   clearTimeout(timer);
-  setMessage(next);
-  timer = window.setTimeout(() => setMessage(undefined), shownFor);
+  setToast(next);
+  timer = window.setTimeout(() => setToast(undefined), TOAST_MS);
 }

@@ -1,114 +1,87 @@
-// What was deleted in all projects, grouped by who did it and when, so that one click brings it back.
+// Deleted files from all projects, grouped by user and time so that one click restores a whole group.
 
 import { For, Match, Show, Switch, createMemo, createResource, createSignal, onCleanup } from "solid-js";
-import { address, goWith } from "../address";
-import type { Problem } from "../api/call";
+import { route, updateQuery } from "../router";
+import type { Problem } from "../api/client";
 import { onEvents } from "../api/events";
-import { projects } from "../frame/projects";
-import { loaded } from "../parts/loaded";
-import { Pick } from "../parts/pick";
-import { Bones, Empty, Failed } from "../parts/states";
+import { projects } from "../layout/projects";
+import { latestValue } from "../components/latest-value";
+import { Select } from "../components/select";
+import { Skeleton, EmptyState, ErrorState } from "../components/states";
 import { me } from "../session/session";
-import { words } from "../words";
+import { featureTexts } from "../i18n";
 import { loadDeletions } from "./deletions";
 import { GroupCard } from "./group-card";
 import "./deleted.css";
 
-const texts = words({
-  en: {
-    title: "Deleted files",
-    kept: (days: number) => `Kept for ${days} days, then removed for good`,
-    keptUsually: "Kept as long as the history of their project, usually 30 days, then removed for good",
-    who: "Deleted by",
-    anyone: "Anyone",
-    you: "You",
-    time: "Deleted in",
-    anyTime: "Any time",
-    days: (n: string) => (n === "1" ? "Last 24 hours" : `Last ${n} days`),
-    empty: "Nothing is deleted",
-    how: "Deleted files wait here, and can be brought back.",
-    more: "Show earlier ones",
-  },
-  de: {
-    title: "Gelöschte Dateien",
-    kept: (days) => `Bleiben ${days} Tage, dann endgültig weg`,
-    keptUsually: "Bleiben so lange wie der Verlauf ihres Projekts, meist 30 Tage, dann endgültig weg",
-    who: "Gelöscht von",
-    anyone: "Alle",
-    you: "Du",
-    time: "Gelöscht in",
-    anyTime: "Jederzeit",
-    days: (n) => (n === "1" ? "Letzte 24 Stunden" : `Letzte ${n} Tage`),
-    empty: "Nichts ist gelöscht",
-    how: "Gelöschte Dateien warten hier und lassen sich zurückholen.",
-    more: "Frühere zeigen",
-  },
-});
+const texts = () => featureTexts().deleted.page;
 
-const dayMs = 86_400_000;
-/** Several changes within this time, in milliseconds, cause one request. */
-const reloadInterval = 500;
+const DAY_MS = 86_400_000;
+/** Changes within this window trigger a single request. */
+const RELOAD_THROTTLE_MS = 500;
 
 export default function DeletedPage() {
   const [pages, setPages] = createSignal(1);
-  const by = () => address().query.get("by") ?? "";
-  const days = () => address().query.get("days") ?? "";
-  const asked = createMemo(() => ({ projects: projects(), by: by(), days: days(), pages: pages() }));
-  const [deletions, { refetch }] = createResource(asked, ({ projects, by, days, pages }) => {
-    const since = days ? new Date(Date.now() - Number(days) * dayMs).toISOString() : undefined;
+  const by = () => route().query.get("by") ?? "";
+  const days = () => route().query.get("days") ?? "";
+  const params = createMemo(() => ({ projects: projects(), by: by(), days: days(), pages: pages() }));
+  const [deletions, { refetch }] = createResource(params, ({ projects, by, days, pages }) => {
+    const since = days ? new Date(Date.now() - Number(days) * DAY_MS).toISOString() : undefined;
     return loadDeletions(projects, { by: by || undefined, since }, pages);
   });
   reloadAfterEvents(refetch);
 
   const people = createMemo<string[]>((known) => {
-    const users = (loaded(deletions)?.groups ?? []).map(([{ by }]) => by.user);
+    const users = (latestValue(deletions)?.groups ?? []).map(([{ by }]) => by.user);
     return [
       ...new Set([...known, by(), ...users].filter((user) => user !== null && user !== "")),
     ] as string[];
   }, []);
   const nameOf = (user: string) => (user === me()?.user ? texts().you : user);
-  /** The days, if all projects have the same number of their own. */
-  const kept = () => {
+  /** The retention period, if all projects set the same one. */
+  const retentionDays = () => {
     const all = new Set(projects().map((project) => project.history_days));
     return all.size === 1 ? [...all][0] : undefined;
   };
 
   return (
     <>
-      <header class="head">
+      <header class="page-header">
         <div class="bar wrap">
-          <h1 class="grow clip">{texts().title}</h1>
-          <Pick
+          <h1 class="grow truncate">{texts().title}</h1>
+          <Select
             label={texts().who}
             value={by()}
             options={[["", texts().anyone], ...people().map((user) => [user, nameOf(user)] as const)]}
-            onPick={(user) => goWith({ by: user || undefined }, { replace: true })}
+            onChange={(user) => updateQuery({ by: user || undefined }, { replace: true })}
           />
-          <Pick
+          <Select
             label={texts().time}
             value={days()}
             options={[["", texts().anyTime], ...["1", "7", "30"].map((n) => [n, texts().days(n)] as const)]}
-            onPick={(days) => goWith({ days: days || undefined }, { replace: true })}
+            onChange={(days) => updateQuery({ days: days || undefined }, { replace: true })}
           />
         </div>
-        <p class="small dim">{kept() ? texts().kept(kept()!) : texts().keptUsually}</p>
+        <p class="small muted">
+          {retentionDays() ? texts().retention(retentionDays()!) : texts().defaultRetention}
+        </p>
       </header>
       <Switch>
         <Match when={deletions.error}>
-          {(problem) => <Failed problem={problem() as Problem} onRetry={refetch} />}
+          {(problem) => <ErrorState problem={problem() as Problem} onRetry={refetch} />}
         </Match>
-        <Match when={!loaded(deletions)}>
-          <Bones />
+        <Match when={!latestValue(deletions)}>
+          <Skeleton />
         </Match>
-        <Match when={loaded(deletions)!.groups.length === 0}>
-          <Empty title={texts().empty} text={texts().how} />
+        <Match when={latestValue(deletions)!.groups.length === 0}>
+          <EmptyState title={texts().empty} text={texts().emptyHint} />
         </Match>
         <Match when={true}>
           <div class="deleted">
-            <For each={loaded(deletions)!.groups}>
+            <For each={latestValue(deletions)!.groups}>
               {(group) => <GroupCard group={group} onPurged={refetch} />}
             </For>
-            <Show when={loaded(deletions)!.isPart}>
+            <Show when={latestValue(deletions)!.hasMore}>
               <button class="btn" onClick={() => setPages(pages() * 4)}>
                 {texts().more}
               </button>
@@ -122,11 +95,11 @@ export default function DeletedPage() {
 
 function reloadAfterEvents(reload: () => void) {
   let timer: number | undefined;
-  const end = onEvents(() => {
+  const unsubscribe = onEvents(() => {
     timer ??= window.setTimeout(() => {
       timer = undefined;
       reload();
-    }, reloadInterval);
+    }, RELOAD_THROTTLE_MS);
   });
-  onCleanup(() => (end(), clearTimeout(timer)));
+  onCleanup(() => (unsubscribe(), clearTimeout(timer)));
 }

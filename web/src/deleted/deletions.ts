@@ -1,39 +1,24 @@
-// What was deleted in all projects, and the ways back.
+// Loads, restores and purges deleted files across all projects.
 
-import { call, ofProject } from "../api/call";
+import { api } from "../api/client";
 import { refresh } from "../api/events";
-import type { DeletedFile, Page, Project } from "../api/types";
-import { number } from "../format";
-import { report } from "../parts/messages";
-import { words } from "../words";
+import type { DeletedFile, Project } from "../api/types";
+import { showToast } from "../components/toasts";
+import { featureTexts } from "../i18n";
 
-const texts = words({
-  en: {
-    restored: (n: number, name: string) => (n === 1 ? `Restored “${name}”` : `Restored ${number(n)} items`),
-    problems: (n: number, what: string) => ` ${number(n)} stay deleted: ${what}.`,
-    purged: (n: number, name: string) =>
-      n === 1 ? `“${name}” is deleted for good` : `${number(n)} items are deleted for good`,
-  },
-  de: {
-    restored: (n, name) =>
-      n === 1 ? `„${name}“ wiederhergestellt` : `${number(n)} Elemente wiederhergestellt`,
-    problems: (n, what) => ` ${number(n)} bleiben gelöscht: ${what}.`,
-    purged: (n, name) =>
-      n === 1 ? `„${name}“ ist endgültig gelöscht` : `${number(n)} Elemente sind endgültig gelöscht`,
-  },
-});
+const texts = () => featureTexts().deleted.deletions;
 
-const pageLength = 1000;
-/** Deletions by one user that follow one another faster than this, in milliseconds, belong together. */
-const pauseMin = 60_000;
+const PAGE_SIZE = 1000;
+/** Deletions by one user that are less than this far apart form a group. */
+const GROUP_GAP_MS = 60_000;
 
 /** A deleted file or folder. */
 export interface Deletion extends DeletedFile {
-  /** The id of its project. */
+  /** The project ID. */
   project: string;
 }
 
-/** What one user deleted on one device without a pause, newest first. */
+/** An uninterrupted run of deletions by one user on one device, newest first. */
 export type Group = [Deletion, ...Deletion[]];
 
 export interface DeletionFilter {
@@ -43,85 +28,92 @@ export interface DeletionFilter {
 
 export interface Deletions {
   groups: Group[];
-  /** True if there are earlier ones. */
-  isPart: boolean;
+  /** True if there are older deletions. */
+  hasMore: boolean;
 }
 
-/** Loads the newest deletions of all projects: up to 1,000 in each for each of `pages`. */
+/** Loads the newest deletions in all projects, up to `pages` pages of 1,000 per project. */
 export async function loadDeletions(
   projects: Project[],
   filter: DeletionFilter,
   pages: number,
 ): Promise<Deletions> {
   const lists = await Promise.all(projects.map(({ id }) => loadProject(id, filter, pages)));
-  // Before the last one of a list that is cut, others are missing.
-  const ends = lists.filter(({ isPart }) => isPart).map(({ items }) => Date.parse(items.at(-1)!.deleted_at));
-  const end = Math.max(...ends, -Infinity);
-  const all = lists.flatMap(({ items }) => items).filter((item) => Date.parse(item.deleted_at) >= end);
-  all.sort((one, other) => Date.parse(other.deleted_at) - Date.parse(one.deleted_at));
-  return { groups: grouped(all), isPart: ends.length > 0 };
+  // If a project's list is truncated, drop all deletions older than its last entry, because the data for that
+  // period is incomplete.
+  const cutoffs = lists
+    .filter(({ hasMore }) => hasMore)
+    .map(({ items }) => Date.parse(items.at(-1)!.deleted_at));
+  const cutoff = Math.max(...cutoffs, -Infinity);
+  const all = lists.flatMap(({ items }) => items).filter((item) => Date.parse(item.deleted_at) >= cutoff);
+  all.sort((a, b) => Date.parse(b.deleted_at) - Date.parse(a.deleted_at));
+  return { groups: groupDeletions(all), hasMore: cutoffs.length > 0 };
 }
 
 async function loadProject(project: string, filter: DeletionFilter, pages: number) {
   const items: Deletion[] = [];
   let cursor: string | undefined;
   for (let loaded = 0; loaded < pages; loaded++) {
-    const query = { ...filter, recursive: true, limit: pageLength, cursor };
-    const page: Page<DeletedFile> = await call("GET", ofProject(project, "trash"), { query });
+    const query = { ...filter, recursive: true, limit: PAGE_SIZE, cursor };
+    const page = await api.get("/api/projects/{project}/trash", {
+      params: { project },
+      query,
+    });
     items.push(...page.items.map((item) => ({ ...item, project })));
     cursor = page.next_cursor ?? undefined;
     if (!cursor) break;
   }
-  return { items, isPart: cursor !== undefined && items.length > 0 };
+  return { items, hasMore: cursor !== undefined && items.length > 0 };
 }
 
-/** Groups deletions by who made them and when. The largest group of a day comes first. */
-function grouped(deletions: Deletion[]): Group[] {
+/** Groups deletions by user and time. Within a day, the largest group comes first. */
+function groupDeletions(deletions: Deletion[]): Group[] {
   const groups: Group[] = [];
-  const last = new Map<string, Group>();
+  const latestGroupByAuthor = new Map<string, Group>();
   for (const deletion of deletions) {
-    const who = JSON.stringify(deletion.by);
-    const group = last.get(who);
-    if (group && Date.parse(group.at(-1)!.deleted_at) - Date.parse(deletion.deleted_at) < pauseMin) {
+    const author = JSON.stringify(deletion.by);
+    const group = latestGroupByAuthor.get(author);
+    if (group && Date.parse(group.at(-1)!.deleted_at) - Date.parse(deletion.deleted_at) < GROUP_GAP_MS) {
       group.push(deletion);
       continue;
     }
     const next: Group = [deletion];
-    last.set(who, next);
+    latestGroupByAuthor.set(author, next);
     groups.push(next);
   }
   const day = ([newest]: Group) => new Date(newest.deleted_at).setHours(0, 0, 0, 0);
-  return groups.sort((one, other) => day(other) - day(one) || other.length - one.length);
+  return groups.sort((a, b) => day(b) - day(a) || b.length - a.length);
 }
 
-/** Restores deletions. Those whose path is taken stay deleted. */
+/** Restores deleted entries. Entries whose path is now in use stay deleted. */
 export async function restore(deletions: Deletion[]) {
   const restored: string[] = [];
   const problems: { path: string; what: string }[] = [];
   let count = 0;
   for (const project of new Set(deletions.map((deletion) => deletion.project))) {
-    const own = deletions.filter((deletion) => deletion.project === project);
-    // Of a path that was deleted more than once, the last state comes back.
-    const newest = new Map(own.toReversed().map(({ path, id }) => [path, id]));
-    const answer = await call<{ restored: number; problems: typeof problems }>(
-      "POST",
-      ofProject(project, "trash", "restore"),
-      { body: { ids: [...newest.values()] } },
-    );
-    count += answer.restored;
-    problems.push(...answer.problems);
-    if (answer.restored) restored.push(project);
+    const inProject = deletions.filter((deletion) => deletion.project === project);
+    // If a path was deleted more than once, restore its latest state.
+    const newest = new Map(inProject.toReversed().map(({ path, id }) => [path, id]));
+    const response = await api.post("/api/projects/{project}/trash/restore", {
+      params: { project },
+      body: { ids: [...newest.values()] },
+    });
+    count += response.restored;
+    problems.push(...response.problems);
+    if (response.restored) restored.push(project);
   }
   refresh();
-  const left = problems.length ? texts().problems(problems.length, problems[0]!.what) : "";
-  report(texts().restored(count, deletions[0]!.name) + left, async () => {
-    for (const project of restored) await call("DELETE", ofProject(project, "trash", "restore"));
+  const problemText = problems.length ? texts().problems(problems.length, problems[0]!.what) : "";
+  showToast(texts().restored(count, deletions[0]!.name) + problemText, async () => {
+    for (const project of restored)
+      await api.delete("/api/projects/{project}/trash/restore", { params: { project } });
     refresh();
   });
 }
 
-/** Deletes for good. */
+/** Deletes permanently. */
 export async function purge(deletions: Deletion[]) {
-  for (const { project, id } of deletions) await call("DELETE", ofProject(project, "trash", id));
-  report(texts().purged(deletions.length, deletions[0]!.name));
+  for (const { project, id } of deletions)
+    await api.delete("/api/projects/{project}/trash/{id}", { params: { project, id } });
+  showToast(texts().purged(deletions.length, deletions[0]!.name));
 }

@@ -1,44 +1,21 @@
-// What there is to know about a file or a folder: how it looks, where it is, and its versions.
+// The details of a file or folder: its preview, where it is stored, and its versions.
 
 import { For, Show, createMemo } from "solid-js";
 import type { Entry } from "../api/types";
-import type { FolderAddress } from "../files/folder";
-import { visible } from "../files/paths";
+import type { FolderParams } from "../files/folder";
+import { displayName } from "../files/paths";
 import { hasThumbnail, Thumbnail } from "../files/thumbnail";
-import { exactly, moment, size, when } from "../format";
-import { Icon, type IconName } from "../parts/icon";
-import { words } from "../words";
-import { toggleDetails } from "./shown";
+import { formatExactTime, formatDateTime, formatSize, formatRelativeTime } from "../format";
+import { Icon, type IconName } from "../components/icon";
+import { featureTexts } from "../i18n";
+import { toggleDetails } from "./visibility";
 import { Versions } from "./versions";
 import "./details.css";
 
-const texts = words({
-  en: {
-    details: "Details",
-    close: "Close details",
-    where: "Where it is",
-    server: "On the server",
-    part: "Partly on the server",
-    kept: "set to always keep",
-    online: "online",
-    seen: (time: string) => `last seen ${time}`,
-    changed: (time: string) => `Changed ${time}`,
-  },
-  de: {
-    details: "Details",
-    close: "Details schließen",
-    where: "Wo es ist",
-    server: "Auf dem Server",
-    part: "Teilweise auf dem Server",
-    kept: "soll immer bleiben",
-    online: "online",
-    seen: (time) => `zuletzt da: ${time}`,
-    changed: (time) => `Geändert: ${time}`,
-  },
-});
+const texts = () => featureTexts().details.summary;
 
 interface DetailsProps {
-  folder: FolderAddress;
+  folder: FolderParams;
   entry: Entry;
   canWrite: boolean;
 }
@@ -47,66 +24,70 @@ export function Details(props: DetailsProps) {
   return (
     <aside class="details" aria-label={texts().details}>
       <div class="row">
-        <h2 class="grow clip">{visible(props.entry.name)}</h2>
+        <h2 class="grow truncate">{displayName(props.entry.name)}</h2>
         <button class="btn icon" aria-label={texts().close} onClick={toggleDetails}>
           <Icon name="close" />
         </button>
       </div>
       <Show when={hasThumbnail(props.entry)}>
         <div class="preview">
-          <Thumbnail {...props} edge={1024} />
+          <Thumbnail {...props} size={1024} />
         </div>
       </Show>
-      <p class="dim" title={exactly(props.entry.modified_at)}>
-        {props.entry.type === "file" && size(props.entry.size) + " · "}
-        {texts().changed(moment(props.entry.modified_at))}
+      <p class="muted" title={formatExactTime(props.entry.modified_at)}>
+        {props.entry.type === "file" && formatSize(props.entry.size) + " · "}
+        {texts().changed(formatDateTime(props.entry.modified_at))}
       </p>
       <Show when={props.entry.type === "file"}>
-        <Places entry={props.entry} />
+        <StorageLocations entry={props.entry} />
         <Versions {...props} />
       </Show>
     </aside>
   );
 }
 
-interface Place {
+interface StorageLocation {
   icon: IconName;
   name: string;
   note?: string;
-  isWhole: boolean;
+  isAvailable: boolean;
 }
 
-/** The server and the devices that have the content. */
-function Places(props: { entry: Entry }) {
-  const places = createMemo((): Place[] => {
+/** Lists where the content is stored: on the server and on devices. */
+function StorageLocations(props: { entry: Entry }) {
+  const locations = createMemo((): StorageLocation[] => {
     const { residency, held_by, on_devices = [] } = props.entry;
-    const isWhole = residency === "available";
-    const server = { icon: "jar" as const, name: isWhole ? texts().server : texts().part, isWhole };
+    const isAvailable = residency === "available";
+    const server = { icon: "jar" as const, name: isAvailable ? texts().server : texts().part, isAvailable };
     const devices = held_by.map(({ name, online, last_seen_at }) => ({
       icon: "screen" as const,
       name,
-      note: online ? texts().online : last_seen_at ? texts().seen(when(last_seen_at)) : undefined,
-      isWhole: online,
+      note: online
+        ? texts().online
+        : last_seen_at
+          ? texts().seen(formatRelativeTime(last_seen_at))
+          : undefined,
+      isAvailable: online,
     }));
-    const keeping = on_devices.map(({ name }) => ({
+    const pinnedOn = on_devices.map(({ name }) => ({
       icon: "laptop" as const,
       name,
       note: texts().kept,
-      isWhole: false,
+      isAvailable: false,
     }));
-    return [...(residency === "online-only" ? [] : [server]), ...devices, ...keeping];
+    return [...(residency === "online-only" ? [] : [server]), ...devices, ...pinnedOn];
   });
   return (
     <section class="stack">
-      <h3>{texts().where}</h3>
-      <ul class="facts">
-        <For each={places()}>
-          {(place) => (
-            <li classList={{ ok: place.isWhole }}>
-              <Icon name={place.icon} />
-              <span class="grow clip">{place.name}</span>
-              <small class="dim">{place.note}</small>
-              <Show when={place.isWhole}>
+      <h3>{texts().location}</h3>
+      <ul class="detail-list">
+        <For each={locations()}>
+          {(location) => (
+            <li classList={{ ok: location.isAvailable }}>
+              <Icon name={location.icon} />
+              <span class="grow truncate">{location.name}</span>
+              <small class="muted">{location.note}</small>
+              <Show when={location.isAvailable}>
                 <Icon name="check" small />
               </Show>
             </li>

@@ -1,4 +1,4 @@
-// The details beside a list: those of the file that was selected last.
+// The details pane next to a list. It shows the most recently selected entry.
 
 import { Show } from "solid-js";
 import { Portal } from "solid-js/web";
@@ -9,9 +9,9 @@ import { Details } from "./details";
 export function DetailsPane(props: { folder: Folder; selection: Selection; canWrite: boolean }) {
   const entry = () => props.selection.entries().at(-1) ?? props.folder.row(props.selection.active());
   return (
-    <Portal mount={document.querySelector(".sheetbox")!}>
+    <Portal mount={document.querySelector(".workspace")!}>
       <Show when={entry()}>
-        {(entry) => <Details folder={props.folder.address()} entry={entry()} canWrite={props.canWrite} />}
+        {(entry) => <Details folder={props.folder.params()} entry={entry()} canWrite={props.canWrite} />}
       </Show>
     </Portal>
   );

@@ -1,39 +1,24 @@
-// The versions of a file. Each can be brought back, and the present one then becomes an earlier one.
+// A file's version history. Restoring a version keeps the current content as an earlier version.
 
 import { For, Show, createResource } from "solid-js";
-import { call, ofProject } from "../api/call";
-import type { Entry, Page, Version } from "../api/types";
-import type { FolderAddress } from "../files/folder";
-import { exactly, moment, size } from "../format";
-import { Icon } from "../parts/icon";
-import { attempt, report } from "../parts/messages";
+import { api } from "../api/client";
+import type { Entry, Version } from "../api/types";
+import type { FolderParams } from "../files/folder";
+import { formatExactTime, formatDateTime, formatSize } from "../format";
+import { Icon } from "../components/icon";
+import { attempt, showToast } from "../components/toasts";
 import { me } from "../session/session";
-import { words } from "../words";
+import { featureTexts } from "../i18n";
 
-const texts = words({
-  en: {
-    versions: "Versions",
-    now: "Now",
-    you: "You",
-    restore: (time: string) => `Restore the version of ${time}`,
-    restored: (time: string) => `Restored the version of ${time}`,
-  },
-  de: {
-    versions: "Versionen",
-    now: "Jetzt",
-    you: "Du",
-    restore: (time) => `Version wiederherstellen: ${time}`,
-    restored: (time) => `Version wiederhergestellt: ${time}`,
-  },
-});
+const texts = () => featureTexts().details.versions;
 
-export function Versions(props: { folder: FolderAddress; entry: Entry; canWrite: boolean }) {
+export function Versions(props: { folder: FolderParams; entry: Entry; canWrite: boolean }) {
   const project = () => props.folder.project;
   const [versions] = createResource(
     () => ({ project: project(), path: props.entry.path, version: props.entry.version }),
     async ({ project, path }) => {
       const query = { path, limit: 100 };
-      const { items } = await call<Page<Version>>("GET", ofProject(project, "versions"), { query });
+      const { items } = await api.get("/api/projects/{project}/versions", { params: { project }, query });
       return items.filter((version) => !version.deleted);
     },
   );
@@ -41,30 +26,37 @@ export function Versions(props: { folder: FolderAddress; entry: Entry; canWrite:
   const restore = (version: Version) =>
     attempt(async () => {
       const path = props.entry.path;
-      const present = versions()!.find(({ until }) => !until);
-      const bringBack = (number: number) =>
-        call<void>("POST", ofProject(project(), "versions", "restore"), { body: { path, number } });
-      await bringBack(version.number);
-      report(texts().restored(moment(version.since)), present && (() => bringBack(present.number)));
+      const current = versions()!.find(({ until }) => !until);
+      const restoreVersion = async (number: number) => {
+        await api.post("/api/projects/{project}/versions/restore", {
+          params: { project: project() },
+          body: { path, number },
+        });
+      };
+      await restoreVersion(version.number);
+      showToast(
+        texts().restored(formatDateTime(version.since)),
+        current && (() => restoreVersion(current.number)),
+      );
     });
 
   return (
     <section class="stack">
       <h3>{texts().versions}</h3>
-      <ul class="facts">
+      <ul class="detail-list">
         <For each={versions.latest}>
           {(version) => (
             <li>
-              <span class="grow clip" title={exactly(version.since)}>
-                {moment(version.since)}
-                <small class="dim">{author(version)}</small>
+              <span class="grow truncate" title={formatExactTime(version.since)}>
+                {formatDateTime(version.since)}
+                <small class="muted">{author(version)}</small>
               </span>
-              <small class="dim">{size(version.size)}</small>
+              <small class="muted">{formatSize(version.size)}</small>
               <Show when={version.until} fallback={<small class="tag">{texts().now}</small>}>
                 <Show when={props.canWrite}>
                   <button
                     class="btn icon"
-                    aria-label={texts().restore(moment(version.since))}
+                    aria-label={texts().restore(formatDateTime(version.since))}
                     onClick={() => restore(version)}
                   >
                     <Icon name="back" />
@@ -79,7 +71,7 @@ export function Versions(props: { folder: FolderAddress; entry: Entry; canWrite:
   );
 }
 
-/** Returns who made a version, and on which device, as far as the history knows. */
+/** Returns the user and device that created a version, if the history records them. */
 function author({ by }: Version): string {
   const user = by?.user === me()?.user ? texts().you : by?.user;
   return [user, by?.device].filter(Boolean).join(" · ");

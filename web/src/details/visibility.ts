@@ -1,10 +1,10 @@
-// Whether details are shown. This stays when the folder changes.
+// Whether the details pane is open. This persists across folders.
 
 import { createSignal } from "solid-js";
 
-const [isDetailed, setDetailed] = createSignal(false);
-export { isDetailed };
+const [isDetailsOpen, setDetailsOpen] = createSignal(false);
+export { isDetailsOpen };
 
 export function toggleDetails() {
-  setDetailed(!isDetailed());
+  setDetailsOpen(!isDetailsOpen());
 }

@@ -1,58 +1,48 @@
-// The files that were changed both on a device and elsewhere, and the choice between their contents.
+// Lists files that changed both on a device and elsewhere, and lets the user choose which version to keep.
 
 import { For, Index, Show } from "solid-js";
-import { toFolder } from "../address";
+import { folderUrl } from "../router";
 import type { Device } from "../api/types";
 import { parentOf } from "../files/paths";
-import { projectCalled } from "../frame/projects";
-import { Card } from "../parts/card";
-import { attempt } from "../parts/messages";
-import { words } from "../words";
-import { order } from "./devices";
+import { findProject } from "../layout/projects";
+import { Card } from "../components/card";
+import { attempt } from "../components/toasts";
+import { featureTexts } from "../i18n";
+import { sendDeviceCommand } from "./devices";
 
-const texts = words({
-  en: {
-    title: "Changed in two places. Which one counts?",
-    note: "Nothing is lost: the other one stays as an earlier version or a deleted file.",
-    copy: "From this device:",
-    keep_local: "That of this device",
-    keep_server: "The other one",
-    keep_both: "Keep both",
-  },
-  de: {
-    title: "An zwei Orten geändert. Welche Datei gilt?",
-    note: "Nichts geht verloren: Die andere bleibt als Version oder gelöschte Datei.",
-    copy: "Von diesem Gerät:",
-    keep_local: "Die dieses Geräts",
-    keep_server: "Die andere",
-    keep_both: "Beide behalten",
-  },
-});
+const texts = () => featureTexts().devices.conflictsCard;
 
-const choices = ["keep_local", "keep_server", "keep_both"] as const;
+const RESOLUTIONS = ["keep_local", "keep_server", "keep_both"] as const;
 
 export function ConflictsCard(props: { device: string; state: Device["state"] }) {
-  const all = () =>
-    props.state?.projects.flatMap(({ id, conflicts }) => conflicts.map((one) => ({ ...one, project: id }))) ??
-    [];
+  const conflictList = () =>
+    props.state?.projects.flatMap(({ id, conflicts }) =>
+      conflicts.map((conflict) => ({ ...conflict, project: id })),
+    ) ?? [];
   return (
-    <Show when={all().length}>
+    <Show when={conflictList().length}>
       <Card title={texts().title} note={texts().note}>
-        <Index each={all()}>
-          {(one) => (
+        <Index each={conflictList()}>
+          {(conflict) => (
             <li class="wrap">
-              <span class="grow lines own-row">
-                <FileLink project={one().project} path={one().path} />
-                <small class="dim">
-                  {texts().copy} <FileLink project={one().project} path={one().copy} />
+              <span class="grow lines fill-row">
+                <FileLink project={conflict().project} path={conflict().path} />
+                <small class="muted">
+                  {texts().copy} <FileLink project={conflict().project} path={conflict().copy} />
                 </small>
               </span>
-              <For each={choices}>
+              <For each={RESOLUTIONS}>
                 {(action) => (
                   <button
                     class="btn"
                     onClick={() =>
-                      attempt(() => order(props.device, { action, project: one().project, file: one().id }))
+                      attempt(() =>
+                        sendDeviceCommand(props.device, {
+                          action,
+                          project: conflict().project,
+                          file: conflict().id,
+                        }),
+                      )
                     }
                   >
                     {texts()[action]}
@@ -68,7 +58,7 @@ export function ConflictsCard(props: { device: string; state: Device["state"] })
 }
 
 function FileLink(props: { project: string; path: string }) {
-  const folder = () => toFolder(projectCalled(props.project)?.name ?? props.project, parentOf(props.path));
+  const folder = () => folderUrl(findProject(props.project)?.name ?? props.project, parentOf(props.path));
   const name = () => encodeURIComponent(props.path.split("/").at(-1)!);
   return <a href={`${folder()}?open=${name()}`}>{props.path}</a>;
 }

@@ -1,79 +1,46 @@
-// What uses the files of the user: devices, each with a page of its own, and app passwords.
+// Lists the user's devices, which each have their own page, and app passwords.
 
 import { For, Show, onMount } from "solid-js";
-import { address, to } from "../address";
+import { route, pageUrl } from "../router";
 import type { Device, Token } from "../api/types";
-import { date, exactly, until } from "../format";
-import { offerAdditions } from "../frame/tabs";
-import { Card } from "../parts/card";
-import { openDialog } from "../parts/dialog";
-import { Icon } from "../parts/icon";
-import { openMenu } from "../parts/menu";
-import { attempt } from "../parts/messages";
-import { Bones } from "../parts/states";
-import { words } from "../words";
+import { formatDate, formatExactTime, formatFutureDate } from "../format";
+import { provideAddCommands } from "../layout/tab-bar";
+import { Card } from "../components/card";
+import { openDialog } from "../components/dialog";
+import { Icon } from "../components/icon";
+import { openMenu } from "../components/menu";
+import { attempt } from "../components/toasts";
+import { Skeleton } from "../components/states";
+import { featureTexts } from "../i18n";
 import { AddDevice } from "./add-device";
 import { DevicePage } from "./device-page";
 import "./devices.css";
 import { loadDevices, loadTokens, tokens } from "./devices";
-import { follow } from "./follow";
+import { createPoll } from "./poll";
 import { lastUse } from "./last-use";
-import { StateTags } from "./state";
-import { askForName, askToRemove } from "./token-dialogs";
+import { StatusTags } from "./status-tags";
+import { openRenameDialog, openRemoveDialog } from "./token-dialogs";
 import { TransfersCard } from "./transfers-card";
 
-const texts = words({
-  en: {
-    title: "Devices",
-    add: "Add a device",
-    devices: "Computers with Larder",
-    devicesNote: "They show your files as a folder, and fetch them when you open them.",
-    noDevice: "No computer yet.",
-    apps: "App passwords",
-    appsNote: "For phones and programs. Each has a password of its own, which you can end alone.",
-    noApp: "No app password yet.",
-    made: (time: string) => `since ${time}`,
-    ends: (time: string) => `ends ${time}`,
-    read: "can only read",
-    more: (name: string) => `Commands for ${name}`,
-    rename: "Rename",
-    remove: "Remove",
-  },
-  de: {
-    title: "Geräte",
-    add: "Gerät hinzufügen",
-    devices: "Computer mit Larder",
-    devicesNote: "Sie zeigen deine Dateien als Ordner und holen sie, wenn du sie öffnest.",
-    noDevice: "Noch kein Computer.",
-    apps: "App-Passwörter",
-    appsNote: "Für Telefone und Programme. Jedes hat ein eigenes Passwort, das du einzeln beenden kannst.",
-    noApp: "Noch kein App-Passwort.",
-    made: (time) => `seit ${time}`,
-    ends: (time) => `endet ${time}`,
-    read: "kann nur lesen",
-    more: (name) => `Befehle für ${name}`,
-    rename: "Umbenennen",
-    remove: "Entfernen",
-  },
-});
+const texts = () => featureTexts().devices.page;
 
 export default function DevicesPage() {
   onMount(() => attempt(loadTokens));
   return (
-    <Show when={address().steps[1]} fallback={<AllDevices />} keyed>
+    <Show when={route().segments[1]} fallback={<AllDevices />} keyed>
       {(id) => <DevicePage id={id} />}
     </Show>
   );
 }
 
 function AllDevices() {
-  const of = (kind: Token["kind"]) => tokens()!.filter((token) => token.kind === kind);
-  const devices = follow(loadDevices);
+  const tokensOfKind = (kind: Token["kind"]) => tokens()!.filter((token) => token.kind === kind);
+  const devices = createPoll(loadDevices);
   const add = () => openDialog((close) => <AddDevice onClose={close} />);
-  offerAdditions(() => [{ name: texts().add, icon: "laptop", run: add }]);
+  provideAddCommands(() => [{ name: texts().add, icon: "laptop", run: add }]);
   return (
     <>
-      <header class="head">
+      <header class="page-header">
         <div class="bar">
           <h1 class="grow">{texts().title}</h1>
           <button class="btn cta" onClick={add}>
@@ -82,16 +49,16 @@ function AllDevices() {
           </button>
         </div>
       </header>
-      <Show when={tokens()} fallback={<Bones />}>
+      <Show when={tokens()} fallback={<Skeleton />}>
         <div class="body">
           <Card title={texts().devices} note={texts().devicesNote}>
-            <For each={of("device")} fallback={<li class="dim">{texts().noDevice}</li>}>
+            <For each={tokensOfKind("device")} fallback={<li class="muted">{texts().noDevice}</li>}>
               {(token) => <TokenRow token={token} device={devices()?.find(({ id }) => id === token.id)} />}
             </For>
           </Card>
           <TransfersCard devices={devices() ?? []} />
           <Card title={texts().apps} note={texts().appsNote}>
-            <For each={of("app")} fallback={<li class="dim">{texts().noApp}</li>}>
+            <For each={tokensOfKind("app")} fallback={<li class="muted">{texts().noApp}</li>}>
               {(token) => <TokenRow token={token} />}
             </For>
           </Card>
@@ -103,11 +70,11 @@ function AllDevices() {
 
 function TokenRow(props: { token: Token; device?: Device }) {
   const isDevice = () => props.token.kind === "device";
-  const facts = () =>
+  const details = () =>
     [
       isDevice() ? props.device?.state?.system : lastUse(props.token),
-      texts().made(date(props.token.made)),
-      props.token.expires && texts().ends(until(props.token.expires)),
+      texts().created(formatDate(props.token.made)),
+      props.token.expires && texts().expires(formatFutureDate(props.token.expires)),
       props.token.scopes === "read" && texts().read,
     ].filter(Boolean);
   return (
@@ -115,22 +82,30 @@ function TokenRow(props: { token: Token; device?: Device }) {
       <Icon name={isDevice() ? "laptop" : "lock"} />
       <span class="grow lines">
         <Show when={isDevice()} fallback={<span class="strong">{props.token.name}</span>}>
-          <a class="strong" href={to("devices", props.token.id)}>
+          <a class="strong" href={pageUrl("devices", props.token.id)}>
             {props.token.name}
           </a>
         </Show>
-        <small class="dim" title={props.token.last_used ? exactly(props.token.last_used.time) : undefined}>
-          {facts().join(" · ")}
+        <small
+          class="muted"
+          title={props.token.last_used ? formatExactTime(props.token.last_used.time) : undefined}
+        >
+          {details().join(" · ")}
         </small>
-        <Show when={props.device}>{(device) => <StateTags device={device()} />}</Show>
+        <Show when={props.device}>{(device) => <StatusTags device={device()} />}</Show>
       </span>
       <button
         class="btn icon"
         aria-label={texts().more(props.token.name)}
         onClick={(event) =>
           openMenu(event, props.token.name, [
-            { name: texts().rename, icon: "pencil", run: () => askForName(props.token) },
-            { name: texts().remove, icon: "trash", isDangerous: true, run: () => askToRemove(props.token) },
+            { name: texts().rename, icon: "pencil", run: () => openRenameDialog(props.token) },
+            {
+              name: texts().remove,
+              icon: "trash",
+              isDangerous: true,
+              run: () => openRemoveDialog(props.token),
+            },
           ])
         }
       >

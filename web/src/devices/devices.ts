@@ -1,49 +1,50 @@
-// What uses the files of the user without a password: devices and app passwords.
+// Devices and app passwords, which access the user's files with a token instead of the password.
 
 import { createSignal } from "solid-js";
-import { base } from "../address";
-import { call } from "../api/call";
-import type { Device, Page, Schemas, Token } from "../api/types";
+import { basePath } from "../router";
+import { api } from "../api/client";
+import type { Device, Schemas, Token } from "../api/types";
 import { me } from "../session/session";
 
 const [tokens, setTokens] = createSignal<Token[]>();
 export { tokens };
 
-/** The address of this server, for other programs. */
-export const serverAddress = location.origin + base;
+/** The URL that other applications use to reach this server. */
+export const serverUrl = () => location.origin + basePath;
 
 export async function loadTokens() {
   const query = { user: me()!.user, limit: 1000 };
-  setTokens((await call<Page<Token>>("GET", "/api/tokens", { query })).items);
+  setTokens((await api.get("/api/tokens", { query })).items);
 }
 
-/** Returns the devices of the user, and asks them for their state, which later calls return. */
+/**
+ * Returns the user's devices. The request also makes the server ask the devices for their state, which later
+ * calls return.
+ */
 export async function loadDevices(): Promise<Device[]> {
   const query = { user: me()!.user, limit: 1000 };
-  return (await call<Page<Device>>("GET", "/api/devices", { query })).items;
+  return (await api.get("/api/devices", { query })).items;
 }
 
-/** Lets a device do something. Its state shows the result. */
-export async function order(device: string, body: Schemas["NewOrder"]) {
-  await call("POST", `/api/devices/${device}/orders`, { body });
+/** Sends a command to a device. The result shows up in the device's state. */
+export async function sendDeviceCommand(device: string, body: Schemas["NewOrder"]) {
+  await api.post("/api/devices/{id}/orders", { params: { id: device }, body });
 }
 
 export async function renameToken(token: Token, name: string) {
-  await call("PATCH", `/api/tokens/${token.id}`, { body: { name } });
+  await api.patch("/api/tokens/{id}", { params: { id: token.id }, body: { name } });
   await loadTokens();
 }
 
-/** Ends the access of a device or of an app password. */
+/** Revokes a device or an app password. */
 export async function removeToken(token: Token) {
-  await call("DELETE", `/api/tokens/${token.id}`);
+  await api.delete("/api/tokens/{id}", { params: { id: token.id } });
   await loadTokens();
 }
 
-/** Makes an app password, and returns it. Nothing shows it again. */
-export async function makePassword(name: string): Promise<string> {
-  const made = await call<Token & { token: string }>("POST", "/api/tokens", {
-    body: { name, scopes: "write" },
-  });
+/** Creates an app password and returns it. It cannot be retrieved later. */
+export async function createAppPassword(name: string): Promise<string> {
+  const created = await api.post("/api/tokens", { body: { name, scopes: "write" } });
   await loadTokens();
-  return made.token;
+  return created.token;
 }

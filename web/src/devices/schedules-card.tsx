@@ -1,67 +1,30 @@
-// When a device synchronises ordinary folders of its own.
+// The schedules on which a device syncs its ordinary local folders.
 
 import { For, createResource } from "solid-js";
-import { call } from "../api/call";
-import type { Page, Schedule } from "../api/types";
-import { moment } from "../format";
-import { Card } from "../parts/card";
-import { openDialog } from "../parts/dialog";
-import { Icon } from "../parts/icon";
-import { openMenu } from "../parts/menu";
-import { attempt } from "../parts/messages";
-import { words } from "../words";
-import { NewSchedule } from "./new-schedule";
-import { weekday } from "./weekdays";
+import { api } from "../api/client";
+import type { Schedule } from "../api/types";
+import { formatDateTime } from "../format";
+import { Card } from "../components/card";
+import { openDialog } from "../components/dialog";
+import { Icon } from "../components/icon";
+import { openMenu } from "../components/menu";
+import { attempt } from "../components/toasts";
+import { featureTexts } from "../i18n";
+import { NewScheduleDialog } from "./new-schedule";
+import { weekdayName } from "./weekdays";
 
-const texts = words({
-  en: {
-    title: "Synchronised folders",
-    note: "Ordinary folders of this device that it keeps equal with folders here.",
-    none: "None yet.",
-    add: "Add",
-    daily: (time: string) => `Every day at ${time}`,
-    weekly: (day: string, time: string) => `Every ${day} at ${time}`,
-    monthly: (day: number, time: string) =>
-      day < 0 ? `On the last day of each month at ${time}` : `On day ${day} of each month at ${time}`,
-    changed: "After each change",
-    failed: (why: string) => `The last run failed: ${why}`,
-    ran: (time: string) => `Last run: ${time}`,
-    runs: "Runs now",
-    enabled: "On",
-    more: "Commands",
-    run: "Run now",
-    remove: "Remove",
-  },
-  de: {
-    title: "Synchronisierte Ordner",
-    note: "Gewöhnliche Ordner dieses Geräts, die es mit Ordnern hier gleich hält.",
-    none: "Noch keine.",
-    add: "Hinzufügen",
-    daily: (time) => `Jeden Tag um ${time}`,
-    weekly: (day, time) => `Jeden ${day} um ${time}`,
-    monthly: (day, time) =>
-      day < 0 ? `Am letzten Tag jedes Monats um ${time}` : `Am ${day}. jedes Monats um ${time}`,
-    changed: "Nach jeder Änderung",
-    failed: (why) => `Der letzte Lauf ist gescheitert: ${why}`,
-    ran: (time) => `Letzter Lauf: ${time}`,
-    runs: "Läuft gerade",
-    enabled: "An",
-    more: "Befehle",
-    run: "Jetzt ausführen",
-    remove: "Entfernen",
-  },
-});
+const texts = () => featureTexts().devices.schedulesCard;
 
 export function SchedulesCard(props: { device: string }) {
   const [schedules, { refetch }] = createResource(async () => {
     const query = { limit: 1000 };
-    const all = await call<Page<Schedule>>("GET", "/api/schedules", { query });
+    const all = await api.get("/api/schedules", { query });
     return all.items.filter((schedule) => schedule.device_id === props.device);
   });
 
   function add() {
     openDialog((close) => (
-      <NewSchedule device={props.device} onClose={close} onAdded={() => void refetch()} />
+      <NewScheduleDialog device={props.device} onClose={close} onAdded={() => void refetch()} />
     ));
   }
 
@@ -69,14 +32,14 @@ export function SchedulesCard(props: { device: string }) {
     <Card
       title={texts().title}
       note={texts().note}
-      side={
+      action={
         <button class="btn" onClick={add}>
           <Icon name="add" />
           {texts().add}
         </button>
       }
     >
-      <For each={schedules.latest} fallback={<li class="dim">{schedules.loading ? "" : texts().none}</li>}>
+      <For each={schedules.latest} fallback={<li class="muted">{schedules.loading ? "" : texts().none}</li>}>
         {(schedule) => <ScheduleRow schedule={schedule} onChange={() => void refetch()} />}
       </For>
     </Card>
@@ -84,35 +47,42 @@ export function SchedulesCard(props: { device: string }) {
 }
 
 function ScheduleRow(props: { schedule: Schedule; onChange: () => void }) {
-  const send = (method: string, below = "", body?: object) =>
+  const params = () => ({ id: props.schedule.id });
+  const change = (request: Promise<unknown>) =>
     attempt(async () => {
-      await call(method, `/api/schedules/${props.schedule.id}${below}`, { body });
+      await request;
       props.onChange();
     });
+  const runNow = () => change(api.post("/api/schedules/{id}/runs", { params: params() }));
+  const remove = () => change(api.delete("/api/schedules/{id}", { params: params() }));
+  const toggle = () =>
+    change(
+      api.patch("/api/schedules/{id}", { params: params(), body: { enabled: !props.schedule.enabled } }),
+    );
   const commands = () => [
-    { name: texts().run, icon: "play" as const, run: () => send("POST", "/runs") },
-    { name: texts().remove, icon: "trash" as const, isDangerous: true, run: () => send("DELETE") },
+    { name: texts().run, icon: "play" as const, run: runNow },
+    { name: texts().remove, icon: "trash" as const, isDangerous: true, run: remove },
   ];
-  const places = () => `${props.schedule.local_path} ⇄ ${props.schedule.remote_path}`;
+  const paths = () => `${props.schedule.local_path} ⇄ ${props.schedule.remote_path}`;
   return (
     <li>
       <span class="grow">
-        <span class="strong">{places()}</span>
+        <span class="strong">{paths()}</span>
         <br />
-        <small class="dim">
-          {[times(props.schedule), state(props.schedule)].filter(Boolean).join(" · ")}
+        <small class="muted">
+          {[describeTiming(props.schedule), describeStatus(props.schedule)].filter(Boolean).join(" · ")}
         </small>
       </span>
       <button
         class="switch"
         role="switch"
         aria-checked={props.schedule.enabled}
-        aria-label={`${texts().enabled}: ${places()}`}
-        onClick={() => send("PATCH", "", { enabled: !props.schedule.enabled })}
+        aria-label={`${texts().enabled}: ${paths()}`}
+        onClick={toggle}
       />
       <button
         class="btn icon"
-        aria-label={`${texts().more}: ${places()}`}
+        aria-label={`${texts().more}: ${paths()}`}
         onClick={(event) => openMenu(event, texts().more, commands())}
       >
         <Icon name="more" />
@@ -121,15 +91,15 @@ function ScheduleRow(props: { schedule: Schedule; onChange: () => void }) {
   );
 }
 
-function times(schedule: Schedule): string {
+function describeTiming(schedule: Schedule): string {
   const time = `${schedule.time_of_day} (${schedule.time_zone})`;
-  if (schedule.schedule_type === "weekly") return texts().weekly(weekday(schedule.day_of_week!), time);
+  if (schedule.schedule_type === "weekly") return texts().weekly(weekdayName(schedule.day_of_week!), time);
   if (schedule.schedule_type === "monthly") return texts().monthly(schedule.day_of_month!, time);
   return schedule.schedule_type === "daily" ? texts().daily(time) : texts().changed;
 }
 
-function state({ running, last_result, last_run_at }: Schedule): string | undefined {
+function describeStatus({ running, last_result, last_run_at }: Schedule): string | undefined {
   if (running) return texts().runs;
   if (last_result?.error) return texts().failed(last_result.error);
-  return last_run_at ? texts().ran(moment(last_run_at)) : undefined;
+  return last_run_at ? texts().ran(formatDateTime(last_run_at)) : undefined;
 }

@@ -1,107 +1,94 @@
-// What is on its way to the user: downloads that programs have requested, and what devices fetch.
+// Transfers to the user that are in progress: downloads requested by clients, and fetches by devices.
 
 import { Index, Show } from "solid-js";
-import { call, ofProject } from "../api/call";
-import type { Device, Page, Schemas } from "../api/types";
-import { number, size } from "../format";
-import { projects } from "../frame/projects";
-import { Card } from "../parts/card";
-import { Icon, type IconName } from "../parts/icon";
-import { attempt } from "../parts/messages";
+import { api } from "../api/client";
+import type { Device, Schemas } from "../api/types";
+import { formatSize } from "../format";
+import { projects } from "../layout/projects";
+import { Card } from "../components/card";
+import { Icon, type IconName } from "../components/icon";
+import { attempt } from "../components/toasts";
 import { me } from "../session/session";
-import { words } from "../words";
-import { order } from "./devices";
-import { follow } from "./follow";
+import { featureTexts } from "../i18n";
+import { sendDeviceCommand } from "./devices";
+import { createPoll } from "./poll";
 
-const texts = words({
-  en: {
-    title: "On its way",
-    none: "Nothing at the moment.",
-    more: (n: number) => `and ${number(n)} more`,
-    part: (done: string, all: string) => `${done} of ${all}`,
-    pending: "Waiting",
-    paused: "Paused",
-    pause: "Pause",
-    resume: "Resume",
-    cancel: "Cancel",
-  },
-  de: {
-    title: "Unterwegs",
-    none: "Gerade nichts.",
-    more: (n) => `und ${number(n)} weitere`,
-    part: (done, all) => `${done} von ${all}`,
-    pending: "Wartet",
-    paused: "Pausiert",
-    pause: "Pausieren",
-    resume: "Fortsetzen",
-    cancel: "Abbrechen",
-  },
-});
+const texts = () => featureTexts().devices.transfersCard;
 
 type Action = "pause" | "resume" | "cancel";
 
 interface Transfer extends Omit<Schemas["ReportedFetch"], "pinned"> {
-  /** The id of the device that receives it. */
+  /** The ID of the receiving device. */
   device_id?: string | null;
-  /** True if a rule asks for it, which would only do so again after a cancellation. */
+  /** True if a pin rule requires the transfer. The rule would restart the transfer if it were canceled. */
   pinned?: boolean;
   change: (action: Action) => Promise<unknown>;
 }
 
-/** With `only`, the id of one of the devices, it shows what goes there. */
-export function TransfersCard(props: { devices: Device[]; only?: string }) {
-  const downloads = follow(async () =>
+/** With `deviceId`, shows only the transfers to that device. */
+export function TransfersCard(props: { devices: Device[]; deviceId?: string }) {
+  const downloads = createPoll(async () =>
     (await Promise.all(projects().map(({ id }) => downloadsIn(id)))).flat(),
   );
   const fetches = () => props.devices.flatMap(fetchesOf);
-  const all = () =>
-    [...(downloads() ?? []), ...fetches()].filter((one) => !props.only || one.device_id === props.only);
-  const more = () =>
+  const allTransfers = () =>
+    [...(downloads() ?? []), ...fetches()].filter(
+      (transfer) => !props.deviceId || transfer.device_id === props.deviceId,
+    );
+  const hiddenCount = () =>
     props.devices.reduce((sum, { state }) => sum + (state?.fetches ?? 0), 0) - fetches().length;
-  const receiver = (one: Transfer) =>
-    props.devices.find(({ id }) => id === one.device_id && !props.only)?.name;
+  const receiver = (transfer: Transfer) =>
+    props.devices.find(({ id }) => id === transfer.device_id && !props.deviceId)?.name;
   return (
     <Card title={texts().title}>
-      <Index each={all()} fallback={<li class="dim">{texts().none}</li>}>
-        {(one) => <TransferRow transfer={one()} receiver={receiver(one())} />}
+      <Index each={allTransfers()} fallback={<li class="muted">{texts().none}</li>}>
+        {(transfer) => <TransferRow transfer={transfer()} receiver={receiver(transfer())} />}
       </Index>
-      <Show when={more() > 0}>
-        <li class="dim">{texts().more(more())}</li>
+      <Show when={hiddenCount() > 0}>
+        <li class="muted">{texts().more(hiddenCount())}</li>
       </Show>
     </Card>
   );
 }
 
-/** Returns those among the newest downloads of the user that have not ended. */
+/** Returns the user's unfinished downloads among the most recent ones in a project. */
 async function downloadsIn(project: string): Promise<Transfer[]> {
-  const { items } = await call<Page<Schemas["TransferEntry"]>>("GET", ofProject(project, "transfers"));
+  const { items } = await api.get("/api/projects/{project}/transfers", { params: { project } });
   return items
-    .filter((one) => one.user === me()?.user && !one.completed_at)
-    .map((one) => ({
-      ...one,
-      change: (action) => call("PATCH", ofProject(project, "transfers", one.id), { body: { action } }),
+    .filter((transfer) => transfer.user === me()?.user && !transfer.completed_at)
+    .map((transfer) => ({
+      ...transfer,
+      change: (action) =>
+        api.patch("/api/projects/{project}/transfers/{id}", {
+          params: { project, id: transfer.id },
+          body: { action },
+        }),
     }));
 }
 
 function fetchesOf({ id, state }: Device): Transfer[] {
   return (state?.projects ?? []).flatMap((project) =>
-    project.fetches.map((one) => ({
-      ...one,
+    project.fetches.map((transfer) => ({
+      ...transfer,
       device_id: id,
-      change: (action) => order(id, { action, project: project.id, file: one.id }),
+      change: (action) => sendDeviceCommand(id, { action, project: project.id, file: transfer.id }),
     })),
   );
 }
 
 function TransferRow(props: { transfer: Transfer; receiver?: string }) {
   const isPaused = () => props.transfer.status === "paused";
-  const facts = () => {
+  const details = () => {
     const { status, bytes_transferred, total_bytes, speed_bytes_per_sec } = props.transfer;
     const speed =
-      status === "paused" || status === "pending" ? texts()[status] : `${size(speed_bytes_per_sec)}/s`;
-    return [props.receiver, texts().part(size(bytes_transferred), size(total_bytes)), speed].filter(Boolean);
+      status === "paused" || status === "pending" ? texts()[status] : `${formatSize(speed_bytes_per_sec)}/s`;
+    return [
+      props.receiver,
+      texts().part(formatSize(bytes_transferred), formatSize(total_bytes)),
+      speed,
+    ].filter(Boolean);
   };
-  const Command = (command: { action: Action; icon: IconName }) => (
+  const ActionButton = (command: { action: Action; icon: IconName }) => (
     <button
       class="btn icon"
       aria-label={`${texts()[command.action]}: ${props.transfer.path}`}
@@ -113,16 +100,16 @@ function TransferRow(props: { transfer: Transfer; receiver?: string }) {
   return (
     <li>
       <span class="grow lines">
-        <span class="clip">{props.transfer.path}</span>
+        <span class="truncate">{props.transfer.path}</span>
         <progress
           aria-label={props.transfer.path}
           value={props.transfer.bytes_transferred / (props.transfer.total_bytes || 1)}
         />
-        <small class="dim">{facts().join(" · ")}</small>
+        <small class="muted">{details().join(" · ")}</small>
       </span>
-      <Command action={isPaused() ? "resume" : "pause"} icon={isPaused() ? "play" : "pause"} />
+      <ActionButton action={isPaused() ? "resume" : "pause"} icon={isPaused() ? "play" : "pause"} />
       <Show when={!props.transfer.pinned}>
-        <Command action="cancel" icon="close" />
+        <ActionButton action="cancel" icon="close" />
       </Show>
     </li>
   );

@@ -1,105 +1,110 @@
-// What was typed into a file, until the server has it. Meanwhile, this browser keeps it, so that it outlasts
-// the page and the log-in. It replaces only the content that the user has seen; otherwise, it becomes a copy.
+// Unsaved edits to a file. A draft stays in localStorage until the server has it, so it survives a reload or
+// an expired session. It overwrites only content that the user has seen, and is otherwise saved as a copy.
 
 import { blake3 } from "@noble/hashes/blake3.js";
 import { bytesToHex } from "@noble/hashes/utils.js";
 import { batch, createSignal } from "solid-js";
-import { Problem, bytesOf, call, ofProject } from "../api/call";
+import { Problem, fetchContent, api } from "../api/client";
 import { refresh } from "../api/events";
 import type { Entry } from "../api/types";
-import { change } from "../files/changes";
+import { applyChanges } from "../files/changes";
 import { nameOf } from "../files/paths";
-import { confirm } from "../parts/confirm";
-import { report } from "../parts/messages";
+import { confirm } from "../components/confirm";
+import { showToast } from "../components/toasts";
 import { me } from "../session/session";
-import { patiently } from "../uploads/patience";
-import { send } from "../uploads/send";
-import { words } from "../words";
-import { draftKeys, draftPrefix } from "./left";
+import { withRetry } from "../uploads/retry";
+import { uploadFile } from "../uploads/tus";
+import { featureTexts } from "../i18n";
+import { draftKeys, draftPrefix } from "./stored-drafts";
 
-const texts = words({
-  en: {
-    copied: (name: string) => `Nothing was replaced. Your text is in “${name}”.`,
-    refused: (name: string) => `“${name}” cannot be saved`,
-    download: "Download your text",
-  },
-  de: {
-    copied: (name) => `Nichts wurde ersetzt. Dein Text ist in „${name}“.`,
-    refused: (name) => `„${name}“ lässt sich nicht speichern`,
-    download: "Deinen Text herunterladen",
-  },
-});
+const texts = () => featureTexts().documents.draft;
 
-/** The time from the last key to saving, in milliseconds. */
-const pause = 2000;
-/** A key renews a lock of this age, in milliseconds. The server ends it after twice that. */
-const lockAgeMax = 60_000;
+/** The time from the last keystroke to saving. */
+const AUTOSAVE_DELAY_MS = 2000;
+/**
+ * Once the lock is this old, the next keystroke renews it. The server expires the lock after twice this time.
+ */
+const LOCK_RENEWAL_MS = 60_000;
 
-/** What the browser keeps. */
-export interface Kept {
+/** The record in localStorage. */
+export interface StoredDraft {
   project: string;
   path: string;
-  /** The hashes of the contents that it may replace: what the user has seen, and what may have arrived. */
+  /**
+   * Hashes of the content that the draft may overwrite: the content that the user has seen, and that of any
+   * save that may have succeeded.
+   */
   replaces: string[];
-  /** What the file is to contain; absent if the server has it. */
+  /** The new content of the file. Absent once the server has it. */
   content?: string;
 }
 
-/** The drafts of this page that are not saved. */
+/** This page's unsaved drafts. */
 const unsaved = new Set<Draft>();
-addEventListener("beforeunload", (event) => unsaved.size > 0 && event.preventDefault());
+
+function warnIfUnsaved(event: BeforeUnloadEvent) {
+  if (unsaved.size > 0) event.preventDefault();
+}
 
 export function hashOf(bytes: Uint8Array): string {
   return bytesToHex(blake3(bytes));
 }
 
-/** Saves what earlier pages have left. */
-export function saveLeft() {
+/** Saves the drafts that earlier page loads left behind. */
+export function saveStoredDrafts() {
   for (const key of draftKeys()) {
     void createDraft(JSON.parse(localStorage.getItem(key)!), undefined, key).close();
   }
 }
 
 export interface Draft {
-  /** `undefined` until something is typed. */
+  /** `undefined` until the first edit. */
   state: () => "unsaved" | "saved" | undefined;
-  /** The user who has locked the file, or an empty text for a program. Saving waits for a choice then. */
-  holder: () => string | undefined;
-  /** Learns what the file contains now. Returns false if what was typed has to stay. */
-  follow(hash: string): boolean;
-  type(content: string): void;
-  /** Saves it under another name. */
-  copy(): Promise<void>;
-  /** Drops what was typed. Returns it. */
-  drop(): Kept;
-  /** Saves it, and ends the lock. */
+  /**
+   * The user who holds the file's lock, or "" for an application. While set, saving waits for the user's
+   * choice.
+   */
+  lockHolder: () => string | undefined;
+  /** Records the hash of the file's current content. Returns false if unsaved edits must be kept instead. */
+  acceptRemote(hash: string): boolean;
+  edit(content: string): void;
+  /** Saves the draft under another name. */
+  saveAsCopy(): Promise<void>;
+  /** Discards the edits, and returns them. */
+  discard(): StoredDraft;
+  /** Saves the draft and releases the lock. */
   close(): Promise<void>;
 }
 
-/** Begins a draft. `onCopied` gets the name of the copy, after which this one is over. */
+/**
+ * Starts a draft. If it is saved as a copy, `onCopied` receives the copy's name and the draft is finished.
+ */
 export function createDraft(
-  kept: Kept,
+  data: StoredDraft,
   onCopied?: (name: string) => void,
   key = draftPrefix() + Math.random(),
 ): Draft {
   const [state, setState] = createSignal<"unsaved" | "saved">();
-  const [holder, setHolder] = createSignal<string>();
-  const address = (kind: string) => ofProject(kept.project, kind, ...kept.path.split("/"));
+  const [lockHolder, setLockHolder] = createSignal<string>();
+  // This is a function because the path changes when the draft is saved as a copy.
+  const params = () => ({ project: data.project, path: data.path });
+  // Adding the same listener again has no effect.
+  addEventListener("beforeunload", warnIfUnsaved);
   let lockedAt = 0;
   let timer: number | undefined;
   let isClosed = false;
   let isCopy = false;
-  let work = Promise.resolve();
-  /** What this draft has last seen under its key. */
+  let pending = Promise.resolve();
+  /** The last value this draft saw under its localStorage key. */
   let stored = localStorage.getItem(key);
 
-  /** Runs one request after the other, each until the server has answered. */
-  const queue = (step: () => Promise<unknown>) =>
-    (work = work.then(() => patiently(step)).then(() => {}, refused));
+  /** Runs requests one at a time, retrying each until the server responds. */
+  const enqueue = (step: () => Promise<unknown>) =>
+    (pending = pending.then(() => withRetry(step)).then(() => {}, offerDownload));
 
-  function keep(content: string | undefined) {
-    kept.content = content;
-    // Another tab has taken it over, or has typed more. That is its draft now.
+  function persist(content: string | undefined) {
+    data.content = content;
+    // Another tab has taken over or extended the stored draft, so leave that key to it.
     if (localStorage.getItem(key) !== stored) key = draftPrefix() + Math.random();
     stored = null;
     if (content === undefined) {
@@ -108,122 +113,129 @@ export function createDraft(
     }
     unsaved.add(draft);
     try {
-      localStorage.setItem(key, JSON.stringify(kept));
+      localStorage.setItem(key, JSON.stringify(data));
     } catch {
-      // There is no room. The page still asks before it is left.
+      // Storage is full. The page still warns before unloading.
     }
     stored = localStorage.getItem(key);
   }
 
-  /** Returns the file, or `undefined` if it has gone or another user has the lock. */
+  /** Locks the file and returns it, or `undefined` if it is gone or someone else holds the lock. */
   async function lock(): Promise<Entry | undefined> {
     try {
-      const entry = await call<Entry>("PUT", address("locks"));
+      const entry = await api.put("/api/projects/{project}/locks/{path}", { params: params() });
       lockedAt = Date.now();
-      setHolder(undefined);
+      setLockHolder(undefined);
       return entry;
     } catch (error) {
       const { status } = error as Problem;
       if (status !== 404 && status !== 423) throw error;
-      const user = status === 423 && (await call<Entry>("GET", address("files"))).locked_by;
-      setHolder(user === false ? undefined : user && user !== me()?.user ? user : "");
+      const user =
+        status === 423 &&
+        (await api.get("/api/projects/{project}/files/{path}", { params: params() })).locked_by;
+      setLockHolder(user === false ? undefined : user && user !== me()?.user ? user : "");
     }
   }
 
   async function save(): Promise<void> {
-    if (kept.content === undefined) return;
+    if (data.content === undefined) return;
     const entry = await lock();
-    if (holder() !== undefined && !isClosed) return;
-    const there = entry && (entry.hash ?? hashOf(await bytesOf(kept.project, kept.path)));
-    const { project, path, content } = kept;
+    if (lockHolder() !== undefined && !isClosed) return;
+    const remoteHash = entry && (entry.hash ?? hashOf(await fetchContent(data.project, data.path)));
+    const { project, path, content } = data;
     if (content === undefined) return;
     const bytes = new TextEncoder().encode(content);
     const hash = hashOf(bytes);
-    if (there !== hash) {
-      if (!there || !kept.replaces.includes(there)) return saveCopy();
-      // The answer may get lost.
-      kept.replaces = [there, hash];
-      keep(content);
+    if (remoteHash !== hash) {
+      if (!remoteHash || !data.replaces.includes(remoteHash)) return saveCopy();
+      // Record the new hash first, because the response may be lost.
+      data.replaces = [remoteHash, hash];
+      persist(content);
       try {
         const file = new File([bytes], nameOf(path));
-        await send({ project, path, file, replaces: entry!.version }, new AbortController().signal, () => {});
+        await uploadFile(
+          { project, path, file, replaces: entry!.version },
+          new AbortController().signal,
+          () => {},
+        );
       } catch (error) {
-        if ((error as Problem).kind === "conflict") return save();
+        if ((error as Problem).code === "conflict") return save();
         throw error;
       }
     }
-    kept.replaces = [hash];
-    // What was typed meanwhile has its own turn.
-    if (kept.content !== content) return keep(kept.content);
-    keep(undefined);
+    data.replaces = [hash];
+    // Edits made in the meantime have their own save queued.
+    if (data.content !== content) return persist(data.content);
+    persist(undefined);
     setState("saved");
     refresh();
     if (!isCopy) return;
     isCopy = false;
-    // Only now, so that no key is lost that came meanwhile.
+    // Switch to the copy only now, so that no keystrokes are lost.
     if (!isClosed) onCopied?.(nameOf(path));
-    report(texts().copied(nameOf(path)));
+    showToast(texts().copied(nameOf(path)));
   }
 
   async function saveCopy() {
     await unlock();
-    const add = { op: "add", path: kept.path, content: "", on_conflict: "keep_both", parents: true } as const;
-    const [made] = await change(kept.project, [add]);
-    Object.assign(kept, { path: made!.path, replaces: [hashOf(new Uint8Array())] });
+    const add = { op: "add", path: data.path, content: "", on_conflict: "keep_both", parents: true } as const;
+    const [created] = await applyChanges(data.project, [add]);
+    Object.assign(data, { path: created!.path, replaces: [hashOf(new Uint8Array())] });
     isCopy = true;
     await save();
   }
 
   async function unlock() {
-    // If this fails, the lock ends by itself.
-    if (lockedAt) await call("DELETE", address("locks")).catch(() => {});
+    // If this fails, the lock expires on its own.
+    if (lockedAt)
+      await api.delete("/api/projects/{project}/locks/{path}", { params: params() }).catch(() => {});
     lockedAt = 0;
   }
 
-  /** Offers the text that the server does not take, for example because the project is full. */
-  function refused(why: Error) {
-    const name = nameOf(kept.path);
+  /** Offers the text as a download when the server rejects it, for example because the project is full. */
+  function offerDownload(error: Error) {
+    const name = nameOf(data.path);
     async function run() {
       const link = document.createElement("a");
-      link.href = URL.createObjectURL(new Blob([kept.content!]));
+      link.href = URL.createObjectURL(new Blob([data.content!]));
       link.download = name;
       link.click();
-      if (isClosed) keep(undefined);
+      if (isClosed) persist(undefined);
     }
-    if (kept.content === undefined) return;
-    confirm({ title: texts().refused(name), text: why.message, button: texts().download, run });
+    if (data.content === undefined) return;
+    confirm({ title: texts().rejected(name), text: error.message, confirmLabel: texts().download, run });
   }
 
   const draft: Draft = {
     state,
-    holder,
-    follow(hash) {
-      if (kept.content === undefined) kept.replaces = [hash];
-      return kept.content === undefined;
+    lockHolder,
+    acceptRemote(hash) {
+      if (data.content === undefined) data.replaces = [hash];
+      return data.content === undefined;
     },
-    type(content) {
-      keep(content);
+    edit(content) {
+      persist(content);
       setState("unsaved");
-      if (Date.now() - lockedAt > lockAgeMax && holder() === undefined) {
+      if (Date.now() - lockedAt > LOCK_RENEWAL_MS && lockHolder() === undefined) {
         lockedAt = Date.now();
-        void queue(lock);
+        void enqueue(lock);
       }
       clearTimeout(timer);
-      timer = window.setTimeout(() => queue(save), pause);
+      timer = window.setTimeout(() => enqueue(save), AUTOSAVE_DELAY_MS);
     },
-    copy: () => queue(saveCopy),
-    drop() {
-      const dropped = { ...kept };
-      keep(undefined);
+    saveAsCopy: () => enqueue(saveCopy),
+    discard() {
+      const discarded = { ...data };
+      persist(undefined);
       lockedAt = 0;
-      batch(() => (setState(undefined), setHolder(undefined)));
-      return dropped;
+      batch(() => (setState(undefined), setLockHolder(undefined)));
+      return discarded;
     },
     close() {
       isClosed = true;
       clearTimeout(timer);
-      keep(kept.content);
-      return queue(() => save().finally(unlock));
+      persist(data.content);
+      return enqueue(() => save().finally(unlock));
     },
   };
   return draft;

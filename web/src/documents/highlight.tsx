@@ -1,4 +1,5 @@
-// Colours for code. They are made of elements and texts: nothing of a file is ever read as HTML.
+// Syntax highlighting. The output is built from elements and text nodes, so file content is never parsed as
+// HTML.
 
 import bash from "highlight.js/lib/languages/bash";
 import cpp from "highlight.js/lib/languages/cpp";
@@ -19,26 +20,27 @@ import { createLowlight } from "lowlight";
 import type { JSX } from "solid-js";
 import "./highlight.css";
 
-/** The longest text that keeps its colours while it is typed: they are found again after each key. */
-const typedMax = 20_000;
+/** The longest text that stays highlighted during editing, because every keystroke highlights it again. */
+const MAX_LENGTH_WHILE_EDITING = 20_000;
 
 const languages = createLowlight({ bash, cpp, css, diff, go, ini, java, json, markdown, python, rust, sql });
 languages.register({ typescript, xml, yaml });
 languages.registerAlias({ cpp: "c", typescript: ["javascript", "js", "jsx", "mjs", "cjs"] });
 
-type Part = ReturnType<typeof languages.highlight>["children"][number];
+type SyntaxNode = ReturnType<typeof languages.highlight>["children"][number];
 
-/** Shows code. `language` is the name of one, or that of a file. */
-export default function Highlighted(props: { text: string; language: string; isTyped?: boolean }) {
-  function coloured() {
+/** Renders highlighted code. `language` is a language name or a file name. */
+export default function Highlighted(props: { text: string; language: string; isEditing?: boolean }) {
+  function highlighted() {
     const language = props.language.split(".").at(-1)!.toLowerCase();
-    const isPlain = !languages.registered(language) || (props.isTyped && props.text.length > typedMax);
-    return isPlain ? props.text : languages.highlight(language, props.text).children.map(shown);
+    const isPlain =
+      !languages.registered(language) || (props.isEditing && props.text.length > MAX_LENGTH_WHILE_EDITING);
+    return isPlain ? props.text : languages.highlight(language, props.text).children.map(renderNode);
   }
-  return <code>{coloured()}</code>;
+  return <code>{highlighted()}</code>;
 }
 
-function shown(part: Part): JSX.Element {
-  if (part.type !== "element") return part.type === "text" && part.value;
-  return <span class={(part.properties.className as string[])[0]}>{part.children.map(shown)}</span>;
+function renderNode(node: SyntaxNode): JSX.Element {
+  if (node.type !== "element") return node.type === "text" && node.value;
+  return <span class={(node.properties.className as string[])[0]}>{node.children.map(renderNode)}</span>;
 }

@@ -1,23 +1,24 @@
-// Markdown, built element by element from its tokens. Nothing of a file is ever read as HTML: tags in it are
-// shown as text. Pictures come from the drive only, so that no other host learns who reads a file.
+// Renders Markdown by building elements from its tokens. File content is never parsed as HTML, so tags appear
+// as text. Images load only from the drive, so that no other host learns who reads a file.
 
+import { For } from "solid-js";
 import { Lexer, type MarkedToken, type Token, type Tokens } from "marked";
 import type { JSX } from "solid-js";
 import { Dynamic } from "solid-js/web";
-import { follow, toFolder } from "../address";
-import { contentAddress } from "../api/call";
-import type { FolderAddress } from "../files/folder";
+import { handleLinkClick, folderUrl } from "../router";
+import { contentUrl } from "../api/client";
+import type { FolderParams } from "../files/folder";
 import { nameOf, parentOf } from "../files/paths";
-import { projectCalled } from "../frame/projects";
+import { findProject } from "../layout/projects";
 import Highlighted from "./highlight";
 import "./markdown.css";
 
-export default function Markdown(props: { text: string; folder: FolderAddress; name: string }) {
+export default function Markdown(props: { text: string; folder: FolderParams; name: string }) {
   function content() {
     try {
       return render(Lexer.lex(props.text), props.folder);
     } catch {
-      // It is nested too deeply.
+      // The document is nested too deeply.
       return <pre>{props.text}</pre>;
     }
   }
@@ -28,17 +29,20 @@ export default function Markdown(props: { text: string; folder: FolderAddress; n
   );
 }
 
-/** Follows a link. Headings have no ids, because a file must not choose names in this page. */
+/**
+ * Follows a link. Headings have no IDs, because a document must not be able to add element IDs to the app's
+ * page.
+ */
 function onClick(event: MouseEvent & { currentTarget: Element }) {
   const target = (event.target as Element).closest("a")?.getAttribute("href");
-  if (!target?.startsWith("#")) return follow(event);
+  if (!target?.startsWith("#")) return handleLinkClick(event);
   event.preventDefault();
-  const letters = (text: string) => text.toLowerCase().replace(/[^\p{L}\p{N}]/gu, "");
+  const slug = (text: string) => text.toLowerCase().replace(/[^\p{L}\p{N}]/gu, "");
   const headings = [...event.currentTarget.querySelectorAll("h1, h2, h3, h4, h5, h6")];
-  headings.find((heading) => letters(heading.textContent!) === letters(decoded(target)))?.scrollIntoView();
+  headings.find((heading) => slug(heading.textContent!) === slug(safeDecode(target)))?.scrollIntoView();
 }
 
-function render(tokens: Token[], folder: FolderAddress): JSX.Element {
+function render(tokens: Token[], folder: FolderParams): JSX.Element {
   return (tokens as MarkedToken[]).map((token) => {
     const inner = "tokens" in token && token.tokens && render(token.tokens, folder);
     switch (token.type) {
@@ -76,25 +80,27 @@ function render(tokens: Token[], folder: FolderAddress): JSX.Element {
       case "link":
         return link(token.href, inner, folder);
       case "image":
-        return picture(token, folder);
+        return image(token, folder);
       case "html":
         return html(token);
       case "text":
-        return inner || withLetters(token.text);
+        return inner || decodeEntities(token.text);
       case "escape":
         return token.text;
     }
   });
 }
 
-function table({ header, rows }: Tokens.Table, folder: FolderAddress) {
+function table({ header, rows }: Tokens.Table, folder: FolderParams) {
   const row = (cells: Tokens.TableCell[]) => (
     <tr>
-      {cells.map((cell) => (
-        <Dynamic component={cell.header ? "th" : "td"} style={{ "text-align": cell.align ?? "start" }}>
-          {render(cell.tokens, folder)}
-        </Dynamic>
-      ))}
+      <For each={cells}>
+        {(cell) => (
+          <Dynamic component={cell.header ? "th" : "td"} style={{ "text-align": cell.align ?? "start" }}>
+            {render(cell.tokens, folder)}
+          </Dynamic>
+        )}
+      </For>
     </tr>
   );
   return (
@@ -105,7 +111,7 @@ function table({ header, rows }: Tokens.Table, folder: FolderAddress) {
   );
 }
 
-function link(target: string, inner: JSX.Element, folder: FolderAddress): JSX.Element {
+function link(target: string, inner: JSX.Element, folder: FolderParams): JSX.Element {
   if (/^(https?|mailto):/i.test(target)) {
     return (
       <a href={target} target="_blank" rel="noopener noreferrer">
@@ -114,41 +120,43 @@ function link(target: string, inner: JSX.Element, folder: FolderAddress): JSX.El
     );
   }
   if (target.startsWith("#")) return <a href={target}>{inner}</a>;
-  const path = pathOf(target, folder);
+  const path = resolvePath(target, folder);
   if (path === undefined) return inner;
-  const project = projectCalled(folder.project)?.name ?? folder.project;
-  // Only the server knows what is there. A name with an extension is a file in most cases.
+  const project = findProject(folder.project)?.name ?? folder.project;
+  // Only the server knows whether the path is a file or a folder, so guess: a name with an extension is
+  // usually a file.
   const isFile = nameOf(path).includes(".");
-  const file = `${toFolder(project, parentOf(path))}?open=${encodeURIComponent(nameOf(path))}`;
-  return <a href={isFile ? file : toFolder(project, path)}>{inner}</a>;
+  const file = `${folderUrl(project, parentOf(path))}?open=${encodeURIComponent(nameOf(path))}`;
+  return <a href={isFile ? file : folderUrl(project, path)}>{inner}</a>;
 }
 
-/** Shows a picture of the drive. One from elsewhere becomes a link. */
-function picture({ href, text }: Tokens.Image, folder: FolderAddress) {
-  const path = pathOf(href, folder);
+/** Renders an image from the drive. An external image becomes a link. */
+function image({ href, text }: Tokens.Image, folder: FolderParams) {
+  const path = resolvePath(href, folder);
   if (path === undefined) return link(href, text || href, folder);
-  return <img src={contentAddress(folder.project, path, { at: folder.at })} alt={text} loading="lazy" />;
+  return <img src={contentUrl(folder.project, path, { at: folder.at })} alt={text} loading="lazy" />;
 }
 
-function html({ text, block }: Tokens.HTML | Tokens.Tag) {
+function html(token: Tokens.HTML | Tokens.Tag) {
+  const { text, block } = token;
   if (/^<br\s*\/?>$/i.test(text)) return <br />;
   if (/^<!--(?:(?!-->)[^])*-->\s*$/.test(text)) return undefined;
-  return block ? <pre class="dim">{text}</pre> : text;
+  return block ? <pre class="muted">{text}</pre> : text;
 }
 
-/** Returns the path in the project that an address names, or `undefined` if it leads elsewhere. */
-function pathOf(target: string, folder: FolderAddress): string | undefined {
+/** Resolves a link target to a path in the project, or `undefined` if the target is external. */
+function resolvePath(target: string, folder: FolderParams): string | undefined {
   if (/^([a-z][\w+.-]*:|\/\/)/i.test(target)) return undefined;
   const names = target.startsWith("/") ? [] : folder.path.split("/").filter(Boolean);
-  // Decoded first, so that no step that leads upwards is left.
-  for (const name of decoded(target.split(/[?#]/)[0]!).split("/")) {
+  // Decode first, so that no encoded `..` segment survives.
+  for (const name of safeDecode(target.split(/[?#]/)[0]!).split("/")) {
     if (name === "..") names.pop();
     else if (name && name !== ".") names.push(name);
   }
   return names.join("/");
 }
 
-function decoded(text: string): string {
+function safeDecode(text: string): string {
   try {
     return decodeURIComponent(text);
   } catch {
@@ -156,8 +164,8 @@ function decoded(text: string): string {
   }
 }
 
-/** Replaces references such as `&amp;`. The parser that knows them gets nothing else. */
-function withLetters(text: string): string {
+/** Decodes character references such as `&amp;`. The HTML parser sees only the references. */
+function decodeEntities(text: string): string {
   const parse = (name: string) => new DOMParser().parseFromString(name, "text/html").body.textContent!;
   return text.replace(/&#?\w+;/g, parse);
 }

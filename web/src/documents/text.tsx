@@ -1,127 +1,114 @@
-// A text in the viewer. It follows what others save, and those who may change the file just begin to type.
+// The text viewer and editor. It updates when others save, and users with write access can just start typing.
 
-import { Show, Suspense, createEffect, createSignal, lazy, on, onCleanup, onMount, type JSX } from "solid-js";
-import { bytesOf } from "../api/call";
+import {
+  Show,
+  Suspense,
+  createEffect,
+  createSignal,
+  lazy,
+  on,
+  onCleanup,
+  onMount,
+  untrack,
+  type JSX,
+} from "solid-js";
+import { fetchContent } from "../api/client";
 import type { Entry } from "../api/types";
-import type { FolderAddress } from "../files/folder";
-import { visible } from "../files/paths";
-import { attempt, report } from "../parts/messages";
+import type { FolderParams } from "../files/folder";
+import { displayName } from "../files/paths";
+import { attempt, showToast } from "../components/toasts";
 import { me } from "../session/session";
-import { openFile } from "../viewer/opened";
-import { words } from "../words";
+import { openFile } from "../viewer/open-file";
+import { featureTexts } from "../i18n";
 import { createDraft, hashOf } from "./draft";
-import { plainText, type PlainText } from "./plain-text";
+import { decodeText, type PlainText } from "./plain-text";
 import "./text.css";
 
 const Markdown = lazy(() => import("./markdown"));
 const Highlighted = lazy(() => import("./highlight"));
 
-const texts = words({
-  en: {
-    hint: "Click into the text to change it",
-    unsaved: "Not saved yet",
-    saved: "Saved",
-    editing: (who: string) => `${who || "A program"} is editing.`,
-    watch: "Watch",
-    copy: "Make a copy",
-    dropped: "Dropped what you typed",
-    fixed: "Read-only: saving would change its encoding or its line ends.",
-    edit: "Edit",
-    source: "Source",
-  },
-  de: {
-    hint: "Klicke in den Text, um ihn zu ändern",
-    unsaved: "Noch nicht gespeichert",
-    saved: "Gespeichert",
-    editing: (who) => `${who || "Ein Programm"} bearbeitet das gerade.`,
-    watch: "Zusehen",
-    copy: "Kopie anlegen",
-    dropped: "Deine Eingabe wurde verworfen",
-    fixed: "Nur lesbar: Speichern würde die Kodierung oder die Zeilenenden ändern.",
-    edit: "Bearbeiten",
-    source: "Quelltext",
-  },
-});
+const texts = () => featureTexts().documents.text;
 
-/** The longest files that get colours, and that are shown as Markdown, in bytes. */
-const colouredMax = 200_000;
-const markdownMax = 500_000;
+/** The size limits for syntax highlighting and for rendering Markdown. */
+const MAX_HIGHLIGHT_BYTES = 200_000;
+const MAX_MARKDOWN_BYTES = 500_000;
 
 interface TextProps {
-  folder: FolderAddress;
+  folder: FolderParams;
   file: Entry;
   canWrite: boolean;
-  /** Stands for a file that is not a text after all. */
+  /** Shown if the file turns out to be binary. */
   fallback: JSX.Element;
 }
 
 export default function Text(props: TextProps) {
-  const { project, at } = props.folder;
-  const { name, path, size } = props.file;
-  const isMarkdown = /\.(md|markdown)$/i.test(name) && size <= markdownMax;
-  const isCode = /\.(?!txt$|log$|csv$)\w+$/i.test(name) && size <= colouredMax;
+  const { project, at } = untrack(() => props.folder);
+  const { name, path, size } = untrack(() => props.file);
+  const isMarkdown = /\.(md|markdown)$/i.test(name) && size <= MAX_MARKDOWN_BYTES;
+  const isCode = /\.(?!txt$|log$|csv$)\w+$/i.test(name) && size <= MAX_HIGHLIGHT_BYTES;
   const [isSource, setSource] = createSignal(!isMarkdown || size === 0);
-  /** `null` for a file without a text. */
+  /** `null` for a binary file. */
   const [plain, setPlain] = createSignal<PlainText | null>();
   const draft = createDraft({ project, path, replaces: [] }, openFile);
-  const canEdit = () => props.canWrite && Boolean(plain()?.content);
-  let loads = 0;
-  let area: HTMLTextAreaElement | undefined;
+  const canEdit = () => props.canWrite && Boolean(plain()?.serialize);
+  let generation = 0;
+  let textarea: HTMLTextAreaElement | undefined;
 
   const load = () =>
     attempt(async () => {
-      const own = ++loads;
-      const bytes = await bytesOf(project, path, { at });
-      if (own === loads && draft.follow(hashOf(bytes))) setPlain(plainText(bytes) ?? null);
+      const current = ++generation;
+      const bytes = await fetchContent(project, path, { at });
+      if (current === generation && draft.acceptRemote(hashOf(bytes))) setPlain(decodeText(bytes) ?? null);
     });
   createEffect(on(() => props.file, load));
   onCleanup(draft.close);
-  // It could not be loaded once the connection is lost.
-  if (props.canWrite) import("tus-js-client").catch(() => {});
+  // Preload the upload client, which cannot be fetched once the connection is lost.
+  if (untrack(() => props.canWrite)) import("tus-js-client").catch(() => {});
 
-  function type(text: string) {
-    // What is on its way is older than this.
-    loads++;
+  function onEdit(text: string) {
+    // Ignore any load in flight, because it predates this edit.
+    generation++;
     setPlain({ ...plain(), text });
-    draft.type(plain()!.content!(text));
+    draft.edit(plain()!.serialize!(text));
   }
 
-  function watch() {
-    const dropped = draft.drop();
-    report(texts().dropped, () => createDraft({ ...dropped, replaces: [] }).close());
-    area?.focus();
+  function discardAndWatch() {
+    const discarded = draft.discard();
+    showToast(texts().discarded, () => createDraft({ ...discarded, replaces: [] }).close());
+    textarea?.focus();
     load();
   }
 
   function status() {
-    const [state, locker] = [draft.state(), props.file.locked_by];
-    const who = draft.holder() ?? (!state && locker !== me()?.user ? locker : null);
-    if (who !== null) return texts().editing(who!);
+    const [state, lockedBy] = [draft.state(), props.file.locked_by];
+    const editor = draft.lockHolder() ?? (!state && lockedBy !== me()?.user ? lockedBy : null);
+    if (editor !== null) return texts().editing(editor!);
     if (state) return texts()[state];
     return (
-      props.canWrite && isSource() && (canEdit() ? !isMarkdown && size > 0 && texts().hint : texts().fixed)
+      props.canWrite && isSource() && (canEdit() ? !isMarkdown && size > 0 && texts().hint : texts().readOnly)
     );
   }
 
-  function begin(made: HTMLTextAreaElement) {
-    area = made;
+  function bindTextarea(element: HTMLTextAreaElement) {
+    textarea = element;
     createEffect(() => {
       const text = plain()?.text ?? "";
-      // Setting the same text would interrupt the keyboard of a phone.
-      if (made.value !== text) made.value = text;
+      // Assigning the same text would interrupt a phone's keyboard.
+      if (element.value !== text) element.value = text;
     });
-    // Otherwise, the arrows lead to other files.
-    if (size === 0 || isMarkdown) onMount(() => made.focus());
+    // Focus only empty and Markdown files. Otherwise the textarea stays unfocused, so that the arrow keys
+    // switch between files.
+    if (size === 0 || isMarkdown) onMount(() => element.focus());
   }
 
   const field = () => (
     <textarea
-      ref={begin}
-      aria-label={visible(name)}
+      ref={bindTextarea}
+      aria-label={displayName(name)}
       readOnly={!canEdit()}
       spellcheck={false}
       autocapitalize="off"
-      onInput={(event) => type(event.currentTarget.value)}
+      onInput={(event) => onEdit(event.currentTarget.value)}
     />
   );
 
@@ -129,14 +116,14 @@ export default function Text(props: TextProps) {
     <Show when={plain()} fallback={<Show when={plain() === null}>{props.fallback}</Show>}>
       <div class="document">
         <div class="row wrap">
-          <p class="grow" classList={{ "small dim": draft.holder() === undefined }} role="status">
+          <p class="grow" classList={{ "small muted": draft.lockHolder() === undefined }} role="status">
             {status()}
           </p>
-          <Show when={draft.holder() !== undefined}>
-            <button class="btn" onClick={watch}>
+          <Show when={draft.lockHolder() !== undefined}>
+            <button class="btn" onClick={discardAndWatch}>
               {texts().watch}
             </button>
-            <button class="btn cta" onClick={draft.copy}>
+            <button class="btn cta" onClick={draft.saveAsCopy}>
               {texts().copy}
             </button>
           </Show>
@@ -158,7 +145,7 @@ export default function Text(props: TextProps) {
                     <Highlighted
                       text={plain()?.text ?? ""}
                       language={name}
-                      isTyped={Boolean(draft.state())}
+                      isEditing={Boolean(draft.state())}
                     />
                   </Suspense>
                   {"\n"}

@@ -1,34 +1,34 @@
-// The folders above a folder, as links onto which files can be dropped.
+// Links to a folder's ancestors, which are also drop targets.
 
 import { For, Show } from "solid-js";
-import { toFolder } from "../address";
-import { projectCalled } from "../frame/projects";
-import { Icon } from "../parts/icon";
-import { words } from "../words";
+import { folderUrl } from "../router";
+import { findProject } from "../layout/projects";
+import { Icon } from "../components/icon";
+import { coreTexts } from "../i18n";
 import { dropHandlers } from "./drag";
-import type { FolderAddress } from "./folder";
-import { nameOf, parentOf, visible } from "./paths";
+import type { FolderParams } from "./folder";
+import { nameOf, parentOf, displayName } from "./paths";
 
-const texts = words({ en: { path: "Path" }, de: { path: "Pfad" } });
+const texts = () => coreTexts().files.breadcrumbs;
 
-/** Returns the name of a folder, or that of its project. */
+/** Returns the name of a folder, or the project's name for the root folder. */
 export function folderName(project: string, path: string): string {
-  return visible(nameOf(path)) || (projectCalled(project)?.name ?? project);
+  return displayName(nameOf(path)) || (findProject(project)?.name ?? project);
 }
 
-export function Crumbs(props: { project: string; folder: FolderAddress }) {
-  const above = () => {
+export function Breadcrumbs(props: { project: string; folder: FolderParams }) {
+  const ancestors = () => {
     const names = props.folder.path.split("/").filter(Boolean);
-    return names.map((_, at) => names.slice(0, at).join("/"));
+    return names.map((_, index) => names.slice(0, index).join("/"));
   };
   return (
-    <nav class="crumbs" aria-label={texts().path}>
-      <For each={above()}>
+    <nav class="breadcrumbs" aria-label={texts().path}>
+      <For each={ancestors()}>
         {(path) => (
           <>
             <a
-              class="clip"
-              href={toFolder(props.project, path, props.folder.at)}
+              class="truncate"
+              href={folderUrl(props.project, path, props.folder.at)}
               {...dropHandlers(() => ({
                 key: path,
                 project: props.folder.project,

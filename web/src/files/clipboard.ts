@@ -1,50 +1,55 @@
-// Copies, cuts and pastes entries. Files from outside of the page are pasted by `uploads/drop-zone.tsx`.
+// Copy, cut and paste for entries. `uploads/drop-zone.tsx` handles files pasted from outside the page.
 
 import type { Entry } from "../api/types";
-import { attempt, say } from "../parts/messages";
-import { isOfPage } from "../parts/shortcuts";
+import { attempt, showHint } from "../components/toasts";
+import { isPageEvent } from "../components/shortcuts";
 import { shownFolder } from "../uploads/add";
-import { words } from "../words";
-import { place } from "./changes";
+import { coreTexts } from "../i18n";
+import { moveOrCopy } from "./changes";
 import type { Commands } from "./commands";
 import type { Folder } from "./folder";
 import type { Selection } from "./selection";
 
-const texts = words({
-  en: { taken: "Open a folder, and paste with Ctrl V" },
-  de: { taken: "Öffne einen Ordner, und füge mit Strg V ein" },
-});
+const texts = () => coreTexts().files.clipboard;
 
-/** The clipboard of the system gets their names. As long as it has these, nothing else was copied. */
-let taken: { op: "copy" | "rename"; project: string; entries: Entry[]; names: string } | undefined;
+/**
+ * The copied or cut entries. Their names also go to the system clipboard, so that a paste can tell whether
+ * the user has copied something else since.
+ */
+let clipboard: { op: "copy" | "rename"; project: string; entries: Entry[]; names: string } | undefined;
 
-/** Handles the clipboard for a list, until `signal` ends that. */
+/** Handles clipboard events for a list until `signal` aborts. */
 export function handleClipboard(
   { folder, selection, commands }: { folder: Folder; selection: Selection; commands: Commands },
   signal: AbortSignal,
 ) {
-  function take(event: ClipboardEvent) {
+  function copyOrCut(event: ClipboardEvent) {
     const entries = selection.entries();
-    const { project, at } = folder.address();
+    const { project, at } = folder.params();
     const op = event.type === "cut" ? "rename" : "copy";
-    if (!isOfPage(event) || String(getSelection()) || at || entries.length === 0) return;
+    if (!isPageEvent(event) || String(getSelection()) || at || entries.length === 0) return;
     if (op === "rename" && !commands.canWrite()) return;
-    taken = { op, project, entries, names: entries.map((entry) => entry.name).join(", ") };
-    event.clipboardData!.setData("text/plain", taken.names);
+    clipboard = { op, project, entries, names: entries.map((entry) => entry.name).join(", ") };
+    event.clipboardData!.setData("text/plain", clipboard.names);
     event.preventDefault();
-    say(texts().taken);
+    showHint(texts().copied);
   }
 
   function paste(event: ClipboardEvent) {
     const to = shownFolder();
-    if (!to || !isOfPage(event) || !taken || event.clipboardData?.getData("text/plain") !== taken.names)
+    if (
+      !to ||
+      !isPageEvent(event) ||
+      !clipboard ||
+      event.clipboardData?.getData("text/plain") !== clipboard.names
+    )
       return;
-    const { op, project, entries } = taken;
-    if (op === "rename") taken = undefined;
-    attempt(() => place(op, project, entries, to));
+    const { op, project, entries } = clipboard;
+    if (op === "rename") clipboard = undefined;
+    attempt(() => moveOrCopy(op, project, entries, to));
   }
 
-  addEventListener("copy", take, { signal });
-  addEventListener("cut", take, { signal });
+  addEventListener("copy", copyOrCut, { signal });
+  addEventListener("cut", copyOrCut, { signal });
   addEventListener("paste", paste, { signal });
 }

@@ -1,63 +1,60 @@
-// A list of entries of several folders and projects, with the same keys and commands as that of a folder.
+// A list of entries from several folders and projects, with the same shortcuts and commands as a folder.
 
-import { Match, Switch, createSignal, type JSX } from "solid-js";
+import { Match, Switch, createSignal, untrack, type JSX } from "solid-js";
 import type { Entry, PlacedEntry } from "../api/types";
-import { projectCalled } from "../frame/projects";
-import { openMenu, type Command } from "../parts/menu";
-import { attempt } from "../parts/messages";
-import type { RowsView } from "../parts/rows";
-import { Bones, Empty, Failed } from "../parts/states";
-import { words } from "../words";
+import { findProject } from "../layout/projects";
+import { openMenu, type Command } from "../components/menu";
+import { attempt } from "../components/toasts";
+import type { ListHandle } from "../components/virtual-list";
+import { Skeleton, EmptyState, ErrorState } from "../components/states";
+import { featureTexts } from "../i18n";
 import { rename } from "./changes";
 import type { Collection } from "./collection";
 import { createCommands, type Commands } from "./commands";
 import { createDrag } from "./drag";
-import { createKeys } from "./keys";
-import { List } from "./list";
-import { PickedBar } from "./picked-bar";
-import { openEntry, placeText, showInFolder } from "./places";
+import { createListKeyboard } from "./keyboard";
+import { FileList } from "./list";
+import { SelectionBar } from "./selection-bar";
+import { openEntry, formatLocation, showInFolder } from "./locations";
 import { createSelection } from "./selection";
 
-const texts = words({
-  en: { inFolder: "Show in its folder" },
-  de: { inFolder: "Im Ordner zeigen" },
-});
+const texts = () => featureTexts().files.collectionPage;
 
 interface CollectionPageProps {
   collection: Collection;
   title: string;
-  /** What stands below the title. */
-  about?: JSX.Element;
-  /** What the page says without entries. */
+  /** Shown below the title. */
+  subtitle?: JSX.Element;
+  /** The empty state. */
   empty: { title: string; text?: string };
 }
 
 export function CollectionPage(props: CollectionPageProps) {
-  const folder = props.collection;
+  const folder = untrack(() => props.collection);
   const selection = createSelection(folder);
   const drag = createDrag(() => "");
   const [renaming, setRenaming] = createSignal<string>();
-  let view: RowsView | undefined;
+  let listHandle: ListHandle | undefined;
   const open = (entry: Entry) => openEntry(entry as PlacedEntry);
-  const canWrite = (entry: Entry) => projectCalled(entry.project!)?.role !== "viewer";
-  const own = createCommands({
+  const canWrite = (entry: Entry) => findProject(entry.project!)?.role !== "viewer";
+  const baseCommands = createCommands({
     folder,
     selection,
     canWrite: () =>
-      [...selection.entries(), folder.row(selection.active())].every((one) => !one || canWrite(one)),
+      [...selection.entries(), folder.row(selection.active())].every((entry) => !entry || canWrite(entry)),
     open,
     rename: (entry) => setRenaming(entry.id),
   });
 
-  function of(entry: Entry): Command[] {
+  function forEntry(entry: Entry): Command[] {
     const run = () => showInFolder(entry as PlacedEntry);
-    return [{ name: texts().inFolder, icon: "folder", run }, ...own.of(entry)];
+    return [{ name: texts().inFolder, icon: "folder", run }, ...baseCommands.forEntry(entry)];
   }
 
-  const commands: Commands = { ...own, of, newFolder() {} };
-  const keys = createKeys({ folder, selection, commands, open, view: () => view });
+  const commands: Commands = { ...baseCommands, forEntry, newFolder() {} };
+  const keys = createListKeyboard({ folder, selection, commands, open, listHandle: () => listHandle });
 
-  function endRename(entry: Entry, name: string | undefined) {
+  function finishRename(entry: Entry, name: string | undefined) {
     setRenaming(undefined);
     if (name) attempt(() => rename(entry.project!, entry, name));
     document.querySelector<HTMLElement>(".list")?.focus();
@@ -65,35 +62,35 @@ export function CollectionPage(props: CollectionPageProps) {
 
   return (
     <>
-      <header class="head">
-        <h1 class="clip">{props.title}</h1>
-        <p class="small dim row wrap">{props.about}</p>
+      <header class="page-header">
+        <h1 class="truncate">{props.title}</h1>
+        <p class="small muted row wrap">{props.subtitle}</p>
       </header>
-      <PickedBar selection={selection} commands={commands} />
+      <SelectionBar selection={selection} commands={commands} />
       <Switch>
         <Match when={folder.problem()}>
-          {(problem) => <Failed problem={problem()} onRetry={folder.reload} />}
+          {(problem) => <ErrorState problem={problem()} onRetry={folder.reload} />}
         </Match>
         <Match when={folder.total() === undefined}>
-          <Bones />
+          <Skeleton />
         </Match>
         <Match when={folder.total() === 0}>
-          <Empty {...props.empty} />
+          <EmptyState {...props.empty} />
         </Match>
         <Match when={folder.total()}>
           {(total) => (
-            <List
+            <FileList
               folder={folder}
               selection={selection}
               drag={drag}
               total={total()}
-              view={(rows) => (view = rows)}
+              onHandle={(rows) => (listHandle = rows)}
               onKeyDown={keys}
               onOpen={open}
-              onMenu={(event, entry) => openMenu(event, entry.name, of(entry))}
+              onMenu={(event, entry) => openMenu(event, entry.name, forEntry(entry))}
               renaming={renaming()}
-              onRename={endRename}
-              placeOf={(entry) => placeText(entry as PlacedEntry)}
+              onRename={finishRename}
+              subtitleOf={(entry) => formatLocation(entry as PlacedEntry)}
             />
           )}
         </Match>

@@ -1,85 +1,88 @@
-// Entries of several folders and projects, in the form in which a list shows a folder: results of a search,
-// and what the user has marked.
+// Adapts entries from several folders and projects, such as search results or starred files, to the `Folder`
+// interface that lists render.
 
 import { createEffect, createMemo, createSignal, on, onCleanup, type Accessor } from "solid-js";
-import { address } from "../address";
-import type { Problem } from "../api/call";
+import { route } from "../router";
+import type { Problem } from "../api/client";
 import { onEvents } from "../api/events";
 import type { PlacedEntry } from "../api/types";
-import type { Folder, FolderAddress, Fresh, SortKey } from "./folder";
+import type { Folder, FolderParams, RecentChanges, SortKey } from "./folder";
 
-/** Several changes within this time, in milliseconds, cause one request. */
-const reloadInterval = 500;
+/** Changes within this window trigger a single request. */
+const RELOAD_THROTTLE_MS = 500;
 
-export interface Loaded {
+export interface CollectionResult {
   items: PlacedEntry[];
-  /** How many there are; `null` for more than are loaded. */
-  total: number | null;
+  /** The total count, or `null` if there are more than were loaded. */
+  total?: number | null;
 }
 
 export type Collection = ReturnType<typeof createCollection>;
 
-/** Shows what `load` returns, and loads it again when `asked` or a file changes. */
-export function createCollection<Asked>(asked: Accessor<Asked>, load: (asked: Asked) => Promise<Loaded>) {
-  const [loaded, setLoaded] = createSignal<Loaded>();
+/** Holds the result of `load`, and reloads it when `query` or any file changes. */
+export function createCollection<Query>(
+  query: Accessor<Query>,
+  load: (query: Query) => Promise<CollectionResult>,
+) {
+  const [loaded, setLoaded] = createSignal<CollectionResult>();
   const [problem, setProblem] = createSignal<Problem>();
   let generation = 0;
   let timer: number | undefined;
 
   async function reload() {
-    const own = ++generation;
+    const current = ++generation;
     try {
-      const answer = await load(asked());
-      if (own !== generation) return;
+      const result = await load(query());
+      if (current !== generation) return;
       setProblem(undefined);
-      // Ids are those of a project.
+      // IDs are unique only within a project.
       setLoaded({
-        ...answer,
-        items: answer.items.map((item) => ({ ...item, id: `${item.project}:${item.id}` })),
+        ...result,
+        items: result.items.map((item) => ({ ...item, id: `${item.project}:${item.id}` })),
       });
     } catch (error) {
-      if (own === generation) setProblem(error as Problem);
+      if (current === generation) setProblem(error as Problem);
     }
   }
 
-  createEffect(on(asked, () => void reload()));
+  createEffect(on(query, () => void reload()));
   onCleanup(
     onEvents(() => {
       timer ??= window.setTimeout(() => {
         timer = undefined;
         void reload();
-      }, reloadInterval);
+      }, RELOAD_THROTTLE_MS);
     }),
   );
   onCleanup(() => clearTimeout(timer));
 
-  /** The order of the list itself, until the user chooses another one. */
-  const sort = () => address().query.get("sort") as SortKey | null;
-  const order = () => (address().query.get("order") === "desc" ? "desc" : "asc");
-  const items = createMemo(() => sorted(loaded()?.items ?? [], sort(), order()));
-  const shown = (): FolderAddress => ({ project: "", path: "", sort: sort() ?? "none", order: order() });
+  /** Keeps the collection's own order until the user chooses another. */
+  const sort = () => route().query.get("sort") as SortKey | null;
+  const order = () => (route().query.get("order") === "desc" ? "desc" : "asc");
+  const items = createMemo(() => sortEntries(loaded()?.items ?? [], sort(), order()));
+  const params = (): FolderParams => ({ project: "", path: "", sort: sort() ?? "none", order: order() });
   const folder: Folder = {
-    address: shown,
+    params,
     total: () => loaded()?.items.length,
     problem,
-    fresh: (): Fresh => new Map(),
+    recentChanges: (): RecentChanges => new Map(),
     reload,
-    between: async (first, last) => items().slice(first, last + 1),
-    placeOf(id) {
-      const at = items().findIndex((item) => item.id === id);
-      return at < 0 ? undefined : at;
+    getRange: async (first, last) => items().slice(first, last + 1),
+    indexOf(id) {
+      const index = items().findIndex((item) => item.id === id);
+      return index < 0 ? undefined : index;
     },
     pages: () => new Map([[0, items()]]),
     row: (index) => items()[index],
-    look() {},
+    setVisibleRange() {},
   };
   return { ...folder, loaded };
 }
 
-function sorted(items: PlacedEntry[], by: SortKey | null, order: "asc" | "desc"): PlacedEntry[] {
+function sortEntries(items: PlacedEntry[], by: SortKey | null, order: "asc" | "desc"): PlacedEntry[] {
   if (!by || by === "none") return items;
   const sign = order === "asc" ? 1 : -1;
-  const compare = (one: PlacedEntry, other: PlacedEntry) =>
-    by === "size" ? one.size - other.size : one[by].localeCompare(other[by]);
-  return [...items].sort((one, other) => sign * compare(one, other));
+  const compare = (a: PlacedEntry, b: PlacedEntry) =>
+    by === "size" ? a.size - b.size : a[by].localeCompare(b[by]);
+  return [...items].sort((a, b) => sign * compare(a, b));
 }

@@ -1,37 +1,37 @@
-// Drags files onto folders, in the list, in the path above it, and in the side bar. Those from outside of the
-// page are only aimed here: `uploads/drop-zone.tsx` takes them.
+// Drag and drop onto folders in the list, the breadcrumbs and the sidebar. For files from outside the page,
+// this only tracks the target, and `uploads/drop-zone.tsx` handles the drop.
 
 import { createSignal } from "solid-js";
 import type { Entry } from "../api/types";
-import { projectCalled } from "../frame/projects";
-import { attempt } from "../parts/messages";
+import { findProject } from "../layout/projects";
+import { attempt } from "../components/toasts";
 import { hasFiles } from "../uploads/add";
-import { place, type Target } from "./changes";
+import { moveOrCopy, type Target } from "./changes";
 import { projectOf } from "./paths";
 
-/** What is dragged belongs to this page, so it need not be written into the event. */
+/** The dragged entries come from this page, so they need not be serialized into the event. */
 let dragged: { project: string; entries: Entry[] } | undefined;
 
-/** A folder with a key: the id of an entry, or an address. */
+/** A folder with a key that identifies it: an entry ID, a project ID or a path. */
 type DropTarget = Target & { key: string };
 
-/** The folder below the pointer. */
-const [target, setTarget] = createSignal<DropTarget>();
-export { setTarget, target };
+/** The folder under the pointer. */
+const [dropTarget, setDropTarget] = createSignal<DropTarget>();
+export { setDropTarget, dropTarget };
 
 export type Drag = ReturnType<typeof createDrag>;
 
-/** Drags entries of a project. */
+/** Creates the drag handlers for a list of a project's entries. */
 export function createDrag(project: () => string) {
   return {
-    target: () => target()?.key,
+    targetKey: () => dropTarget()?.key,
     start(event: DragEvent, entries: Entry[]) {
       dragged = { project: project(), entries };
       event.dataTransfer!.effectAllowed = "copyMove";
       event.dataTransfer!.setData("text/plain", entries.map((entry) => entry.name).join("\n"));
     },
-    /** Returns the handlers of a row, which takes files if it is a folder. */
-    onto(folder: () => Entry | undefined) {
+    /** Returns the handlers for a row, which accepts drops if it is a folder. */
+    rowHandlers(folder: () => Entry | undefined) {
       return dropHandlers(() => {
         const entry = folder();
         return entry && { key: entry.id, project: project(), path: entry.path, name: entry.name };
@@ -40,46 +40,49 @@ export function createDrag(project: () => string) {
   };
 }
 
-/** Returns the handlers of an element onto which files can be dropped. */
+/** Returns the event handlers for a drop target. */
 export function dropHandlers(folder: () => DropTarget | undefined) {
-  const accepts = () => {
-    const to = writable(folder());
+  const acceptedTarget = () => {
+    const to = ifWritable(folder());
     return to && dragged && !dragged.entries.some((entry) => entry.id === to.key) ? to : undefined;
   };
   return {
     onDragOver(event: DragEvent) {
-      if (hasFiles(event)) return void setTarget(writable(folder()));
-      const to = accepts();
+      if (hasFiles(event)) return void setDropTarget(ifWritable(folder()));
+      const to = acceptedTarget();
       if (!to) return;
       event.preventDefault();
       event.stopPropagation();
-      event.dataTransfer!.dropEffect = copies(event) ? "copy" : "move";
-      setTarget(to);
+      event.dataTransfer!.dropEffect = shouldCopy(event) ? "copy" : "move";
+      setDropTarget(to);
     },
-    onDragLeave: () => setTarget(undefined),
+    onDragLeave: () => setDropTarget(undefined),
     onDrop(event: DragEvent) {
-      const to = accepts();
+      const to = acceptedTarget();
       if (!to) return;
       event.preventDefault();
       event.stopPropagation();
       const { project, entries } = dragged!;
-      const op = copies(event) ? "copy" : "rename";
-      attempt(() => place(op, project, entries, to));
+      const op = shouldCopy(event) ? "copy" : "rename";
+      attempt(() => moveOrCopy(op, project, entries, to));
     },
   };
 }
 
-/** What the user may not take out of its project is copied. */
-function copies(event: DragEvent): boolean {
-  const stays = (entry: Entry) => projectCalled(projectOf(entry, dragged!.project))?.role === "viewer";
-  return event.ctrlKey || event.altKey || dragged!.entries.some(stays);
+/** A drag copies if a modifier key is held, or if the user may not remove an entry from its project. */
+function shouldCopy(event: DragEvent): boolean {
+  const isReadOnly = (entry: Entry) => findProject(projectOf(entry, dragged!.project))?.role === "viewer";
+  return event.ctrlKey || event.altKey || dragged!.entries.some(isReadOnly);
 }
 
-function writable(folder: DropTarget | undefined): DropTarget | undefined {
-  return folder && projectCalled(folder.project)?.role !== "viewer" ? folder : undefined;
+function ifWritable(folder: DropTarget | undefined): DropTarget | undefined {
+  return folder && findProject(folder.project)?.role !== "viewer" ? folder : undefined;
 }
 
-addEventListener("dragend", () => {
-  dragged = undefined;
-  setTarget(undefined);
-});
+/** Resets the drag state whenever a drag ends, even if it was canceled. */
+export function trackDragEnd() {
+  addEventListener("dragend", () => {
+    dragged = undefined;
+    setDropTarget(undefined);
+  });
+}

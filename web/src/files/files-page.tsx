@@ -1,80 +1,67 @@
-// The files of a folder: the start page.
+// The start page: the files in a folder.
 
 import { Match, Show, Switch, createEffect, createMemo, createSignal, lazy, onCleanup } from "solid-js";
-import { address, go, goWith, toFolder } from "../address";
+import { route, navigate, updateQuery, folderUrl } from "../router";
 import type { Entry } from "../api/types";
-import { isDetailed, toggleDetails } from "../details/shown";
-import { projectCalled } from "../frame/projects";
-import { offerAdditions } from "../frame/tabs";
-import { Bones, Empty, Failed } from "../parts/states";
-import type { RowsView } from "../parts/rows";
-import { attempt } from "../parts/messages";
-import { openMenu } from "../parts/menu";
-import { openFile, openedFile } from "../viewer/opened";
+import { isDetailsOpen, toggleDetails } from "../details/visibility";
+import { findProject } from "../layout/projects";
+import { provideAddCommands } from "../layout/tab-bar";
+import { Skeleton, EmptyState, ErrorState } from "../components/states";
+import type { ListHandle } from "../components/virtual-list";
+import { attempt } from "../components/toasts";
+import { openMenu } from "../components/menu";
+import { openFile, openFileName } from "../viewer/open-file";
 import { setShownFolder } from "../uploads/add";
-import { words } from "../words";
+import { coreTexts } from "../i18n";
+import { withTexts } from "../i18n/load";
 import { rename } from "./changes";
 import { createCommands, type Commands } from "./commands";
 import { createDrag } from "./drag";
-import { createFolder, type FolderAddress, type SortKey } from "./folder";
-import { FolderHead } from "./folder-head";
-import { createKeys } from "./keys";
-import { List } from "./list";
-import { PickedBar } from "./picked-bar";
+import { createFolder, type FolderParams, type SortKey } from "./folder";
+import { FolderHeader } from "./folder-header";
+import { createListKeyboard } from "./keyboard";
+import { FileList } from "./list";
+import { SelectionBar } from "./selection-bar";
 import { nameOf } from "./paths";
 import { createSelection } from "./selection";
 
-const Viewer = lazy(async () => ({ default: (await import("../viewer/viewer")).Viewer }));
-const Wall = lazy(async () => ({ default: (await import("../photos/wall")).Wall }));
-const DetailsPane = lazy(async () => ({ default: (await import("../details/pane")).DetailsPane }));
+const Viewer = lazy(async () => ({ default: (await withTexts(import("../viewer/viewer"))).Viewer }));
+const Gallery = lazy(async () => ({ default: (await import("../photos/gallery")).Gallery }));
+const DetailsPane = lazy(async () => ({ default: (await withTexts(import("../details/pane"))).DetailsPane }));
 
-const texts = words({
-  en: {
-    empty: "Nothing here yet",
-    drop: "Drop files or whole folders anywhere on this page.",
-    add: "Add files",
-    newFolder: "New folder",
-  },
-  de: {
-    empty: "Hier ist noch nichts",
-    drop: "Ziehe Dateien oder ganze Ordner auf diese Seite.",
-    add: "Dateien hinzufügen",
-    newFolder: "Neuer Ordner",
-  },
-});
+const texts = () => coreTexts().files.page;
 
 export function FilesPage() {
-  const name = () => address().steps[1]!;
-  const project = createMemo(() => projectCalled(name()));
-  const path = () => address().steps.slice(2).join("/");
-  const isWall = () => address().query.get("view") === "wall";
-  const toggleView = () => goWith({ view: isWall() ? undefined : "wall" }, { replace: true });
-  const folder = createFolder(
-    createMemo(
-      (): FolderAddress => ({
-        project: project()?.id ?? name(),
-        path: path(),
-        sort: isWall() ? "modified_at" : ((address().query.get("sort") ?? "name") as SortKey),
-        order: isWall() || address().query.get("order") === "desc" ? "desc" : "asc",
-      }),
-      undefined,
-      { equals: (one, other) => JSON.stringify(one) === JSON.stringify(other) },
-    ),
+  const name = () => route().segments[1]!;
+  const project = createMemo(() => findProject(name()));
+  const path = () => route().segments.slice(2).join("/");
+  const isGallery = () => route().query.get("view") === "wall";
+  const toggleView = () => updateQuery({ view: isGallery() ? undefined : "wall" }, { replace: true });
+  const params = createMemo(
+    (): FolderParams => ({
+      project: project()?.id ?? name(),
+      path: path(),
+      sort: isGallery() ? "modified_at" : ((route().query.get("sort") ?? "name") as SortKey),
+      order: isGallery() || route().query.get("order") === "desc" ? "desc" : "asc",
+    }),
+    undefined,
+    { equals: (a, b) => JSON.stringify(a) === JSON.stringify(b) },
   );
+  const folder = createFolder(() => params());
   const selection = createSelection(folder);
-  const drag = createDrag(() => folder.address().project);
+  const drag = createDrag(() => folder.params().project);
   const [renaming, setRenaming] = createSignal<string>();
-  let view: RowsView | undefined;
+  let listHandle: ListHandle | undefined;
 
   function open(entry: Entry) {
-    if (entry.type === "folder") go(toFolder(name(), entry.path));
+    if (entry.type === "folder") navigate(folderUrl(name(), entry.path));
     else openFile(entry.name);
   }
 
   const canWrite = () => (project()?.role ?? "viewer") !== "viewer";
   createEffect(() => {
-    const shown = { project: folder.address().project, path: path(), name: nameOf(path()) || name() };
-    setShownFolder(canWrite() && !folder.address().at ? shown : undefined);
+    const uploadTarget = { project: folder.params().project, path: path(), name: nameOf(path()) || name() };
+    setShownFolder(canWrite() && !folder.params().at ? uploadTarget : undefined);
   });
   onCleanup(() => setShownFolder(undefined));
 
@@ -84,77 +71,84 @@ export function FilesPage() {
     canWrite,
     open,
     rename: (entry) => setRenaming(entry.id),
-    showDetails: () => isDetailed() || toggleDetails(),
+    showDetails: () => isDetailsOpen() || toggleDetails(),
   });
-  offerAdditions(() => (commands.canWrite() ? commands.additions() : []));
-  const keys = createKeys({ folder, selection, commands, open, view: () => view, toggleView });
+  provideAddCommands(() => (commands.canWrite() ? commands.addCommands() : []));
+  const keys = createListKeyboard({
+    folder,
+    selection,
+    commands,
+    open,
+    listHandle: () => listHandle,
+    toggleView,
+  });
 
-  function pick(place: number) {
-    // With a selection, the next tap would add to it instead of opening a file.
-    selection.only(place, !matchMedia("(pointer: coarse)").matches);
-    view?.show(place);
+  function selectAt(index: number) {
+    // On touch screens, do not select: the next tap would extend the selection instead of opening a file.
+    selection.selectOnly(index, !matchMedia("(pointer: coarse)").matches);
+    listHandle?.scrollToIndex(index);
   }
 
-  function endRename(entry: Entry, next: string | undefined) {
+  function finishRename(entry: Entry, next: string | undefined) {
     setRenaming(undefined);
-    if (next) attempt(() => rename(folder.address().project, entry, next));
+    if (next) attempt(() => rename(folder.params().project, entry, next));
     document.querySelector<HTMLElement>(".list")?.focus();
   }
 
   return (
     <>
-      <FolderHead
+      <FolderHeader
         project={name()}
         folder={folder}
         commands={commands}
         selection={selection}
-        isWall={isWall()}
-        onView={toggleView}
+        isGallery={isGallery()}
+        onToggleView={toggleView}
       />
-      <PickedBar selection={selection} commands={commands} />
+      <SelectionBar selection={selection} commands={commands} />
       <Switch>
         <Match when={folder.problem()}>
-          {(problem) => <Failed problem={problem()} onRetry={folder.reload} />}
+          {(problem) => <ErrorState problem={problem()} onRetry={folder.reload} />}
         </Match>
         <Match when={folder.total() === undefined}>
-          <Bones />
+          <Skeleton />
         </Match>
         <Match when={folder.total() === 0}>
           <EmptyFolder commands={commands} />
         </Match>
-        <Match when={isWall()}>
-          <Wall
+        <Match when={isGallery()}>
+          <Gallery
             folder={folder}
             selection={selection}
             total={folder.total()!}
-            view={(wall) => (view = wall)}
+            onHandle={(handle) => (listHandle = handle)}
             onKeyDown={keys}
             onOpen={open}
-            onMenu={(event, entry) => openMenu(event, entry.name, commands.of(entry))}
+            onMenu={(event, entry) => openMenu(event, entry.name, commands.forEntry(entry))}
           />
         </Match>
         <Match when={folder.total()}>
           {(total) => (
-            <List
+            <FileList
               folder={folder}
               selection={selection}
               drag={drag}
               total={total()}
-              view={(rows) => (view = rows)}
+              onHandle={(rows) => (listHandle = rows)}
               onKeyDown={keys}
               onOpen={open}
-              onMenu={(event, entry) => openMenu(event, entry.name, commands.of(entry))}
+              onMenu={(event, entry) => openMenu(event, entry.name, commands.forEntry(entry))}
               renaming={renaming()}
-              onRename={endRename}
+              onRename={finishRename}
             />
           )}
         </Match>
       </Switch>
-      <Show when={isDetailed() && !openedFile()}>
+      <Show when={isDetailsOpen() && !openFileName()}>
         <DetailsPane folder={folder} selection={selection} canWrite={commands.canWrite()} />
       </Show>
-      <Show when={openedFile()}>
-        {(name) => <Viewer folder={folder} commands={commands} name={name()} pick={pick} />}
+      <Show when={openFileName()}>
+        {(name) => <Viewer folder={folder} commands={commands} name={name()} onSelect={selectAt} />}
       </Show>
     </>
   );
@@ -162,18 +156,18 @@ export function FilesPage() {
 
 function EmptyFolder(props: { commands: Commands }) {
   return (
-    <Empty title={texts().empty}>
+    <EmptyState title={texts().empty}>
       <Show when={props.commands.canWrite()}>
-        <p class="dim desk">{texts().drop}</p>
+        <p class="muted desktop-only">{texts().drop}</p>
         <div class="row">
-          <button class="btn cta" onClick={props.commands.addFiles}>
+          <button class="btn cta" onClick={() => props.commands.addFiles()}>
             {texts().add}
           </button>
-          <button class="btn" onClick={props.commands.newFolder}>
+          <button class="btn" onClick={() => props.commands.newFolder()}>
             {texts().newFolder}
           </button>
         </div>
       </Show>
-    </Empty>
+    </EmptyState>
   );
 }

@@ -1,126 +1,104 @@
-// The path and the name of a folder, what it has, and the commands for all of it.
+// A folder's breadcrumbs, name and totals, and the commands that apply to the whole folder.
 
 import { Show, createEffect } from "solid-js";
-import { isDetailed, toggleDetails } from "../details/shown";
-import { number, size } from "../format";
-import { Icon } from "../parts/icon";
-import { openMenu, type Command } from "../parts/menu";
-import { words } from "../words";
+import { isDetailsOpen, toggleDetails } from "../details/visibility";
+import { formatSize } from "../format";
+import { Icon } from "../components/icon";
+import { openMenu, type Command } from "../components/menu";
+import { coreTexts } from "../i18n";
 import type { Commands } from "./commands";
-import { Crumbs, folderName } from "./crumbs";
+import { Breadcrumbs, folderName } from "./breadcrumbs";
 import type { Folder } from "./folder";
-import { visible } from "./paths";
+import { displayName } from "./paths";
 import type { Selection } from "./selection";
 import { createTotalSize } from "./total-size";
 
-const texts = words({
-  en: {
-    add: "Add",
-    wall: "Wall of pictures",
-    list: "List",
-    more: "Commands for this folder",
-    details: "Details",
-    share: "Share",
-    back: "Look back",
-    items: (n: number) => (n === 1 ? "1 item" : `${number(n)} items`),
-    changed: (who: string, name: string) => `${who} changed ${name} just now`,
-  },
-  de: {
-    add: "Hinzufügen",
-    wall: "Bilderwand",
-    list: "Liste",
-    more: "Befehle für diesen Ordner",
-    details: "Details",
-    share: "Teilen",
-    back: "Zurückblicken",
-    items: (n) => (n === 1 ? "1 Element" : `${number(n)} Elemente`),
-    changed: (who, name) => `${who} hat gerade ${name} geändert`,
-  },
-});
+const texts = () => coreTexts().files.folderHeader;
 
-interface HeadProps {
+interface FolderHeaderProps {
   project: string;
   folder: Folder;
   commands: Commands;
   selection: Selection;
-  isWall: boolean;
-  onView: () => void;
+  isGallery: boolean;
+  onToggleView: () => void;
 }
 
-export function FolderHead(props: HeadProps) {
+export function FolderHeader(props: FolderHeaderProps) {
   /** The latest change by another user. */
-  const latest = () => [...props.folder.fresh().values()].findLast(({ who }) => who);
-  const bytes = createTotalSize(() => props.folder.address());
-  const name = () => folderName(props.project, props.folder.address().path);
+  const latestChange = () => [...props.folder.recentChanges().values()].findLast(({ who }) => who);
+  const bytes = createTotalSize(() => props.folder.params());
+  const name = () => folderName(props.project, props.folder.params().path);
   createEffect(() => (document.title = `${name()} · Larder`));
 
   return (
-    <header class="head">
+    <header class="page-header">
       <div class="bar">
         <div class="grow">
-          <Crumbs project={props.project} folder={props.folder.address()} />
-          <h1 class="clip">{name()}</h1>
+          <Breadcrumbs project={props.project} folder={props.folder.params()} />
+          <h1 class="truncate">{name()}</h1>
         </div>
         <button
           class="btn icon"
-          aria-label={texts().back}
-          title={`${texts().back} (H)`}
-          onClick={props.commands.lookBack}
+          aria-label={texts().history}
+          title={`${texts().history} (H)`}
+          onClick={() => props.commands.openHistory()}
         >
           <Icon name="back" />
         </button>
         <button
-          class="btn icon desk"
-          aria-label={texts().wall}
-          aria-pressed={props.isWall}
-          title={`${texts().wall} (V)`}
-          onClick={() => props.onView()}
+          class="btn icon desktop-only"
+          aria-label={texts().gallery}
+          aria-pressed={props.isGallery}
+          title={`${texts().gallery} (V)`}
+          onClick={() => props.onToggleView()}
         >
-          <Icon name="wall" />
+          <Icon name="gallery" />
         </button>
         <button
-          class="btn icon desk"
+          class="btn icon desktop-only"
           aria-label={texts().details}
-          aria-pressed={isDetailed()}
+          aria-pressed={isDetailsOpen()}
           title={`${texts().details} (I)`}
           onClick={toggleDetails}
         >
           <Icon name="details" />
         </button>
         <button
-          class="btn icon phone"
+          class="btn icon phone-only"
           aria-label={texts().more}
-          onClick={(event) => openMenu(event, name(), commandsOfPhone(props))}
+          onClick={(event) => openMenu(event, name(), phoneMenuCommands(props))}
         >
           <Icon name="more" />
         </button>
         <Show when={props.commands.canWrite()}>
           <button
-            class="btn desk"
-            // A link is for one thing, and the whole folder would be more than was meant.
-            disabled={props.selection.picked().size > 1}
+            class="btn desktop-only"
+            // Disabled for several entries: a link covers only one, and sharing the whole folder instead
+            // would expose too much.
+            disabled={props.selection.selected().size > 1}
             onClick={() => props.commands.share(props.selection.entries()[0])}
           >
             <Icon name="people" />
             {texts().share}
           </button>
           <button
-            class="btn cta desk"
-            onClick={(event) => openMenu(event, texts().add, props.commands.additions())}
+            class="btn cta desktop-only"
+            onClick={(event) => openMenu(event, texts().add, props.commands.addCommands())}
           >
             <Icon name="add" />
             {texts().add}
           </button>
         </Show>
       </div>
-      <p class="small dim row wrap">
+      <p class="small muted row wrap">
         <Show when={props.folder.total() !== undefined}>{texts().items(props.folder.total()!)}</Show>
-        <Show when={bytes()}>{(bytes) => ` · ${size(bytes())}`}</Show>
-        <Show when={latest()}>
+        <Show when={bytes()}>{(bytes) => <>{` · ${formatSize(bytes())}`}</>}</Show>
+        <Show when={latestChange()}>
           {(change) => (
             <span class="tag now">
               <Icon name="ring" small />
-              {texts().changed(change().who!, visible(change().name))}
+              {texts().changed(change().who!, displayName(change().name))}
             </span>
           )}
         </Show>
@@ -129,12 +107,16 @@ export function FolderHead(props: HeadProps) {
   );
 }
 
-/** Returns the commands for which a phone has no room beside the name. */
-function commandsOfPhone({ commands, isWall, onView }: HeadProps): Command[] {
+/** Returns the commands that do not fit next to the name on a phone. */
+function phoneMenuCommands({ commands, isGallery, onToggleView }: FolderHeaderProps): Command[] {
   const share: Command = { name: texts().share, icon: "people", run: () => commands.share() };
   return [
     ...(commands.canWrite() ? [share] : []),
-    { name: isWall ? texts().list : texts().wall, icon: isWall ? "menu" : "wall", run: onView },
-    { name: texts().back, icon: "back", run: commands.lookBack },
+    {
+      name: isGallery ? texts().list : texts().gallery,
+      icon: isGallery ? "menu" : "gallery",
+      run: onToggleView,
+    },
+    { name: texts().history, icon: "back", run: commands.openHistory },
   ];
 }

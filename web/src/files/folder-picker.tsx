@@ -1,68 +1,53 @@
-// Chooses a folder of any project. The last targets are on top, because people often move to the same ones.
+// Picks a folder in any project. Recent targets come first, because people often reuse them.
 
-import { For, Show, createResource, createSignal } from "solid-js";
-import { projectCalled, projects } from "../frame/projects";
-import { Dialog } from "../parts/dialog";
-import { Icon } from "../parts/icon";
-import { words } from "../words";
+import { For, Show, createResource, createSignal, untrack } from "solid-js";
+import { findProject, projects } from "../layout/projects";
+import { Dialog } from "../components/dialog";
+import { Icon } from "../components/icon";
+import { coreTexts } from "../i18n";
 import type { Target } from "./changes";
-import { foldersIn } from "./folders";
-import { NewFolder } from "./new-folder";
-import { nameOf, parentOf, visible } from "./paths";
+import { listSubfolders } from "./subfolders";
+import { NewFolderDialog } from "./new-folder";
+import { nameOf, parentOf, displayName } from "./paths";
 
-const rememberedMax = 3;
+const MAX_RECENT_TARGETS = 3;
 
-const texts = words({
-  en: {
-    recent: "Last used",
-    up: "Up",
-    projects: "All projects",
-    none: "No folders in here",
-    add: "New folder",
-  },
-  de: {
-    recent: "Zuletzt benutzt",
-    up: "Nach oben",
-    projects: "Alle Projekte",
-    none: "Hier sind keine Ordner",
-    add: "Neuer Ordner",
-  },
-});
+const texts = () => coreTexts().files.folderPicker;
 
-type Place = Omit<Target, "name">;
+type FolderRef = Omit<Target, "name">;
 
 interface PickerProps {
   title: string;
-  button: string;
-  start: Place;
-  /** What is to be moved. It cannot go into itself, or to where it is. */
-  moved?: Place[];
+  confirmLabel: string;
+  start: FolderRef;
+  /** The entries being moved. They cannot move into themselves or to their current folder. */
+  moved?: FolderRef[];
   onChoose: (target: Target) => void;
   onClose: () => void;
 }
 
 export function FolderPicker(props: PickerProps) {
-  /** `undefined` shows the projects. */
-  const [at, setAt] = createSignal<Place | undefined>(props.start);
-  const [folders] = createResource(at, ({ project, path }) => foldersIn(project, path));
-  const name = (place: Place) =>
-    visible(nameOf(place.path)) || projectCalled(place.project)?.name || place.project;
+  /** `undefined` shows the list of projects. */
+  const [current, setCurrent] = createSignal<FolderRef | undefined>(untrack(() => props.start));
+  const [folders] = createResource(current, ({ project, path }) => listSubfolders(project, path));
+  const name = (folder: FolderRef) =>
+    displayName(nameOf(folder.path)) || findProject(folder.project)?.name || folder.project;
 
   const [isAdding, setAdding] = createSignal(false);
-  const isInMoved = ({ project, path }: Place) =>
-    props.moved?.some((one) => one.project === project && `${path}/`.startsWith(`${one.path}/`));
-  const isOrigin = ({ project, path }: Place) =>
-    props.moved?.every((one) => one.project === project && parentOf(one.path) === path);
-  const lastUsed = () => remembered().filter((target) => !isInMoved(target) && !isOrigin(target));
-  const others = () => folders()?.filter(({ path }) => !isInMoved({ ...at()!, path }));
+  const isInMoved = ({ project, path }: FolderRef) =>
+    props.moved?.some((item) => item.project === project && `${path}/`.startsWith(`${item.path}/`));
+  const isOrigin = ({ project, path }: FolderRef) =>
+    props.moved?.every((item) => item.project === project && parentOf(item.path) === path);
+  const lastUsed = () => recentTargets().filter((target) => !isInMoved(target) && !isOrigin(target));
+  const subfolders = () => folders()?.filter(({ path }) => !isInMoved({ ...current()!, path }));
 
-  function up() {
-    const here = at()!;
-    setAt(here.path ? { ...here, path: parentOf(here.path) } : undefined);
+  function goUp() {
+    const here = current()!;
+    setCurrent(here.path ? { ...here, path: parentOf(here.path) } : undefined);
   }
 
   function choose(target: Target) {
-    remember(target);
+    rememberTarget(target);
     props.onClose();
     props.onChoose(target);
   }
@@ -81,48 +66,52 @@ export function FolderPicker(props: PickerProps) {
           </For>
         </div>
       </Show>
-      <Show when={at()} fallback={<strong>{texts().projects}</strong>}>
-        {(place) => (
+      <Show when={current()} fallback={<strong>{texts().projects}</strong>}>
+        {(folder) => (
           <div class="row">
-            <button class="btn icon" aria-label={texts().up} onClick={up}>
+            <button class="btn icon" aria-label={texts().up} onClick={goUp}>
               <Icon name="left" />
             </button>
-            <strong class="clip">{name(place())}</strong>
+            <strong class="truncate">{name(folder())}</strong>
           </div>
         )}
       </Show>
       <ul class="choices">
         <Show
-          when={at()}
+          when={current()}
           fallback={
             <For each={projects().filter(({ role }) => role !== "viewer")}>
-              {({ id, name }) => <Choice name={name} onOpen={() => setAt({ project: id, path: "" })} />}
+              {({ id, name }) => (
+                <FolderOption name={name} onOpen={() => setCurrent({ project: id, path: "" })} />
+              )}
             </For>
           }
         >
-          {(place) => (
-            <For each={others()} fallback={<li class="dim">{folders.loading ? "" : texts().none}</li>}>
-              {({ path, name }) => <Choice name={name} onOpen={() => setAt({ ...place(), path })} />}
+          {(folder) => (
+            <For each={subfolders()} fallback={<li class="muted">{folders.loading ? "" : texts().none}</li>}>
+              {({ path, name }) => (
+                <FolderOption name={name} onOpen={() => setCurrent({ ...folder(), path })} />
+              )}
             </For>
           )}
         </Show>
       </ul>
       <div class="row end">
-        <button class="btn" disabled={!at()} onClick={() => setAdding(true)}>
+        <button class="btn" disabled={!current()} onClick={() => setAdding(true)}>
           {texts().add}
         </button>
         <button
           class="btn cta"
-          disabled={!at() || isOrigin(at()!)}
-          onClick={() => choose({ ...at()!, name: name(at()!) })}
+          disabled={!current() || isOrigin(current()!)}
+          onClick={() => choose({ ...current()!, name: name(current()!) })}
         >
-          {props.button}
+          {props.confirmLabel}
         </button>
       </div>
       <Show when={isAdding()}>
-        <NewFolder
-          folder={at()!}
-          onMade={(path) => setAt({ ...at()!, path })}
+        <NewFolderDialog
+          folder={current()!}
+          onCreated={(path) => setCurrent({ ...current()!, path })}
           onClose={() => setAdding(false)}
         />
       </Show>
@@ -130,23 +119,25 @@ export function FolderPicker(props: PickerProps) {
   );
 }
 
-function Choice(props: { name: string; onOpen: () => void }) {
+function FolderOption(props: { name: string; onOpen: () => void }) {
   return (
     <li>
       <button onClick={() => props.onOpen()}>
         <Icon name="folder" class="kind-folder" />
-        <span class="grow clip">{visible(props.name)}</span>
+        <span class="grow truncate">{displayName(props.name)}</span>
         <Icon name="right" small />
       </button>
     </li>
   );
 }
 
-function remembered(): Target[] {
+function recentTargets(): Target[] {
   return JSON.parse(localStorage.getItem("last-targets") ?? "[]");
 }
 
-function remember(target: Target) {
-  const others = remembered().filter((last) => last.project !== target.project || last.path !== target.path);
-  localStorage.setItem("last-targets", JSON.stringify([target, ...others].slice(0, rememberedMax)));
+function rememberTarget(target: Target) {
+  const others = recentTargets().filter(
+    (last) => last.project !== target.project || last.path !== target.path,
+  );
+  localStorage.setItem("last-targets", JSON.stringify([target, ...others].slice(0, MAX_RECENT_TARGETS)));
 }

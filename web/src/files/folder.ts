@@ -1,232 +1,247 @@
-// A folder as a page shows it. Its parts are loaded when they are looked at, and follow what others change.
+// The state of a folder listing. It loads pages as they scroll into view, and applies live changes.
 
 import { batch, createComputed, createEffect, createSignal, on, onCleanup, type Accessor } from "solid-js";
-import { call, ofProject, type Problem } from "../api/call";
+import { api, type Problem } from "../api/client";
 import { onEvents, type FileEvent } from "../api/events";
 import type { Entry, EntryPage } from "../api/types";
-import { isPointerBusy } from "../parts/pointer";
+import { isPointerBusy } from "../components/pointer";
 import { me } from "../session/session";
-import { arranged, arrangedMax } from "./arranged";
+import { naturalSort, MAX_NATURAL_SORT_ENTRIES } from "./natural-sort";
 import { parentOf } from "./paths";
 
-/** `none` is the own order of a list that is not a folder. */
+/** `none` keeps the original order of a list that is not a folder. */
 export type SortKey = "name" | "size" | "modified_at" | "none";
 
-export interface FolderAddress {
-  /** The id of the project. */
+export interface FolderParams {
+  /** The project ID. */
   project: string;
   path: string;
   sort: SortKey;
   order: "asc" | "desc";
-  /** The time that is shown, unless it is now. */
+  /** The point in time to show. Absent for the present. */
   at?: string;
 }
 
-/** Who else changed an entry a moment ago. */
-export type Fresh = Map<string, { who: string | null; name: string }>;
+/** Entries that someone else has just changed, by ID. */
+export type RecentChanges = Map<string, { who: string | null; name: string }>;
 
 export type Folder = ReturnType<typeof createFolder>;
 
-const pageLength = 100;
-const requestsMax = 3;
-/** Several changes of others within this time, in milliseconds, cause one request. */
-const reloadInterval = 250;
-/** How often a folder with locked files is loaded again, in milliseconds. */
-const lockInterval = 10_000;
-/** How long a change of another user is marked, in milliseconds. */
-const freshFor = 8000;
+const PAGE_SIZE = 100;
+const MAX_PARALLEL_REQUESTS = 3;
+/** Remote changes within this window trigger a single request. */
+const RELOAD_THROTTLE_MS = 250;
+/** How often to reload a folder that contains locked files. */
+const LOCK_POLL_MS = 10_000;
+/** How long another user's change stays highlighted. */
+const HIGHLIGHT_MS = 8000;
 
-/** Shows the folder at `address`, and another one when that changes. */
-export function createFolder(address: Accessor<FolderAddress>) {
+/** Loads the folder described by `params`, and reloads when they change. */
+export function createFolder(params: Accessor<FolderParams>) {
   const [total, setTotal] = createSignal<number>();
   const [problem, setProblem] = createSignal<Problem>();
   const [pages, setPages] = createSignal(new Map<number, Entry[]>(), { equals: false });
-  const [fresh, setFresh] = createSignal<Fresh>(new Map());
+  const [recentChanges, setRecentChanges] = createSignal<RecentChanges>(new Map());
   const pending = new Set<number>();
-  let looked = { first: 0, last: pageLength - 1 };
-  // Answers to requests for an earlier state are ignored.
+  let visibleRange = { first: 0, last: PAGE_SIZE - 1 };
+  // Used to ignore responses to outdated requests.
   let generation = 0;
   let reloadTimer: number | undefined;
 
-  // Before the page changes: rows of the last folder would ask another project for their pictures.
+  // Runs before rendering. Otherwise the previous folder's rows would request thumbnails from the wrong
+  // project.
   createComputed(
-    on(address, (now, before) => {
-      const isSameFolder = before && now.project === before.project && now.path === before.path;
-      looked = { first: 0, last: pageLength - 1 };
-      // The old order stays until the new one is there. Another folder begins empty.
-      if (!isSameFolder) batch(() => (setTotal(undefined), setPages(new Map()), setFresh(new Map())));
+    on(params, (next, previous) => {
+      const isSameFolder = previous && next.project === previous.project && next.path === previous.path;
+      visibleRange = { first: 0, last: PAGE_SIZE - 1 };
+      // When only the order changes, keep the old rows until the new ones arrive. A different folder starts
+      // empty.
+      if (!isSameFolder) batch(() => (setTotal(undefined), setPages(new Map()), setRecentChanges(new Map())));
       void reload();
     }),
   );
   createEffect(() => {
-    // No event says that a lock has ended.
+    // Poll while files are locked, because the server sends no event when a lock is released or expires.
     if (![...pages().values()].flat().some((entry) => entry.locked_by)) return;
-    const timer = setTimeout(reloadSoon, lockInterval);
+    const timer = setTimeout(reloadSoon, LOCK_POLL_MS);
     onCleanup(() => clearTimeout(timer));
   });
-  onCleanup(onEvents(follow));
+  onCleanup(onEvents(applyEvents));
   onCleanup(() => clearTimeout(reloadTimer));
 
-  function request(page: number, length = pageLength): Promise<EntryPage> {
-    const { project, path, sort, order } = address();
-    const query = { path, sort, order, offset: page * pageLength, limit: length };
-    return call<EntryPage>("GET", ofProject(project, "entries"), { query });
+  function request(page: number, length = PAGE_SIZE): Promise<EntryPage> {
+    const { project, path, sort, order } = params();
+    const query = {
+      path,
+      sort: sort === "none" ? undefined : sort,
+      order,
+      offset: page * PAGE_SIZE,
+      limit: length,
+    };
+    return api.get("/api/projects/{project}/entries", { params: { project }, query });
   }
 
   function visiblePages(): number[] {
-    const [first, last] = [looked.first, looked.last].map((row) => Math.floor(row / pageLength));
-    return Array.from({ length: last! - first! + 1 }, (_, at) => first! + at);
+    const [first, last] = [visibleRange.first, visibleRange.last].map((row) => Math.floor(row / PAGE_SIZE));
+    return Array.from({ length: last! - first! + 1 }, (_, index) => first! + index);
   }
 
-  /** Loads all that is visible again. What is shown stays until the answers are there. */
+  /** Reloads the visible pages. The current rows stay until the responses arrive. */
   async function reload() {
-    const own = ++generation;
+    const current = ++generation;
     pending.clear();
     try {
       const { total, loaded } = await requestVisible();
-      if (own !== generation) return;
+      if (current !== generation) return;
       batch(() => {
         setProblem(undefined);
         setTotal(total);
-        setPages(new Map(loaded.map(([page, items]) => [page, kept(items)])));
+        setPages(new Map(loaded.map(([page, items]) => [page, reuseUnchanged(items)])));
       });
       loadMissing();
     } catch (error) {
-      if (own === generation) setProblem(error as Problem);
+      if (current === generation) setProblem(error as Problem);
     }
   }
 
-  /** Returns the visible pages by their numbers, or all of a small folder. */
+  /** Fetches the visible pages, or all pages of a small folder, each with its page number. */
   async function requestVisible(): Promise<{ total: number; loaded: [number, Entry[]][] }> {
-    const { sort, order } = address();
-    const wanted = visiblePages();
-    const answers = await Promise.all(wanted.map((page) => request(page)));
-    let whole = answers[0]!;
-    const isSmall = sort === "name" && whole.total <= arrangedMax;
-    if (isSmall && whole.items.length < whole.total) whole = await request(0, arrangedMax);
-    if (!isSmall || whole.items.length < whole.total) {
-      return { total: whole.total, loaded: wanted.map((page, at) => [page, answers[at]!.items]) };
+    const { sort, order } = params();
+    const pageNumbers = visiblePages();
+    const responses = await Promise.all(pageNumbers.map((page) => request(page)));
+    let listing = responses[0]!;
+    const isSmall = sort === "name" && listing.total <= MAX_NATURAL_SORT_ENTRIES;
+    if (isSmall && listing.items.length < listing.total) listing = await request(0, MAX_NATURAL_SORT_ENTRIES);
+    if (!isSmall || listing.items.length < listing.total) {
+      return {
+        total: listing.total,
+        loaded: pageNumbers.map((page, index) => [page, responses[index]!.items]),
+      };
     }
-    const all = arranged(whole.items, order);
-    const part = (page: number) => all.slice(page * pageLength, (page + 1) * pageLength);
-    const length = Math.floor(all.length / pageLength) + 1;
-    return { total: all.length, loaded: Array.from({ length }, (_, page) => [page, part(page)]) };
+    const sorted = naturalSort(listing.items, order);
+    const slice = (page: number) => sorted.slice(page * PAGE_SIZE, (page + 1) * PAGE_SIZE);
+    const length = Math.floor(sorted.length / PAGE_SIZE) + 1;
+    return { total: sorted.length, loaded: Array.from({ length }, (_, page) => [page, slice(page)]) };
   }
 
-  /** Returns the known objects for entries that have not changed, so that pictures of them stay. */
-  function kept(items: Entry[]): Entry[] {
-    const known = new Map([...pages().values()].flat().map((entry) => [entry.id, entry]));
+  /** Reuses the existing objects for unchanged entries, so that their thumbnails stay on screen. */
+  function reuseUnchanged(items: Entry[]): Entry[] {
+    const entriesById = new Map([...pages().values()].flat().map((entry) => [entry.id, entry]));
     return items.map((item) => {
-      const last = known.get(item.id);
+      const last = entriesById.get(item.id);
       return last && JSON.stringify(last) === JSON.stringify(item) ? last : item;
     });
   }
 
   function loadMissing() {
     const missing = visiblePages().filter((page) => !pages().has(page) && !pending.has(page));
-    for (const page of missing.slice(0, requestsMax - pending.size)) void load(page);
+    for (const page of missing.slice(0, MAX_PARALLEL_REQUESTS - pending.size)) void load(page);
   }
 
   async function load(page: number) {
-    const own = generation;
+    const current = generation;
     pending.add(page);
     try {
-      const answer = await request(page);
-      if (own !== generation) return;
+      const response = await request(page);
+      if (current !== generation) return;
       pending.delete(page);
       batch(() => {
-        setTotal(answer.total);
-        setPages((known) => known.set(page, answer.items));
+        setTotal(response.total);
+        setPages((loadedPages) => loadedPages.set(page, response.items));
       });
       loadMissing();
     } catch (error) {
-      if (own === generation) setProblem(error as Problem);
+      if (current === generation) setProblem(error as Problem);
     }
   }
 
-  /** Applies what others changed. `null` means that events may be missing. */
-  function follow(events: FileEvent[] | null) {
-    const { project, path } = address();
-    const isHere = (place: string | null) => place !== null && place !== "" && parentOf(place) === path;
-    const own = events?.filter((event) => event.project === project);
-    const here = own?.filter((event) => isHere(event.path) || isHere(event.old_path));
-    if (here?.length === 0) return;
-    if (here) markFresh(here);
-    if (!here?.every(replace)) reloadSoon();
+  /** Applies remote changes. `null` means that events may have been missed. */
+  function applyEvents(events: FileEvent[] | null) {
+    const { project, path } = params();
+    const isHere = (candidate: string | null) =>
+      candidate !== null && candidate !== "" && parentOf(candidate) === path;
+    const inProject = events?.filter((event) => event.project === project);
+    const folderEvents = inProject?.filter((event) => isHere(event.path) || isHere(event.old_path));
+    if (folderEvents?.length === 0) return;
+    if (folderEvents) markChanged(folderEvents);
+    if (!folderEvents?.every(replaceInPlace)) reloadSoon();
   }
 
-  /** Replaces an entry that has kept its place. Returns false if the order may have changed. */
-  function replace(event: FileEvent): boolean {
+  /** Updates an entry without moving it. Returns false if the order may have changed. */
+  function replaceInPlace(event: FileEvent): boolean {
     const { entry } = event;
-    if (event.type !== "file_updated" || !entry || address().sort !== "name") return false;
+    if (event.type !== "file_updated" || !entry || params().sort !== "name") return false;
     for (const items of pages().values()) {
-      const at = items.findIndex((item) => item.id === entry.id && item.name === entry.name);
-      if (at < 0) continue;
-      // Events are for all members, so they name no devices of this user.
-      items[at] = { ...entry, on_devices: items[at]!.on_devices };
-      setPages((known) => known);
+      const index = items.findIndex((item) => item.id === entry.id && item.name === entry.name);
+      if (index < 0) continue;
+      // Keep the existing `on_devices`. Events go to all members, so they do not list this user's devices.
+      items[index] = { ...entry, on_devices: items[index]!.on_devices };
+      setPages((loadedPages) => loadedPages);
       return true;
     }
     return false;
   }
 
-  function markFresh(events: FileEvent[]) {
+  function markChanged(events: FileEvent[]) {
     const marked = events.flatMap(({ entry, by }) =>
       entry && by?.user !== me()?.user
         ? [[entry.id, { who: by?.user ?? null, name: entry.name }] as const]
         : [],
     );
     if (marked.length === 0) return;
-    setFresh((known) => new Map([...known, ...marked]));
+    setRecentChanges((previous) => new Map([...previous, ...marked]));
     const ids = new Set(marked.map(([id]) => id));
-    setTimeout(() => setFresh((known) => new Map([...known].filter(([id]) => !ids.has(id)))), freshFor);
+    setTimeout(
+      () => setRecentChanges((previous) => new Map([...previous].filter(([id]) => !ids.has(id)))),
+      HIGHLIGHT_MS,
+    );
   }
 
   function reloadSoon() {
     reloadTimer ??= window.setTimeout(() => {
       reloadTimer = undefined;
-      // Otherwise, the click would hit another row.
+      // Wait, so that the rows do not move just before a click.
       if (isPointerBusy()) reloadSoon();
       else void reload();
-    }, reloadInterval);
+    }, RELOAD_THROTTLE_MS);
   }
 
-  /** Returns the entries of a part of the folder, for a selection. */
-  async function between(first: number, last: number): Promise<Entry[]> {
+  /** Returns the entries in an inclusive index range, fetching them if necessary. */
+  async function getRange(first: number, last: number): Promise<Entry[]> {
     const found: Entry[] = [];
-    for (let page = Math.floor(first / pageLength); page * pageLength <= last; page++) {
+    for (let page = Math.floor(first / PAGE_SIZE); page * PAGE_SIZE <= last; page++) {
       const items = pages().get(page) ?? (await request(page)).items;
       found.push(
-        ...items.filter((_, at) => at + page * pageLength >= first && at + page * pageLength <= last),
+        ...items.filter((_, index) => index + page * PAGE_SIZE >= first && index + page * PAGE_SIZE <= last),
       );
     }
     return found;
   }
 
-  /** Returns the place of an entry among those that are loaded. */
-  function placeOf(id: string): number | undefined {
+  /** Returns the index of an entry, if it is loaded. */
+  function indexOf(id: string): number | undefined {
     for (const [page, items] of pages()) {
-      const at = items.findIndex((item) => item.id === id);
-      if (at >= 0) return page * pageLength + at;
+      const index = items.findIndex((item) => item.id === id);
+      if (index >= 0) return page * PAGE_SIZE + index;
     }
     return undefined;
   }
 
   return {
-    address,
+    params,
     total,
     problem,
-    fresh,
+    recentChanges,
     reload,
-    between,
-    placeOf,
-    /** Changes when other entries are loaded. */
+    getRange,
+    indexOf,
+    /** The loaded pages by number. This signal changes whenever entries load. */
     pages,
-    /** Returns an entry, or `undefined` until it is loaded. */
-    row: (index: number) => pages().get(Math.floor(index / pageLength))?.[index % pageLength],
-    /** Loads what is visible. */
-    look(first: number, last: number) {
-      looked = { first, last };
+    /** Returns the entry at an index, or `undefined` until it has loaded. */
+    row: (index: number) => pages().get(Math.floor(index / PAGE_SIZE))?.[index % PAGE_SIZE],
+    /** Records which rows are visible, and loads any that are missing. */
+    setVisibleRange(first: number, last: number) {
+      visibleRange = { first, last };
       loadMissing();
     },
   };

@@ -1,148 +1,158 @@
-// The keys of a list of files. `?` shows them all.
+// Keyboard handling for a file list. `?` shows all shortcuts.
 
 import { createEffect, on, onCleanup } from "solid-js";
-import { go, toFolder } from "../address";
+import { navigate, folderUrl } from "../router";
 import type { Entry } from "../api/types";
-import { toggleDetails } from "../details/shown";
-import { projectCalled } from "../frame/projects";
-import { attempt, say } from "../parts/messages";
-import type { RowsView } from "../parts/rows";
-import { shortcutOf } from "../parts/shortcuts";
+import { toggleDetails } from "../details/visibility";
+import { findProject } from "../layout/projects";
+import { attempt, showHint } from "../components/toasts";
+import type { ListHandle } from "../components/virtual-list";
+import { shortcutOf } from "../components/shortcuts";
 import { handleClipboard } from "./clipboard";
 import type { Commands } from "./commands";
-import type { Folder, FolderAddress } from "./folder";
+import type { Folder, FolderParams } from "./folder";
 import { parentOf } from "./paths";
 import type { Selection } from "./selection";
 
-interface KeyTargets {
+interface KeyboardContext {
   folder: Folder;
   selection: Selection;
   commands: Commands;
   open: (entry: Entry) => void;
-  view: () => RowsView | undefined;
-  /** Shows the folder in another form, if there is one. */
+  listHandle: () => ListHandle | undefined;
+  /** Switches between list and gallery, if the page has both. */
   toggleView?: () => void;
 }
 
-const list = () => document.querySelector<HTMLElement>(".list, .wall");
+const list = () => document.querySelector<HTMLElement>(".list, .gallery");
 
 /**
- * Returns the handler for keys while the list has the focus. Keys that need no entry work on the whole page,
- * also in an empty folder.
+ * Returns the key handler for the focused list. Shortcuts that need no entry work anywhere on the page, even
+ * in an empty folder.
  */
-export function createKeys({ folder, selection, commands, open, view, toggleView }: KeyTargets) {
+export function createListKeyboard({
+  folder,
+  selection,
+  commands,
+  open,
+  listHandle,
+  toggleView,
+}: KeyboardContext) {
   const active = () => folder.row(selection.active());
   /** The active entry, unless there is a selection to act on. */
-  const alone = () => (selection.picked().size > 0 ? undefined : active());
-  /** The beginning of a name, while one is typed after `'`. */
-  let sought: string | undefined;
-  let isInUse = false;
+  const activeIfNoSelection = () => (selection.selected().size > 0 ? undefined : active());
+  /** The name prefix typed after `'`, while type-ahead is active. */
+  let typeahead: string | undefined;
+  let isUsingKeyboard = false;
 
   function move(event: KeyboardEvent, to: number) {
     const index = Math.max(0, Math.min(to, (folder.total() ?? 1) - 1));
-    view()?.show(index);
-    if (event.shiftKey) void selection.extend(index);
-    else selection.only(index, !event.ctrlKey);
+    listHandle()?.scrollToIndex(index);
+    if (event.shiftKey) void selection.extendTo(index);
+    else selection.selectOnly(index, !event.ctrlKey);
   }
 
-  function moves(key: string): number | undefined {
-    const at = selection.active();
-    const page = view()?.fitting() ?? 10;
+  function targetIndex(key: string): number | undefined {
+    const current = selection.active();
+    const page = listHandle()?.pageSize() ?? 10;
     const total = folder.total() ?? 0;
     const targets: Record<string, number> = {
-      ArrowDown: at + 1,
-      ArrowUp: at - 1,
-      PageDown: at + page,
-      PageUp: at - page,
+      ArrowDown: current + 1,
+      ArrowUp: current - 1,
+      PageDown: current + page,
+      PageUp: current - page,
       Home: 0,
       End: total - 1,
     };
     return targets[key];
   }
 
-  function seek(start: string | undefined) {
-    if (start === undefined && sought === undefined) return;
-    sought = start;
-    say(start === undefined ? undefined : `${start}…`);
-    if (!start) return;
+  function setTypeahead(prefix: string | undefined) {
+    if (prefix === undefined && typeahead === undefined) return;
+    typeahead = prefix;
+    showHint(prefix === undefined ? undefined : `${prefix}…`);
+    if (!prefix) return;
     attempt(async () => {
-      const index = await (await import("./jump")).placeStarting(folder, start);
-      if (index === undefined || (sought ?? start) !== start) return;
-      view()?.show(index);
-      selection.only(index);
+      const index = await (await import("./typeahead")).findIndexByPrefix(folder, prefix);
+      if (index === undefined || (typeahead ?? prefix) !== prefix) return;
+      listHandle()?.scrollToIndex(index);
+      selection.selectOnly(index);
     });
   }
 
-  const change = (command: () => void) => () => commands.canWrite() && command();
-  const ofPage: Record<string, () => void> = {
-    Backspace: () => up(folder.address()),
-    Escape: selection.none,
-    "Ctrl a": () => void selection.all(),
-    "'": () => (list()?.focus(), seek("")),
-    h: commands.lookBack,
+  const ifWritable = (command: () => void) => () => commands.canWrite() && command();
+  const pageShortcuts: Record<string, () => void> = {
+    Backspace: () => goToParent(folder.params()),
+    Escape: selection.clear,
+    "Ctrl a": () => void selection.selectAll(),
+    "'": () => (list()?.focus(), setTypeahead("")),
+    h: commands.openHistory,
     i: toggleDetails,
-    n: change(commands.newFolder),
-    s: change(() => commands.share(selection.entries()[0])),
-    u: change(commands.addFiles),
+    n: ifWritable(commands.newFolder),
+    s: ifWritable(() => commands.share(selection.entries()[0])),
+    u: ifWritable(commands.addFiles),
     v: () => (toggleView?.(), keepFocus()),
   };
-  const ofList: Record<string, () => void> = {
-    ...ofPage,
+  const listShortcuts: Record<string, () => void> = {
+    ...pageShortcuts,
     Enter: () => active() && open(active()!),
     " ": () => active()?.type === "file" && open(active()!),
     "Ctrl  ": () => selection.toggle(selection.active()),
-    Delete: change(() => commands.remove(alone())),
-    F2: change(() => active() && commands.rename(active()!)),
-    m: change(() => commands.place("rename", alone())),
+    Delete: ifWritable(() => commands.remove(activeIfNoSelection())),
+    F2: ifWritable(() => active() && commands.rename(active()!)),
+    m: ifWritable(() => commands.moveOrCopy("rename", activeIfNoSelection())),
   };
 
   function onListKey(event: KeyboardEvent) {
-    const to = moves(event.key);
-    const command = ofList[shortcutOf(event)];
-    isInUse = true;
-    if (sought !== undefined && event.key === "Shift") return;
-    const isTyped = sought !== undefined && event.key.length === 1 && !event.ctrlKey && !event.metaKey;
-    seek(isTyped ? sought + event.key : undefined);
+    const to = targetIndex(event.key);
+    const command = listShortcuts[shortcutOf(event)];
+    isUsingKeyboard = true;
+    if (typeahead !== undefined && event.key === "Shift") return;
+    const isTypeahead = typeahead !== undefined && event.key.length === 1 && !event.ctrlKey && !event.metaKey;
+    setTypeahead(isTypeahead ? typeahead + event.key : undefined);
     if (to !== undefined) move(event, to);
-    else if (event.key === "ContextMenu" || (event.key === "F10" && event.shiftKey)) openMenuOfActive();
-    else if (command && !isTyped) command();
-    else if (!isTyped) return;
+    else if (event.key === "ContextMenu" || (event.key === "F10" && event.shiftKey)) openActiveRowMenu();
+    else if (command && !isTypeahead) command();
+    else if (!isTypeahead) return;
     event.preventDefault();
     event.stopPropagation();
   }
 
   function onPageKey(event: KeyboardEvent) {
     const key = shortcutOf(event);
-    const to = moves(key);
+    const to = targetIndex(key);
     if (to !== undefined && list()) {
       list()!.focus();
       move(event, key.startsWith("Arrow") ? selection.active() : to);
-    } else if (ofPage[key]) ofPage[key]();
+    } else if (pageShortcuts[key]) pageShortcuts[key]();
     else return;
-    isInUse = true;
+    isUsingKeyboard = true;
     event.preventDefault();
   }
 
-  /** The list of another folder is another element, and the focus would be lost with the last one. */
+  /** Each folder gets a new list element, so focus would be lost when the old one is removed. */
   function keepFocus() {
-    queueMicrotask(() => isInUse && document.activeElement === document.body && list()?.focus());
+    queueMicrotask(() => isUsingKeyboard && document.activeElement === document.body && list()?.focus());
   }
 
-  const stop = new AbortController();
-  addEventListener("keydown", onPageKey, stop);
-  addEventListener("pointerdown", () => (seek(undefined), (isInUse = false)), stop);
-  onCleanup(() => stop.abort());
+  const controller = new AbortController();
+  addEventListener("keydown", onPageKey, controller);
+  addEventListener("pointerdown", () => (setTypeahead(undefined), (isUsingKeyboard = false)), controller);
+  onCleanup(() => controller.abort());
   createEffect(on(folder.total, keepFocus));
-  handleClipboard({ folder, selection, commands }, stop.signal);
+  handleClipboard({ folder, selection, commands }, controller.signal);
   return onListKey;
 }
 
-/** The browser would open the menu of the whole list, which has the focus. */
-function openMenuOfActive() {
+/**
+ * Opens the active row's context menu. The browser would send the event to the list instead, because the list
+ * has focus.
+ */
+function openActiveRowMenu() {
   const row = document.getElementById(list()!.getAttribute("aria-activedescendant")!);
   row?.dispatchEvent(new MouseEvent("contextmenu", { bubbles: true, cancelable: true }));
 }
 
-function up({ project, path, at }: FolderAddress) {
-  if (path) go(toFolder(projectCalled(project)?.name ?? project, parentOf(path), at));
+function goToParent({ project, path, at }: FolderParams) {
+  if (path) navigate(folderUrl(findProject(project)?.name ?? project, parentOf(path), at));
 }

@@ -1,56 +1,40 @@
-// The entries of a folder as rows. One tab stop, moved through by keys.
-// Source: W3C ARIA Authoring Practices, grid pattern.
+// A folder's entries as rows. The list is a single tab stop with arrow key navigation, following the grid
+// pattern of the W3C ARIA Authoring Practices.
 
-import { Show, createEffect, createMemo, on, type JSX } from "solid-js";
-import { goWith } from "../address";
-import { Icon } from "../parts/icon";
-import { Rows, type RowsView } from "../parts/rows";
-import { words } from "../words";
+import { Show, createEffect, createMemo, on, untrack, type JSX } from "solid-js";
+import { isPhone } from "../components/screen";
+import { updateQuery } from "../router";
+import { Icon } from "../components/icon";
+import { VirtualList, type ListHandle } from "../components/virtual-list";
+import { coreTexts } from "../i18n";
 import type { Folder, SortKey } from "./folder";
 import { Row, type RowList } from "./row";
-import { isElsewhere } from "./where";
+import { hasDeviceLocation } from "./location-cell";
 
-const texts = words({
-  en: {
-    files: "Files",
-    name: "Name",
-    where: "Where",
-    changed: "Changed",
-    size: "Size",
-    all: "Select all",
-    compared: "Compared with now",
-  },
-  de: {
-    files: "Dateien",
-    name: "Name",
-    where: "Wo",
-    changed: "Geändert",
-    size: "Größe",
-    all: "Alle auswählen",
-    compared: "Verglichen mit jetzt",
-  },
-});
+const texts = () => coreTexts().files.list;
 
-const rowHeights = { desk: 40, phone: 58 };
-const phone = matchMedia("(max-width: 700px)");
+const ROW_HEIGHTS = { desktop: 40, phone: 58 };
 
-interface ListProps extends RowList {
+interface FileListProps extends RowList {
   total: number;
-  view: (view: RowsView) => void;
+  onHandle: (handle: ListHandle) => void;
   onKeyDown: (event: KeyboardEvent) => void;
 }
 
-export function List(props: ListProps) {
-  let rows: RowsView | undefined;
-  const notePlace = keepPlace(props.folder, () => rows);
-  const isAll = () => props.selection.picked().size === props.total && props.total > 0;
-  const hasPlaces = () => [...props.folder.pages().values()].some((page) => page.some(isElsewhere));
-  const toggleAll = () => (isAll() ? props.selection.none() : void props.selection.all());
+export function FileList(props: FileListProps) {
+  let rows: ListHandle | undefined;
+  const updateAnchor = anchorScroll(
+    untrack(() => props.folder),
+    () => rows,
+  );
+  const isAllSelected = () => props.selection.selected().size === props.total && props.total > 0;
+  const hasLocations = () => [...props.folder.pages().values()].some((page) => page.some(hasDeviceLocation));
+  const toggleAll = () => (isAllSelected() ? props.selection.clear() : void props.selection.selectAll());
 
   return (
     <div
       class="list"
-      classList={{ picking: props.selection.picked().size > 0 }}
+      classList={{ selecting: props.selection.selected().size > 0 }}
       role="grid"
       tabindex="0"
       aria-label={texts().files}
@@ -59,13 +43,13 @@ export function List(props: ListProps) {
       aria-activedescendant={`row-${props.selection.active()}`}
       onKeyDown={(event) => props.onKeyDown(event)}
     >
-      <div class="line heads" role="row" aria-rowindex={1}>
+      <div class="file-row column-headers" role="row" aria-rowindex={1}>
         <span role="columnheader">
           <button
             class="check"
-            classList={{ on: isAll() }}
+            classList={{ on: isAllSelected() }}
             role="checkbox"
-            aria-checked={isAll()}
+            aria-checked={isAllSelected()}
             aria-label={texts().all}
             tabindex="-1"
             onClick={toggleAll}
@@ -74,42 +58,42 @@ export function List(props: ListProps) {
           </button>
         </span>
         <span role="presentation" />
-        <Heading folder={props.folder} key="name">
+        <ColumnHeader folder={props.folder} key="name">
           {texts().name}
-        </Heading>
+        </ColumnHeader>
         <span role="columnheader">
           <Show
-            when={props.folder.address().at}
-            fallback={<span classList={{ spoken: !hasPlaces() }}>{texts().where}</span>}
+            when={props.folder.params().at}
+            fallback={<span classList={{ "sr-only": !hasLocations() }}>{texts().location}</span>}
           >
             {texts().compared}
           </Show>
         </span>
-        <Heading folder={props.folder} key="modified_at" isNumber>
+        <ColumnHeader folder={props.folder} key="modified_at" isNumber>
           {texts().changed}
-        </Heading>
-        <Heading folder={props.folder} key="size" isNumber>
+        </ColumnHeader>
+        <ColumnHeader folder={props.folder} key="size" isNumber>
           {texts().size}
-        </Heading>
+        </ColumnHeader>
       </div>
-      <Rows
+      <VirtualList
         total={props.total}
-        height={phone.matches ? rowHeights.phone : rowHeights.desk}
-        onLook={(first, last) => {
-          props.folder.look(first, last);
-          notePlace();
+        rowHeight={isPhone() ? ROW_HEIGHTS.phone : ROW_HEIGHTS.desktop}
+        onRangeChange={(first, last) => {
+          props.folder.setVisibleRange(first, last);
+          updateAnchor();
         }}
-        ref={(view) => props.view((rows = view))}
+        ref={(handle) => props.onHandle((rows = handle))}
       >
         {(index) => <Row list={props} index={index} />}
-      </Rows>
+      </VirtualList>
     </div>
   );
 }
 
-function Heading(props: { folder: Folder; key: SortKey; isNumber?: boolean; children: JSX.Element }) {
-  const sorted = () => (props.folder.address().sort === props.key ? props.folder.address().order : undefined);
-  // Most look for the newest and the largest first.
+function ColumnHeader(props: { folder: Folder; key: SortKey; isNumber?: boolean; children: JSX.Element }) {
+  const sorted = () => (props.folder.params().sort === props.key ? props.folder.params().order : undefined);
+  // Most people want the newest or largest files first.
   const first = () => (props.key === "name" ? "asc" : "desc");
   const next = () => (sorted() === undefined ? first() : sorted() === "asc" ? "desc" : "asc");
   return (
@@ -118,7 +102,10 @@ function Heading(props: { folder: Folder; key: SortKey; isNumber?: boolean; chil
       classList={{ num: props.isNumber }}
       aria-sort={sorted() && (sorted() === "asc" ? "ascending" : "descending")}
     >
-      <button tabindex="-1" onClick={() => goWith({ sort: props.key, order: next() }, { replace: true })}>
+      <button
+        tabindex="-1"
+        onClick={() => updateQuery({ sort: props.key, order: next() }, { replace: true })}
+      >
         {props.children}
         <Show when={sorted()}>
           <Icon name={sorted() === "asc" ? "down" : "up"} small />
@@ -129,22 +116,23 @@ function Heading(props: { folder: Folder; key: SortKey; isNumber?: boolean; chil
 }
 
 /**
- * Keeps what is visible where it is when others add or remove entries above it. Returns a function that notes
- * what is visible.
+ * Keeps the visible rows in place when others add or remove entries above them. Returns a function that
+ * records the current anchor row.
  */
-function keepPlace(folder: Folder, view: () => RowsView | undefined): () => void {
-  let seen: { id: string; index: number } | undefined;
-  const note = () => {
-    const now = seen && folder.placeOf(seen.id);
-    if (seen && now !== undefined && now !== seen.index) view()?.shift(now - seen.index);
-    const index = view()?.first() ?? 0;
+function anchorScroll(folder: Folder, handle: () => ListHandle | undefined): () => void {
+  let anchor: { id: string; index: number } | undefined;
+  const update = () => {
+    const newIndex = anchor && folder.indexOf(anchor.id);
+    if (anchor && newIndex !== undefined && newIndex !== anchor.index)
+      handle()?.scrollByRows(newIndex - anchor.index);
+    const index = handle()?.firstVisible() ?? 0;
     const entry = folder.row(index);
-    // At the top, people want to see what is new.
-    seen = index > 0 && entry ? { id: entry.id, index } : undefined;
+    // Do not anchor at the top, where people want to see new entries.
+    anchor = index > 0 && entry ? { id: entry.id, index } : undefined;
   };
-  // Another order begins at the top.
-  const order = createMemo(() => folder.address().sort + folder.address().order);
-  createEffect(on(order, () => view()?.show(0), { defer: true }));
-  createEffect(on(folder.pages, note));
-  return note;
+  // Changing the sort order scrolls to the top.
+  const order = createMemo(() => folder.params().sort + folder.params().order);
+  createEffect(on(order, () => handle()?.scrollToIndex(0), { defer: true }));
+  createEffect(on(folder.pages, update));
+  return update;
 }

@@ -1,40 +1,30 @@
-// Where a file is besides the server: on the device that has to be on for it, or on those that keep it.
+// Shows which devices have a file: the host device that must be online to read it, and devices that pin it.
 
 import { For, Show } from "solid-js";
 import type { Entry } from "../api/types";
-import { when } from "../format";
-import { Icon } from "../parts/icon";
-import { words } from "../words";
+import { formatRelativeTime } from "../format";
+import { Icon } from "../components/icon";
+import { coreTexts } from "../i18n";
 
-const texts = words({
-  en: {
-    kept: (device: string) => `Set to always keep on ${device}`,
-    on: (device: string) => `On ${device}`,
-    seen: (time: string) => `, last seen ${time}`,
-  },
-  de: {
-    kept: (device) => `Soll immer auf ${device} bleiben`,
-    on: (device) => `Auf ${device}`,
-    seen: (time) => `, zuletzt da: ${time}`,
-  },
-});
+const texts = () => coreTexts().files.location;
 
-/** Names the device that has to be on for a file which the server lacks. */
-export function holder({ residency, held_by }: Entry): string | undefined {
+/** Names the device that must be online to read a file that the server does not have. */
+export function hostDeviceText({ residency, held_by }: Entry): string | undefined {
   const device = held_by.find(({ online }) => online) ?? held_by[0];
   if (!device || residency === "available") return undefined;
-  const seen = !device.online && device.last_seen_at ? texts().seen(when(device.last_seen_at)) : "";
-  return texts().on(device.name) + seen;
+  const lastSeenText =
+    !device.online && device.last_seen_at ? texts().seen(formatRelativeTime(device.last_seen_at)) : "";
+  return texts().on(device.name) + lastSeenText;
 }
 
-/** Returns true if `Where` has something to show. */
-export function isElsewhere(entry: Entry): boolean {
-  return Boolean(entry.on_devices?.length || holder(entry));
+/** Returns true if `LocationCell` has anything to show. */
+export function hasDeviceLocation(entry: Entry): boolean {
+  return Boolean(entry.on_devices?.length || hostDeviceText(entry));
 }
 
-export function Where(props: { entry: Entry; isPast: boolean }) {
+export function LocationCell(props: { entry: Entry; isPast: boolean }) {
   return (
-    <span class="where dim desk" role="gridcell">
+    <span class="location muted desktop-only" role="gridcell">
       <For each={props.isPast ? [] : props.entry.on_devices}>
         {({ name }) => (
           <span title={texts().kept(name)}>
@@ -42,11 +32,11 @@ export function Where(props: { entry: Entry; isPast: boolean }) {
           </span>
         )}
       </For>
-      <Show when={holder(props.entry)}>
+      <Show when={hostDeviceText(props.entry)}>
         {(text) => (
           <>
             <Icon name="screen" small />
-            <small class="clip" title={text()}>
+            <small class="truncate" title={text()}>
               {text()}
             </small>
           </>

@@ -1,25 +1,25 @@
-// A finger that rests on an entry selects it. iPhones have no event for that, and Android asks for a menu.
+// Selects an entry by long press. iOS has no event for this, and Android fires `contextmenu`.
 
-const pressMs = 450;
+const LONG_PRESS_MS = 450;
 
-/** Runs `select` if the finger of a `pointerdown` event stays. The press then does nothing else. */
+/** Calls `select` if the touch that fired `pointerdown` is held, and suppresses the press's other effects. */
 export function onLongPress(down: PointerEvent, select: () => void) {
   if (down.pointerType !== "touch" || (down.target as Element).closest("button, input")) return;
-  const stop = new AbortController();
-  const options = { capture: true, signal: stop.signal };
-  const timer = setTimeout(hold, pressMs);
+  const controller = new AbortController();
+  const options = { capture: true, signal: controller.signal };
+  const timer = setTimeout(hold, LONG_PRESS_MS);
 
   function hold() {
     clearTimeout(timer);
     select();
-    addEventListener("click", (click) => (swallow(click), stop.abort()), options);
+    addEventListener("click", (click) => (swallow(click), controller.abort()), options);
   }
 
   addEventListener("contextmenu", (menu) => (swallow(menu), hold()), options);
   // Scrolling cancels the pointer.
   for (const end of ["pointerup", "pointercancel"]) addEventListener(end, () => clearTimeout(timer), options);
   for (const next of ["pointerdown", "keydown"])
-    addEventListener(next, () => (clearTimeout(timer), stop.abort()), options);
+    addEventListener(next, () => (clearTimeout(timer), controller.abort()), options);
 }
 
 function swallow(event: Event) {

@@ -1,15 +1,15 @@
-// The order by name that people expect: folders first, `a` beside `A`, and 2 before 10. The server sorts by
-// bytes, which is why it can begin anywhere in a million names. So only small folders are arranged.
+// Natural sort order: folders first, `a` next to `A`, and 2 before 10. The server sorts by bytes, which lets
+// it start anywhere among a million names, so only small folders are sorted this way.
 
 import type { Entry } from "../api/types";
 
-/** The most entries of a folder that is loaded as a whole. */
-export const arrangedMax = 500;
+/** The largest folder that is loaded in full. */
+export const MAX_NATURAL_SORT_ENTRIES = 500;
 
 const { compare } = new Intl.Collator(undefined, { numeric: true });
 
-export function arranged(entries: Entry[], order: "asc" | "desc"): Entry[] {
+export function naturalSort(entries: Entry[], order: "asc" | "desc"): Entry[] {
   const rank = (entry: Entry) => (entry.type === "folder" ? 0 : 1);
   const sign = order === "asc" ? 1 : -1;
-  return entries.toSorted((one, other) => rank(one) - rank(other) || sign * compare(one.name, other.name));
+  return entries.toSorted((a, b) => rank(a) - rank(b) || sign * compare(a.name, b.name));
 }

@@ -1,46 +1,43 @@
 import { createSignal } from "solid-js";
-import { Dialog } from "../parts/dialog";
-import { Field } from "../parts/field";
-import { words } from "../words";
-import { makeFolder } from "./changes";
+import { Dialog } from "../components/dialog";
+import { Field } from "../components/field";
+import { coreTexts } from "../i18n";
+import { createFolderAt } from "./changes";
 
-const texts = words({
-  en: { title: "New folder", name: "Name", make: "Make folder" },
-  de: { title: "Neuer Ordner", name: "Name", make: "Ordner anlegen" },
-});
+const texts = () => coreTexts().files.newFolder;
 
 interface NewFolderProps {
   folder: { project: string; path: string };
-  /** Learns the path of the new folder. */
-  onMade?: (path: string) => void;
+  /** Called with the path of the new folder. */
+  onCreated?: (path: string) => void;
   onClose: () => void;
 }
 
-/** Asks for the name of a new folder, and says in place what is wrong with it. */
-export function NewFolder(props: NewFolderProps) {
-  const [why, setWhy] = createSignal("");
+/** Prompts for the name of a new folder, and shows errors inline. */
+export function NewFolderDialog(props: NewFolderProps) {
+  const [errorText, setErrorText] = createSignal("");
 
-  async function send(event: SubmitEvent) {
+  async function submit(event: SubmitEvent) {
     event.preventDefault();
     const name = String(new FormData(event.target as HTMLFormElement).get("name")).trim();
     try {
-      const path = await makeFolder(props.folder.project, props.folder.path, name);
-      props.onMade?.(path);
+      const path = await createFolderAt(props.folder.project, props.folder.path, name);
+      props.onCreated?.(path);
       props.onClose();
     } catch (error) {
-      setWhy((error as Error).message);
+      setErrorText((error as Error).message);
     }
   }
 
   return (
     <Dialog title={texts().title} onClose={props.onClose}>
-      <form class="stack" onSubmit={send}>
+      <form class="stack" onSubmit={submit}>
         <Field label={texts().name} name="name" required autofocus autocomplete="off" />
-        <p class="bad small" role="alert" hidden={!why()}>
-          {why()}
+        <p class="danger small" role="alert" hidden={!errorText()}>
+          {errorText()}
         </p>
         <div class="row end">
-          <button class="btn cta">{texts().make}</button>
+          <button class="btn cta">{texts().create}</button>
         </div>
       </form>
     </Dialog>

@@ -1,4 +1,4 @@
-// Paths in a project, such as `Photos/beach.jpg`. That of the project itself is empty.
+// Helpers for paths within a project, such as `Photos/beach.jpg`. The project root is the empty path.
 
 /** Returns the folder that contains a path. */
 export function parentOf(path: string): string {
@@ -9,36 +9,37 @@ export function nameOf(path: string): string {
   return path.slice(path.lastIndexOf("/") + 1);
 }
 
-/** Returns the path of a name in a folder. */
-export function inFolder(folder: string, name: string): string {
+/** Joins a folder path and a name. */
+export function joinPath(folder: string, name: string): string {
   return folder ? `${folder}/${name}` : name;
 }
 
-/** Returns the length of a name without its extension, for a field in which only that is selected. */
+/** Returns the length of a name without its extension, so that an input can select just that part. */
 export function stemLength(name: string): number {
   const dot = name.lastIndexOf(".");
   return dot > 0 ? dot : name.length;
 }
 
-/** Returns the id of an entry in its project. Lists of several projects add the project to it. */
-export function ownId(entry: { id: string }): string {
+/** Returns an entry's ID within its project, without the prefix that multi-project lists add. */
+export function localId(entry: { id: string }): string {
   return entry.id.slice(entry.id.indexOf(":") + 1);
 }
 
-/** Returns the project of an entry: its own, in a list of several projects, or that of the page. */
-export function projectOf(entry: { project?: string }, shown: string): string {
-  return entry.project ?? shown;
+/** Returns an entry's project. Only entries in multi-project lists carry their own. */
+export function projectOf(entry: { project?: string }, currentProject: string): string {
+  return entry.project ?? currentProject;
 }
 
 /**
- * Returns a name in which people see each character. Others would hide a part of it, or turn it around: `exe`
- * at its end could seem to be in its middle.
+ * Makes every character in a name visible. Control and bidi characters could otherwise hide or reverse part
+ * of it, so that a trailing `exe` appears to be in the middle.
  */
-export function visible(name: string): string {
-  return pictured(name).replace(/[\u2028-\u202e\u2066-\u2069]/g, "\ufffd");
+export function displayName(name: string): string {
+  return escapeControlChars(name).replace(/[\u2028-\u202e\u2066-\u2069]/g, "\ufffd");
 }
 
-/** Returns a name with pictures in place of control characters, such as `␊` for a line feed. */
-export function pictured(name: string): string {
+/** Replaces control characters with their symbols, such as `␊` for a line feed. */
+export function escapeControlChars(name: string): string {
+  // oxlint-disable-next-line no-control-regex -- control characters are what this replaces
   return name.replace(/[\0-\x1f]/g, (control) => String.fromCharCode(control.charCodeAt(0) + 0x2400));
 }

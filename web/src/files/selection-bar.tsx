@@ -1,39 +1,21 @@
-// The commands for the selected files, above the list.
+// The toolbar for the selected files, above the list.
 
 import { Show } from "solid-js";
-import { number } from "../format";
-import { Icon } from "../parts/icon";
-import { openMenu } from "../parts/menu";
-import { words } from "../words";
+import { Icon } from "../components/icon";
+import { openMenu } from "../components/menu";
+import { coreTexts } from "../i18n";
 import type { Commands } from "./commands";
 import type { Selection } from "./selection";
 
-const texts = words({
-  en: {
-    selected: (n: number) => `${number(n)} selected`,
-    download: "Download",
-    move: "Move",
-    remove: "Delete",
-    more: "More",
-    none: "Select none",
-  },
-  de: {
-    selected: (n) => `${number(n)} ausgewählt`,
-    download: "Herunterladen",
-    move: "Verschieben",
-    remove: "Löschen",
-    more: "Mehr",
-    none: "Auswahl aufheben",
-  },
-});
+const texts = () => coreTexts().files.selectionBar;
 
-export function PickedBar(props: { selection: Selection; commands: Commands }) {
-  const count = () => props.selection.picked().size;
+export function SelectionBar(props: { selection: Selection; commands: Commands }) {
+  const count = () => props.selection.selected().size;
   return (
     <Show when={count() > 0}>
       <div
-        class="picked-bar"
-        classList={{ phone: count() === 1 }}
+        class="selection-bar"
+        classList={{ "phone-only": count() === 1 }}
         role="toolbar"
         aria-label={texts().selected(count())}
       >
@@ -42,7 +24,11 @@ export function PickedBar(props: { selection: Selection; commands: Commands }) {
           <Icon name="download" />
         </button>
         <Show when={props.commands.canWrite()}>
-          <button class="btn icon" aria-label={texts().move} onClick={() => props.commands.place("rename")}>
+          <button
+            class="btn icon"
+            aria-label={texts().move}
+            onClick={() => props.commands.moveOrCopy("rename")}
+          >
             <Icon name="move" />
           </button>
           <button class="btn icon" aria-label={texts().remove} onClick={() => props.commands.remove()}>
@@ -52,11 +38,13 @@ export function PickedBar(props: { selection: Selection; commands: Commands }) {
         <button
           class="btn icon"
           aria-label={texts().more}
-          onClick={(event) => openMenu(event, texts().more, props.commands.of(props.selection.entries()[0]!))}
+          onClick={(event) =>
+            openMenu(event, texts().more, props.commands.forEntry(props.selection.entries()[0]!))
+          }
         >
           <Icon name="more" />
         </button>
-        <button class="btn icon" aria-label={texts().none} onClick={props.selection.none}>
+        <button class="btn icon" aria-label={texts().none} onClick={() => props.selection.clear()}>
           <Icon name="close" />
         </button>
       </div>

@@ -1,45 +1,45 @@
-// Small pictures of files, as the server makes them.
+// Thumbnails, which the server generates.
 
 import { Show, createEffect, createSignal, on } from "solid-js";
-import { contentAddress } from "../api/call";
+import { contentUrl } from "../api/client";
 import type { Entry } from "../api/types";
-import { Icon } from "../parts/icon";
-import type { FolderAddress } from "./folder";
+import { Icon } from "../components/icon";
+import type { FolderParams } from "./folder";
 import { iconOf } from "./kinds";
 import { projectOf } from "./paths";
 
-/** What the server can decode; all after GIF only if a program for it is installed there. */
-const decoded = /^image\/(jpeg|png|webp|gif|avif|hei[cf])$|^video|^audio|\/pdf$/;
+/** The types the server can decode. Those after GIF need an external tool installed on the server. */
+const THUMBNAIL_TYPES = /^image\/(jpeg|png|webp|gif|avif|hei[cf])$|^video|^audio|\/pdf$/;
 
 interface ThumbnailProps {
-  /** The folder that has the file. */
-  folder: FolderAddress;
+  /** The folder that contains the file. */
+  folder: FolderParams;
   entry: Entry;
   /** The longest side in pixels. */
-  edge: 64 | 256 | 1024;
-  /** Learns the size of the picture. */
-  onShown?: (picture: HTMLImageElement) => void;
+  size: 64 | 256 | 1024;
+  /** Called with the loaded image, for example to read its dimensions. */
+  onLoad?: (image: HTMLImageElement) => void;
 }
 
 export function hasThumbnail(entry: Entry): boolean {
-  return entry.type === "file" && decoded.test(entry.mime_type ?? "");
+  return entry.type === "file" && THUMBNAIL_TYPES.test(entry.mime_type ?? "");
 }
 
-/** Returns the address of a thumbnail. It changes with the content, so browsers keep what it leads to. */
-export function thumbnailAddress({ folder, entry, edge }: ThumbnailProps): string {
-  // The hash would name it, too, but is known later.
+/** Returns the URL of a thumbnail. The URL changes with the content, so browsers can cache it. */
+export function thumbnailUrl({ folder, entry, size }: ThumbnailProps): string {
+  // Use the version rather than the hash, because the server may not have computed the hash yet.
   const content = `${entry.id}.${entry.version}`;
-  return contentAddress(projectOf(entry, folder.project), entry.path, {
-    thumb: edge,
+  return contentUrl(projectOf(entry, folder.project), entry.path, {
+    thumb: `${size}`,
     v: content,
     at: folder.at,
   });
 }
 
-/** Shows a file as a small picture, or as its icon if it has none. */
+/** Shows a file's thumbnail, or its icon if it has none. */
 export function Thumbnail(props: ThumbnailProps) {
   const [isMissing, setMissing] = createSignal(false);
-  const source = () => thumbnailAddress(props);
+  const source = () => thumbnailUrl(props);
   createEffect(on(source, () => setMissing(false)));
   return (
     <Show when={hasThumbnail(props.entry) && !isMissing()} fallback={<Icon {...iconOf(props.entry)} />}>
@@ -48,7 +48,7 @@ export function Thumbnail(props: ThumbnailProps) {
         src={source()}
         alt=""
         draggable={false}
-        onLoad={(event) => props.onShown?.(event.currentTarget)}
+        onLoad={(event) => props.onLoad?.(event.currentTarget)}
         onError={() => setMissing(true)}
       />
     </Show>

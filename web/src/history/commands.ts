@@ -1,46 +1,49 @@
-// What can be done with an entry of the past. Nothing changes it.
+// The commands for an entry in a snapshot, which is read-only.
 
-import { contentAddress } from "../api/call";
+import { contentUrl } from "../api/client";
 import type { Entry } from "../api/types";
 import { createCommands, type Commands } from "../files/commands";
 import type { Selection } from "../files/selection";
-import type { Command } from "../parts/menu";
-import { attempt } from "../parts/messages";
-import { words } from "../words";
-import type { PastFolder } from "./past-folder";
-import { bringBack } from "./restore-buttons";
+import type { Command } from "../components/menu";
+import { attempt } from "../components/toasts";
+import { featureTexts } from "../i18n";
+import type { Snapshot } from "./snapshot";
+import { confirmAndRestore } from "./restore-buttons";
 
-const texts = words({
-  en: { open: "Open", download: "Download", restore: "Restore" },
-  de: { open: "Öffnen", download: "Herunterladen", restore: "Wiederherstellen" },
-});
+const texts = () => featureTexts().history.commands;
 
-interface PastPage {
-  folder: PastFolder;
+interface HistoryContext {
+  folder: Snapshot;
   selection: Selection;
   canRestore: () => boolean;
   open: (entry: Entry) => void;
   leave: () => void;
 }
 
-export function createPastCommands({ folder, selection, canRestore, open, leave }: PastPage): Commands {
-  const chosen = (entry?: Entry) => (entry && !selection.has(entry.id) ? [entry] : selection.entries());
+export function createHistoryCommands({
+  folder,
+  selection,
+  canRestore,
+  open,
+  leave,
+}: HistoryContext): Commands {
+  const targets = (entry?: Entry) => (entry && !selection.has(entry.id) ? [entry] : selection.entries());
 
   function download(entry?: Entry) {
-    const { project, at } = folder.address();
-    for (const one of chosen(entry).filter(({ type }) => type !== "folder")) {
+    const { project, at } = folder.params();
+    for (const file of targets(entry).filter(({ type }) => type !== "folder")) {
       const link = document.createElement("a");
-      link.href = contentAddress(project, one.path, { at });
-      link.download = one.name;
+      link.href = contentUrl(project, file.path, { at });
+      link.download = file.name;
       link.click();
     }
   }
 
-  function of(entry: Entry): Command[] {
+  function forEntry(entry: Entry): Command[] {
     function restore() {
-      const entries = chosen(entry);
-      selection.none();
-      attempt(() => bringBack(folder, entries));
+      const entries = targets(entry);
+      selection.clear();
+      attempt(() => confirmAndRestore(folder, entries));
     }
     return [
       { name: texts().open, icon: "right", key: "↵", run: () => open(entry) },
@@ -49,6 +52,6 @@ export function createPastCommands({ folder, selection, canRestore, open, leave 
     ];
   }
 
-  const present = createCommands({ folder, selection, canWrite: () => false, open, rename() {} });
-  return { ...present, of, download, lookBack: leave };
+  const baseCommands = createCommands({ folder, selection, canWrite: () => false, open, rename() {} });
+  return { ...baseCommands, forEntry, download, openHistory: leave };
 }

@@ -1,93 +1,88 @@
-// A folder as it was. Everything can be opened, downloaded and brought back, and nothing can be changed.
+// Shows a folder at a point in time. Entries can be opened, downloaded and restored, but not changed.
 
 import { Match, Show, Switch, createMemo, createResource, onCleanup } from "solid-js";
-import { address, go, goWith, toFolder } from "../address";
-import { contentAddress } from "../api/call";
+import { route, navigate, updateQuery, folderUrl } from "../router";
+import { contentUrl } from "../api/client";
 import type { Entry } from "../api/types";
-import { Crumbs, folderName } from "../files/crumbs";
+import { Breadcrumbs, folderName } from "../files/breadcrumbs";
 import type { Drag } from "../files/drag";
 import type { SortKey } from "../files/folder";
-import { createKeys } from "../files/keys";
-import { List } from "../files/list";
-import { PickedBar } from "../files/picked-bar";
+import { createListKeyboard } from "../files/keyboard";
+import { FileList } from "../files/list";
+import { SelectionBar } from "../files/selection-bar";
 import { createSelection } from "../files/selection";
-import { projectCalled } from "../frame/projects";
-import { Icon } from "../parts/icon";
-import { loaded } from "../parts/loaded";
-import { openMenu } from "../parts/menu";
-import type { RowsView } from "../parts/rows";
-import { shortcutOf } from "../parts/shortcuts";
-import { Bones, Empty, Failed } from "../parts/states";
-import { words } from "../words";
-import { difference } from "./differences";
+import { findProject } from "../layout/projects";
+import { Icon } from "../components/icon";
+import { latestValue } from "../components/latest-value";
+import { openMenu } from "../components/menu";
+import type { ListHandle } from "../components/virtual-list";
+import { shortcutOf } from "../components/shortcuts";
+import { Skeleton, EmptyState, ErrorState } from "../components/states";
+import { featureTexts } from "../i18n";
+import { describeDifference } from "./differences";
 import { loadMoments } from "./moments";
-import { createPastCommands } from "./past-commands";
-import { createPastFolder, type PastAddress } from "./past-folder";
+import { createHistoryCommands } from "./commands";
+import { createSnapshot, type SnapshotParams } from "./snapshot";
 import { RestoreButtons } from "./restore-buttons";
-import { TimeLine, neighbours } from "./time-line";
-import "./past.css";
+import { Timeline, adjacentMoments } from "./timeline";
+import "./history.css";
 
-const texts = words({
-  en: {
-    past: "In the past · nothing here can be changed",
-    now: "Back to now",
-    empty: "Nothing was here",
-  },
-  de: {
-    past: "Vergangenheit · hier lässt sich nichts ändern",
-    now: "Zurück zu jetzt",
-    empty: "Hier war nichts",
-  },
-});
+const texts = () => featureTexts().history.page;
 
-/** Nothing moves in the past. */
+/** Snapshots do not support drag and drop. */
 const noDrag: Drag = {
-  target: () => undefined,
+  targetKey: () => undefined,
   start: (event) => event.preventDefault(),
-  onto: () => ({ onDragOver() {}, onDragLeave: () => undefined, onDrop() {} }),
+  rowHandlers: () => ({ onDragOver() {}, onDragLeave: () => undefined, onDrop() {} }),
 };
 
-/** Shows another time of the folder; `undefined` is now. */
-const show = (at: string | undefined) => goWith({ at }, { replace: true });
+/** Shows the folder at another time. `undefined` means the present. */
+const goToTime = (at: string | undefined) => updateQuery({ at }, { replace: true });
 
-export default function PastPage() {
-  const name = () => address().steps[1]!;
-  const project = createMemo(() => projectCalled(name()));
-  const folder = createPastFolder(createMemo(addressShown, undefined, { equals: isSame }));
+export default function HistoryPage() {
+  const name = () => route().segments[1]!;
+  const project = createMemo(() => findProject(name()));
+  const folderParams = createMemo(paramsFromRoute, undefined, { equals: isSame });
+  const folder = createSnapshot(() => folderParams());
   const selection = createSelection(folder);
-  const place = createMemo(() => ({ id: folder.address().project, path: folder.address().path }), undefined, {
-    equals: isSame,
-  });
-  const [known] = createResource(place, ({ id, path }) => loadMoments(id, path));
+  const folderKey = createMemo(
+    () => ({ id: folder.params().project, path: folder.params().path }),
+    undefined,
+    {
+      equals: isSame,
+    },
+  );
+  const [moments] = createResource(folderKey, ({ id, path }) => loadMoments(id, path));
   const canRestore = () => project() !== undefined && project()!.role !== "viewer";
-  const leave = () => show(undefined);
-  let view: RowsView | undefined;
+  const leave = () => goToTime(undefined);
+  let listHandle: ListHandle | undefined;
 
   function open(entry: Entry) {
-    const { project, at } = folder.address();
-    if (entry.type === "folder") go(toFolder(name(), entry.path, at));
-    else window.open(contentAddress(project, entry.path, { at }), "_blank", "noopener");
+    const { project, at } = folder.params();
+    if (entry.type === "folder") navigate(folderUrl(name(), entry.path, at));
+    else window.open(contentUrl(project, entry.path, { at }), "_blank", "noopener");
   }
 
-  const commands = createPastCommands({ folder, selection, canRestore, open, leave });
-  const keys = createKeys({ folder, selection, commands, open, view: () => view });
+  const commands = createHistoryCommands({ folder, selection, canRestore, open, leave });
+  const keys = createListKeyboard({ folder, selection, commands, open, listHandle: () => listHandle });
   handleKeys({
-    Escape: () => (selection.picked().size > 0 ? selection.none() : leave()),
+    Escape: () => (selection.selected().size > 0 ? selection.clear() : leave()),
     h: leave,
-    ArrowLeft: () => show(neighbours(loaded(known), folder.address().at).earlier ?? folder.address().at),
-    ArrowRight: () => show(neighbours(loaded(known), folder.address().at).later),
+    ArrowLeft: () =>
+      goToTime(adjacentMoments(latestValue(moments), folder.params().at).earlier ?? folder.params().at),
+    ArrowRight: () => goToTime(adjacentMoments(latestValue(moments), folder.params().at).later),
   });
 
   return (
     <>
-      <header class="head">
+      <header class="page-header">
         <div class="bar">
           <div class="grow">
-            <Crumbs project={name()} folder={folder.address()} />
-            <h1 class="clip">{folderName(name(), folder.address().path)}</h1>
+            <Breadcrumbs project={name()} folder={folder.params()} />
+            <h1 class="truncate">{folderName(name(), folder.params().path)}</h1>
           </div>
           <Show when={canRestore() && folder.total()}>
-            <span class="row desk">
+            <span class="row desktop-only">
               <RestoreButtons folder={folder} selection={selection} />
             </span>
           </Show>
@@ -99,33 +94,33 @@ export default function PastPage() {
           <span class="tag past">{texts().past}</span>
         </p>
       </header>
-      <PickedBar selection={selection} commands={commands} />
-      <TimeLine at={folder.address().at} known={loaded(known)} onGo={show} />
+      <SelectionBar selection={selection} commands={commands} />
+      <Timeline at={folder.params().at} history={latestValue(moments)} onSelect={goToTime} />
       <Switch>
         <Match when={folder.problem()}>
-          {(problem) => <Failed problem={problem()} onRetry={folder.reload} />}
+          {(problem) => <ErrorState problem={problem()} onRetry={folder.reload} />}
         </Match>
         <Match when={folder.total() === undefined}>
-          <Bones />
+          <Skeleton />
         </Match>
         <Match when={folder.total() === 0}>
-          <Empty title={texts().empty} />
+          <EmptyState title={texts().empty} />
         </Match>
         <Match when={folder.total()}>
           {(total) => (
-            <div class="then">
-              <List
+            <div class="snapshot">
+              <FileList
                 folder={folder}
                 selection={selection}
                 drag={noDrag}
                 total={total()}
-                view={(rows) => (view = rows)}
+                onHandle={(rows) => (listHandle = rows)}
                 onKeyDown={keys}
                 onOpen={open}
-                onMenu={(event, entry) => openMenu(event, entry.name, commands.of(entry))}
+                onMenu={(event, entry) => openMenu(event, entry.name, commands.forEntry(entry))}
                 renaming={undefined}
                 onRename={() => {}}
-                placeOf={(entry) => difference(folder, entry)}
+                subtitleOf={(entry) => describeDifference(folder, entry)}
                 isGone={(entry) => folder.compared(entry)?.now === null}
               />
             </div>
@@ -133,7 +128,7 @@ export default function PastPage() {
         </Match>
       </Switch>
       <Show when={canRestore() && folder.total()}>
-        <div class="restore-bar phone">
+        <div class="restore-bar phone-only">
           <RestoreButtons folder={folder} selection={selection} />
         </div>
       </Show>
@@ -141,10 +136,10 @@ export default function PastPage() {
   );
 }
 
-function addressShown(): PastAddress {
-  const { steps, query } = address();
+function paramsFromRoute(): SnapshotParams {
+  const { segments: steps, query } = route();
   return {
-    project: projectCalled(steps[1]!)?.id ?? steps[1]!,
+    project: findProject(steps[1]!)?.id ?? steps[1]!,
     path: steps.slice(2).join("/"),
     sort: (query.get("sort") ?? "name") as SortKey,
     order: query.get("order") === "desc" ? "desc" : "asc",
@@ -152,9 +147,9 @@ function addressShown(): PastAddress {
   };
 }
 
-const isSame = (one: object, other: object) => JSON.stringify(one) === JSON.stringify(other);
+const isSame = (a: object, b: object) => JSON.stringify(a) === JSON.stringify(b);
 
-/** Handles keys wherever the focus is, except in fields, dialogs and menus. */
+/** Handles shortcuts wherever the focus is, except in inputs, dialogs and menus. */
 function handleKeys(keys: Record<string, () => void>) {
   const onKeyDown = (event: KeyboardEvent) => {
     const command = keys[shortcutOf(event)];
@@ -163,7 +158,7 @@ function handleKeys(keys: Record<string, () => void>) {
     event.stopPropagation();
     command();
   };
-  // Before the list, which would only give up its selection.
+  // Use the capture phase to run before the list, which would only clear its selection.
   addEventListener("keydown", onKeyDown, true);
   onCleanup(() => removeEventListener("keydown", onKeyDown, true));
 }

@@ -1,28 +1,28 @@
-// The moments at which something changed below a folder, newest first.
+// Moments are the times at which something changed under a folder, newest first.
 
-import { go, toFolder } from "../address";
-import { call, ofProject } from "../api/call";
+import { navigate, folderUrl } from "../router";
+import { api } from "../api/client";
 import type { FolderMoments, Moment } from "../api/types";
-import { projectCalled } from "../frame/projects";
-import { findNow } from "./compare";
+import { findProject } from "../layout/projects";
+import { lookUpCurrent } from "./compare";
 
-/** Loads the moments of a folder. If it is gone, those of the last folder above it that is there. */
+/** Loads a folder's moments. If the folder is gone, loads those of its nearest existing ancestor. */
 export async function loadMoments(project: string, path: string): Promise<FolderMoments> {
   const names = path.split("/").filter(Boolean);
-  const above = names.map((_, at) => names.slice(0, at + 1).join("/"));
-  const found = (await findNow(project, above)).findLast((entry) => entry?.type === "folder");
-  return call("GET", ofProject(project, "moments"), { query: { path: found?.path } });
+  const ancestors = names.map((_, index) => names.slice(0, index + 1).join("/"));
+  const found = (await lookUpCurrent(project, ancestors)).findLast((entry) => entry?.type === "folder");
+  return api.get("/api/projects/{project}/moments", { params: { project }, query: { path: found?.path } });
 }
 
-/** Shows a folder as it was before its last change. */
-export async function lookBack(project: string, path: string) {
+/** Shows a folder as it was before its latest change. */
+export async function openHistory(project: string, path: string) {
   const { moments } = await loadMoments(project, path);
-  const shown = moments[1] ?? moments[0];
-  go(toFolder(projectCalled(project)?.name ?? project, path, shown?.at ?? new Date().toISOString()));
+  const target = moments[1] ?? moments[0];
+  navigate(folderUrl(findProject(project)?.name ?? project, path, target?.at ?? new Date().toISOString()));
 }
 
-/** Returns the place of the moment whose state a folder has at `at`, or the number of moments before all. */
-export function placeIn(moments: Moment[], at: string): number {
+/** Returns the index of the moment in effect at `at`, or `moments.length` if `at` precedes them all. */
+export function momentIndex(moments: Moment[], at: string): number {
   const exact = moments.findIndex((moment) => moment.at === at);
   if (exact >= 0) return exact;
   const earlier = moments.findIndex((moment) => Date.parse(moment.at) <= Date.parse(at));

@@ -1,86 +1,86 @@
-// A folder as it was at a time, in the form in which a list shows a folder.
+// Adapts a folder's state at a point in time to the `Folder` interface that lists render.
 
 import { batch, createEffect, createMemo, createSignal, on, onCleanup, type Accessor } from "solid-js";
-import type { Problem } from "../api/call";
+import type { Problem } from "../api/client";
 import { onEvents } from "../api/events";
 import type { Entry } from "../api/types";
-import { arranged, arrangedMax } from "../files/arranged";
-import type { Folder, FolderAddress, Fresh } from "../files/folder";
-import { compare, deletedSince, type Compared, type Deletions } from "./compare";
+import { naturalSort, MAX_NATURAL_SORT_ENTRIES } from "../files/natural-sort";
+import type { Folder, FolderParams, RecentChanges } from "../files/folder";
+import { compareWithPresent, deletedSince, type Comparison, type Deletions } from "./compare";
 
-/** Several changes within this time, in milliseconds, cause one comparison. */
-const reloadInterval = 500;
+/** Changes within this window trigger a single comparison. */
+const RELOAD_THROTTLE_MS = 500;
 
-export interface PastAddress extends FolderAddress {
+export interface SnapshotParams extends FolderParams {
   at: string;
 }
 
-export type PastFolder = ReturnType<typeof createPastFolder>;
+export type Snapshot = ReturnType<typeof createSnapshot>;
 
-/** Shows the folder at `address`. What is shown stays until the state of another time is there. */
-export function createPastFolder(address: Accessor<PastAddress>) {
-  const [compared, setCompared] = createSignal<Compared[]>();
-  const [deletions, setDeletions] = createSignal<Deletions>({ paths: [], isPart: false });
+/** Loads the snapshot described by `params`. The current rows stay until the next snapshot has loaded. */
+export function createSnapshot(params: Accessor<SnapshotParams>) {
+  const [compared, setCompared] = createSignal<Comparison[]>();
+  const [deletions, setDeletions] = createSignal<Deletions>({ paths: [], hasMore: false });
   const [problem, setProblem] = createSignal<Problem>();
   let generation = 0;
   let timer: number | undefined;
 
-  const place = createMemo(() => [address().project, address().path, address().at].join("\n"));
-  createEffect(on(place, () => void reload()));
+  const key = createMemo(() => [params().project, params().path, params().at].join("\n"));
+  createEffect(on(key, () => void reload()));
   onCleanup(
     onEvents(() => {
       timer ??= window.setTimeout(() => {
         timer = undefined;
         void reload();
-      }, reloadInterval);
+      }, RELOAD_THROTTLE_MS);
     }),
   );
   onCleanup(() => (clearTimeout(timer), generation++));
 
   async function reload() {
-    const own = ++generation;
-    const { project, path, at } = address();
-    let all: Compared[] = [];
+    const current = ++generation;
+    const { project, path, at } = params();
+    let comparisons: Comparison[] = [];
     try {
-      const since = deletedSince(project, path, at);
-      // It is awaited after the entries, which may fail first.
-      since.catch(() => {});
-      for await (const page of compare(project, path, at)) {
-        if (own !== generation) return;
-        all = [...all, ...page];
-        batch(() => (setProblem(undefined), setCompared(all)));
+      const pendingDeletions = deletedSince(project, path, at);
+      // Avoid an unhandled rejection: this is awaited after the entries, which may fail first.
+      pendingDeletions.catch(() => {});
+      for await (const page of compareWithPresent(project, path, at)) {
+        if (current !== generation) return;
+        comparisons = [...comparisons, ...page];
+        batch(() => (setProblem(undefined), setCompared(comparisons)));
       }
-      const found = await since;
-      if (own === generation) setDeletions(found);
+      const found = await pendingDeletions;
+      if (current === generation) setDeletions(found);
     } catch (error) {
-      if (own === generation) setProblem(error as Problem);
+      if (current === generation) setProblem(error as Problem);
     }
   }
 
-  const byPath = createMemo(() => new Map(compared()?.map((one) => [one.then.path, one])));
-  const items = createMemo(() => sorted(compared()?.map(({ then }) => then) ?? [], address()));
+  const byPath = createMemo(() => new Map(compared()?.map((item) => [item.then.path, item])));
+  const items = createMemo(() => sortEntries(compared()?.map(({ then }) => then) ?? [], params()));
   const folder: Folder = {
-    address,
+    params,
     total: () => compared()?.length,
     problem,
-    fresh: (): Fresh => new Map(),
+    recentChanges: (): RecentChanges => new Map(),
     reload,
-    between: async (first, last) => items().slice(first, last + 1),
-    placeOf(id) {
-      const at = items().findIndex((item) => item.id === id);
-      return at < 0 ? undefined : at;
+    getRange: async (first, last) => items().slice(first, last + 1),
+    indexOf(id) {
+      const index = items().findIndex((item) => item.id === id);
+      return index < 0 ? undefined : index;
     },
     pages: () => new Map([[0, items()]]),
     row: (index) => items()[index],
-    look() {},
+    setVisibleRange() {},
   };
-  return { ...folder, address, compared: (entry: Entry) => byPath().get(entry.path), deletions };
+  return { ...folder, params, compared: (entry: Entry) => byPath().get(entry.path), deletions };
 }
 
-/** The server has the past by name only. */
-function sorted(entries: Entry[], { sort, order }: FolderAddress): Entry[] {
-  if (sort === "name" && entries.length <= arrangedMax) return arranged(entries, order);
+/** Sorts on the client, because the server returns snapshots only in name order. */
+function sortEntries(entries: Entry[], { sort, order }: FolderParams): Entry[] {
+  if (sort === "name" && entries.length <= MAX_NATURAL_SORT_ENTRIES) return naturalSort(entries, order);
   const value = (entry: Entry) => (sort === "size" ? entry.size : Date.parse(entry.modified_at));
-  const ascending = sort === "name" ? entries : entries.toSorted((one, other) => value(one) - value(other));
+  const ascending = sort === "name" ? entries : entries.toSorted((a, b) => value(a) - value(b));
   return order === "desc" ? ascending.toReversed() : ascending;
 }

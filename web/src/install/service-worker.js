@@ -1,25 +1,25 @@
-// Starts the app without a connection, and takes the files that other apps share with it. It stores the files
-// of the app and nothing of a user. The page always comes from the server if that answers, and it names the
-// files of its version, so an upgrade counts at once.
+// Starts the app offline, and receives files that other apps share with it. It caches only the app's own
+// files, never user data. The HTML always comes from the server when it is reachable, and refers to the files
+// of its own version, so an upgrade takes effect immediately.
 //
-// `../../service-worker.ts` builds this, with `appFiles` and `version` before it.
+// `../../service-worker.ts` builds this file, and prepends `appFiles` and `version`.
 
 const { scope } = registration;
-const storeName = `app ${scope} ${version}`;
-/** How long shared files wait for the page, in milliseconds. They are in memory only. */
-const handOverFor = 60_000;
+const cacheName = `app ${scope} ${version}`;
+/** How long shared files wait for the page to collect them. They are held in memory only. */
+const HANDOVER_MS = 60_000;
 
 let shared = [];
 
 addEventListener("install", (event) => {
-  // Browsers that know this send requests for files and thumbnails without starting the worker.
+  // Browsers that support static routes request files and thumbnails without starting the worker.
   const api = { condition: { urlPattern: `${scope}api/*` }, source: "network" };
   event.addRoutes?.(api).catch(() => {});
-  const stored = caches.open(storeName).then((store) => store.addAll(["./", ...appFiles]));
+  const stored = caches.open(cacheName).then((cache) => cache.addAll(["./", ...appFiles]));
   event.waitUntil(stored.then(() => skipWaiting()));
 });
 
-addEventListener("activate", (event) => event.waitUntil(takeOver()));
+addEventListener("activate", (event) => event.waitUntil(activate()));
 
 addEventListener("fetch", (event) => {
   const { request } = event;
@@ -34,26 +34,26 @@ addEventListener("fetch", (event) => {
   }
 });
 
-// Each page asks when it begins.
+// Every page asks for shared files on startup.
 addEventListener("message", ({ source }) => shared.length > 0 && source.postMessage(shared.splice(0)));
 
-async function takeOver() {
+async function activate() {
   for (const name of await caches.keys()) {
-    if (name.startsWith(`app ${scope} `) && name !== storeName) await caches.delete(name);
+    if (name.startsWith(`app ${scope} `) && name !== cacheName) await caches.delete(name);
   }
   await clients.claim();
 }
 
 function stored(path) {
-  return caches.match(path, { cacheName: storeName, ignoreVary: true });
+  return caches.match(path, { cacheName, ignoreVary: true });
 }
 
-/** Source: W3C Web Share Target API, and `share_target` in the manifest. */
+/** Receives shared files. See the W3C Web Share Target API, and `share_target` in the manifest. */
 async function receive(event) {
-  // Apps have no web address. A page can hide its own, so the user confirms the files, too.
+  // Native apps send no web referrer. A page can hide its referrer, so the user must also confirm the files.
   const { referrer } = event.request;
   if (/^https?:/.test(referrer) && !referrer.startsWith(scope)) return Response.error();
   shared = (await event.request.formData()).getAll("files").filter((file) => file.name);
-  event.waitUntil(new Promise((over) => setTimeout(over, handOverFor)));
+  event.waitUntil(new Promise((resolve) => setTimeout(resolve, HANDOVER_MS)));
   return Response.redirect(scope, 303);
 }

@@ -1,50 +1,41 @@
-// Asks where the files go that another app of the phone has shared.
+// Asks where to upload files that another app on the phone has shared.
 
 import { createEffect, createRoot } from "solid-js";
-import { go, toFolder } from "../address";
+import { navigate, folderUrl } from "../router";
 import type { Target } from "../files/changes";
 import { FolderPicker } from "../files/folder-picker";
-import { nameOf, visible } from "../files/paths";
-import { projectCalled, projects } from "../frame/projects";
-import { openDialog } from "../parts/dialog";
-import { attempt } from "../parts/messages";
+import { nameOf, displayName } from "../files/paths";
+import { findProject, projects } from "../layout/projects";
+import { openDialog } from "../components/dialog";
+import { attempt } from "../components/toasts";
 import { add } from "../uploads/add";
-import { words } from "../words";
+import { coreTexts } from "../i18n";
 
-const texts = words({
-  en: {
-    title: (n: number, name: string) => (n === 1 ? `Add “${name}”` : `Add “${name}” and ${n - 1} more`),
-    here: "Add here",
-  },
-  de: {
-    title: (n, name) => (n === 1 ? `„${name}“ hinzufügen` : `„${name}“ und ${n - 1} weitere hinzufügen`),
-    here: "Hier ablegen",
-  },
-});
+const texts = () => coreTexts().install.sharedFiles;
 
-/** Lets the user choose a folder for `files`, after the log-in if one is needed. */
-export function offer(shared: File[]) {
-  // Their names come from outside, and must not lead into other folders.
+/** Lets the user choose a folder for the files, after logging in if necessary. */
+export function receiveSharedFiles(shared: File[]) {
+  // The names are untrusted, and must not point into other folders.
   const files = shared.map(
     (file) => new File([file], nameOf(file.name), { type: file.type, lastModified: file.lastModified }),
   );
 
-  function send(target: Target) {
-    go(toFolder(projectCalled(target.project)?.name ?? target.project, target.path));
+  function upload(target: Target) {
+    navigate(folderUrl(findProject(target.project)?.name ?? target.project, target.path));
     attempt(() => add({ files, entries: [], handles: [] }, target));
   }
 
-  createRoot((end) =>
+  createRoot((dispose) =>
     createEffect(() => {
       const first = projects()[0];
       if (!first) return;
-      end();
+      dispose();
       openDialog((close) => (
         <FolderPicker
-          title={texts().title(files.length, visible(files[0]!.name))}
-          button={texts().here}
+          title={texts().title(files.length, displayName(files[0]!.name))}
+          confirmLabel={texts().here}
           start={{ project: first.id, path: "" }}
-          onChoose={send}
+          onChoose={upload}
           onClose={close}
         />
       ));

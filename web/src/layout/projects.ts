@@ -1,20 +1,20 @@
-// The projects of the user, for the side bar and for addresses.
+// The user's projects, for the sidebar and for resolving URLs.
 
 import { createSignal } from "solid-js";
-import { call } from "../api/call";
-import type { Page, Project } from "../api/types";
+import { api } from "../api/client";
+import type { Project } from "../api/types";
 
 const [projects, setProjects] = createSignal<Project[]>([]);
 export { projects };
 
-/** Loads the projects again, after one was added, renamed or removed. */
+/** Loads the projects. Call this again after adding, renaming or removing one. */
 export async function loadProjects() {
-  const page = await call<Page<Project>>("GET", "/api/projects", { query: { limit: 1000 } });
-  // Admins see the projects of others, too, but not their files.
+  const page = await api.get("/api/projects", { query: { limit: 1000 } });
+  // Admins can list other people's projects, but cannot open their files.
   setProjects(page.items.filter((project) => project.role));
 }
 
-/** Returns a project by its name or its id. */
-export function projectCalled(name: string): Project | undefined {
+/** Finds a project by name or ID. */
+export function findProject(name: string): Project | undefined {
   return projects().find((project) => project.name === name || project.id === name);
 }

@@ -1,86 +1,46 @@
-// What surrounds each page: places at the left, the user on top; on a phone, tabs below.
+// The app shell around every page: the sidebar, the top bar, and the tab bar on phones.
 
 import { For, Show, createEffect, createSignal, lazy, type JSX } from "solid-js";
-import { address, follow, go, to, toFolder } from "../address";
+import { route, handleLinkClick, navigate, pageUrl, folderUrl } from "../router";
 import { isOnline } from "../api/events";
 import { dropHandlers } from "../files/drag";
-import { Brand } from "../parts/brand";
-import { openDialog } from "../parts/dialog";
-import { Icon, type IconName } from "../parts/icon";
-import { openMenu } from "../parts/menu";
-import { attempt } from "../parts/messages";
+import { Brand } from "../components/brand";
+import { openDialog } from "../components/dialog";
+import { Icon, type IconName } from "../components/icon";
+import { openMenu } from "../components/menu";
+import { attempt } from "../components/toasts";
 import { SearchButton } from "../search/search-button";
 import { logOut, me } from "../session/session";
 import { DropZone } from "../uploads/drop-zone";
-import { words } from "../words";
-import { showKeys } from "./keys";
+import { coreTexts } from "../i18n";
+import { withTexts } from "../i18n/load";
+import { showShortcuts } from "./global-shortcuts";
 import { projects } from "./projects";
-import { Storage } from "./storage";
-import { Tabs } from "./tabs";
+import { StorageMeter } from "./storage-meter";
+import { TabBar } from "./tab-bar";
 
 const Uploads = lazy(async () => ({ default: (await import("../uploads/uploads")).Uploads }));
 
-const texts = words({
-  en: {
-    main: "Main",
-    menu: "Menu",
-    projects: "Projects",
-    newProject: "New project",
-    recent: "Recent",
-    starred: "Starred",
-    links: "Links I shared",
-    rooms: "Rooms",
-    own: "This account",
-    devices: "Devices",
-    phone: "Add a phone",
-    settings: "Settings",
-    server: "Server",
-    deleted: "Deleted files",
-    account: (user: string) => `Account of ${user}`,
-    keys: "Keys",
-    logOut: "Log out",
-    offline: "No connection. Changes are possible when it is back.",
-  },
-  de: {
-    main: "Hauptmenü",
-    menu: "Menü",
-    projects: "Projekte",
-    newProject: "Neues Projekt",
-    recent: "Zuletzt",
-    starred: "Markiert",
-    links: "Meine Links",
-    rooms: "Räume",
-    own: "Dieses Konto",
-    devices: "Geräte",
-    phone: "Telefon hinzufügen",
-    settings: "Einstellungen",
-    server: "Server",
-    deleted: "Gelöschte Dateien",
-    account: (user) => `Konto von ${user}`,
-    keys: "Tasten",
-    logOut: "Abmelden",
-    offline: "Keine Verbindung. Änderungen sind möglich, sobald sie zurück ist.",
-  },
-});
+const texts = () => coreTexts().layout.shell;
 
-function makeProject() {
+function openNewProjectDialog() {
   attempt(async () => {
-    const { NewProject } = await import("../people/new-project");
+    const { NewProjectDialog: NewProject } = await withTexts(import("../people/new-project"));
     openDialog((close) => <NewProject onClose={close} />);
   });
 }
 
-export function Frame(props: { children: JSX.Element }) {
+export function Shell(props: { children: JSX.Element }) {
   const [isOpen, setOpen] = createSignal(false);
   return (
-    <div class="app" onClick={follow}>
+    <div class="app" onClick={handleLinkClick}>
       <nav
-        class="side"
+        class="sidebar"
         classList={{ open: isOpen() }}
         aria-label={texts().main}
         onClick={() => setOpen(false)}
       >
-        <a href={to()} class="home">
+        <a href={pageUrl()} class="home">
           <Brand />
         </a>
         <PageLink page="recent" icon="clock" name={texts().recent} />
@@ -90,73 +50,74 @@ export function Frame(props: { children: JSX.Element }) {
         <PageLink page="deleted" icon="trash" name={texts().deleted} />
         <h3 class="row">
           <span class="grow">{texts().projects}</span>
-          <button class="btn icon" aria-label={texts().newProject} onClick={makeProject}>
+          <button class="btn icon" aria-label={texts().newProject} onClick={openNewProjectDialog}>
             <Icon name="add" small />
           </button>
         </h3>
         <For each={projects()}>{(project) => <ProjectLink id={project.id} name={project.name} />}</For>
-        <h3>{texts().own}</h3>
+        <h3>{texts().personal}</h3>
         <PageLink page="devices" icon="laptop" name={texts().devices} />
         <PageLink page="settings" icon="settings" name={texts().settings} />
         <Show when={me()?.server_role === "admin"}>
           <PageLink page="server" icon="people" name={texts().server} />
         </Show>
-        <Storage />
+        <StorageMeter />
       </nav>
       <div class="page">
-        <header class="top">
-          <button class="btn icon phone" aria-label={texts().menu} onClick={() => setOpen(!isOpen())}>
+        <header class="top-bar">
+          <button class="btn icon phone-only" aria-label={texts().menu} onClick={() => setOpen(!isOpen())}>
             <Icon name="menu" />
           </button>
           <SearchButton />
-          <span class="grow desk" />
+          <span class="grow desktop-only" />
           <Uploads />
           <AccountButton />
         </header>
         <Show when={!isOnline()}>
-          <p class="strip-msg" role="status">
+          <p class="banner" role="status">
             <Icon name="offline" />
             {texts().offline}
           </p>
         </Show>
-        <div class="sheetbox">
+        <div class="workspace">
           <main class="main">{props.children}</main>
           <DropZone />
         </div>
-        <Tabs />
+        <TabBar />
       </div>
     </div>
   );
 }
 
 function PageLink(props: { page: string; icon: IconName; name: string }) {
-  const isHere = () => address().steps[0] === props.page;
-  createEffect(() => isHere() && (document.title = `${props.name} · Larder`));
+  const isCurrent = () => route().segments[0] === props.page;
+  createEffect(() => isCurrent() && (document.title = `${props.name} · Larder`));
   return (
     <a
       class="nav"
-      classList={{ on: isHere() }}
-      aria-current={isHere() ? "page" : undefined}
-      href={to(props.page)}
+      classList={{ on: isCurrent() }}
+      aria-current={isCurrent() ? "page" : undefined}
+      href={pageUrl(props.page)}
     >
       <Icon name={props.icon} />
-      <span class="grow clip">{props.name}</span>
+      <span class="grow truncate">{props.name}</span>
     </a>
   );
 }
 
 function ProjectLink(props: { id: string; name: string }) {
-  const isHere = () => address().steps[0] === "p" && [props.id, props.name].includes(address().steps[1]!);
+  const isCurrent = () =>
+    route().segments[0] === "p" && [props.id, props.name].includes(route().segments[1]!);
   return (
     <a
       class="nav"
-      classList={{ on: isHere() }}
-      aria-current={isHere() ? "page" : undefined}
-      href={toFolder(props.name, "")}
+      classList={{ on: isCurrent() }}
+      aria-current={isCurrent() ? "page" : undefined}
+      href={folderUrl(props.name, "")}
       {...dropHandlers(() => ({ key: props.id, project: props.id, path: "", name: props.name }))}
     >
       <Icon name="folder" class="kind-folder" />
-      <span class="grow clip">{props.name}</span>
+      <span class="grow truncate">{props.name}</span>
     </a>
   );
 }
@@ -164,17 +125,17 @@ function ProjectLink(props: { id: string; name: string }) {
 function AccountButton() {
   const user = () => me()!.user;
   const commands = () => [
-    { name: texts().settings, icon: "settings" as const, run: () => go(to("settings")) },
-    { name: texts().phone, icon: "phone" as const, run: () => go(to("phone")) },
-    { name: texts().keys, icon: "laptop" as const, key: "?", run: showKeys },
+    { name: texts().settings, icon: "settings" as const, run: () => navigate(pageUrl("settings")) },
+    { name: texts().phone, icon: "phone" as const, run: () => navigate(pageUrl("phone")) },
+    { name: texts().keys, icon: "laptop" as const, key: "?", run: showShortcuts },
     { name: texts().logOut, icon: "right" as const, run: () => attempt(logOut) },
   ];
   return (
     <button
-      class="me"
+      class="avatar"
       data-initials={user().slice(0, 2).toUpperCase()}
       aria-label={texts().account(user())}
       onClick={(event) => openMenu(event, texts().account(user()), commands())}
-    ></button>
+    />
   );
 }

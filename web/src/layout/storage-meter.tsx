@@ -1,23 +1,21 @@
-// How much of their space the user has filled.
+// Shows how much of their storage the user has used.
 
 import { Show, createEffect, on, onCleanup } from "solid-js";
-import { address } from "../address";
+import { route } from "../router";
 import { onEvents } from "../api/events";
-import { size } from "../format";
+import { formatSize } from "../format";
 import { loadMe, me } from "../session/session";
-import { words } from "../words";
+import { coreTexts } from "../i18n";
 
-const texts = words({
-  en: { used: (used: string, total: string) => `${used} of ${total} used` },
-  de: { used: (used, total) => `${used} von ${total} belegt` },
-});
+const texts = () => coreTexts().layout.storage;
 
-export function Storage() {
-  // With the next page, because an upload of many files would ask after each of them.
+export function StorageMeter() {
+  // After an event, wait for the next navigation to refresh, because a large upload would otherwise cause a
+  // request per file.
   let isOutdated = false;
   onCleanup(onEvents(() => (isOutdated = true)));
   createEffect(
-    on(address, () => {
+    on(route, () => {
       if (isOutdated) loadMe().catch(() => {});
       isOutdated = false;
     }),
@@ -25,9 +23,11 @@ export function Storage() {
   return (
     <Show when={me()?.storage}>
       {(storage) => (
-        <div class="foot">
+        <div class="sidebar-footer">
           <progress aria-hidden="true" value={storage().used} max={storage().total} />
-          <span class="small dim">{texts().used(size(storage().used), size(storage().total))}</span>
+          <span class="small muted">
+            {texts().used(formatSize(storage().used), formatSize(storage().total))}
+          </span>
         </div>
       )}
     </Show>

@@ -1,78 +1,61 @@
-// The tabs of a phone. In their middle is *Add*, which offers what the page can add.
+// The tab bar on phones. The *Add* button in the middle offers the current page's add commands.
 
 import { For, Show, createEffect, createSignal, onCleanup } from "solid-js";
-import { address, to } from "../address";
-import { Icon, type IconName } from "../parts/icon";
-import { openMenu, type Command } from "../parts/menu";
-import { words } from "../words";
+import { route, pageUrl } from "../router";
+import { Icon, type IconName } from "../components/icon";
+import { openMenu, type Command } from "../components/menu";
+import { coreTexts } from "../i18n";
 
-const texts = words({
-  en: {
-    tabs: "Places",
-    recent: "Recent",
-    files: "Files",
-    add: "Add",
-    devices: "Devices",
-    deleted: "Deleted",
-  },
-  de: {
-    tabs: "Orte",
-    recent: "Zuletzt",
-    files: "Dateien",
-    add: "Hinzufügen",
-    devices: "Geräte",
-    deleted: "Gelöscht",
-  },
-});
+const texts = () => coreTexts().layout.tabs;
 
 interface Tab {
   name: string;
   icon: IconName;
-  /** The first step of its address. */
+  /** The first path segment of the tab's URL. */
   page: string;
 }
 
-const [additions, setAdditions] = createSignal<Command[]>([]);
+const [addCommands, setAddCommands] = createSignal<Command[]>([]);
 
-/** Offers what the page can add, as long as it is shown. */
-export function offerAdditions(commands: () => Command[]) {
-  createEffect(() => setAdditions(commands()));
-  onCleanup(() => setAdditions([]));
+/** Provides the commands of the *Add* button while the calling component is mounted. */
+export function provideAddCommands(commands: () => Command[]) {
+  createEffect(() => setAddCommands(commands()));
+  onCleanup(() => setAddCommands([]));
 }
 
-export function Tabs() {
-  const before = (): Tab[] => [
+export function TabBar() {
+  const leftTabs = (): Tab[] => [
     { name: texts().recent, icon: "clock", page: "recent" },
     { name: texts().files, icon: "folder", page: "p" },
   ];
-  const after = (): Tab[] => [
+  const rightTabs = (): Tab[] => [
     { name: texts().devices, icon: "laptop", page: "devices" },
     { name: texts().deleted, icon: "trash", page: "deleted" },
   ];
   return (
-    <nav class="tabs phone" aria-label={texts().tabs}>
-      <For each={before()}>{(tab) => <TabLink {...tab} />}</For>
-      <Show when={additions().length > 0} fallback={<span />}>
+    <nav class="tabs phone-only" aria-label={texts().tabs}>
+      <For each={leftTabs()}>{(tab) => <TabLink {...tab} />}</For>
+      <Show when={addCommands().length > 0} fallback={<span />}>
         <button
           class="add"
           aria-label={texts().add}
-          onClick={(event) => openMenu(event, texts().add, additions())}
+          onClick={(event) => openMenu(event, texts().add, addCommands())}
         >
           <Icon name="add" />
         </button>
       </Show>
-      <For each={after()}>{(tab) => <TabLink {...tab} />}</For>
+      <For each={rightTabs()}>{(tab) => <TabLink {...tab} />}</For>
     </nav>
   );
 }
 
 function TabLink(props: Tab) {
-  const isHere = () => address().steps[0] === props.page;
+  const isCurrent = () => route().segments[0] === props.page;
   return (
     <a
-      href={props.page === "p" ? to() : to(props.page)}
-      classList={{ on: isHere() }}
-      aria-current={isHere() ? "page" : undefined}
+      href={props.page === "p" ? pageUrl() : pageUrl(props.page)}
+      classList={{ on: isCurrent() }}
+      aria-current={isCurrent() ? "page" : undefined}
     >
       <Icon name={props.icon} />
       {props.name}

@@ -1,9 +1,9 @@
-import "../parts/card.css";
+import "../components/card.css";
 
-/** The first letters of a user, beside the name. */
-export function Face(props: { user: string }) {
+/** A user's initials, shown next to their name. */
+export function Avatar(props: { user: string }) {
   return (
-    <span class="me s" aria-hidden="true">
+    <span class="avatar compact" aria-hidden="true">
       {props.user.slice(0, 2).toUpperCase()}
     </span>
   );

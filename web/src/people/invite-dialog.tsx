@@ -1,75 +1,55 @@
-// Brings people into a project: users of this server by their name, and all others by a link.
+// Invites people to a project: existing users by name, and everyone else with a link.
 
 import { For, Show, createResource, createSignal } from "solid-js";
-import { base } from "../address";
-import { call, ofProject } from "../api/call";
+import { basePath } from "../router";
+import { api } from "../api/client";
 import type { Project, Role } from "../api/types";
-import { copy } from "../parts/copy";
-import { Dialog } from "../parts/dialog";
-import { Field } from "../parts/field";
-import { Icon } from "../parts/icon";
-import { Pick } from "../parts/pick";
-import { words } from "../words";
-import { roles } from "./roles";
+import { copyToClipboard } from "../components/clipboard";
+import { Dialog } from "../components/dialog";
+import { Field } from "../components/field";
+import { Icon } from "../components/icon";
+import { Select } from "../components/select";
+import { featureTexts } from "../i18n";
+import { roleOptions } from "./roles";
 
-const texts = words({
-  en: {
-    title: (project: string) => `Invite someone to ${project}`,
-    role: "They",
-    name: "Name of a user",
-    add: "Add",
-    added: (user: string) => `${user} is in the project now.`,
-    or: "Or send a link. It is for one person, also without an account, and lasts 7 days.",
-    make: "Copy invitation link",
-    copied: "Link copied. Send it to the person whom you invite.",
-    made: "Send this link to the person whom you invite:",
-  },
-  de: {
-    title: (project) => `Jemanden zu ${project} einladen`,
-    role: "Die Person",
-    name: "Name des Benutzers",
-    add: "Hinzufügen",
-    added: (user) => `${user} ist jetzt im Projekt.`,
-    or: "Oder schicke einen Link. Er gilt 7 Tage für eine Person, auch ohne Konto.",
-    make: "Einladungslink kopieren",
-    copied: "Link kopiert. Schicke ihn der Person, die du einlädst.",
-    made: "Schicke diesen Link der Person, die du einlädst:",
-  },
-});
+const texts = () => featureTexts().people.inviteDialog;
 
 export function InviteDialog(props: { project: Project; onClose: () => void }) {
   const [role, setRole] = createSignal<Role>("editor");
-  const [typed, setTyped] = createSignal("");
-  const [said, setSaid] = createSignal<{ text: string; link?: string; isProblem?: boolean }>();
-  const [found] = createResource(typed, async (q) => {
+  const [username, setUsername] = createSignal("");
+  const [status, setStatus] = createSignal<{ text: string; link?: string; isProblem?: boolean }>();
+  const [suggestions] = createResource(username, async (q) => {
     if (!q) return [];
-    return (await call<{ items: { name: string }[] }>("GET", "/api/people", { query: { q } })).items;
+    return (await api.get("/api/people", { query: { q } })).items;
   });
 
-  async function attempt(change: () => Promise<{ text: string; link?: string }>) {
+  async function runWithStatus(change: () => Promise<{ text: string; link?: string }>) {
     try {
-      setSaid(await change());
+      setStatus(await change());
     } catch (error) {
-      setSaid({ text: (error as Error).message, isProblem: true });
+      setStatus({ text: (error as Error).message, isProblem: true });
     }
   }
 
   function add(event: SubmitEvent) {
     event.preventDefault();
-    const user = typed().trim();
-    void attempt(async () => {
-      await call("POST", ofProject(props.project.id, "members"), { body: { user, role: role() } });
-      setTyped("");
+    const user = username().trim();
+    void runWithStatus(async () => {
+      await api.post("/api/projects/{project}/members", {
+        params: { project: props.project.id },
+        body: { user, role: role() },
+      });
+      setUsername("");
       return { text: texts().added(user) };
     });
   }
 
   const invite = () =>
-    attempt(async () => {
-      const path = ofProject(props.project.id, "invites");
-      const made = await call<{ link: string }>("POST", path, { body: { role: role() } });
-      const link = made.link.startsWith("/") ? location.origin + base + made.link : made.link;
-      return (await copy(link)) ? { text: texts().copied } : { text: texts().made, link };
+    runWithStatus(async () => {
+      const params = { project: props.project.id };
+      const created = await api.post("/api/projects/{project}/invites", { params, body: { role: role() } });
+      const link = created.link.startsWith("/") ? location.origin + basePath + created.link : created.link;
+      return (await copyToClipboard(link)) ? { text: texts().copied } : { text: texts().made, link };
     });
 
   return (
@@ -77,15 +57,15 @@ export function InviteDialog(props: { project: Project; onClose: () => void }) {
       <form class="stack" onSubmit={add}>
         <div class="row">
           <span class="grow strong">{texts().role}</span>
-          <Pick label={texts().role} value={role()} options={roles()} onPick={setRole} />
+          <Select label={texts().role} value={role()} options={roleOptions()} onChange={setRole} />
         </div>
         <div class="row last">
           <div class="grow">
             <Field
               label={texts().name}
               name="user"
-              value={typed()}
-              onInput={(event) => setTyped(event.currentTarget.value)}
+              value={username()}
+              onInput={(event) => setUsername(event.currentTarget.value)}
               list="people"
               autocomplete="off"
               autocapitalize="none"
@@ -96,18 +76,18 @@ export function InviteDialog(props: { project: Project; onClose: () => void }) {
           <button class="btn cta">{texts().add}</button>
         </div>
         <datalist id="people">
-          <For each={found.latest}>{({ name }) => <option value={name} />}</For>
+          <For each={suggestions.latest}>{({ name }) => <option value={name} />}</For>
         </datalist>
       </form>
-      <p class="small dim">{texts().or}</p>
+      <p class="small muted">{texts().or}</p>
       <button class="btn wide" onClick={invite}>
         <Icon name="link" />
-        {texts().make}
+        {texts().create}
       </button>
-      <p class="small" classList={{ bad: said()?.isProblem }} role="status">
-        {said()?.text}
-        <Show when={said()?.link}>
-          <input class="input" readonly aria-label={texts().make} value={said()!.link} />
+      <p class="small" classList={{ danger: status()?.isProblem }} role="status">
+        {status()?.text}
+        <Show when={status()?.link}>
+          <input class="input" readonly aria-label={texts().create} value={status()!.link} />
         </Show>
       </p>
     </Dialog>

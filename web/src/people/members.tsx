@@ -1,71 +1,57 @@
-// The members of a project, and what they may do. Owners change that here.
+// Lists a project's members and their roles, which owners can change.
 
 import { For, Show, createResource, createSignal } from "solid-js";
-import { call, ofProject } from "../api/call";
-import type { Member, Page, Project, Role } from "../api/types";
-import { loadProjects } from "../frame/projects";
-import { Icon } from "../parts/icon";
-import { Pick } from "../parts/pick";
+import { api } from "../api/client";
+import type { Member, Project, Role } from "../api/types";
+import { loadProjects } from "../layout/projects";
+import { Icon } from "../components/icon";
+import { Select } from "../components/select";
 import { me } from "../session/session";
-import { words } from "../words";
-import { Face } from "./face";
-import { roleName, roles } from "./roles";
+import { featureTexts } from "../i18n";
+import { Avatar } from "./avatar";
+import { roleName, roleOptions } from "./roles";
 
-const texts = words({
-  en: {
-    title: "In this project",
-    you: "You",
-    role: (user: string) => `What ${user} may do`,
-    remove: "Remove",
-    invite: (project: string) => `Invite someone to ${project}`,
-  },
-  de: {
-    title: "In diesem Projekt",
-    you: "Du",
-    role: (user) => `Was ${user} darf`,
-    remove: "Entfernen",
-    invite: (project) => `Jemanden zu ${project} einladen`,
-  },
-});
+const texts = () => featureTexts().people.members;
 
 export function Members(props: { project: Project; onInvite: () => void }) {
-  const members = () => ofProject(props.project.id, "members");
   const [list, { refetch }] = createResource(async () => {
     const query = { limit: 1000 };
-    return (await call<Page<Member>>("GET", members(), { query })).items;
+    return (
+      await api.get("/api/projects/{project}/members", { params: { project: props.project.id }, query })
+    ).items;
   });
-  const [why, setWhy] = createSignal<string>();
+  const [errorText, setErrorText] = createSignal<string>();
   const isOwner = () => props.project.role === "owner";
 
   async function change(member: Member, role: Role | "remove") {
-    const path = ofProject(props.project.id, "members", member.user);
+    const params = { project: props.project.id, user: member.user };
     try {
-      if (role === "remove") await call("DELETE", path);
-      else await call("PATCH", path, { body: { role } });
-      setWhy(undefined);
+      if (role === "remove") await api.delete("/api/projects/{project}/members/{user}", { params });
+      else await api.patch("/api/projects/{project}/members/{user}", { params, body: { role } });
+      setErrorText(undefined);
     } catch (error) {
-      setWhy((error as Error).message);
+      setErrorText((error as Error).message);
     }
     await refetch();
-    // Owners may have changed their own role.
+    // An owner may have changed their own role, so reload the projects to update their permissions.
     if (member.user === me()?.user) await loadProjects();
   }
 
   return (
     <section class="stack">
       <h3>{texts().title}</h3>
-      <ul class="facts">
+      <ul class="detail-list">
         <For each={list.latest}>
           {(member) => (
             <li>
-              <Face user={member.user} />
-              <span class="grow clip">{member.user === me()?.user ? texts().you : member.user}</span>
-              <Show when={isOwner()} fallback={<small class="dim">{roleName(member.role)}</small>}>
-                <Pick
+              <Avatar user={member.user} />
+              <span class="grow truncate">{member.user === me()?.user ? texts().you : member.user}</span>
+              <Show when={isOwner()} fallback={<small class="muted">{roleName(member.role)}</small>}>
+                <Select
                   label={texts().role(member.user)}
                   value={member.role as Role | "remove"}
-                  options={[...roles(), ["remove", texts().remove]]}
-                  onPick={(role) => change(member, role)}
+                  options={[...roleOptions(), ["remove", texts().remove]]}
+                  onChange={(role) => change(member, role)}
                 />
               </Show>
             </li>
@@ -80,8 +66,8 @@ export function Members(props: { project: Project; onInvite: () => void }) {
           </li>
         </Show>
       </ul>
-      <p class="bad small" role="alert" hidden={!why()}>
-        {why()}
+      <p class="danger small" role="alert" hidden={!errorText()}>
+        {errorText()}
       </p>
     </section>
   );

@@ -1,53 +1,39 @@
 import { createSignal } from "solid-js";
-import { go, toFolder } from "../address";
-import { call } from "../api/call";
-import type { Project } from "../api/types";
-import { loadProjects } from "../frame/projects";
-import { Dialog } from "../parts/dialog";
-import { Field } from "../parts/field";
-import { words } from "../words";
+import { navigate, folderUrl } from "../router";
+import { api } from "../api/client";
+import { loadProjects } from "../layout/projects";
+import { Dialog } from "../components/dialog";
+import { Field } from "../components/field";
+import { featureTexts } from "../i18n";
 
-const texts = words({
-  en: {
-    title: "New project",
-    what: "A project has its own files and its own members. You can invite people to it.",
-    name: "Name",
-    make: "Make project",
-  },
-  de: {
-    title: "Neues Projekt",
-    what: "Ein Projekt hat eigene Dateien und eigene Mitglieder. Du kannst Leute dazu einladen.",
-    name: "Name",
-    make: "Projekt anlegen",
-  },
-});
+const texts = () => featureTexts().people.newProject;
 
-export function NewProject(props: { onClose: () => void }) {
-  const [why, setWhy] = createSignal("");
+export function NewProjectDialog(props: { onClose: () => void }) {
+  const [errorText, setErrorText] = createSignal("");
 
-  async function send(event: SubmitEvent) {
+  async function submit(event: SubmitEvent) {
     event.preventDefault();
     const name = String(new FormData(event.target as HTMLFormElement).get("name")).trim();
     try {
-      const made = await call<Project>("POST", "/api/projects", { body: { name } });
+      const created = await api.post("/api/projects", { body: { name } });
       await loadProjects();
       props.onClose();
-      go(toFolder(made.name, ""));
+      navigate(folderUrl(created.name, ""));
     } catch (error) {
-      setWhy((error as Error).message);
+      setErrorText((error as Error).message);
     }
   }
 
   return (
     <Dialog title={texts().title} onClose={props.onClose}>
-      <form class="stack" onSubmit={send}>
-        <p class="dim">{texts().what}</p>
+      <form class="stack" onSubmit={submit}>
+        <p class="muted">{texts().what}</p>
         <Field label={texts().name} name="name" required autofocus autocomplete="off" maxlength="100" />
-        <p class="bad small" role="alert" hidden={!why()}>
-          {why()}
+        <p class="danger small" role="alert" hidden={!errorText()}>
+          {errorText()}
         </p>
         <div class="row end">
-          <button class="btn cta">{texts().make}</button>
+          <button class="btn cta">{texts().create}</button>
         </div>
       </form>
     </Dialog>

@@ -1,16 +1,13 @@
 import type { Role } from "../api/types";
-import { words } from "../words";
+import { featureTexts } from "../i18n";
 
-const texts = words({
-  en: { owner: "Owner", editor: "Can edit", viewer: "Can view" },
-  de: { owner: "Besitzer", editor: "Kann bearbeiten", viewer: "Kann ansehen" },
-});
+const texts = () => featureTexts().people.roles;
 
 export function roleName(role: Role): string {
   return texts()[role];
 }
 
-/** The roles with their names, to choose from. */
-export function roles(): [Role, string][] {
+/** Returns each role with its label, for a dropdown. */
+export function roleOptions(): [Role, string][] {
   return (["editor", "viewer", "owner"] as const).map((role) => [role, roleName(role)]);
 }

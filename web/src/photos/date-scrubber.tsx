@@ -1,35 +1,37 @@
-// The months and years of a wall at its right edge. They can be dragged, like a scroll bar that says where it
-// leads. Keys move through the wall itself, so this is for pointers only.
+// The months and years along the gallery's right edge, which act as a labeled scroll bar. It supports only
+// pointers, because the keyboard moves through the gallery itself.
 
 import { For, createMemo } from "solid-js";
-import { language } from "../words";
+import { coreTexts } from "../i18n";
 import type { Day } from "./layout";
 
-/** The least distance between two labels, in pixels. */
-const apart = 30;
+/** The minimum distance between two labels, in pixels. */
+const MIN_LABEL_GAP = 30;
 
-interface YearsProps {
+interface DateScrubberProps {
   days: Day[];
-  /** The height of the whole wall. */
+  /** The height of the whole gallery. */
   height: number;
   top: number;
-  /** The height of what is visible. */
-  room: number;
-  onMove: (top: number) => void;
+  viewportHeight: number;
+  onScroll: (top: number) => void;
 }
 
-export function Years(props: YearsProps) {
+export function DateScrubber(props: DateScrubberProps) {
   let bar!: HTMLDivElement;
-  const place = (top: number) => (top / props.height) * props.room;
+  const toOffset = (top: number) => (top / props.height) * props.viewportHeight;
   const current = createMemo(() => props.days.findLast((day) => day.top <= props.top + 1) ?? props.days[0]);
-  const marks = createMemo(() => {
-    const found: { text: string; at: number }[] = [];
-    const here = place(props.top);
+  const ticks = createMemo(() => {
+    const found: { text: string; offset: number }[] = [];
+    const currentOffset = toOffset(props.top);
     for (const day of props.days) {
-      const at = place(day.top);
+      const offset = toOffset(day.top);
       const text = label(day.time);
-      const isFree = at - (found.at(-1)?.at ?? -apart) >= apart && Math.abs(at - here) >= apart;
-      if (isFree && found.at(-1)?.text !== text && at < props.room - 16) found.push({ text, at });
+      const hasSpace =
+        offset - (found.at(-1)?.offset ?? -MIN_LABEL_GAP) >= MIN_LABEL_GAP &&
+        Math.abs(offset - currentOffset) >= MIN_LABEL_GAP;
+      if (hasSpace && found.at(-1)?.text !== text && offset < props.viewportHeight - 16)
+        found.push({ text, offset });
     }
     return found;
   });
@@ -37,25 +39,31 @@ export function Years(props: YearsProps) {
   function onPointer(event: PointerEvent) {
     if (event.type === "pointerdown") bar.setPointerCapture(event.pointerId);
     if (!bar.hasPointerCapture(event.pointerId)) return;
-    const share = (event.clientY - bar.getBoundingClientRect().top) / props.room;
-    props.onMove(share * (props.height - props.room));
+    const fraction = (event.clientY - bar.getBoundingClientRect().top) / props.viewportHeight;
+    props.onScroll(fraction * (props.height - props.viewportHeight));
   }
 
   return (
-    <div ref={bar} class="years" aria-hidden="true" onPointerDown={onPointer} onPointerMove={onPointer}>
-      <For each={marks()}>
-        {(mark) => <span style={{ transform: `translateY(${mark.at}px)` }}>{mark.text}</span>}
+    <div
+      ref={bar}
+      class="date-scrubber"
+      aria-hidden="true"
+      onPointerDown={onPointer}
+      onPointerMove={onPointer}
+    >
+      <For each={ticks()}>
+        {(tick) => <span style={{ transform: `translateY(${tick.offset}px)` }}>{tick.text}</span>}
       </For>
-      <span class="here" style={{ transform: `translateY(${place(props.top)}px)` }}>
+      <span class="current" style={{ transform: `translateY(${toOffset(props.top)}px)` }}>
         {current() && dayLabel(current()!.time)}
       </span>
     </div>
   );
 }
 
-const locale = () => (language() === "en" ? "en-GB" : language());
+const locale = () => coreTexts().photos.gallery.dateLocale;
 
-/** Returns the month in this year, and the year for earlier ones. */
+/** Returns the month for dates in this year, and the year for other dates. */
 function label(time: string): string {
   const at = new Date(time);
   if (at.getFullYear() !== new Date().getFullYear()) return String(at.getFullYear());

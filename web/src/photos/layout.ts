@@ -1,9 +1,9 @@
-// Places pictures in rows of equal height, with a heading for each day.
+// Lays out images in justified rows of equal height, with a heading for each day.
 
 import type { Entry } from "../api/types";
 
 export interface Box {
-  /** The place in the folder. */
+  /** The entry's index in the folder. */
   index: number;
   left: number;
   top: number;
@@ -11,7 +11,7 @@ export interface Box {
 }
 
 export interface Day {
-  /** A moment of the day. */
+  /** Any timestamp within the day. */
   time: string;
   top: number;
 }
@@ -22,55 +22,58 @@ export interface Layout {
   height: number;
 }
 
-interface Measures {
-  /** The width of the wall. */
+interface Dimensions {
+  /** The width of the gallery. */
   width: number;
-  /** The height of a row. */
-  row: number;
-  heading: number;
+  rowHeight: number;
+  headingHeight: number;
   gap: number;
 }
 
-export function layOut(entries: Entry[], ratioOf: (entry: Entry) => number, measures: Measures): Layout {
-  const { width, row, heading, gap } = measures;
+export function computeLayout(
+  entries: Entry[],
+  ratioOf: (entry: Entry) => number,
+  dimensions: Dimensions,
+): Layout {
+  const { width, rowHeight, headingHeight, gap } = dimensions;
   const boxes: Box[] = [];
   const days: Day[] = [];
   let top = 0;
-  /** Where the open row begins in `boxes`, and how wide it is. */
-  let first = 0;
-  let wide = 0;
+  /** The index in `boxes` where the current row starts, and the row's width so far. */
+  let rowStart = 0;
+  let rowWidth = 0;
 
-  /** Ends a row. A whole one gets the width of the wall. */
-  function endRow(isWhole: boolean) {
-    if (first === boxes.length) return;
-    const gaps = gap * (boxes.length - first - 1);
-    const factor = isWhole || wide > width ? (width - gaps) / (wide - gaps) : 1;
+  /** Finishes a row. A full row is scaled to the gallery's width. */
+  function endRow(isFull: boolean) {
+    if (rowStart === boxes.length) return;
+    const gaps = gap * (boxes.length - rowStart - 1);
+    const factor = isFull || rowWidth > width ? (width - gaps) / (rowWidth - gaps) : 1;
     let left = 0;
-    for (const box of boxes.slice(first)) {
+    for (const box of boxes.slice(rowStart)) {
       box.width *= factor;
       box.left = left;
       left += box.width + gap;
     }
-    top += row + gap;
-    first = boxes.length;
-    wide = 0;
+    top += rowHeight + gap;
+    rowStart = boxes.length;
+    rowWidth = 0;
   }
 
   let day = "";
   entries.forEach((entry, index) => {
-    const own = new Date(entry.modified_at).toDateString();
-    if (own !== day) {
+    const entryDay = new Date(entry.modified_at).toDateString();
+    if (entryDay !== day) {
       endRow(false);
-      day = own;
+      day = entryDay;
       days.push({ time: entry.modified_at, top });
-      top += heading;
+      top += headingHeight;
     }
-    const needed = ratioOf(entry) * row;
-    // It begins a new row if that row is nearer to the width without it.
-    if (wide > 0 && wide + gap + needed - width > width - wide) endRow(true);
-    wide += needed + (first === boxes.length ? 0 : gap);
-    boxes.push({ index, left: 0, top, width: needed });
-    if (wide >= width) endRow(true);
+    const boxWidth = ratioOf(entry) * rowHeight;
+    // Start a new row if the current one is closer to the target width without this image.
+    if (rowWidth > 0 && rowWidth + gap + boxWidth - width > width - rowWidth) endRow(true);
+    rowWidth += boxWidth + (rowStart === boxes.length ? 0 : gap);
+    boxes.push({ index, left: 0, top, width: boxWidth });
+    if (rowWidth >= width) endRow(true);
   });
   endRow(false);
   return { boxes, days, height: top };

@@ -1,31 +1,24 @@
-// The files of all projects that changed last.
+// The most recently changed files across all projects.
 
-import { call } from "../api/call";
-import { createCollection, type Loaded } from "../files/collection";
+import { api } from "../api/client";
+import { createCollection } from "../files/collection";
 import { CollectionPage } from "../files/collection-page";
-import { words } from "../words";
+import { featureTexts } from "../i18n";
 
-const texts = words({
-  en: { title: "Recent", empty: "Nothing here yet", how: "Files that you or others change are listed here." },
-  de: {
-    title: "Zuletzt",
-    empty: "Hier ist noch nichts",
-    how: "Hier stehen Dateien, die du oder andere ändern.",
-  },
-});
+const texts = () => featureTexts().recent.page;
 
 const limit = 200;
 
 export default function RecentPage() {
   const collection = createCollection(
     () => limit,
-    () => call<Loaded>("GET", "/api/recent", { query: { limit } }),
+    () => api.get("/api/recent", { query: { limit } }),
   );
   return (
     <CollectionPage
       collection={collection}
       title={texts().title}
-      empty={{ title: texts().empty, text: texts().how }}
+      empty={{ title: texts().empty, text: texts().emptyHint }}
     />
   );
 }

@@ -1,85 +1,69 @@
-// Takes what a participant wants to send: chosen, dropped anywhere on the page, or pasted.
+// Lets a participant select files to send: with a picker, by dropping them anywhere on the page, or by pasting.
 
 import { For, Show, createSignal } from "solid-js";
-import { Icon } from "../parts/icon";
-import type { Command } from "../parts/menu";
+import { Icon } from "../components/icon";
+import type { Command } from "../components/menu";
 import { chooseSource, hasFiles, sourceOf } from "../uploads/add";
-import { words } from "../words";
-import { offerFiles } from "./sending";
+import { featureTexts } from "../i18n";
+import { rooms } from "./instance";
 
-const texts = words({
-  en: {
-    title: "Send",
-    drop: "Drop files or a folder here. You get a code and a link to pass on.",
-    pick: "Choose files or a folder. You get a code and a link to pass on.",
-    more: "Drop files here to offer them",
-    files: "Send files",
-    folder: "Send a folder",
-  },
-  de: {
-    title: "Senden",
-    drop: "Ziehe Dateien oder einen Ordner hierher. Du bekommst einen Code und einen Link zum Weitergeben.",
-    pick: "Wähle Dateien oder einen Ordner. Du bekommst einen Code und einen Link zum Weitergeben.",
-    more: "Ziehe Dateien hierher, um sie anzubieten",
-    files: "Dateien senden",
-    folder: "Ordner senden",
-  },
-});
+const texts = () => featureTexts().rooms.chooser;
 
-/** The participant above whom files are dragged; empty for all. */
+/** The participant that files are being dragged over, or `""` for everyone. */
 const [dropTarget, setDropTarget] = createSignal<string>();
 export { dropTarget };
 
-/** Returns the commands that offer something to one participant, or to all. */
+/** Returns the commands that offer files to one participant, or to all. */
 export function chooseCommands(receiver?: string): Command[] {
   return (["files", "folder"] as const).map((kind) => ({
     name: texts()[kind],
     icon: kind === "files" ? "file" : "folder",
-    run: () => chooseSource(kind, (source) => offerFiles(source, receiver)),
+    run: () => chooseSource(kind, (source) => rooms().sender.offerFiles(source, receiver)),
   }));
 }
 
-/** Offers what is dropped or pasted, until the returned function is called. */
-export function takeDrops(canSend: () => boolean): () => void {
-  const stop = new AbortController();
-  // Before the drop zone of the frame, which adds files to a project.
-  const options = { signal: stop.signal, capture: true };
-  const take = (event: DragEvent) => {
+/** Offers dropped and pasted files until the returned function is called. */
+export function acceptDrops(canSend: () => boolean): () => void {
+  const controller = new AbortController();
+  // Capture the events before they reach the app's drop zone, which would upload the files to a project.
+  const options = { signal: controller.signal, capture: true };
+  const onDrag = (event: DragEvent) => {
     if (!hasFiles(event)) return;
     event.preventDefault();
     event.stopPropagation();
     if (!canSend()) return;
     const receiver = (event.target as Element).closest?.("[data-receiver]")?.getAttribute("data-receiver");
     setDropTarget(event.type === "drop" ? undefined : (receiver ?? ""));
-    if (event.type === "drop") offerFiles(sourceOf(event.dataTransfer!), receiver ?? undefined);
+    if (event.type === "drop")
+      rooms().sender.offerFiles(sourceOf(event.dataTransfer!), receiver ?? undefined);
   };
-  addEventListener("dragover", take, options);
-  addEventListener("drop", take, options);
+  addEventListener("dragover", onDrag, options);
+  addEventListener("drop", onDrag, options);
   addEventListener("dragleave", (event) => event.relatedTarget || setDropTarget(undefined), options);
   addEventListener(
     "paste",
     ({ clipboardData: pasted }) =>
-      canSend() && pasted?.types.includes("Files") && offerFiles(sourceOf(pasted)),
+      canSend() && pasted?.types.includes("Files") && rooms().sender.offerFiles(sourceOf(pasted)),
     options,
   );
-  return () => stop.abort();
+  return () => controller.abort();
 }
 
 export function Chooser(props: { isLarge?: boolean }) {
   return (
     <div class="chooser" classList={{ large: props.isLarge, target: dropTarget() === "" }}>
-      <Show when={props.isLarge} fallback={<span class="dim desk grow">{texts().more}</span>}>
+      <Show when={props.isLarge} fallback={<span class="muted desktop-only grow">{texts().more}</span>}>
         <span class="badge">
           <Icon name="send" />
         </span>
         <h2>{texts().title}</h2>
-        <p class="dim desk">{texts().drop}</p>
-        <p class="dim phone">{texts().pick}</p>
+        <p class="muted desktop-only">{texts().drop}</p>
+        <p class="muted phone-only">{texts().pick}</p>
       </Show>
       <div class="row wrap">
         <For each={chooseCommands()}>
-          {(command, at) => (
-            <button class="btn" classList={{ cta: props.isLarge && at() === 0 }} onClick={command.run}>
+          {(command, index) => (
+            <button class="btn" classList={{ cta: props.isLarge && index() === 0 }} onClick={command.run}>
               {command.name}
             </button>
           )}

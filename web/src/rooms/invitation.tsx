@@ -1,69 +1,28 @@
-// How others get into the room, and who is there.
+// The room's code, link and QR code, and its list of participants.
 
 import { For, Show, createSignal } from "solid-js";
-import { base } from "../address";
-import { visible } from "../files/paths";
-import { Card } from "../parts/card";
-import { copy } from "../parts/copy";
-import { Dialog, openDialog } from "../parts/dialog";
-import { Field } from "../parts/field";
-import { Form } from "../parts/form";
-import { Icon } from "../parts/icon";
-import { openMenu } from "../parts/menu";
-import { Face } from "../people/face";
+import { basePath } from "../router";
+import { displayName } from "../files/paths";
+import { Card } from "../components/card";
+import { copyToClipboard } from "../components/clipboard";
+import { Dialog, openDialog } from "../components/dialog";
+import { Field } from "../components/field";
+import { Form } from "../components/form";
+import { Icon } from "../components/icon";
+import { openMenu } from "../components/menu";
+import { Avatar } from "../people/avatar";
 import { me, server } from "../session/session";
-import QrCode, { isThisMachine } from "../settings/qr";
-import { words } from "../words";
+import QrCode, { isLoopbackUrl } from "../settings/qr";
+import { featureTexts } from "../i18n";
+import { rooms } from "./instance";
 import { chooseCommands, dropTarget } from "./chooser";
 import type { Participant } from "./messages";
-import { isCreator, rename, room, state } from "./room";
 
-const texts = words({
-  en: {
-    invite: "Invite others",
-    how: (address: string) => `Scan this, or type the code at ${address}`,
-    qr: "The link as a QR code",
-    link: "Copy link",
-    command: "Copy command",
-    copied: "Copied",
-    share: "Share …",
-    local: "This address means this computer. Others need the one that “larder up --listen 0.0.0.0” prints.",
-    bare: (host: string) =>
-      `Phones may not know the name “${host}”. Open Larder by its IP address to send to one.`,
-    here: "Who is here",
-    you: "you",
-    guest: "guest",
-    away: "away",
-    sendTo: (name: string) => `Send to ${name}`,
-    rename: "Change your name",
-    name: "Name",
-    save: "Save",
-  },
-  de: {
-    invite: "Andere einladen",
-    how: (address) => `Scannen, oder den Code unter ${address} tippen`,
-    qr: "Der Link als QR-Code",
-    link: "Link kopieren",
-    command: "Befehl kopieren",
-    copied: "Kopiert",
-    share: "Teilen …",
-    local:
-      "Diese Adresse meint diesen Computer. Andere brauchen die, die „larder up --listen 0.0.0.0“ nennt.",
-    bare: (host) =>
-      `Telefone kennen den Namen „${host}“ oft nicht. Öffne Larder dafür über seine IP-Adresse.`,
-    here: "Wer da ist",
-    you: "du",
-    guest: "Gast",
-    away: "gerade weg",
-    sendTo: (name) => `An ${name} senden`,
-    rename: "Deinen Namen ändern",
-    name: "Name",
-    save: "Speichern",
-  },
-});
+const texts = () => featureTexts().rooms.invitation;
 
 export function Invitation() {
-  const page = `${server()?.public_url ?? location.origin + base}/rooms`;
+  const { isCreator, room } = rooms().client;
+  const page = `${server()?.public_url ?? location.origin + basePath}/rooms`;
   const { hostname } = new URL(page);
   const isBareName = !/[.:]/.test(hostname);
   const code = () => room()!.code;
@@ -86,21 +45,21 @@ export function Invitation() {
             )}
           </For>
         </p>
-        <Show when={isThisMachine(page) || isBareName}>
-          <p class="warn small">{isThisMachine(page) ? texts().local : texts().bare(hostname)}</p>
+        <Show when={isLoopbackUrl(page) || isBareName}>
+          <p class="warn small">{isLoopbackUrl(page) ? texts().local : texts().bare(hostname)}</p>
         </Show>
         <QrCode text={link()} label={texts().qr} />
-        <p class="dim small">{texts().how(page)}</p>
+        <p class="muted small">{texts().how(page)}</p>
         <div class="row wrap">
           <CopyButton name={texts().link} text={link()} isMain />
           <CopyButton name={texts().command} text={`larder receive '${link()}'`} />
           <Show when={"share" in navigator}>
-            <button class="btn phone" onClick={() => navigator.share({ url: link() }).catch(() => {})}>
+            <button class="btn phone-only" onClick={() => navigator.share({ url: link() }).catch(() => {})}>
               {texts().share}
             </button>
           </Show>
         </div>
-        <p class="small dim whole">{link()}</p>
+        <p class="small muted whole">{link()}</p>
       </div>
     </details>
   );
@@ -111,8 +70,8 @@ function CopyButton(props: { name: string; text: string; isMain?: boolean }) {
   return (
     <button
       class="btn"
-      classList={{ cta: props.isMain, desk: !props.isMain }}
-      onClick={async () => setCopied(await copy(props.text))}
+      classList={{ cta: props.isMain, "desktop-only": !props.isMain }}
+      onClick={async () => setCopied(await copyToClipboard(props.text))}
       onBlur={() => setCopied(false)}
     >
       <Icon name={isCopied() ? "check" : "copy"} small />
@@ -121,27 +80,30 @@ function CopyButton(props: { name: string; text: string; isMain?: boolean }) {
   );
 }
 
-export function People() {
+export function Participants() {
   return (
     <Card title={texts().here}>
-      <For each={state.participants}>{(one) => <Person who={one} />}</For>
+      <For each={rooms().client.state.participants}>
+        {(participant) => <ParticipantRow participant={participant} />}
+      </For>
     </Card>
   );
 }
 
-function Person(props: { who: Participant }) {
-  const id = () => props.who.participant_id;
-  const isSelf = () => id() === room()?.self;
-  const name = () => visible(props.who.name);
+function ParticipantRow(props: { participant: Participant }) {
+  const id = () => props.participant.participant_id;
+  const isSelf = () => id() === rooms().client.room()?.self;
+  const name = () => displayName(props.participant.name);
   const sendTo = () => texts().sendTo(name());
-  // A name is the participant's own choice, and an account is not.
-  const account = () => (props.who.user === props.who.name ? "" : (props.who.user ?? texts().guest));
-  const notes = () => [isSelf() ? texts().you : account(), !props.who.online && texts().away];
+  // Participants choose their display names freely, so also show the account name.
+  const account = () =>
+    props.participant.user === props.participant.name ? "" : (props.participant.user ?? texts().guest);
+  const notes = () => [isSelf() ? texts().you : account(), !props.participant.online && texts().away];
   return (
     <li data-receiver={isSelf() ? undefined : id()} classList={{ target: dropTarget() === id() }}>
-      <Face user={name()} />
-      <bdi class="clip">{name()}</bdi>
-      <small class="dim grow">{notes().filter(Boolean).join(", ")}</small>
+      <Avatar user={name()} />
+      <bdi class="truncate">{name()}</bdi>
+      <small class="muted grow">{notes().filter(Boolean).join(", ")}</small>
       <Show when={!isSelf()}>
         <button
           class="btn icon"
@@ -153,7 +115,11 @@ function Person(props: { who: Participant }) {
         </button>
       </Show>
       <Show when={isSelf() && !me()}>
-        <button class="btn icon" aria-label={texts().rename} onClick={() => askForName(props.who.name)}>
+        <button
+          class="btn icon"
+          aria-label={texts().rename}
+          onClick={() => openRenameDialog(props.participant.name)}
+        >
           <Icon name="pencil" />
         </button>
       </Show>
@@ -161,11 +127,11 @@ function Person(props: { who: Participant }) {
   );
 }
 
-function askForName(present: string) {
+function openRenameDialog(currentName: string) {
   openDialog((close) => (
     <Dialog title={texts().rename} onClose={close}>
-      <Form button={texts().save} onSend={(field) => rename(field("name")).then(close)}>
-        <Field label={texts().name} name="name" value={present} maxlength={40} required autofocus />
+      <Form submitLabel={texts().save} onSubmit={(field) => rooms().client.rename(field("name")).then(close)}>
+        <Field label={texts().name} name="name" value={currentName} maxlength={40} required autofocus />
       </Form>
     </Dialog>
   ));

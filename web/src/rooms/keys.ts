@@ -1,59 +1,59 @@
-// The code of a room, and the keys that it gives. The server never gets the words, only the proof.
-// `docs/design/room-keys.md` has the rules, and examples.
+// Room codes, and the keys derived from them. The server receives only the proof, never the words.
+// `docs/design/room-keys.md` has the specification and test vectors.
 
 import { argon2idAsync } from "@noble/hashes/argon2.js";
 import { blake3 } from "@noble/hashes/blake3.js";
 import { bytesToHex } from "@noble/hashes/utils.js";
-import list from "../../../../larder-remote/src/room/words.txt?raw";
+import wordList from "../../../crates/larder-client/src/room/words.txt?raw";
 
-const known = list.trim().split("\n");
-const wordCount = 4;
-/** No two words begin with the same letters of this number. */
-const enoughLetters = 4;
-/** Memory in KiB, passes, lanes and key length. They must match `larder-remote/src/room/code.rs`. */
-const argon2Options = { m: 19 * 1024, t: 2, p: 1, dkLen: 32 };
+const WORDS = wordList.trim().split("\n");
+const WORDS_PER_CODE = 4;
+/** No two words share a prefix of this length. */
+const UNIQUE_PREFIX_LENGTH = 4;
+/** Memory in KiB, passes, lanes and key length. They must match `larder-client/src/room/code.rs`. */
+const ARGON2_OPTIONS = { m: 19 * 1024, t: 2, p: 1, dkLen: 32 };
 
 export interface Code {
-  /** The number of the room. */
+  /** The room number. */
   room: string;
   words: string[];
 }
 
-/** What is signed. */
+/** One value in a signed message. */
 export type Field = string | number | boolean;
 
 export interface Keys {
-  /** Shows the server that the code is known. */
+  /** Proves to the server that the client knows the code. */
   proof: string;
-  /** Returns the signature of fields, such as `["sdp", offerId, sdp]`. */
+  /** Signs a message, such as `["sdp", offerId, sdp]`. */
   sign: (fields: Field[]) => string;
 }
 
-export function newCode(): Code {
-  const [room, ...words] = crypto.getRandomValues(new Uint32Array(1 + wordCount));
-  return { room: String(1000 + (room! % 9000)), words: words.map((one) => known[one % known.length]!) };
+export function generateCode(): Code {
+  const [room, ...words] = crypto.getRandomValues(new Uint32Array(1 + WORDS_PER_CODE));
+  return { room: String(1000 + (room! % 9000)), words: words.map((random) => WORDS[random % WORDS.length]!) };
 }
 
-/** Reads a code or a link. Returns the word that codes do not have, or `""` if the form is wrong. */
-export function readCode(typed: string): Code | string {
-  const text = typed.replace(/^.*\/rooms\/|\?[^#]*/g, "").toLowerCase();
+/** Parses a code or a link. On failure, returns the unknown word, or `""` if the format is wrong. */
+export function parseCode(input: string): Code | string {
+  const text = input.replace(/^.*\/rooms\/|\?[^#]*/g, "").toLowerCase();
   const [room = "", ...parts] = text.match(/\d+|\p{L}+/gu) ?? [];
-  if (!/^[1-9]\d{3}$/.test(room) || parts.length !== wordCount) return "";
+  if (!/^[1-9]\d{3}$/.test(room) || parts.length !== WORDS_PER_CODE) return "";
   const words = parts.map((part) =>
-    known.find((word) => (part.length < enoughLetters ? word === part : word.startsWith(part))),
+    WORDS.find((word) => (part.length < UNIQUE_PREFIX_LENGTH ? word === part : word.startsWith(part))),
   );
   return parts[words.indexOf(undefined)] ?? { room, words: words as string[] };
 }
 
-export async function keysOf({ room, words }: Code): Promise<Keys> {
+export async function deriveKeys({ room, words }: Code): Promise<Keys> {
   const utf8 = new TextEncoder();
-  const key = await argon2idAsync(words.join("-"), `larder room ${room}`, argon2Options);
+  const key = await argon2idAsync(words.join("-"), `larder room ${room}`, ARGON2_OPTIONS);
   const deriveKey = (context: string) => blake3(key, { context: utf8.encode(context) });
-  const signing = deriveKey("larder 2026 signatures of a room");
+  const signingKey = deriveKey("larder 2026 signatures of a room");
   return {
     proof: bytesToHex(deriveKey("larder 2026 join a room")),
     sign(fields) {
-      const hash = blake3.create({ key: signing });
+      const hash = blake3.create({ key: signingKey });
       for (const field of fields) {
         const text = String(typeof field === "boolean" ? Number(field) : field);
         hash.update(utf8.encode(`${utf8.encode(text).length}:${text},`));

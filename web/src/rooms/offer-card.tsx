@@ -1,108 +1,58 @@
-// One offer: what it is, what its receiver or its sender can do with it, and who could read it.
+// The card for one offer: its contents, the actions for its sender or receiver, and who could read the data.
 
 import { For, Show, createMemo, createResource, createSignal } from "solid-js";
 import { iconOf } from "../files/kinds";
-import { visible } from "../files/paths";
-import { number, size } from "../format";
-import { Icon } from "../parts/icon";
-import { attempt } from "../parts/messages";
+import { displayName } from "../files/paths";
+import { formatSize } from "../format";
+import { Icon } from "../components/icon";
+import { attempt } from "../components/toasts";
 import { me } from "../session/session";
 import { chooseSource } from "../uploads/add";
-import { words } from "../words";
-import { isArriving } from "./direct/receiver";
-import { isDirect } from "./direct/ways";
-import type { OfferedFile, Transfer } from "./messages";
+import { featureTexts } from "../i18n";
+import { rooms } from "./instance";
+import { isFinished, type OfferedFile, type Transfer } from "./messages";
 import { Parcel, hasParcel } from "./parcel";
-import { Progress, nameOf } from "./progress";
-import { accept, inspect } from "./receiving";
-import { callRoom, isOver, participant, room, state } from "./room";
-import { isPreparing, offerFiles, offered } from "./sending";
+import { Progress, participantName } from "./progress";
 
-/** How many files of a folder are named. */
-const listedMax = 100;
+/** Further files in a folder are only counted. */
+const MAX_LISTED_FILES = 100;
 
-const texts = words({
-  en: {
-    files: (n: number) => (n === 1 ? "1 item" : `${number(n)} items`),
-    from: (name: string) => `from ${name}`,
-    to: (name: string) => `for ${name}`,
-    all: "for all",
-    list: "Show the files",
-    more: (n: number) => `and ${number(n)} more`,
-    download: "Download",
-    zip: "Download as zip",
-    reject: "Decline",
-    withdraw: (name: string) => `Stop offering ${name}`,
-    withdrawn: "No longer offered",
-    waiting: "Waiting for a receiver. Keep this page open.",
-    again: "This page was loaded again. Choose the same once more, and it goes on where it was.",
-    choose: "Choose it again",
-    chooseFiles: "Choose files",
-    chooseFolder: "Choose a folder",
-    unsigned: "This offer is not signed with the code. The server could have made it up.",
-    forged: "This offer was changed on its way. Ask the sender to send it again.",
-    relay: "It passes the server, which stores nothing. The server’s operator could read it.",
-    direct: "It goes straight from browser to browser, encrypted. It does not pass the server.",
-    keepOpen: "Keep this page open.",
-    plain: "Without HTTPS, so could others in the network.",
-  },
-  de: {
-    files: (n) => (n === 1 ? "1 Element" : `${number(n)} Elemente`),
-    from: (name) => `von ${name}`,
-    to: (name) => `für ${name}`,
-    all: "für alle",
-    list: "Dateien zeigen",
-    more: (n) => `und ${number(n)} weitere`,
-    download: "Herunterladen",
-    zip: "Als Zip herunterladen",
-    reject: "Ablehnen",
-    withdraw: (name) => `${name} nicht mehr anbieten`,
-    withdrawn: "Wird nicht mehr angeboten",
-    waiting: "Wartet, bis es jemand annimmt. Lass diese Seite offen.",
-    again: "Diese Seite wurde neu geladen. Wähle dasselbe noch einmal, dann geht es weiter.",
-    choose: "Noch einmal wählen",
-    chooseFiles: "Dateien wählen",
-    chooseFolder: "Ordner wählen",
-    unsigned: "Dieses Angebot ist nicht mit dem Code signiert. Der Server könnte es erfunden haben.",
-    forged: "Dieses Angebot wurde unterwegs verändert. Bitte darum, es noch einmal zu senden.",
-    relay: "Es geht über den Server, der nichts speichert. Wer ihn betreibt, könnte es lesen.",
-    direct: "Es geht verschlüsselt direkt von Browser zu Browser, nicht über den Server.",
-    keepOpen: "Lass diese Seite offen.",
-    plain: "Ohne HTTPS könnten das auch andere im Netz.",
-  },
-});
+const texts = () => featureTexts().rooms.offerCard;
 
 interface OfferProps {
   offer: Transfer;
-  /** The transfers of the receivers who have answered, or of the one for whom it is. */
-  answers: Transfer[];
+  /** The transfers of the receivers who have responded, or of the offer's only addressee. */
+  responses: Transfer[];
 }
 
 export function OfferCard(props: { id: string }) {
-  const transfers = createMemo(() => state.transfers.filter((one) => one.offer_id === props.id));
-  const answers = () => transfers().filter((one) => one.receiver_id);
-  // It keeps the last one while the card goes away.
+  const { api, room, state } = rooms().client;
+  const { directReceiver, routes } = rooms();
+  const transfers = createMemo(() => state.transfers.filter((transfer) => transfer.offer_id === props.id));
+  const responses = () => transfers().filter((transfer) => transfer.receiver_id);
+  // Keeps its last value while the card is being removed.
   const offer = createMemo<Transfer>(
-    (last) => transfers().find((one) => !one.receiver_id) ?? transfers()[0] ?? last!,
+    (last) => transfers().find((transfer) => !transfer.receiver_id) ?? transfers()[0] ?? last!,
   );
   const isOwn = () => offer().sender_id === room()?.self;
-  const name = () => visible(offer().filename);
+  const name = () => displayName(offer().filename);
   const icon = () => iconOf({ type: offer().file_count ? "folder" : "file", mime_type: offer().mime_type });
   const party = () => {
-    if (!isOwn()) return texts().from(nameOf(offer().sender_id));
-    return offer().receiver_id ? texts().to(nameOf(offer().receiver_id)) : texts().all;
+    if (!isOwn()) return texts().from(participantName(offer().sender_id));
+    return offer().receiver_id ? texts().to(participantName(offer().receiver_id)) : texts().all;
   };
-  const facts = () => [
+  const details = () => [
     offer().file_count && texts().files(offer().file_count),
-    size(offer().file_size),
+    formatSize(offer().file_size),
     party(),
   ];
   const readers = () => {
-    const accepted = answers().filter((one) => one.accepted);
-    if (accepted.length > 0 && accepted.every(isDirect)) return texts().direct;
+    const accepted = responses().filter((transfer) => transfer.accepted);
+    if (accepted.length > 0 && accepted.every((transfer) => routes.isDirect(transfer.transfer_id)))
+      return texts().direct;
     return texts().relay;
   };
-  const withdraw = () => attempt(() => callRoom("DELETE", [offer().transfer_id]));
+  const withdraw = () => attempt(() => api.cancel(room()!, offer().transfer_id));
   return (
     <article class="card offer" aria-label={name()} tabindex="-1">
       <header>
@@ -111,21 +61,22 @@ export function OfferCard(props: { id: string }) {
         </span>
         <div class="grow">
           <h2>{name()}</h2>
-          <p class="dim">{facts().filter(Boolean).join(" · ")}</p>
+          <p class="muted">{details().filter(Boolean).join(" · ")}</p>
         </div>
-        <Show when={isOwn() && !offer().receiver_id && !isOver(offer())}>
+        <Show when={isOwn() && !offer().receiver_id && !isFinished(offer())}>
           <button class="btn icon" aria-label={texts().withdraw(name())} onClick={withdraw}>
             <Icon name="close" />
           </button>
         </Show>
       </header>
-      <Show when={isOwn()} fallback={<Incoming offer={offer()} answers={answers()} />}>
-        <Outgoing offer={offer()} answers={answers()} />
+      <Show when={isOwn()} fallback={<Incoming offer={offer()} responses={responses()} />}>
+        <Outgoing offer={offer()} responses={responses()} />
       </Show>
-      <p class="readers dim small">
+      <p class="readers muted small">
         <Icon name="eye" small />
         <span>
-          {readers()} {isSecureContext ? "" : texts().plain} {isArriving(offer()) ? texts().keepOpen : ""}
+          {readers()} {isSecureContext ? "" : texts().plain}{" "}
+          {directReceiver.isReceiving(offer()) ? texts().keepOpen : ""}
         </span>
       </p>
     </article>
@@ -133,52 +84,59 @@ export function OfferCard(props: { id: string }) {
 }
 
 function Incoming(props: OfferProps) {
-  const own = () => props.answers.findLast((one) => one.accepted || isOver(one));
+  const { api, room } = rooms().client;
+  const { accept, inspect } = rooms().receiver;
+  const ownTransfer = () => props.responses.findLast((transfer) => transfer.accepted || isFinished(transfer));
   const [inspected, { refetch }] = createResource(() => inspect(props.offer).catch(() => undefined), {
     initialValue: undefined,
   });
   const isForged = () => inspected.latest?.isSigned === false && Boolean(props.offer.signature);
-  // An offer for all can be accepted again after something has gone wrong.
-  const hasGoneWrong = () => isOver(own()!) && own()!.status !== "completed";
-  const canAccept = () => !isOver(props.offer) && (!own() || hasGoneWrong());
+  // An offer to everyone can be accepted again after a failed transfer.
+  const hasFailed = () => isFinished(ownTransfer()!) && ownTransfer()!.status !== "completed";
+  const canAccept = () => !isFinished(props.offer) && (!ownTransfer() || hasFailed());
   const [isBusy, setBusy] = createSignal(false);
   let buttons!: HTMLDivElement;
 
-  function answer(send: () => Promise<unknown>) {
-    // The buttons go away.
+  function respond(send: () => Promise<unknown>) {
+    // Move the focus, because the buttons are about to disappear.
     buttons.closest("article")?.focus();
     setBusy(true);
     attempt(async () => void (await send().finally(() => setBusy(false))));
   }
 
-  const take = () =>
-    answer(async () => {
-      // Throws if the list cannot be read.
+  const acceptOffer = () =>
+    respond(async () => {
+      // If the file list still has not loaded, call `inspect` directly so that its error is thrown.
       if (!inspected.latest && !(await refetch())) await inspect(props.offer);
       if (!isForged()) await accept(props.offer);
     });
-  const reject = () => answer(() => callRoom("POST", [props.offer.transfer_id, "reject"], {}));
+  const rejectOffer = () => respond(() => api.reject(room()!, props.offer.transfer_id));
 
   return (
     <>
       <Show when={inspected.latest?.isSigned === false}>
-        <p class="strip-msg" role="alert">
+        <p class="banner" role="alert">
           <Icon name="warning" />
           {isForged() ? texts().forged : texts().unsigned}
         </p>
       </Show>
-      <Show when={own()}>{(transfer) => <Progress transfer={transfer()} />}</Show>
-      <Show when={!own() && isOver(props.offer)}>
-        <p class="dim">{texts().withdrawn}</p>
+      <Show when={ownTransfer()}>{(transfer) => <Progress transfer={transfer()} />}</Show>
+      <Show when={!ownTransfer() && isFinished(props.offer)}>
+        <p class="muted">{texts().withdrawn}</p>
       </Show>
       <Show when={canAccept()}>
         <FileList files={inspected.latest?.files ?? []} />
-        <div class="row wrap answers" ref={buttons}>
-          <button class="btn" classList={{ cta: !own() }} disabled={isBusy() || isForged()} onClick={take}>
+        <div class="row wrap offer-actions" ref={buttons}>
+          <button
+            class="btn"
+            classList={{ cta: !ownTransfer() }}
+            disabled={isBusy() || isForged()}
+            onClick={acceptOffer}
+          >
             <Icon name="download" />
             {props.offer.file_count ? texts().zip : texts().download}
           </button>
-          <button class="btn quiet" hidden={Boolean(own())} disabled={isBusy()} onClick={reject}>
+          <button class="btn quiet" hidden={Boolean(ownTransfer())} disabled={isBusy()} onClick={rejectOffer}>
             {texts().reject}
           </button>
         </div>
@@ -193,16 +151,16 @@ function FileList(props: { files: OfferedFile[] }) {
       <details class="listed">
         <summary>{texts().list}</summary>
         <ul>
-          <For each={props.files.slice(0, listedMax)}>
+          <For each={props.files.slice(0, MAX_LISTED_FILES)}>
             {(file) => (
               <li class="row">
-                <span class="grow">{visible(file.path)}</span>
-                <span class="dim num">{size(file.size)}</span>
+                <span class="grow">{displayName(file.path)}</span>
+                <span class="muted num">{formatSize(file.size)}</span>
               </li>
             )}
           </For>
-          <Show when={props.files.length > listedMax}>
-            <li class="dim">{texts().more(props.files.length - listedMax)}</li>
+          <Show when={props.files.length > MAX_LISTED_FILES}>
+            <li class="muted">{texts().more(props.files.length - MAX_LISTED_FILES)}</li>
           </Show>
         </ul>
       </details>
@@ -211,20 +169,24 @@ function FileList(props: { files: OfferedFile[] }) {
 }
 
 function Outgoing(props: OfferProps) {
-  const isOpen = () => [props.offer, ...props.answers].some((one) => !isOver(one));
-  const content = () => offered(props.offer.offer_id);
+  const { participant } = rooms().client;
+  const { isPreparing, offerFiles, offeredContent } = rooms().sender;
+  const isOpen = () => [props.offer, ...props.responses].some((transfer) => !isFinished(transfer));
+  const content = () => offeredContent(props.offer.offer_id);
   const isMissing = () => isOpen() && !content() && !isPreparing();
   const isUnanswered = () =>
-    !isOver(props.offer) && props.answers.every((one) => isOver(one) && !one.accepted);
-  const isAway = (one: Transfer) => !isOver(one) && (!one.accepted || !participant(one.receiver_id)?.online);
-  const canLeave = () => me() && (isUnanswered() || props.answers.some(isAway));
+    !isFinished(props.offer) &&
+    props.responses.every((transfer) => isFinished(transfer) && !transfer.accepted);
+  const isAbsent = (transfer: Transfer) =>
+    !isFinished(transfer) && (!transfer.accepted || !participant(transfer.receiver_id)?.online);
+  const canCreateParcel = () => me() && (isUnanswered() || props.responses.some(isAbsent));
   const choose = (kind: "files" | "folder") => chooseSource(kind, offerFiles);
   return (
     <>
       <Show when={isMissing()}>
-        <div class="strip-msg wrap">
+        <div class="banner wrap">
           <span class="grow" role="status">
-            {texts().again}
+            {texts().retry}
           </span>
           <button class="btn" onClick={() => choose("files")}>
             {props.offer.file_count ? texts().chooseFiles : texts().choose}
@@ -236,7 +198,7 @@ function Outgoing(props: OfferProps) {
           </Show>
         </div>
       </Show>
-      <For each={props.answers}>{(transfer) => <Progress transfer={transfer} />}</For>
+      <For each={props.responses}>{(transfer) => <Progress transfer={transfer} />}</For>
       <Show
         when={isUnanswered() && !props.offer.receiver_id && !isMissing() && !hasParcel(props.offer.offer_id)}
       >
@@ -245,10 +207,10 @@ function Outgoing(props: OfferProps) {
           {texts().waiting}
         </p>
       </Show>
-      <Show when={isOver(props.offer) && props.answers.length === 0}>
-        <p class="dim">{props.offer.error ?? texts().withdrawn}</p>
+      <Show when={isFinished(props.offer) && props.responses.length === 0}>
+        <p class="muted">{props.offer.error ?? texts().withdrawn}</p>
       </Show>
-      <Parcel id={props.offer.offer_id} file={canLeave() ? content()?.file : undefined} />
+      <Parcel id={props.offer.offer_id} file={canCreateParcel() ? content()?.file : undefined} />
     </>
   );
 }

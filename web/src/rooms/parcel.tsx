@@ -1,96 +1,82 @@
-// Leaves a file at the server for a receiver who is away: a link that ends after one download, or an hour.
+// A parcel is a file left on the server for an absent receiver. Its link expires after one download or one hour.
 
 import { Match, Show, Switch, createSignal } from "solid-js";
-import { call, ofProject, type Problem } from "../api/call";
+import { api, type Problem } from "../api/client";
 import type { Link, Project } from "../api/types";
-import { change } from "../files/changes";
+import { applyChanges } from "../files/changes";
 import { stemLength } from "../files/paths";
-import { moment } from "../format";
-import { projects } from "../frame/projects";
-import { Copied } from "../parts/copied";
-import { copy } from "../parts/copy";
-import { Icon } from "../parts/icon";
-import { reportProblem } from "../parts/messages";
-import { addressOf } from "../sharing/links";
-import { send } from "../uploads/send";
-import { words } from "../words";
+import { formatDateTime } from "../format";
+import { projects } from "../layout/projects";
+import { CopyField } from "../components/copy-field";
+import { copyToClipboard } from "../components/clipboard";
+import { Icon } from "../components/icon";
+import { showError } from "../components/toasts";
+import { linkUrl } from "../sharing/links";
+import { uploadFile } from "../uploads/tus";
+import { featureTexts } from "../i18n";
 
-const texts = words({
-  en: {
-    away: "Is the receiver away?",
-    leave: "Leave it as a link",
-    seen: (project: string) => `The members of “${project}” see it while it lies there.`,
-    sending: "Bringing it to the server",
-    cancel: "Cancel",
-    link: "link",
-    ready: (end: string) => `This link works for one download, until ${end}. You can close this page.`,
-  },
-  de: {
-    away: "Ist die andere Seite gerade nicht da?",
-    leave: "Als Link hinterlegen",
-    seen: (project) => `Die Mitglieder von „${project}“ sehen es, solange es dort liegt.`,
-    sending: "Wird zum Server gebracht",
-    cancel: "Abbrechen",
-    link: "Link",
-    ready: (end) => `Dieser Link gilt für einen Download, bis ${end}. Du kannst diese Seite schließen.`,
-  },
-});
+const texts = () => featureTexts().rooms.parcel;
 
-interface Left {
+interface ParcelState {
   /** From 0 to 1. */
-  part?: number;
-  stop?: AbortController;
+  fraction?: number;
+  controller?: AbortController;
   link?: Link;
 }
 
-/** By the ids of the offers. They go on while the app shows other pages. */
-const [parcels, setParcels] = createSignal<Record<string, Left | undefined>>({});
+/** Keyed by offer ID. Uploads continue while the user visits other pages. */
+const [parcels, setParcels] = createSignal<Record<string, ParcelState | undefined>>({});
 
-addEventListener("beforeunload", (event) => {
-  if (Object.values(parcels()).some((one) => one?.stop)) event.preventDefault();
-});
+export function isUploadingParcel(): boolean {
+  return Object.values(parcels()).some((parcel) => parcel?.controller);
+}
 
-/** Returns true if the file of an offer lies at the server. */
+/** Returns true if the offer's file has been uploaded as a parcel. */
 export function hasParcel(offerId: string): boolean {
   return Boolean(parcels()[offerId]?.link);
 }
 
-/** Returns the project that keeps parcels: one that no other user sees, if there is one. */
-function keeper(): Project | undefined {
+/** Returns the project that stores parcels, preferably one that no other user can see. */
+function parcelProject(): Project | undefined {
   const writable = projects().filter(({ role }) => role !== "viewer");
   const rank = ({ role, members }: Project) => (role === "owner" ? 1 - 1 / members : members);
-  return writable.sort((one, other) => rank(one) - rank(other))[0];
+  return writable.sort((a, b) => rank(a) - rank(b))[0];
 }
 
-async function leave(id: string, file: File, { id: project }: Project) {
-  const set = (left?: Left) => setParcels({ ...parcels(), [id]: left });
-  const stop = new AbortController();
-  set({ stop, part: 0 });
+async function createParcel(id: string, file: File, { id: project }: Project) {
+  const set = (parcel?: ParcelState) => setParcels({ ...parcels(), [id]: parcel });
+  const controller = new AbortController();
+  set({ controller, fraction: 0 });
   try {
-    const path = await freeName(project, file.name);
-    const show = (bytes: number) => set({ stop, part: bytes / (file.size || 1) });
-    await send({ project, path, file, replaces: 0 }, stop.signal, show);
+    const path = await findFreeName(project, file.name);
+    const onProgress = (bytes: number) => set({ controller, fraction: bytes / (file.size || 1) });
+    await uploadFile({ project, path, file, replaces: 0 }, controller.signal, onProgress);
     const body = { path, parcel: true };
-    const link = await call<Link>("POST", ofProject(project, "shares"), { body }).catch(async (error) => {
-      // Without a link, nothing would ever delete it.
-      await change(project, [{ op: "delete", path }]).catch(() => {});
-      throw error;
-    });
+    const link = await api
+      .post("/api/projects/{project}/shares", { params: { project }, body })
+      .catch(async (error) => {
+        // Without a link, the file would never be deleted.
+        await applyChanges(project, [{ op: "delete", path }]).catch(() => {});
+        throw error;
+      });
     set({ link });
-    await copy(addressOf(link)!);
+    await copyToClipboard(linkUrl(link)!);
   } catch (error) {
     set();
-    if (!stop.signal.aborted) reportProblem(error);
+    if (!controller.signal.aborted) showError(error);
   }
 }
 
-/** The file is deleted with its link, so it must not take the place of another one. */
-async function freeName(project: string, name: string): Promise<string> {
+/** The file is deleted with its link, so it must not replace an existing file. */
+async function findFreeName(project: string, name: string): Promise<string> {
   const stem = stemLength(name);
   for (let count = 1; ; count++) {
     const free = count === 1 ? name : `${name.slice(0, stem)} (${count})${name.slice(stem)}`;
     try {
-      await call("GET", ofProject(project, "files", free), { query: { meta: true } });
+      await api.get("/api/projects/{project}/files/{path}", {
+        params: { project, path: free },
+        query: { meta: true },
+      });
     } catch (error) {
       if ((error as Problem).status === 404) return free;
       throw error;
@@ -98,38 +84,42 @@ async function freeName(project: string, name: string): Promise<string> {
   }
 }
 
-/** `file` is given if it can be left now. */
+/** `file` is set if a parcel can be created now. */
 export function Parcel(props: { id: string; file?: File }) {
-  const left = () => parcels()[props.id];
+  const parcel = () => parcels()[props.id];
   return (
     <Switch>
-      <Match when={left()?.link}>
+      <Match when={parcel()?.link}>
         {(link) => (
           <div class="receiver">
-            <p role="status">{texts().ready(moment(link().expires!))}</p>
-            <Copied label={texts().link} text={addressOf(link())!} />
+            <p role="status">{texts().ready(formatDateTime(link().expires!))}</p>
+            <CopyField label={texts().link} text={linkUrl(link())!} />
           </div>
         )}
       </Match>
-      <Match when={left()}>
+      <Match when={parcel()}>
         <div class="receiver">
           <p class="row">
             <span class="grow">{texts().sending}</span>
-            <button class="btn icon" aria-label={texts().cancel} onClick={() => left()?.stop?.abort()}>
+            <button
+              class="btn icon"
+              aria-label={texts().cancel}
+              onClick={() => parcel()?.controller?.abort()}
+            >
               <Icon name="close" />
             </button>
           </p>
-          <progress value={left()?.part ?? 0} aria-label={texts().sending} />
+          <progress value={parcel()?.fraction ?? 0} aria-label={texts().sending} />
         </div>
       </Match>
-      <Match when={props.file && keeper()}>
+      <Match when={props.file && parcelProject()}>
         <p class="row wrap">
-          <span class="dim">{texts().away}</span>
-          <button class="link" onClick={() => leave(props.id, props.file!, keeper()!)}>
+          <span class="muted">{texts().away}</span>
+          <button class="link" onClick={() => createParcel(props.id, props.file!, parcelProject()!)}>
             {texts().leave}
           </button>
-          <Show when={keeper()!.members > 1}>
-            <small class="dim">{texts().seen(keeper()!.name)}</small>
+          <Show when={parcelProject()!.members > 1}>
+            <small class="muted">{texts().seen(parcelProject()!.name)}</small>
           </Show>
         </p>
       </Match>

@@ -1,156 +1,119 @@
-// How far one transfer is, and for whom it waits. Both ends can pause and cancel it.
+// The progress and status of one transfer. Both sides can pause and cancel it.
 
 import { Show } from "solid-js";
-import { visible } from "../files/paths";
-import { duration, size } from "../format";
-import { Icon } from "../parts/icon";
-import { attempt } from "../parts/messages";
-import { Face } from "../people/face";
-import { words } from "../words";
-import { isArriving } from "./direct/receiver";
-import type { Transfer } from "./messages";
-import { download } from "./receiving";
-import { callRoom, isOver, participant, room } from "./room";
+import { displayName } from "../files/paths";
+import { formatDuration, formatSize } from "../format";
+import { Icon } from "../components/icon";
+import { attempt } from "../components/toasts";
+import { Avatar } from "../people/avatar";
+import { featureTexts } from "../i18n";
+import { rooms } from "./instance";
+import { isFinished, type Transfer } from "./messages";
 
-const texts = words({
-  en: {
-    gone: "a participant who has left",
-    waiting: (name: string) => `Waiting for ${name}`,
-    stopped: "The download has stopped",
-    stoppedHint: "“Resume” in your browser’s list of downloads goes on where it was.",
-    again: "Download again",
-    starting: "Starting …",
-    sending: "Sending",
-    receiving: "Receiving",
-    paused: "Paused",
-    checking: "Checking …",
-    sent: "Has arrived",
-    received: "It is in your downloads",
-    failed: "Failed",
-    cancelled: "Cancelled",
-    rejected: "Declined",
-    of: (done: string, all: string) => `${done} of ${all}`,
-    left: (time: string) => `${time} left`,
-    pause: "Pause",
-    resume: "Resume",
-    cancel: "Cancel",
-  },
-  de: {
-    gone: "jemandem, der gegangen ist",
-    waiting: (name) => `Wartet auf ${name}`,
-    stopped: "Der Download steht",
-    stoppedHint: "„Fortsetzen“ in der Download-Liste deines Browsers macht dort weiter, wo er war.",
-    again: "Neu herunterladen",
-    starting: "Beginnt …",
-    sending: "Wird gesendet",
-    receiving: "Wird empfangen",
-    paused: "Angehalten",
-    checking: "Wird geprüft …",
-    sent: "Ist angekommen",
-    received: "Liegt in deinen Downloads",
-    failed: "Fehlgeschlagen",
-    cancelled: "Abgebrochen",
-    rejected: "Abgelehnt",
-    of: (done, all) => `${done} von ${all}`,
-    left: (time) => `noch ${time}`,
-    pause: "Anhalten",
-    resume: "Fortsetzen",
-    cancel: "Abbrechen",
-  },
-});
+const texts = () => featureTexts().rooms.progress;
 
 /** The server forgets participants who have left, but their transfers stay on the page. */
 const names = new Map<string | null, string>();
 
-/** Returns the name of a participant, which cannot turn the text around it. */
-export function nameOf(id: string | null): string {
-  const name = participant(id)?.name;
-  if (name) names.set(id, visible(name));
+/** Returns a participant's name, without control characters that could reorder the surrounding text. */
+export function participantName(id: string | null): string {
+  const name = rooms().client.participant(id)?.name;
+  if (name) names.set(id, displayName(name));
   return names.get(id) ?? texts().gone;
 }
 
 export function Progress(props: { transfer: Transfer }) {
-  const own = () => props.transfer;
-  const isReceiver = () => own().receiver_id === room()?.self;
+  const { api, room } = rooms().client;
+  const { isReceiving } = rooms().directReceiver;
+  const transfer = () => props.transfer;
+  const isReceiver = () => transfer().receiver_id === room()?.self;
   const isStopped = () =>
-    isReceiver() && !isOver(own()) && own().waiting_for === own().receiver_id && !isArriving(own());
-  const isChecked = () => (!own().verifies || own().verified) && !isArriving(own());
-  const isDone = () => own().status === "completed" && isChecked();
-  /** A partial file in this browser outlasts a timeout. */
-  const isKept = () => own().lapsed && isArriving(own());
-  const isPaused = () => own().status === "paused" && own().waiting_for !== own().receiver_id;
-  const isMoving = () => own().status === "active" && own().speed_bytes_per_s > 0;
+    isReceiver() &&
+    !isFinished(transfer()) &&
+    transfer().waiting_for === transfer().receiver_id &&
+    !isReceiving(transfer());
+  const isVerified = () => (!transfer().verifies || transfer().verified) && !isReceiving(transfer());
+  const isDone = () => transfer().status === "completed" && isVerified();
+  /** A timed-out transfer can resume if this browser still has its partial file. */
+  const isResumable = () => transfer().lapsed && isReceiving(transfer());
+  const isPaused = () => transfer().status === "paused" && transfer().waiting_for !== transfer().receiver_id;
+  const isMoving = () => transfer().status === "active" && transfer().speed_bytes_per_s > 0;
 
-  function said(): string {
-    const { status, accepted, waiting_for, receiver_id } = own();
-    if (status === "completed" && !isChecked()) return texts().checking;
+  function statusText(): string {
+    const { status, accepted, waiting_for, receiver_id } = transfer();
+    if (status === "completed" && !isVerified()) return texts().checking;
     if (status === "completed" && !isReceiver()) return texts().sent;
     if (status === "completed") return texts().received;
-    if (isKept() && status === "cancelled") return texts().waiting(nameOf(own().sender_id));
+    if (isResumable() && status === "cancelled")
+      return texts().waiting(participantName(transfer().sender_id));
     if (status === "failed" || status === "cancelled" || status === "rejected") return texts()[status];
     if (isStopped()) return texts().stopped;
     if (isPaused()) return texts().paused;
-    if (waiting_for || !accepted) return texts().waiting(nameOf(waiting_for ?? receiver_id));
+    if (waiting_for || !accepted) return texts().waiting(participantName(waiting_for ?? receiver_id));
     if (status === "active") return isReceiver() ? texts().receiving : texts().sending;
     return texts().starting;
   }
 
   const numbers = () => [
-    texts().of(size(own().bytes_transferred), size(own().file_size)),
-    isMoving() && `${size(own().speed_bytes_per_s)}/s`,
-    isMoving() && own().eta_seconds != null && texts().left(duration(own().eta_seconds!)),
+    texts().of(formatSize(transfer().bytes_transferred), formatSize(transfer().file_size)),
+    isMoving() && `${formatSize(transfer().speed_bytes_per_s)}/s`,
+    isMoving() && transfer().eta_seconds != null && texts().left(formatDuration(transfer().eta_seconds!)),
   ];
-  const change = (method: string, ...steps: string[]) =>
-    attempt(() => callRoom(method, [own().transfer_id, ...steps]));
+  const run = (action: "pause" | "resume" | "cancel") =>
+    attempt(() => api[action](room()!, transfer().transfer_id));
 
   return (
-    <div class="receiver" role="group" aria-label={nameOf(own().receiver_id)}>
+    <div class="receiver" role="group" aria-label={participantName(transfer().receiver_id)}>
       <div class="row">
         <Show when={!isReceiver()}>
-          <Face user={nameOf(own().receiver_id)} />
-          <bdi class="clip strong">{nameOf(own().receiver_id)}</bdi>
+          <Avatar user={participantName(transfer().receiver_id)} />
+          <bdi class="truncate strong">{participantName(transfer().receiver_id)}</bdi>
         </Show>
-        <span class="row said" classList={{ ok: isDone(), bad: own().status === "failed" }} role="status">
+        <span
+          class="row said"
+          classList={{ ok: isDone(), danger: transfer().status === "failed" }}
+          role="status"
+        >
           <Show when={isDone()}>
             <Icon name="check" />
           </Show>
-          {said()}
+          {statusText()}
         </span>
-        <Show when={own().accepted && !isOver(own())}>
+        <Show when={transfer().accepted && !isFinished(transfer())}>
           <button
             class="btn icon"
             aria-label={isPaused() ? texts().resume : texts().pause}
-            onClick={() => change("POST", isPaused() ? "resume" : "pause")}
+            onClick={() => run(isPaused() ? "resume" : "pause")}
           >
             <Icon name={isPaused() ? "play" : "pause"} />
           </button>
         </Show>
-        <Show when={!isOver(own()) || isKept()}>
-          <button class="btn icon" aria-label={texts().cancel} onClick={() => change("DELETE")}>
+        <Show when={!isFinished(transfer()) || isResumable()}>
+          <button class="btn icon" aria-label={texts().cancel} onClick={() => run("cancel")}>
             <Icon name="close" />
           </button>
         </Show>
       </div>
-      <Show when={own().accepted && !isOver(own())}>
+      <Show when={transfer().accepted && !isFinished(transfer())}>
         <progress
-          classList={{ still: own().status !== "active" }}
+          classList={{ still: transfer().status !== "active" }}
           max={100}
-          value={own().progress_percent}
-          aria-label={visible(own().filename)}
+          value={transfer().progress_percent}
+          aria-label={displayName(transfer().filename)}
         />
-        <p class="row dim small">
+        <p class="row muted small">
           <span class="grow">{numbers().filter(Boolean).join(" · ")}</span>
-          {Math.floor(own().progress_percent)} %
+          {Math.floor(transfer().progress_percent)} %
         </p>
       </Show>
-      <Show when={isOver(own()) && own().error}>
-        <p class="dim small">{visible(own().error!)}</p>
+      <Show when={isFinished(transfer()) && transfer().error}>
+        <p class="muted small">{displayName(transfer().error!)}</p>
       </Show>
       <Show when={isStopped()}>
         <p class="row wrap">
-          <span class="grow dim small own-row">{texts().stoppedHint}</span>
-          <button class="btn" onClick={() => download(own())}>
-            {texts().again}
+          <span class="grow muted small fill-row">{texts().stoppedHint}</span>
+          <button class="btn" onClick={() => api.download(transfer())}>
+            {texts().retry}
           </button>
         </p>
       </Show>

@@ -1,87 +1,33 @@
-// Rooms: hand files to people, who need no account. Guests get this page without the frame of the app.
+// Rooms transfer files between people, who need no account. Guests see this page without the app's navigation.
 
 import { For, Match, Show, Switch, createEffect, createMemo, createSignal, on, onCleanup } from "solid-js";
-import { address, follow, go, to } from "../address";
-import type { Problem } from "../api/call";
-import { offerAdditions } from "../frame/tabs";
-import { Brand } from "../parts/brand";
-import { confirm } from "../parts/confirm";
-import { Icon } from "../parts/icon";
-import { attempt } from "../parts/messages";
+import { route, handleLinkClick, navigate, pageUrl } from "../router";
+import type { Problem } from "../api/client";
+import { provideAddCommands } from "../layout/tab-bar";
+import { Brand } from "../components/brand";
+import { confirm } from "../components/confirm";
+import { Icon } from "../components/icon";
+import { attempt } from "../components/toasts";
 import { me } from "../session/session";
-import { words } from "../words";
-import { Chooser, chooseCommands, takeDrops } from "./chooser";
-import { Invitation, People } from "./invitation";
-import { readCode, type Code } from "./keys";
+import { featureTexts } from "../i18n";
+import { rooms } from "./instance";
+import { Chooser, chooseCommands, acceptDrops } from "./chooser";
+import { Invitation, Participants } from "./invitation";
+import { parseCode, type Code } from "./keys";
 import { OfferCard } from "./offer-card";
-import { connection, isCreator, joinRoom, leaveRoom, room, state } from "./room";
-import { isNeeded, isPreparing, openEmptyRoom } from "./sending";
 import "./rooms.css";
 
-const texts = words({
-  en: {
-    title: "Rooms",
-    about: "Hand files of any size to people. They need no account, and nothing is stored.",
-    room: (number: string) => `Room ${number}`,
-    receive: "Receive",
-    receiveNote: "Type the code that the sender sees. The first four letters of each word are enough.",
-    code: "Code",
-    join: "Enter the room",
-    ask: "Or let others send to you:",
-    empty: "Open an empty room",
-    joining: "Entering the room …",
-    preparing: "Getting ready …",
-    form: "A code is a number and four words, such as 4827-apple-fox-river-stone.",
-    word: (word: string) => `Codes do not have the word “${word}”. Look at it again.`,
-    wrong: "No room has this code. Look at it again, or ask the sender for a new one.",
-    offline: "The server cannot be reached.",
-    logIn: "Log in",
-    lost: "No connection. All goes on when it is back.",
-    ended: "This room has ended.",
-    leave: "Leave",
-    end: "End the room",
-    endText: "Its code stops working, and what is on its way is cancelled.",
-    leaveText: "What you are sending stops.",
-    offers: "Files",
-    none: "Nothing is offered yet. It appears here by itself.",
-  },
-  de: {
-    title: "Räume",
-    about: "Gib Dateien jeder Größe weiter. Die anderen brauchen kein Konto, und nichts wird gespeichert.",
-    room: (number) => `Raum ${number}`,
-    receive: "Empfangen",
-    receiveNote: "Tippe den Code, den die andere Seite sieht. Vier Buchstaben von jedem Wort reichen.",
-    code: "Code",
-    join: "Raum betreten",
-    ask: "Oder lass dir etwas senden:",
-    empty: "Leeren Raum öffnen",
-    joining: "Der Raum wird betreten …",
-    preparing: "Wird vorbereitet …",
-    form: "Ein Code ist eine Zahl und vier Wörter, etwa 4827-apple-fox-river-stone.",
-    word: (word) => `Das Wort „${word}“ kommt in Codes nicht vor. Sieh noch einmal nach.`,
-    wrong: "Kein Raum hat diesen Code. Sieh noch einmal nach, oder bitte um einen neuen.",
-    offline: "Der Server ist nicht erreichbar.",
-    logIn: "Anmelden",
-    lost: "Keine Verbindung. Alles geht weiter, sobald sie zurück ist.",
-    ended: "Diesen Raum gibt es nicht mehr.",
-    leave: "Verlassen",
-    end: "Raum schließen",
-    endText: "Sein Code gilt dann nicht mehr, und was unterwegs ist, wird abgebrochen.",
-    leaveText: "Was du gerade sendest, wird abgebrochen.",
-    offers: "Dateien",
-    none: "Noch wird nichts angeboten. Es erscheint hier von selbst.",
-  },
-});
+const texts = () => featureTexts().rooms.page;
 
 export default function RoomsPage() {
   return (
     <Show when={!me()} fallback={<Rooms />}>
-      <div class="guest" onClick={follow}>
+      <div class="guest" onClick={handleLinkClick}>
         <header class="row">
           <span class="grow">
             <Brand />
           </span>
-          <a href={to()}>{texts().logIn}</a>
+          <a href={pageUrl()}>{texts().logIn}</a>
         </header>
         <main class="main">
           <Rooms />
@@ -92,64 +38,67 @@ export default function RoomsPage() {
 }
 
 function Rooms() {
+  const { connection, join, room } = rooms().client;
+  const { isPreparing } = rooms().sender;
   const [typed, setTyped] = createSignal("");
-  const [why, setWhy] = createSignal<string>();
+  const [failure, setFailure] = createSignal<string>();
   const [isJoining, setJoining] = createSignal(false);
-  const isIn = () => Boolean(room()) && connection() !== "ended";
-  const canSend = () => isIn() || Boolean(me());
+  const isInRoom = () => Boolean(room()) && connection() !== "closed";
+  const canSend = () => isInRoom() || Boolean(me());
 
-  async function join(text: string) {
-    const code = readCode(setTyped(text));
-    if (typeof code === "string") return setWhy(code ? texts().word(code) : texts().form);
-    setWhy(undefined);
+  async function submitCode(text: string) {
+    const code = parseCode(setTyped(text));
+    if (typeof code === "string") return setFailure(code ? texts().word(code) : texts().form);
+    setFailure(undefined);
     setJoining(true);
-    await joinRoom(code).catch(({ status, message }: Problem) =>
-      setWhy(status === 0 ? texts().offline : [401, 403, 404].includes(status) ? texts().wrong : message),
+    await join(code).catch(({ status, message }: Problem) =>
+      setFailure(status === 0 ? texts().offline : [401, 403, 404].includes(status) ? texts().wrong : message),
     );
     setJoining(false);
   }
 
-  // The address has the code, so a reload returns to the room.
-  const showAddress = () => room() && location.pathname + location.hash !== pathOf(room()!.code);
-  const followRoom = () => showAddress() && go(pathOf(room()!.code), { replace: true });
-  createEffect(on(room, followRoom, { defer: true }));
+  // The URL contains the code, so that a reload rejoins the room.
+  const isUrlOutdated = () => room() && location.pathname + location.hash !== pathOf(room()!.code);
+  const syncUrl = () => isUrlOutdated() && navigate(pathOf(room()!.code), { replace: true });
+  createEffect(on(room, syncUrl, { defer: true }));
   createEffect(
-    on(address, ({ steps: [page, number] }) => {
+    on(route, ({ segments: [page, number] }) => {
       if (page !== "rooms") return;
-      if (!number) followRoom();
-      else if (!location.hash) room()?.code.room === number ? followRoom() : setTyped(`${number}-`);
-      else if (!room() || showAddress()) void join(`${number}-${location.hash.slice(1)}`);
+      if (!number) syncUrl();
+      else if (!location.hash && room()?.code.room === number) syncUrl();
+      else if (!location.hash) setTyped(`${number}-`);
+      else if (!room() || isUrlOutdated()) void submitCode(`${number}-${location.hash.slice(1)}`);
     }),
   );
   createEffect(
-    () => (document.title = `${isIn() ? texts().room(room()!.code.room) : texts().title} · Larder`),
+    () => (document.title = `${isInRoom() ? texts().room(room()!.code.room) : texts().title} · Larder`),
   );
-  offerAdditions(() => chooseCommands());
-  onCleanup(takeDrops(canSend));
+  provideAddCommands(() => chooseCommands());
+  onCleanup(acceptDrops(canSend));
 
   return (
     <>
-      <header class="head">
+      <header class="page-header">
         <div class="row">
-          <h1 class="grow">{isIn() ? texts().room(room()!.code.room) : texts().title}</h1>
-          <Show when={isIn()}>
+          <h1 class="grow">{isInRoom() ? texts().room(room()!.code.room) : texts().title}</h1>
+          <Show when={isInRoom()}>
             <LeaveButton />
           </Show>
         </div>
-        <Show when={!isIn() && me()}>
-          <p class="dim">{texts().about}</p>
+        <Show when={!isInRoom() && me()}>
+          <p class="muted">{texts().about}</p>
         </Show>
       </header>
       <div class="body rooms">
-        <Show when={room() && (connection() === "lost" || connection() === "ended")}>
-          <p class="strip-msg" role="status">
-            <Icon name={isIn() ? "offline" : "warning"} />
-            {isIn() ? texts().lost : texts().ended}
+        <Show when={room() && (connection() === "lost" || connection() === "closed")}>
+          <p class="banner" role="status">
+            <Icon name={isInRoom() ? "offline" : "warning"} />
+            {isInRoom() ? texts().lost : texts().ended}
           </p>
         </Show>
         <Switch>
-          <Match when={isIn()}>
-            <Inside />
+          <Match when={isInRoom()}>
+            <RoomContent />
           </Match>
           <Match when={isPreparing() || (isJoining() && location.hash)}>
             <Busy text={isJoining() ? texts().joining : texts().preparing} />
@@ -159,7 +108,7 @@ function Rooms() {
               <Show when={me()}>
                 <Chooser isLarge />
               </Show>
-              <CodeForm typed={typed()} why={why()} isBusy={isJoining()} onSend={join} />
+              <CodeForm typed={typed()} failure={failure()} isBusy={isJoining()} onSend={submitCode} />
             </div>
           </Match>
         </Switch>
@@ -169,26 +118,31 @@ function Rooms() {
 }
 
 function pathOf(code: Code): string {
-  return `${to("rooms", code.room)}#${code.words.join("-")}`;
+  return `${pageUrl("rooms", code.room)}#${code.words.join("-")}`;
 }
 
 function Busy(props: { text: string }) {
   return (
-    <p class="busy dim" role="status">
+    <p class="busy muted" role="status">
       <span class="pulse" />
       {props.text}
     </p>
   );
 }
 
-function CodeForm(props: { typed: string; why?: string; isBusy: boolean; onSend: (text: string) => void }) {
+function CodeForm(props: {
+  typed: string;
+  failure?: string;
+  isBusy: boolean;
+  onSend: (text: string) => void;
+}) {
   let field!: HTMLInputElement;
   return (
     <form class="card pad stack" onSubmit={(event) => (event.preventDefault(), props.onSend(field.value))}>
       <h2>{texts().receive}</h2>
-      <p class="dim">{texts().receiveNote}</p>
+      <p class="muted">{texts().receiveNote}</p>
       <input
-        ref={(own) => ((field = own), me() || requestAnimationFrame(() => own.focus()))}
+        ref={(input) => ((field = input), me() || requestAnimationFrame(() => input.focus()))}
         class="input typed"
         aria-label={texts().code}
         placeholder="4827-apple-fox-river-stone"
@@ -199,15 +153,15 @@ function CodeForm(props: { typed: string; why?: string; isBusy: boolean; onSend:
         enterkeyhint="go"
         required
       />
-      <p class="bad small" role="alert" hidden={!props.why}>
-        {props.why}
+      <p class="danger small" role="alert" hidden={!props.failure}>
+        {props.failure}
       </p>
       <button class="btn wide" classList={{ cta: !me() }} disabled={props.isBusy}>
         {props.isBusy ? texts().joining : texts().join}
       </button>
       <Show when={me()}>
-        <p class="dim">{texts().ask}</p>
-        <button class="btn wide" type="button" onClick={openEmptyRoom}>
+        <p class="muted">{texts().ask}</p>
+        <button class="btn wide" type="button" onClick={() => rooms().sender.createEmptyRoom()}>
           {texts().empty}
         </button>
       </Show>
@@ -215,8 +169,12 @@ function CodeForm(props: { typed: string; why?: string; isBusy: boolean; onSend:
   );
 }
 
-function Inside() {
-  const offers = createMemo(() => [...new Set(state.transfers.map((one) => one.offer_id))].reverse());
+function RoomContent() {
+  const { connection, state } = rooms().client;
+  const { isPreparing } = rooms().sender;
+  const offers = createMemo(() =>
+    [...new Set(state.transfers.map((transfer) => transfer.offer_id))].reverse(),
+  );
   return (
     <div class="room" classList={{ lonely: state.participants.length < 2 }}>
       <section class="stack" aria-label={texts().offers}>
@@ -228,7 +186,7 @@ function Inside() {
           <Busy text={texts().none} />
         </Show>
         <Chooser />
-        <People />
+        <Participants />
       </section>
       <Invitation />
     </div>
@@ -236,20 +194,21 @@ function Inside() {
 }
 
 function LeaveButton() {
-  const ends = () => isCreator(room()!);
-  const name = () => (ends() ? texts().end : texts().leave);
+  const { client, sender } = rooms();
+  const closesRoom = () => client.isCreator(client.room()!);
+  const name = () => (closesRoom() ? texts().end : texts().leave);
   async function run() {
-    const left = leaveRoom(ends());
-    go(to("rooms"), { replace: true });
-    await left;
+    const leaving = client.leave({ close: closesRoom() });
+    navigate(pageUrl("rooms"), { replace: true });
+    await leaving;
   }
-  function ask() {
-    if (!ends() && !isNeeded()) return attempt(run);
-    const text = ends() ? texts().endText : texts().leaveText;
-    confirm({ title: name(), text, button: name(), isDangerous: true, run });
+  function confirmAndLeave() {
+    if (!closesRoom() && !sender.isNeeded()) return attempt(run);
+    const text = closesRoom() ? texts().endText : texts().leaveText;
+    confirm({ title: name(), text, confirmLabel: name(), isDangerous: true, run });
   }
   return (
-    <button class="btn" onClick={ask}>
+    <button class="btn" onClick={confirmAndLeave}>
       {name()}
     </button>
   );

@@ -1,30 +1,31 @@
-// The field above each page, which opens the search. `/` and Ctrl K do the same.
+// The search box in the top bar, which opens the search dialog. `/` and Ctrl K open it too.
 
 import { onCleanup, onMount } from "solid-js";
-import { openDialog } from "../parts/dialog";
-import { Icon } from "../parts/icon";
-import { attempt } from "../parts/messages";
-import { shortcutOf } from "../parts/shortcuts";
-import { words } from "../words";
+import { openDialog } from "../components/dialog";
+import { Icon } from "../components/icon";
+import { attempt } from "../components/toasts";
+import { shortcutOf } from "../components/shortcuts";
+import { coreTexts } from "../i18n";
+import { withTexts } from "../i18n/load";
 
-const texts = words({ en: { search: "Search everything" }, de: { search: "Alles durchsuchen" } });
+const texts = () => coreTexts().layout.searchButton;
 
-const dialog = () => import("./search-dialog");
+const loadDialog = () => withTexts(import("./search-dialog"));
 
-/** The first files come first, in milliseconds. */
-const patience = 1000;
+/** The delay before preloading the dialog, which lets the file list load first. */
+const PRELOAD_DELAY_MS = 1000;
 
 function open() {
   attempt(async () => {
-    const { SearchDialog } = await dialog();
+    const { SearchDialog } = await loadDialog();
     openDialog((close) => <SearchDialog onClose={close} />);
   });
 }
 
 function onKeyDown(event: KeyboardEvent) {
   const hasControl = event.ctrlKey || event.metaKey;
-  const isAsked = hasControl ? event.key === "k" : shortcutOf(event) === "/";
-  if (!isAsked || document.querySelector("dialog[open]")) return;
+  const isShortcut = hasControl ? event.key === "k" : shortcutOf(event) === "/";
+  if (!isShortcut || document.querySelector("dialog[open]")) return;
   event.preventDefault();
   open();
 }
@@ -32,15 +33,15 @@ function onKeyDown(event: KeyboardEvent) {
 export function SearchButton() {
   onMount(() => {
     addEventListener("keydown", onKeyDown);
-    // Loaded ahead, so that no letter is lost that the user types at once.
-    setTimeout(() => void dialog().catch(() => {}), patience);
+    // Preload the dialog, so that no keystrokes are lost if the user starts typing immediately.
+    setTimeout(() => void loadDialog().catch(() => {}), PRELOAD_DELAY_MS);
   });
   onCleanup(() => removeEventListener("keydown", onKeyDown));
   return (
     <button class="input search" onClick={open}>
       <Icon name="search" />
-      <span class="grow clip">{texts().search}</span>
-      <kbd class="desk">/</kbd>
+      <span class="grow truncate">{texts().search}</span>
+      <kbd class="desktop-only">/</kbd>
     </button>
   );
 }

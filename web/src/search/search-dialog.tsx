@@ -1,80 +1,53 @@
-// Searches everything while the user types.
+// Searches all projects as the user types.
 
 import { For, Show, createEffect, createSignal, on } from "solid-js";
-import { address, go, to } from "../address";
+import { route, navigate, pageUrl } from "../router";
 import type { PlacedEntry } from "../api/types";
 import { iconOf } from "../files/kinds";
-import { nameOf, visible } from "../files/paths";
-import { openEntry, placeText, showInFolder } from "../files/places";
-import { number, when } from "../format";
-import { projectCalled } from "../frame/projects";
-import { Dialog } from "../parts/dialog";
-import { Icon } from "../parts/icon";
-import { words } from "../words";
-import { createSearch, remember, remembered, split, type KindFilter, type Search } from "./matches";
+import { nameOf, displayName } from "../files/paths";
+import { openEntry, formatLocation, showInFolder } from "../files/locations";
+import { formatRelativeTime } from "../format";
+import { findProject } from "../layout/projects";
+import { Dialog } from "../components/dialog";
+import { Icon } from "../components/icon";
+import { featureTexts } from "../i18n";
+import {
+  createSearch,
+  rememberSearch,
+  recentSearches,
+  splitAtMatch,
+  type KindFilter,
+  type SearchQuery,
+} from "./search";
 import "./search.css";
 
-const texts = words({
-  en: {
-    title: "Search everything",
-    all: "All projects",
-    inside: (name: string) => `In ${name}`,
-    image: "Pictures",
-    document: "Documents",
-    folder: "Folders",
-    month: "Changed this month",
-    results: (n: number | null) =>
-      n === null ? "More than 2,000 results" : n === 1 ? "1 result" : `${number(n)} results`,
-    none: "Nothing has this in its name.",
-    last: "Last searches",
-    open: "open",
-    inFolder: "show in its folder",
-    showAll: "Show all",
-    close: "Close",
-  },
-  de: {
-    title: "Alles durchsuchen",
-    all: "Alle Projekte",
-    inside: (name) => `In ${name}`,
-    image: "Bilder",
-    document: "Dokumente",
-    folder: "Ordner",
-    month: "Diesen Monat geändert",
-    results: (n) => (n === null ? "Mehr als 2.000 Treffer" : n === 1 ? "1 Treffer" : `${number(n)} Treffer`),
-    none: "Nichts hat das im Namen.",
-    last: "Letzte Suchen",
-    open: "öffnen",
-    inFolder: "im Ordner zeigen",
-    showAll: "Alle zeigen",
-    close: "Schließen",
-  },
-});
+const texts = () => featureTexts().search.searchDialog;
 
-const shownMax = 8;
+const MAX_RESULTS = 8;
 const kinds: KindFilter[] = ["image", "document", "folder"];
 
 export function SearchDialog(props: { onClose: () => void }) {
-  const [asked, setAsked] = createSignal<Search>({ q: "", limit: shownMax });
+  const [criteria, setCriteria] = createSignal<SearchQuery>({ q: "", limit: MAX_RESULTS });
   const [active, setActive] = createSignal(0);
-  const [found] = createSearch(asked);
-  const hits = () => (asked().q.trim() ? (found.latest?.items ?? []) : []);
+  const [results] = createSearch(criteria);
+  const hits = () => (criteria().q.trim() ? (results.latest?.items ?? []) : []);
   createEffect(on(hits, () => setActive(0)));
 
-  /** The project that the page shows, to search only there. */
-  const here = () => (address().steps[0] === "p" ? projectCalled(address().steps[1]!) : undefined);
-  const change = (part: Partial<Search>) => setAsked((now) => ({ ...now, ...part }));
+  /** The project on the current page, to which the search can be limited. */
+  const currentProject = () => (route().segments[0] === "p" ? findProject(route().segments[1]!) : undefined);
+  const change = (part: Partial<SearchQuery>) => setCriteria((previous) => ({ ...previous, ...part }));
 
-  function leave(then: () => void) {
-    remember(asked().q.trim());
+  function closeAnd(action: () => void) {
+    rememberSearch(criteria().q.trim());
     props.onClose();
-    then();
+    action();
   }
 
   function showAll() {
-    const { q, project, kind, days } = asked();
+    const { q, project, kind, days } = criteria();
     const query = new URLSearchParams({ q, ...(project && { project }), ...(kind && { kind }) });
     if (days) query.set("days", String(days));
-    leave(() => go(`${to("search")}?${query}`));
+    closeAnd(() => navigate(`${pageUrl("search")}?${query}`));
   }
 
   function onKeyDown(event: KeyboardEvent) {
@@ -88,12 +61,12 @@ export function SearchDialog(props: { onClose: () => void }) {
   }
 
   function choose(entry: PlacedEntry, inFolder: boolean) {
-    leave(() => (inFolder ? showInFolder(entry) : openEntry(entry)));
+    closeAnd(() => (inFolder ? showInFolder(entry) : openEntry(entry)));
   }
 
   return (
-    <Dialog title={texts().title} isBare onClose={props.onClose}>
-      <div class="input find">
+    <Dialog title={texts().title} hideTitle onClose={props.onClose}>
+      <div class="input search-field">
         <Icon name="search" />
         <input
           class="grow bare"
@@ -105,42 +78,46 @@ export function SearchDialog(props: { onClose: () => void }) {
           aria-activedescendant={hits().length > 0 ? `hit-${active()}` : undefined}
           autocomplete="off"
           autofocus
-          value={asked().q}
+          value={criteria().q}
           onInput={(event) => change({ q: event.currentTarget.value })}
           onKeyDown={onKeyDown}
         />
-        <kbd class="desk">Esc</kbd>
-        <button class="btn icon phone" aria-label={texts().close} onClick={() => props.onClose()}>
+        <kbd class="desktop-only">Esc</kbd>
+        <button class="btn icon phone-only" aria-label={texts().close} onClick={() => props.onClose()}>
           <Icon name="close" />
         </button>
       </div>
       <div class="row chips">
-        <Chip isOn={!asked().project} name={texts().all} onPick={() => change({ project: undefined })} />
-        <Show when={here()}>
+        <Chip
+          isActive={!criteria().project}
+          name={texts().all}
+          onToggle={() => change({ project: undefined })}
+        />
+        <Show when={currentProject()}>
           {(project) => (
             <Chip
-              isOn={asked().project === project().id}
+              isActive={criteria().project === project().id}
               name={texts().inside(project().name)}
-              onPick={(isOn) => change({ project: isOn ? project().id : undefined })}
+              onToggle={(isActive) => change({ project: isActive ? project().id : undefined })}
             />
           )}
         </Show>
         <For each={kinds}>
           {(kind) => (
             <Chip
-              isOn={asked().kind === kind}
+              isActive={criteria().kind === kind}
               name={texts()[kind]}
-              onPick={(isOn) => change({ kind: isOn ? kind : undefined })}
+              onToggle={(isActive) => change({ kind: isActive ? kind : undefined })}
             />
           )}
         </For>
         <Chip
-          isOn={asked().days === 31}
+          isActive={criteria().days === 31}
           name={texts().month}
-          onPick={(isOn) => change({ days: isOn ? 31 : undefined })}
+          onToggle={(isActive) => change({ days: isActive ? 31 : undefined })}
         />
       </div>
-      <Show when={asked().q.trim()} fallback={<LastSearches onPick={(q) => change({ q })} />}>
+      <Show when={criteria().q.trim()} fallback={<RecentSearches onSelect={(q) => change({ q })} />}>
         <ul id="hits" class="hits" role="listbox" aria-label={texts().title}>
           <For each={hits()}>
             {(entry, index) => (
@@ -151,24 +128,24 @@ export function SearchDialog(props: { onClose: () => void }) {
                 onClick={(event) => choose(entry, event.altKey)}
                 onPointerMove={() => setActive(index())}
               >
-                <Hit entry={entry} q={asked().q} />
+                <Hit entry={entry} q={criteria().q} />
               </li>
             )}
           </For>
         </ul>
-        <div class="row small dim">
+        <div class="row small muted">
           <span class="grow" role="status">
-            {found.error?.message ??
-              (found.latest &&
-                (found.latest.total === 0 ? texts().none : texts().results(found.latest.total)))}
+            {results.error?.message ??
+              (results.latest &&
+                (results.latest.total === 0 ? texts().none : texts().results(results.latest.total ?? null)))}
           </span>
-          <span class="desk">
+          <span class="desktop-only">
             <kbd>Enter</kbd> {texts().open}
           </span>
-          <span class="desk">
+          <span class="desktop-only">
             <kbd>Alt Enter</kbd> {texts().inFolder}
           </span>
-          <Show when={(found.latest?.total ?? shownMax + 1) > shownMax}>
+          <Show when={(results.latest?.total ?? MAX_RESULTS + 1) > MAX_RESULTS}>
             <button class="btn" onClick={showAll}>
               {texts().showAll}
             </button>
@@ -179,13 +156,13 @@ export function SearchDialog(props: { onClose: () => void }) {
   );
 }
 
-function Chip(props: { name: string; isOn: boolean; onPick: (isOn: boolean) => void }) {
+function Chip(props: { name: string; isActive: boolean; onToggle: (isActive: boolean) => void }) {
   return (
     <button
       class="tag"
-      classList={{ on: props.isOn }}
-      aria-pressed={props.isOn}
-      onClick={() => props.onPick(!props.isOn)}
+      classList={{ on: props.isActive }}
+      aria-pressed={props.isActive}
+      onClick={() => props.onToggle(!props.isActive)}
     >
       {props.name}
     </button>
@@ -193,30 +170,30 @@ function Chip(props: { name: string; isOn: boolean; onPick: (isOn: boolean) => v
 }
 
 function Hit(props: { entry: PlacedEntry; q: string }) {
-  const parts = () => split(visible(nameOf(props.entry.path)), props.q);
+  const parts = () => splitAtMatch(displayName(nameOf(props.entry.path)), props.q);
   return (
     <>
       <Icon {...iconOf(props.entry)} />
-      <span class="grow clip">
+      <span class="grow truncate">
         {parts()[0]}
         <mark>{parts()[1]}</mark>
         {parts()[2]}
         <br />
-        <small class="dim">{placeText(props.entry)}</small>
+        <small class="muted">{formatLocation(props.entry)}</small>
       </span>
-      <small class="dim desk">{when(props.entry.modified_at)}</small>
+      <small class="muted desktop-only">{formatRelativeTime(props.entry.modified_at)}</small>
     </>
   );
 }
 
-function LastSearches(props: { onPick: (q: string) => void }) {
+function RecentSearches(props: { onSelect: (q: string) => void }) {
   return (
-    <Show when={remembered().length > 0}>
+    <Show when={recentSearches().length > 0}>
       <ul class="hits" aria-label={texts().last}>
-        <For each={remembered()}>
+        <For each={recentSearches()}>
           {(q) => (
             <li>
-              <button class="row grow" onClick={() => props.onPick(q)}>
+              <button class="row grow" onClick={() => props.onSelect(q)}>
                 <Icon name="clock" />
                 {q}
               </button>

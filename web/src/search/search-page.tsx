@@ -1,33 +1,19 @@
-// All results of a search, as a list from which files can be selected.
+// All results of a search, as a selectable file list.
 
 import { createMemo } from "solid-js";
-import { address } from "../address";
+import { route } from "../router";
 import { createCollection } from "../files/collection";
 import { CollectionPage } from "../files/collection-page";
-import { number } from "../format";
-import { words } from "../words";
-import { search, type KindFilter, type Search } from "./matches";
+import { featureTexts } from "../i18n";
+import { search, type KindFilter, type SearchQuery } from "./search";
 
-const texts = words({
-  en: {
-    title: (q: string) => `Results for “${q}”`,
-    results: (n: number) => (n === 1 ? "1 result" : `${number(n)} results`),
-    some: (n: number) => `The best ${number(n)} results`,
-    empty: "Nothing has this in its name.",
-  },
-  de: {
-    title: (q) => `Treffer für „${q}“`,
-    results: (n) => `${number(n)} Treffer`,
-    some: (n) => `Die besten ${number(n)} Treffer`,
-    empty: "Nichts hat das im Namen.",
-  },
-});
+const texts = () => featureTexts().search.page;
 
 const limit = 1000;
 
 export default function SearchPage() {
-  const asked = createMemo((): Search => {
-    const { query } = address();
+  const criteria = createMemo((): SearchQuery => {
+    const { query } = route();
     return {
       q: query.get("q") ?? "",
       project: query.get("project") ?? undefined,
@@ -36,18 +22,18 @@ export default function SearchPage() {
       limit,
     };
   });
-  const collection = createCollection(asked, search);
-  const about = () => {
+  const collection = createCollection(() => criteria(), search);
+  const subtitle = () => {
     const loaded = collection.loaded();
     if (!loaded) return "";
-    const isAll = loaded.total === loaded.items.length;
-    return isAll ? texts().results(loaded.items.length) : texts().some(loaded.items.length);
+    const isComplete = loaded.total === loaded.items.length;
+    return isComplete ? texts().results(loaded.items.length) : texts().some(loaded.items.length);
   };
   return (
     <CollectionPage
       collection={collection}
-      title={texts().title(asked().q)}
-      about={about()}
+      title={texts().title(criteria().q)}
+      subtitle={subtitle()}
       empty={{ title: texts().empty }}
     />
   );

@@ -1,62 +1,67 @@
-// Searches all projects by name, and remembers the last searches in this browser.
+// Searches all projects by name, and stores recent searches in this browser.
 
 import { createResource, createSignal, type Accessor } from "solid-js";
-import { call } from "../api/call";
+import { api } from "../api/client";
 import type { PlacedEntry } from "../api/types";
 
 export type KindFilter = "image" | "document" | "folder";
 
-export interface Search {
+export interface SearchQuery {
   q: string;
   project?: string;
   kind?: KindFilter;
-  /** The number of days since the last change. */
+  /** Matches only entries changed within this many days. */
   days?: number;
   limit?: number;
 }
 
-export interface Found {
+export interface SearchResults {
   items: PlacedEntry[];
-  /** `null` for very many. */
-  total: number | null;
+  /** `null` if there are too many to count. */
+  total?: number | null;
 }
 
-const day = 24 * 3600 * 1000;
-const rememberedMax = 5;
-const key = "last-searches";
+const DAY_MS = 24 * 3600 * 1000;
+const MAX_RECENT_SEARCHES = 5;
+const STORAGE_KEY = "last-searches";
 
-export function search({ q, project, kind, days, limit }: Search): Promise<Found> {
-  const changed_since = days && new Date(Date.now() - days * day).toISOString();
+export function search({ q, project, kind, days, limit }: SearchQuery): Promise<SearchResults> {
+  const changed_since = days && new Date(Date.now() - days * DAY_MS).toISOString();
   const query = { q, project, kind, changed_since: changed_since || undefined, limit };
-  return call<Found>("GET", "/api/search", { query });
+  return api.get("/api/search", { query });
 }
 
-/** Follows what the user types. Only the answer to the latest search counts. */
-export function createSearch(asked: Accessor<Search>) {
-  return createResource(() => (asked().q.trim() ? asked() : undefined), search);
+/** Searches as the user types. Only the response to the latest query is used. */
+export function createSearch(query: Accessor<SearchQuery>) {
+  return createResource(() => (query().q.trim() ? query() : undefined), search);
 }
 
-const [remembered, setRemembered] = createSignal<string[]>(JSON.parse(localStorage.getItem(key) ?? "[]"));
-export { remembered };
+const [history, setHistory] = createSignal<string[]>();
 
-export function remember(q: string) {
-  const others = remembered().filter((last) => last !== q);
-  const next = [q, ...others].slice(0, rememberedMax);
-  localStorage.setItem(key, JSON.stringify(next));
-  setRemembered(next);
+/** Returns the recent searches, newest first. */
+export function recentSearches(): string[] {
+  return history() ?? JSON.parse(localStorage.getItem(STORAGE_KEY) ?? "[]");
 }
 
-/** Returns a name in three parts: before the match, the match, and after it. */
-export function split(name: string, q: string): [string, string, string] {
-  // The server ignores case and accents. Each letter is compared alone, so that places stay the same.
-  const plain = (text: string) =>
+export function rememberSearch(q: string) {
+  const others = recentSearches().filter((last) => last !== q);
+  const next = [q, ...others].slice(0, MAX_RECENT_SEARCHES);
+  localStorage.setItem(STORAGE_KEY, JSON.stringify(next));
+  setHistory(next);
+}
+
+/** Splits a name into the text before the match, the match, and the text after it. */
+export function splitAtMatch(name: string, q: string): [string, string, string] {
+  // The server ignores case and accents. Normalize each character separately, so that the indexes still line
+  // up.
+  const fold = (text: string) =>
     Array.from(text, (letter) => letter.normalize("NFKD").replace(/\p{M}/gu, "").toLowerCase() || letter);
-  const [letters, wanted] = [plain(name), plain(q.trim())];
+  const [letters, wanted] = [fold(name), fold(q.trim())];
   const at = letters.findIndex((_, start) =>
     wanted.every((letter, step) => letters[start + step] === letter),
   );
   if (at < 0 || wanted.length === 0) return [name, "", ""];
-  const shown = Array.from(name);
+  const chars = Array.from(name);
   const end = at + wanted.length;
-  return [shown.slice(0, at).join(""), shown.slice(at, end).join(""), shown.slice(end).join("")];
+  return [chars.slice(0, at).join(""), chars.slice(at, end).join(""), chars.slice(end).join("")];
 }

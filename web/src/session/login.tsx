@@ -1,53 +1,25 @@
-// The log-in, as a page of its own, or over the page if the session has ended.
+// The login form, as a full page or as a dialog when the session has expired.
 
 import { Show, createSignal } from "solid-js";
-import { follow, to } from "../address";
-import { Problem } from "../api/call";
-import { Brand } from "../parts/brand";
-import { Dialog } from "../parts/dialog";
-import { Field, PasswordField } from "../parts/field";
-import { words } from "../words";
-import { hasPasskeys, keepSession, logIn, logInReason, logInWithPasskey, me, server } from "./session";
+import { handleLinkClick, pageUrl } from "../router";
+import { Problem } from "../api/client";
+import { Brand } from "../components/brand";
+import { Dialog } from "../components/dialog";
+import { Field, PasswordField } from "../components/field";
+import { coreTexts } from "../i18n";
+import { signWithPasskey, supportsPasskeys } from "./passkeys";
+import { cancelLogin, logIn, loginReason, logInWithPasskey, me, server } from "./session";
 
-const texts = words({
-  en: {
-    title: "Log in",
-    name: "Name",
-    password: "Password",
-    code: "Code of your authenticator app",
-    passkey: "Use a passkey",
-    more: "The password is not enough. Enter a code, or use your passkey.",
-    wrong: "Name or password is wrong.",
-    offline: "The server cannot be reached.",
-    with: (provider: string) => `Log in with ${provider}`,
-    rooms: "Got a code? Receive files",
-    ended: "You were logged out. Log in to go on where you were.",
-    old: "This changes who can use your files. Log in once more, to show that it is you.",
-  },
-  de: {
-    title: "Anmelden",
-    name: "Name",
-    password: "Passwort",
-    code: "Code deiner Authenticator-App",
-    passkey: "Passkey benutzen",
-    more: "Das Passwort reicht nicht. Gib einen Code ein, oder benutze deinen Passkey.",
-    wrong: "Name oder Passwort ist falsch.",
-    offline: "Der Server ist nicht erreichbar.",
-    with: (provider) => `Mit ${provider} anmelden`,
-    rooms: "Du hast einen Code? Dateien empfangen",
-    ended: "Du wurdest abgemeldet. Melde dich an, dann geht es weiter.",
-    old: "Das ändert, wer an deine Dateien kommt. Melde dich noch einmal an, damit das niemand sonst tut.",
-  },
-});
+const texts = () => coreTexts().session.login;
 
-export function LogInPage() {
+export function LoginPage() {
   return (
-    <main class="plain">
-      <section class="sheet1">
+    <main class="standalone-page">
+      <section class="standalone-card">
         <Brand />
         <h1>{texts().title}</h1>
-        <LogInForm />
-        <a href={to("rooms")} onClick={follow}>
+        <LoginForm />
+        <a href={pageUrl("rooms")} onClick={handleLinkClick}>
           {texts().rooms}
         </a>
       </section>
@@ -55,68 +27,73 @@ export function LogInPage() {
   );
 }
 
-/** Appears when the session has ended or is too old. What was requested goes on afterwards. */
-export function LogInAgain() {
+/** Opens when the session has expired or is too old. Pending requests continue after the login. */
+export function LoginDialog() {
   return (
-    <Show when={logInReason()} keyed>
+    <Show when={loginReason()} keyed>
       {(reason) => (
-        <Dialog title={texts().title} isNeeded={reason === "ended"} onClose={keepSession}>
-          <p class="dim">{texts()[reason]}</p>
-          <LogInForm user={me()?.user} />
+        <Dialog title={texts().title} isRequired={reason === "expired"} onClose={cancelLogin}>
+          <p class="muted">{reason === "expired" ? texts().ended : texts().old}</p>
+          <LoginForm user={me()?.user} />
         </Dialog>
       )}
     </Show>
   );
 }
 
-function LogInForm(props: { user?: string }) {
+function LoginForm(props: { user?: string }) {
   const [needsCode, setNeedsCode] = createSignal(false);
-  const [why, setWhy] = createSignal<string>();
+  const [failure, setFailure] = createSignal<string>();
   const [isBusy, setBusy] = createSignal(false);
 
-  function send(event: SubmitEvent) {
+  function submit(event: SubmitEvent) {
     event.preventDefault();
     const form = new FormData(event.target as HTMLFormElement);
     const text = (name: string) => String(form.get(name) ?? "");
-    void tryTo(() => logIn(text("user"), text("password"), text("code")));
+    void tryLogin(() => logIn(text("user"), text("password"), text("code")));
   }
 
-  async function tryTo(enter: () => Promise<void>) {
+  async function tryLogin(login: () => Promise<void>) {
     setBusy(true);
-    setWhy(undefined);
+    setFailure(undefined);
     try {
-      await enter();
+      await login();
     } catch (error) {
-      setWhy(explain(error as Error));
+      setFailure(describeFailure(error as Error));
     }
     setBusy(false);
   }
 
-  function explain(error: Error): string {
+  function describeFailure(error: Error): string {
     if (!(error instanceof Problem)) return error.message;
     if (error.status === 0) return texts().offline;
     if (error.status !== 401) return error.message;
-    const asksForCode = /\bcode\b/.test(error.message);
-    const isFirst = asksForCode && !needsCode();
-    setNeedsCode((was) => was || asksForCode);
+    const requiresCode = error.code === "second-factor-required";
+    const isFirst = requiresCode && !needsCode();
+    setNeedsCode((was) => was || requiresCode);
     return isFirst ? texts().more : texts().wrong;
   }
 
   return (
-    <form class="stack" onSubmit={send}>
+    <form class="stack" onSubmit={submit}>
       <Field label={texts().name} name="user" autocomplete="username" value={props.user} required autofocus />
       <PasswordField label={texts().password} name="password" autocomplete="current-password" />
       <Show when={needsCode()}>
         <Field label={texts().code} name="code" autocomplete="one-time-code" inputmode="numeric" autofocus />
       </Show>
-      <p class="bad small" role="alert" hidden={!why()}>
-        {why()}
+      <p class="danger small" role="alert" hidden={!failure()}>
+        {failure()}
       </p>
       <button class="btn cta wide" disabled={isBusy()}>
         {texts().title}
       </button>
-      <Show when={hasPasskeys}>
-        <button class="btn wide" type="button" disabled={isBusy()} onClick={() => tryTo(logInWithPasskey)}>
+      <Show when={supportsPasskeys()}>
+        <button
+          class="btn wide"
+          type="button"
+          disabled={isBusy()}
+          onClick={() => tryLogin(async () => logInWithPasskey(await signWithPasskey()))}
+        >
           {texts().passkey}
         </button>
       </Show>

@@ -1,52 +1,47 @@
-// Asks the browser to make and to use passkeys. Source: W3C Web Authentication Level 3.
+// Creates passkeys and signs challenges with them. Source: W3C Web Authentication Level 3.
 
-import { call } from "../api/call";
-import type { Schemas } from "../api/types";
-import { words } from "../words";
+import { api } from "../api/client";
+import { coreTexts } from "../i18n";
 import { me } from "./session";
 
-/** Ed25519, ES256 and RS256, by their numbers in COSE. */
-const algorithms = [-8, -7, -257];
+/** Ed25519, ES256 and RS256, as COSE algorithm identifiers. */
+const ALGORITHMS = [-8, -7, -257];
 
-const texts = words({
-  en: {
-    none: "No passkey was used.",
-    twice: "This device has a passkey for you already.",
-  },
-  de: {
-    none: "Es wurde kein Passkey benutzt.",
-    twice: "Dieses Gerät hat schon einen Passkey für dich.",
-  },
-});
+const texts = () => coreTexts().session.passkeys;
+
+/** WebAuthn needs a secure context, and a host name rather than an IP address. */
+export function supportsPasskeys(): boolean {
+  return "PublicKeyCredential" in window && !/^\[|^[\d.]+$/.test(location.hostname);
+}
 
 export async function addPasskey(name: string) {
-  const options = await call<Schemas["PasskeyOptions"]>("POST", "/api/auth/passkey-options");
+  const options = await api.post("/api/auth/passkey-options");
   const { user } = me()!;
   const publicKey: PublicKeyCredentialCreationOptions = {
-    challenge: bytesOf(options.challenge),
+    challenge: fromBase64Url(options.challenge),
     rp: { name: "Larder" },
-    user: { id: bytesOf(options.user_handle), name: user, displayName: user },
-    pubKeyCredParams: algorithms.map((alg) => ({ type: "public-key", alg })),
+    user: { id: fromBase64Url(options.user_handle), name: user, displayName: user },
+    pubKeyCredParams: ALGORITHMS.map((alg) => ({ type: "public-key", alg })),
     authenticatorSelection: { residentKey: "required", userVerification: "required" },
-    excludeCredentials: options.credentials.map((id) => ({ type: "public-key", id: bytesOf(id) })),
+    excludeCredentials: options.credentials.map((id) => ({ type: "public-key", id: fromBase64Url(id) })),
   };
-  const { id, response } = await ask(() => navigator.credentials.create({ publicKey }));
-  const attestation = textOf((response as AuthenticatorAttestationResponse).attestationObject);
-  const body = { name, credential: id, client_data: textOf(response.clientDataJSON), attestation };
-  await call("POST", "/api/auth/passkeys", { body });
+  const { id, response } = await requestCredential(() => navigator.credentials.create({ publicKey }));
+  const attestation = toBase64Url((response as AuthenticatorAttestationResponse).attestationObject);
+  const body = { name, credential: id, client_data: toBase64Url(response.clientDataJSON), attestation };
+  await api.post("/api/auth/passkeys", { body });
 }
 
-/** Lets the user choose a passkey, and returns its signature: a log-in, or a code beside the password. */
+/** Lets the user choose a passkey, and returns a signature that serves as a login or as a second factor. */
 export async function signWithPasskey(): Promise<string> {
-  const { challenge } = await call<Schemas["PasskeyChallenge"]>("POST", "/api/auth/challenge");
-  const publicKey = { challenge: bytesOf(challenge), userVerification: "required" } as const;
-  const { id, response } = await ask(() => navigator.credentials.get({ publicKey }));
+  const { challenge } = await api.post("/api/auth/challenge");
+  const publicKey = { challenge: fromBase64Url(challenge), userVerification: "required" } as const;
+  const { id, response } = await requestCredential(() => navigator.credentials.get({ publicKey }));
   const { clientDataJSON, authenticatorData, signature } = response as AuthenticatorAssertionResponse;
-  return [id, ...[clientDataJSON, authenticatorData, signature].map(textOf)].join(".");
+  return [id, ...[clientDataJSON, authenticatorData, signature].map(toBase64Url)].join(".");
 }
 
-/** Browsers do not say whether the user has cancelled, or has no passkey. */
-async function ask(request: () => Promise<Credential | null>): Promise<PublicKeyCredential> {
+/** Browsers do not reveal whether the user canceled or has no passkey. */
+async function requestCredential(request: () => Promise<Credential | null>): Promise<PublicKeyCredential> {
   try {
     return (await request()) as PublicKeyCredential;
   } catch (error) {
@@ -54,12 +49,12 @@ async function ask(request: () => Promise<Credential | null>): Promise<PublicKey
   }
 }
 
-function bytesOf(text: string): Uint8Array<ArrayBuffer> {
-  const letters = atob(text.replaceAll("-", "+").replaceAll("_", "/"));
-  return Uint8Array.from(letters, (letter) => letter.charCodeAt(0));
+function fromBase64Url(text: string): Uint8Array<ArrayBuffer> {
+  const binary = atob(text.replaceAll("-", "+").replaceAll("_", "/"));
+  return Uint8Array.from(binary, (char) => char.charCodeAt(0));
 }
 
-function textOf(bytes: ArrayBuffer): string {
+function toBase64Url(bytes: ArrayBuffer): string {
   const text = btoa(String.fromCharCode(...new Uint8Array(bytes)));
   return text.replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
 }

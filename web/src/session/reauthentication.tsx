@@ -1,27 +1,16 @@
-// Changes of the account need the password in their request: an open browser is not enough for them.
+// Sensitive account changes must include the current password, so that an unattended browser is not enough.
 
 import { Show } from "solid-js";
-import { call } from "../api/call";
-import { Field, PasswordField } from "../parts/field";
-import { words } from "../words";
-import { signWithPasskey } from "./passkeys";
-import { hasPasskeys, me } from "./session";
+import { api } from "../api/client";
+import { Field, PasswordField } from "../components/field";
+import { featureTexts } from "../i18n";
+import { signWithPasskey, supportsPasskeys } from "./passkeys";
+import { me } from "./session";
 
-const texts = words({
-  en: {
-    password: "Your present password",
-    code: "Code of your authenticator app",
-    or: "Leave it empty to use a passkey.",
-  },
-  de: {
-    password: "Dein jetziges Passwort",
-    code: "Code deiner Authenticator-App",
-    or: "Lass es leer, um einen Passkey zu benutzen.",
-  },
-});
+const texts = () => featureTexts().session.reauthentication;
 
-export function ProofFields() {
-  const canSign = () => hasPasskeys && me()!.passkeys > 0;
+export function CredentialFields() {
+  const canSign = () => supportsPasskeys() && me()!.passkeys > 0;
   return (
     <>
       <PasswordField label={texts().password} name="proof" autocomplete="current-password" />
@@ -33,23 +22,21 @@ export function ProofFields() {
           inputmode="numeric"
           required={!canSign()}
         />
-        {canSign() && <small class="dim">{texts().or}</small>}
+        {canSign() && <small class="muted">{texts().or}</small>}
       </Show>
     </>
   );
 }
 
-/** Calls the server with what was entered in these fields. A passkey replaces a code that is missing. */
-export async function callWithProof<Answer>(
-  method: string,
-  path: string,
-  field: (name: string) => string,
-  more: object = {},
-): Promise<Answer> {
+/**
+ * Returns request options that add the values of `CredentialFields` to `body`. If a second factor is required
+ * and no code was entered, prompts for a passkey.
+ */
+export async function withCredentials<Body extends object>(field: (name: string) => string, body: Body) {
   const needsCode = me()!.totp || me()!.needs_passkey;
   const code = needsCode ? field("code") || (await signWithPasskey()) : undefined;
-  const body = { ...more, current_password: field("proof"), current_code: code };
-  // A refusal must mean a wrong password, so a session that has ended is renewed first.
-  await call("GET", "/api/me");
-  return call<Answer>(method, path, { body, isLogIn: true });
+  const credentials = { current_password: field("proof"), current_code: code };
+  // Renew an expired session first, so that a 401 can only mean wrong credentials.
+  await api.get("/api/me");
+  return { body: { ...body, ...credentials }, skipLoginPrompt: true };
 }

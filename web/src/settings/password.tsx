@@ -1,38 +1,16 @@
 import { createSignal } from "solid-js";
-import { Dialog, openDialog } from "../parts/dialog";
-import { PasswordField } from "../parts/field";
-import { Form } from "../parts/form";
-import { report } from "../parts/messages";
-import { ProofFields, callWithProof } from "../session/proof";
+import { api } from "../api/client";
+import { Dialog, openDialog } from "../components/dialog";
+import { PasswordField } from "../components/field";
+import { Form } from "../components/form";
+import { showToast } from "../components/toasts";
+import { CredentialFields, withCredentials } from "../session/reauthentication";
 import { loadMe } from "../session/session";
-import { words } from "../words";
+import { featureTexts } from "../i18n";
 
-const lengthMin = 8;
+const MIN_PASSWORD_LENGTH = 8;
 
-const texts = words({
-  en: {
-    title: "Password",
-    change: "Change",
-    next: "New password",
-    short: `At least ${lengthMin} characters. Three or four words are good.`,
-    devices: "Also remove all devices, app passwords and passkeys",
-    save: "Change password",
-    ended: "You stay logged in here, and are logged out in all other browsers.",
-    changed: (devices: number) =>
-      "Changed your password" + (devices ? `. ${devices} devices and app passwords still work.` : ""),
-  },
-  de: {
-    title: "Passwort",
-    change: "Ändern",
-    next: "Neues Passwort",
-    short: `Mindestens ${lengthMin} Zeichen. Drei oder vier Wörter sind gut.`,
-    devices: "Auch alle Geräte, App-Passwörter und Passkeys entfernen",
-    save: "Passwort ändern",
-    ended: "Hier bleibst du angemeldet, in allen anderen Browsern wirst du abgemeldet.",
-    changed: (devices) =>
-      "Passwort geändert" + (devices ? `. ${devices} Geräte und App-Passwörter gelten weiter.` : ""),
-  },
-});
+const texts = () => featureTexts().settings.password;
 
 export function PasswordRow(props: { onChanged: () => void }) {
   return (
@@ -50,29 +28,36 @@ export function PasswordRow(props: { onChanged: () => void }) {
 }
 
 function ChangePassword(props: { onClose: () => void; onChanged: () => void }) {
-  const [next, setNext] = createSignal("");
-  const isEnough = () => new TextEncoder().encode(next()).length >= lengthMin;
+  const [newPassword, setNewPassword] = createSignal("");
+  const isLongEnough = () => new TextEncoder().encode(newPassword()).length >= MIN_PASSWORD_LENGTH;
 
   async function change(field: (name: string) => string) {
-    const body = { password: next(), end_devices: field("devices") === "on" };
-    const changed = await callWithProof<{ devices: number }>("PUT", "/api/me/password", field, body);
+    const body = { password: newPassword(), end_devices: field("devices") === "on" };
+    const changed = await api.put("/api/me/password", await withCredentials(field, body));
     await loadMe();
     props.onClose();
     props.onChanged();
-    report(texts().changed(changed.devices));
+    showToast(texts().changed(changed.devices));
   }
 
   return (
     <Dialog title={texts().save} onClose={props.onClose}>
-      <Form button={texts().save} isDisabled={!isEnough()} onSend={change}>
-        <ProofFields />
-        <PasswordField label={texts().next} name="next" autocomplete="new-password" onInput={setNext} />
-        <small classList={{ ok: isEnough(), dim: !isEnough() }}>{texts().short}</small>
+      <Form submitLabel={texts().save} isDisabled={!isLongEnough()} onSubmit={change}>
+        <CredentialFields />
+        <PasswordField
+          label={texts().next}
+          name="next"
+          autocomplete="new-password"
+          onInput={setNewPassword}
+        />
+        <small classList={{ ok: isLongEnough(), muted: !isLongEnough() }}>
+          {texts().tooShort(MIN_PASSWORD_LENGTH)}
+        </small>
         <label class="row">
           <input type="checkbox" name="devices" />
           {texts().devices}
         </label>
-        <small class="dim">{texts().ended}</small>
+        <small class="muted">{texts().ended}</small>
       </Form>
     </Dialog>
   );

@@ -1,34 +1,39 @@
-// How the app looks and behaves for this user. The server has these for all browsers; each browser keeps the
-// last ones, so that a page begins in the right colours.
+// The user's preferences for the app. The server stores them for all browsers, and each browser caches them
+// so that the page starts in the right theme.
 
 import { createSignal } from "solid-js";
-import { call } from "../api/call";
-import { setLanguage, type Language } from "../words";
+import { api } from "../api/client";
+import { attempt } from "../components/toasts";
+import type { Language } from "../i18n";
+import { isLanguage, setLanguage } from "../i18n/load";
 
-export interface Preferences {
+export type Preferences = {
   look?: "system" | "light" | "dark";
   language?: Language;
-  /** False turns commands by single letters off, which speech input sets off by accident. */
+  /** False disables single-letter shortcuts, which speech input can trigger by accident. */
   letter_keys?: boolean;
-}
+};
 
 const [preferences, setPreferences] = createSignal<Preferences>({});
 export { preferences };
 
-apply(JSON.parse(localStorage.getItem("preferences") ?? "{}"));
+/** Applies the preferences that this browser has cached. */
+export function restorePreferences() {
+  apply(JSON.parse(localStorage.getItem("preferences") ?? "{}"));
+}
 
 export async function loadPreferences() {
-  apply(await call<Preferences>("GET", "/api/me/settings"));
+  apply(await api.get("/api/me/settings"));
 }
 
 export async function changePreferences(body: Preferences) {
   apply({ ...preferences(), ...body });
-  await call("PATCH", "/api/me/settings", { body });
+  await api.patch("/api/me/settings", { body });
 }
 
 function apply({ look, language, letter_keys }: Preferences) {
   setPreferences({ look, language, letter_keys });
   localStorage.setItem("preferences", JSON.stringify(preferences()));
   document.documentElement.dataset.look = look ?? "system";
-  if (language === "en" || language === "de") setLanguage(language);
+  if (isLanguage(language)) attempt(() => setLanguage(language));
 }

@@ -1,16 +1,16 @@
 import encodeQR from "qr";
 
-/** Free squares around a code, which readers need. Source: ISO/IEC 18004. */
-const margin = 4;
+/** The blank modules around a code that scanners require. See ISO/IEC 18004. */
+const QUIET_ZONE = 4;
 
-/** Returns true for an address that a phone cannot use, because it means the machine that uses it. */
-export function isThisMachine(address: string): boolean {
-  return /^(127\.[\d.]+|0\.0\.0\.0|\[::1\]|(.+\.)?localhost)$/.test(new URL(address).hostname);
+/** Returns true for a URL that points to the local machine, which a phone cannot use. */
+export function isLoopbackUrl(url: string): boolean {
+  return /^(127\.[\d.]+|0\.0\.0\.0|\[::1\]|(.+\.)?localhost)$/.test(new URL(url).hostname);
 }
 
-/** A QR code: dark on light in both schemes, since not all readers know the opposite. */
+/** A QR code. It is dark on light in both themes, because some scanners cannot read inverted codes. */
 export default function QrCode(props: { text: string; label: string }) {
-  const rows = () => encodeQR(props.text, "raw", { border: margin });
+  const rows = () => encodeQR(props.text, "raw", { border: QUIET_ZONE });
   const shape = () =>
     rows()
       .flatMap((row, y) => row.map((isDark, x) => (isDark ? `M${x} ${y}h1v1h-1z` : "")))

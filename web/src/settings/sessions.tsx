@@ -1,61 +1,40 @@
 import { For, Show, createEffect, createResource, on } from "solid-js";
-import { call } from "../api/call";
-import type { Page, Schemas } from "../api/types";
-import { exactly, when } from "../format";
-import { Card } from "../parts/card";
-import { Icon } from "../parts/icon";
-import { attempt, report } from "../parts/messages";
-import { words } from "../words";
+import { api } from "../api/client";
+import type { Schemas } from "../api/types";
+import { formatExactTime, formatRelativeTime } from "../format";
+import { Card } from "../components/card";
+import { Icon } from "../components/icon";
+import { attempt, showToast } from "../components/toasts";
+import { featureTexts } from "../i18n";
 
 type Session = Schemas["SessionEntry"];
 
-const texts = words({
-  en: {
-    title: "Where you are logged in",
-    everywhere: "Log out everywhere",
-    here: "This browser",
-    used: (time: string, address: string) => `Last used ${time}` + (address && ` from ${address}`),
-    end: (browser: string) => `Log out of ${browser}`,
-    ended: (browser: string) => `Logged out of ${browser}`,
-    browser: "a browser",
-    on: (browser: string, system: string) => `${browser} on ${system}`,
-  },
-  de: {
-    title: "Wo du angemeldet bist",
-    everywhere: "Überall abmelden",
-    here: "Dieser Browser",
-    used: (time, address) => `Zuletzt benutzt: ${time}` + (address && ` von ${address}`),
-    end: (browser) => `Abmelden: ${browser}`,
-    ended: (browser) => `Abgemeldet: ${browser}`,
-    browser: "ein Browser",
-    on: (browser, system) => `${browser} auf ${system}`,
-  },
-});
+const texts = () => featureTexts().settings.sessions;
 
-export function SessionsCard(props: { ends: number }) {
+export function SessionsCard(props: { refreshKey: number }) {
   const [sessions, { refetch }] = createResource(async () => {
     const query = { limit: 1000 };
-    return (await call<Page<Session>>("GET", "/api/auth/sessions", { query })).items;
+    return (await api.get("/api/auth/sessions", { query })).items;
   });
   createEffect(
     on(
-      () => props.ends,
+      () => props.refreshKey,
       () => void refetch(),
       { defer: true },
     ),
   );
 
-  function end(session: Session) {
+  function revoke(session: Session) {
     attempt(async () => {
-      await call("DELETE", `/api/auth/sessions/${session.id}`);
+      await api.delete("/api/auth/sessions/{id}", { params: { id: session.id } });
       await refetch();
-      report(texts().ended(browserOf(session)));
+      showToast(texts().ended(describeBrowser(session)));
     });
   }
 
-  function endAll() {
+  function revokeAll() {
     attempt(async () => {
-      await call("DELETE", "/api/auth/sessions");
+      await api.delete("/api/auth/sessions");
       location.reload();
     });
   }
@@ -63,8 +42,8 @@ export function SessionsCard(props: { ends: number }) {
   return (
     <Card
       title={texts().title}
-      side={
-        <button class="btn" onClick={endAll}>
+      action={
+        <button class="btn" onClick={revokeAll}>
           {texts().everywhere}
         </button>
       }
@@ -74,11 +53,11 @@ export function SessionsCard(props: { ends: number }) {
           <li>
             <Icon name="screen" />
             <span class="grow">
-              {browserOf(session)}
+              {describeBrowser(session)}
               <br />
-              <small class="dim" title={exactly(session.last_used?.time ?? session.made)}>
+              <small class="muted" title={formatExactTime(session.last_used?.time ?? session.made)}>
                 {texts().used(
-                  when(session.last_used?.time ?? session.made),
+                  formatRelativeTime(session.last_used?.time ?? session.made),
                   session.last_used?.address ?? "",
                 )}
               </small>
@@ -86,8 +65,8 @@ export function SessionsCard(props: { ends: number }) {
             <Show when={!session.current} fallback={<span class="tag ok">{texts().here}</span>}>
               <button
                 class="btn icon"
-                aria-label={texts().end(browserOf(session))}
-                onClick={() => end(session)}
+                aria-label={texts().end(describeBrowser(session))}
+                onClick={() => revoke(session)}
               >
                 <Icon name="close" />
               </button>
@@ -99,14 +78,14 @@ export function SessionsCard(props: { ends: number }) {
   );
 }
 
-/** Browsers name others that they are compatible with, too, so the order counts. */
-const browsers = ["Firefox", "Edg", "OPR", "Chrome", "Safari"];
-const systems = ["Android", "iPhone", "iPad", "Windows", "Mac", "Linux"];
+/** The order matters, because user agent strings also name the browsers they are compatible with. */
+const BROWSERS = ["Firefox", "Edg", "OPR", "Chrome", "Safari"];
+const SYSTEMS = ["Android", "iPhone", "iPad", "Windows", "Mac", "Linux"];
 
-function browserOf(session: Session): string {
+function describeBrowser(session: Session): string {
   const client = session.last_used?.client ?? "";
-  const named = (names: string[]) => names.find((name) => client.includes(name));
-  const browser = { Edg: "Edge", OPR: "Opera" }[named(browsers) ?? ""] ?? named(browsers);
-  const system = named(systems);
+  const firstMatch = (names: string[]) => names.find((name) => client.includes(name));
+  const browser = { Edg: "Edge", OPR: "Opera" }[firstMatch(BROWSERS) ?? ""] ?? firstMatch(BROWSERS);
+  const system = firstMatch(SYSTEMS);
   return browser && system ? texts().on(browser, system) : client || texts().browser;
 }

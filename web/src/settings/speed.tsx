@@ -1,76 +1,53 @@
-// How fast a device, or all devices of the user together, may be at each hour of the week.
+// Bandwidth limits for each hour of the week, for one device or for all of the user's devices together.
 
 import { Index, Show, createSignal, onMount } from "solid-js";
-import { call } from "../api/call";
+import { api } from "../api/client";
 import type { Schemas } from "../api/types";
-import { Card } from "../parts/card";
-import { attempt } from "../parts/messages";
-import { words } from "../words";
+import { Card } from "../components/card";
+import { attempt } from "../components/toasts";
+import { featureTexts } from "../i18n";
 import "./settings.css";
-import { weekOf, windowsOf, type Speed, type Week } from "./week";
+import { parseWeek, serializeWeek, type Speed, type Week } from "./week";
 import { WeekGrid } from "./week-grid";
 
-const megabyte = 1_000_000;
+const MEGABYTE = 1_000_000;
 
-const texts = words({
-  en: {
-    title: "Speed over the week",
-    all: "For all your devices together. ",
-    note: "Enter a speed, and drag over its hours, by the server’s clock.",
-    speed: (n: number) => `Speed ${n}`,
-    down: "Download at most",
-    up: "Upload at most",
-    hours: "Hours with a limit",
-    always: "All week",
-    another: "Another speed",
-  },
-  de: {
-    title: "Geschwindigkeit in der Woche",
-    all: "Für alle deine Geräte zusammen. ",
-    note: "Gib ein Tempo ein und ziehe über seine Stunden. Es zählt die Uhr des Servers.",
-    speed: (n) => `Tempo ${n}`,
-    down: "Herunterladen höchstens",
-    up: "Hochladen höchstens",
-    hours: "Stunden mit einer Grenze",
-    always: "Ganze Woche",
-    another: "Weiteres Tempo",
-  },
-});
+const texts = () => featureTexts().settings.speed;
 
-/** Without the id of a `device`, it is for all of them. */
+/** Without a `device` ID, the limits apply to all devices. */
 export function SpeedCard(props: { device?: string }) {
-  const address = props.device ? `/api/devices/${props.device}/limits` : "/api/me/limits";
   const [week, setWeek] = createSignal<Week>();
-  /** The speed that hours get. */
-  const [chosen, setChosen] = createSignal(0);
-  /** The last request. The next one waits for it, so that the last change counts. */
+  /** The index of the speed that the grid assigns to hours. */
+  const [selected, setSelected] = createSignal(0);
+  /** The latest request. Each save waits for the previous one, so that the last change wins. */
   let saving = Promise.resolve();
 
   async function load() {
-    setWeek(weekOf((await call<Schemas["Speeds"]>("GET", address)).windows));
-    setChosen(0);
+    setWeek(parseWeek((await loadLimits(props.device)).windows));
+    setSelected(0);
   }
   onMount(() => attempt(load));
 
   function save(change: Partial<Week>) {
-    const body = { windows: windowsOf(setWeek({ ...week()!, ...change })) };
-    const saved = saving.then(() => call<void>("PUT", address, { body }));
-    // After a refusal, the page shows what applies.
+    const body = { windows: serializeWeek(setWeek({ ...week()!, ...change })) };
+    const device = props.device;
+    const saved = saving.then(() => saveLimits(device, body));
+    // If the server rejects the change, reload the limits that are in effect.
     saving = saved.catch(() => attempt(load));
     attempt(() => saved);
   }
 
-  function change(place: number, rates: Speed) {
-    setChosen(place);
-    save({ speeds: week()!.speeds.map((speed, at) => (at === place ? { ...speed, ...rates } : speed)) });
+  function change(index: number, rates: Speed) {
+    setSelected(index);
+    save({ speeds: week()!.speeds.map((speed, i) => (i === index ? { ...speed, ...rates } : speed)) });
   }
 
   function add() {
-    setChosen(week()!.speeds.length);
+    setSelected(week()!.speeds.length);
     setWeek({ ...week()!, speeds: [...week()!.speeds, {}] });
   }
 
-  const nameOf = (place: number) => texts().speed(place + 1);
+  const nameOf = (index: number) => texts().speed(index + 1);
   return (
     <Show when={week()}>
       {(week) => (
@@ -79,39 +56,39 @@ export function SpeedCard(props: { device?: string }) {
             <WeekGrid
               label={texts().hours}
               hours={week().hours}
-              speed={chosen()}
+              speed={selected()}
               nameOf={nameOf}
               onChange={(hours) => save({ hours })}
             />
           </li>
           <Index each={week().speeds}>
-            {(speed, place) => (
-              <li class="speed" aria-label={nameOf(place)}>
+            {(speed, index) => (
+              <li class="speed" aria-label={nameOf(index)}>
                 <button
-                  data-shade={place % 3}
-                  aria-label={nameOf(place)}
-                  aria-pressed={chosen() === place}
-                  onClick={() => setChosen(place)}
+                  data-shade={index % 3}
+                  aria-label={nameOf(index)}
+                  aria-pressed={selected() === index}
+                  onClick={() => setSelected(index)}
                 >
-                  {place + 1}
+                  {index + 1}
                 </button>
-                <Rate
+                <RateInput
                   arrow="↓"
                   label={texts().down}
                   value={speed().down}
-                  onChange={(down) => change(place, { down })}
+                  onChange={(down) => change(index, { down })}
                 />
-                <Rate
+                <RateInput
                   arrow="↑"
                   label={texts().up}
                   value={speed().up}
-                  onChange={(up) => change(place, { up })}
+                  onChange={(up) => change(index, { up })}
                 />
               </li>
             )}
           </Index>
           <li>
-            <button class="btn quiet" onClick={() => save({ hours: week().hours.map(chosen) })}>
+            <button class="btn quiet" onClick={() => save({ hours: week().hours.map(selected) })}>
               {texts().always}
             </button>
             <button class="btn quiet" onClick={add}>
@@ -124,14 +101,14 @@ export function SpeedCard(props: { device?: string }) {
   );
 }
 
-interface RateProps {
+interface RateInputProps {
   arrow: string;
   label: string;
   value?: number | null;
   onChange: (bytes: number | null) => void;
 }
 
-function Rate(props: RateProps) {
+function RateInput(props: RateInputProps) {
   return (
     <label class="input rate" title={props.label}>
       <span aria-hidden="true">{props.arrow}</span>
@@ -142,10 +119,19 @@ function Rate(props: RateProps) {
         min="0"
         step="any"
         placeholder="∞"
-        value={props.value ? props.value / megabyte : ""}
-        onChange={(event) => props.onChange(Math.round(Number(event.currentTarget.value) * megabyte) || null)}
+        value={props.value ? props.value / MEGABYTE : ""}
+        onChange={(event) => props.onChange(Math.round(Number(event.currentTarget.value) * MEGABYTE) || null)}
       />
-      <small class="dim">MB/s</small>
+      <small class="muted">MB/s</small>
     </label>
   );
+}
+
+function loadLimits(id?: string) {
+  return id ? api.get("/api/devices/{id}/limits", { params: { id } }) : api.get("/api/me/limits");
+}
+
+async function saveLimits(id: string | undefined, body: Schemas["NewSpeeds"]) {
+  if (id) await api.put("/api/devices/{id}/limits", { params: { id }, body });
+  else await api.put("/api/me/limits", { body });
 }

@@ -1,35 +1,37 @@
-// The hours of a week, to drag over. With keys: arrows move, and Space changes an hour.
+// A grid of the hours in a week. Drag to select hours, or move with the arrow keys and toggle with Space.
 
 import { For, createSignal } from "solid-js";
-import { weekday, weekdays } from "../devices/weekdays";
+import { weekdayName, WEEKDAYS } from "../devices/weekdays";
 import "./settings.css";
-import { free } from "./week";
+import { UNLIMITED } from "./week";
 
 interface WeekGridProps {
   label: string;
-  /** The number of the speed of each hour. */
+  /** The speed index of each hour. */
   hours: number[];
-  /** The speed that chosen hours get. Those that have it already lose it. */
+  /**
+   * The speed to assign to selected hours. Selecting hours that already have this speed clears their limit.
+   */
   speed: number;
-  /** Returns the name of a speed. */
+  /** Returns the label of a speed. */
   nameOf: (speed: number) => string;
-  /** Gets the hours once the user has finished a change. */
+  /** Called with the new hours when the user finishes a change. */
   onChange: (hours: number[]) => void;
 }
 
-const hoursOfDay = Array.from({ length: 24 }, (_, hour) => hour);
-const steps: Record<string, number> = { ArrowLeft: -1, ArrowRight: 1, ArrowUp: -24, ArrowDown: 24 };
+const HOURS_OF_DAY = Array.from({ length: 24 }, (_, hour) => hour);
+const ARROW_STEPS: Record<string, number> = { ArrowLeft: -1, ArrowRight: 1, ArrowUp: -24, ArrowDown: 24 };
 
 export function WeekGrid(props: WeekGridProps) {
-  /** The hours while the user drags over them. */
+  /** The pending hours during a drag. */
   const [draft, setDraft] = createSignal<number[]>();
-  const [at, setAt] = createSignal(0);
+  const [cursor, setCursor] = createSignal(0);
   const hours = () => draft() ?? props.hours;
-  let from = 0;
+  let dragStart = 0;
 
-  /** Returns the hours after a choice of all between two corners. */
-  function changed(first: number, last: number): number[] {
-    const speed = props.hours[first] === props.speed ? free : props.speed;
+  /** Returns the hours with the rectangle between two corners toggled. */
+  function paint(first: number, last: number): number[] {
+    const speed = props.hours[first] === props.speed ? UNLIMITED : props.speed;
     return props.hours.map((old, hour) => (isInside(hour, first, last) ? speed : old));
   }
 
@@ -38,29 +40,29 @@ export function WeekGrid(props: WeekGridProps) {
     return cell ? Number(cell.dataset.hour) : undefined;
   }
 
-  function begin(event: PointerEvent) {
+  function startDrag(event: PointerEvent) {
     const hour = hourAt(event);
     if (hour === undefined) return;
     (event.currentTarget as Element).setPointerCapture(event.pointerId);
-    from = hour;
-    setDraft(changed(from, hour));
+    dragStart = hour;
+    setDraft(paint(dragStart, hour));
   }
 
-  function move(event: PointerEvent) {
+  function continueDrag(event: PointerEvent) {
     const hour = draft() && hourAt(event);
-    if (hour !== undefined) setDraft(changed(from, hour));
+    if (hour !== undefined) setDraft(paint(dragStart, hour));
   }
 
-  function end() {
-    const chosen = draft();
+  function endDrag() {
+    const painted = draft();
     setDraft(undefined);
-    if (chosen) props.onChange(chosen);
+    if (painted) props.onChange(painted);
   }
 
   function onKeyDown(event: KeyboardEvent) {
-    const step = steps[event.key];
-    if (step !== undefined) setAt((at() + step + 168) % 168);
-    else if (event.key === " ") props.onChange(changed(at(), at()));
+    const step = ARROW_STEPS[event.key];
+    if (step !== undefined) setCursor((cursor() + step + 168) % 168);
+    else if (event.key === " ") props.onChange(paint(cursor(), cursor()));
     else return;
     event.preventDefault();
   }
@@ -71,11 +73,11 @@ export function WeekGrid(props: WeekGridProps) {
       role="grid"
       aria-label={props.label}
       aria-multiselectable="true"
-      aria-activedescendant={`hour-${at()}`}
+      aria-activedescendant={`hour-${cursor()}`}
       tabindex="0"
-      onPointerDown={begin}
-      onPointerMove={move}
-      onPointerUp={end}
+      onPointerDown={startDrag}
+      onPointerMove={continueDrag}
+      onPointerUp={endDrag}
       onPointerCancel={() => setDraft(undefined)}
       onKeyDown={onKeyDown}
     >
@@ -87,23 +89,23 @@ export function WeekGrid(props: WeekGridProps) {
           </span>
         )}
       </For>
-      <For each={weekdays}>
+      <For each={WEEKDAYS}>
         {(day, row) => (
           <div role="row">
-            <span role="rowheader">{weekday(day, "short")}</span>
-            <For each={hoursOfDay}>
+            <span role="rowheader">{weekdayName(day, "short")}</span>
+            <For each={HOURS_OF_DAY}>
               {(hour) => {
-                const place = row() * 24 + hour;
-                const speed = () => hours()[place]!;
-                const name = () => (speed() === free ? "" : `, ${props.nameOf(speed())}`);
+                const index = row() * 24 + hour;
+                const speed = () => hours()[index]!;
+                const name = () => (speed() === UNLIMITED ? "" : `, ${props.nameOf(speed())}`);
                 return (
                   <span
-                    id={`hour-${place}`}
+                    id={`hour-${index}`}
                     role="gridcell"
-                    aria-label={`${weekday(day)}, ${hour}:00${name()}`}
-                    aria-selected={speed() !== free}
-                    classList={{ at: at() === place }}
-                    data-hour={place}
+                    aria-label={`${weekdayName(day)}, ${hour}:00${name()}`}
+                    aria-selected={speed() !== UNLIMITED}
+                    classList={{ cursor: cursor() === index }}
+                    data-hour={index}
                     data-shade={speed() % 3}
                   >
                     {speed() > 0 && speed() + 1}
@@ -118,9 +120,9 @@ export function WeekGrid(props: WeekGridProps) {
   );
 }
 
-/** True for an hour in the rectangle between two others. */
-function isInside(hour: number, one: number, other: number): boolean {
+/** Returns true if an hour is within the rectangle spanned by two others. */
+function isInside(hour: number, corner: number, opposite: number): boolean {
   const between = (value: number, a: number, b: number) => value >= Math.min(a, b) && value <= Math.max(a, b);
   const day = (hour: number) => Math.floor(hour / 24);
-  return between(hour % 24, one % 24, other % 24) && between(day(hour), day(one), day(other));
+  return between(hour % 24, corner % 24, opposite % 24) && between(day(hour), day(corner), day(opposite));
 }

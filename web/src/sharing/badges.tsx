@@ -1,22 +1,22 @@
-// Shows in lists what the user has shared by a link, or marked with a star.
+// Badges in a file list for entries that the user has starred or shared with a link.
 
 import { Show } from "solid-js";
 import type { Entry } from "../api/types";
-import { Icon } from "../parts/icon";
+import { Icon } from "../components/icon";
 import { isStarred } from "../starred/stars";
-import { words } from "../words";
+import { coreTexts } from "../i18n";
 import { linksTo } from "./links";
 
-const texts = words({ en: { link: "Link", star: "Starred" }, de: { link: "Link", star: "Markiert" } });
+const texts = () => coreTexts().files.badges;
 
-export function Marks(props: { project: string; entry: Entry }) {
+export function Badges(props: { project: string; entry: Entry }) {
   return (
     <>
       <Show when={isStarred(props.project, props.entry)}>
-        <Icon name="star" small class="dim" label={texts().star} />
+        <Icon name="star" small class="muted" label={texts().star} />
       </Show>
       <Show when={linksTo(props.project, props.entry.path).length > 0}>
-        <span class="tag desk">
+        <span class="tag desktop-only">
           <Icon name="link" small />
           {texts().link}
         </span>

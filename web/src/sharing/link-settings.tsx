@@ -1,56 +1,23 @@
-// What a link allows: the rows below it. Each change counts at once.
+// The settings rows below a share link. Changes apply immediately.
 
 import { Show, createSignal } from "solid-js";
 import type { Link } from "../api/types";
-import { until } from "../format";
-import { copy } from "../parts/copy";
-import { Icon } from "../parts/icon";
-import { Pick } from "../parts/pick";
-import { words } from "../words";
+import { formatFutureDate } from "../format";
+import { copyToClipboard } from "../components/clipboard";
+import { Icon } from "../components/icon";
+import { Select } from "../components/select";
+import { featureTexts } from "../i18n";
 import { changeLink, daysFromNow, daysUntil, type LinkKind } from "./links";
-import { newPassword } from "./password-words";
+import { generatePassphrase } from "./passphrase";
 
-const texts = words({
-  en: {
-    can: "They can",
-    read: "Look and download",
-    upload: "Add files",
-    both: "Look, download and add files",
-    password: "Password",
-    add: "Add one",
-    isSet: "Set",
-    copy: "Copy the password",
-    copied: "Password copied.",
-    renew: "New one",
-    remove: "Remove the password",
-    ends: "Ends",
-    never: "Never",
-    days: (n: number) => (n === 1 ? "In 1 day" : n === 365 ? "In a year" : `In ${n} days`),
-  },
-  de: {
-    can: "Sie können",
-    read: "Ansehen und laden",
-    upload: "Dateien ablegen",
-    both: "Ansehen, laden und ablegen",
-    password: "Passwort",
-    add: "Hinzufügen",
-    isSet: "Gesetzt",
-    copy: "Passwort kopieren",
-    copied: "Passwort kopiert.",
-    renew: "Neues",
-    remove: "Passwort entfernen",
-    ends: "Endet",
-    never: "Nie",
-    days: (n) => (n === 1 ? "In 1 Tag" : n === 365 ? "In einem Jahr" : `In ${n} Tagen`),
-  },
-});
+const texts = () => featureTexts().sharing.linkSettings;
 
-const ends = [1, 7, 30, 365];
+const EXPIRY_DAYS = [1, 7, 30, 365];
 
 interface SettingsProps {
   link: Link;
   isFolder: boolean;
-  /** Runs a change, and shows what it returns. */
+  /** Runs a change, and shows the message it returns. */
   onChange: (change: () => Promise<string | void>) => void;
 }
 
@@ -62,13 +29,13 @@ export function LinkSettings(props: SettingsProps) {
     ["upload", texts().upload],
     ["both", texts().both],
   ];
-  /** The present end is one of the choices, whatever it is. */
-  const endsNow = () => (props.link.expires ? "now" : "never");
-  const choices = (): [string, string][] => [
-    ...(props.link.expires ? [["now", until(props.link.expires)] as [string, string]] : []),
-    ...ends
-      .filter((days) => !props.link.expires || daysUntil(props.link.expires) !== days)
-      .map((days): [string, string] => [String(days), texts().days(days)]),
+  /** The current expiry date is always one of the options. */
+  const currentExpiry = () => (props.link.expires ? "now" : "never");
+  const expiryOptions = (): [string, string][] => [
+    ...(props.link.expires ? [["now", formatFutureDate(props.link.expires)] as [string, string]] : []),
+    ...EXPIRY_DAYS.filter((days) => !props.link.expires || daysUntil(props.link.expires) !== days).map(
+      (days): [string, string] => [String(days), texts().days(days)],
+    ),
     ["never", texts().never],
   ];
 
@@ -78,23 +45,23 @@ export function LinkSettings(props: SettingsProps) {
         <li>
           <Icon name="eye" />
           <span class="grow">{texts().can}</span>
-          <Pick
+          <Select
             label={texts().can}
             value={props.link.kind}
             options={kinds()}
-            onPick={(kind) => change({ kind })}
+            onChange={(kind) => change({ kind })}
           />
         </li>
       </Show>
       <PasswordRow {...props} />
       <li>
         <Icon name="clock" />
-        <span class="grow">{texts().ends}</span>
-        <Pick
-          label={texts().ends}
-          value={endsNow()}
-          options={choices()}
-          onPick={(end) => change({ expires: end === "never" ? null : daysFromNow(Number(end)) })}
+        <span class="grow">{texts().expires}</span>
+        <Select
+          label={texts().expires}
+          value={currentExpiry()}
+          options={expiryOptions()}
+          onChange={(expiry) => change({ expires: expiry === "never" ? null : daysFromNow(Number(expiry)) })}
         />
       </li>
     </>
@@ -102,14 +69,14 @@ export function LinkSettings(props: SettingsProps) {
 }
 
 function PasswordRow(props: SettingsProps) {
-  /** The server keeps only a hash, so it is visible until the dialog closes. */
+  /** The server stores only a hash, so the password is visible only until the dialog closes. */
   const [password, setPassword] = createSignal<string>();
 
   const set = (next: string | undefined) =>
     props.onChange(async () => {
       await changeLink(props.link, { password: next ?? null });
       setPassword(next);
-      if (next && (await copy(next))) return texts().copied;
+      if (next && (await copyToClipboard(next))) return texts().copied;
     });
 
   return (
@@ -119,7 +86,7 @@ function PasswordRow(props: SettingsProps) {
       <Show
         when={props.link.password}
         fallback={
-          <button class="btn quiet" onClick={() => set(newPassword())}>
+          <button class="btn quiet" onClick={() => set(generatePassphrase())}>
             {texts().add}
           </button>
         }
@@ -128,20 +95,22 @@ function PasswordRow(props: SettingsProps) {
           when={password()}
           fallback={
             <>
-              <span class="small dim">{texts().isSet}</span>
-              <button class="btn quiet" onClick={() => set(newPassword())}>
+              <span class="small muted">{texts().isSet}</span>
+              <button class="btn quiet" onClick={() => set(generatePassphrase())}>
                 {texts().renew}
               </button>
             </>
           }
         >
-          {(shown) => (
+          {(value) => (
             <button
               class="row copied"
-              aria-label={`${texts().copy}: ${shown()}`}
-              onClick={() => props.onChange(async () => ((await copy(shown())) ? texts().copied : undefined))}
+              aria-label={`${texts().copy}: ${value()}`}
+              onClick={() =>
+                props.onChange(async () => ((await copyToClipboard(value())) ? texts().copied : undefined))
+              }
             >
-              {shown()}
+              {value()}
               <Icon name="copy" small />
             </button>
           )}

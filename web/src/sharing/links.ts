@@ -1,9 +1,9 @@
-// The links that the user has made: for the dialog, for their page, and for the marks in lists.
+// The user's share links, used by the share dialog, the links page and the badges in file lists.
 
 import { createSignal } from "solid-js";
-import { base } from "../address";
-import { call, ofProject } from "../api/call";
-import type { Link, Page, Schemas } from "../api/types";
+import { basePath } from "../router";
+import { api } from "../api/client";
+import type { Link, Schemas } from "../api/types";
 
 export type LinkKind = Link["kind"];
 
@@ -13,17 +13,17 @@ export interface LinkChange {
   password?: string | null;
 }
 
-const day = 24 * 3600 * 1000;
-/** How long a new link lasts, in days. */
-const lastsFor = 30;
+const DAY_MS = 24 * 3600 * 1000;
+/** The lifetime of a new link. */
+const DEFAULT_LINK_DAYS = 30;
 /** How long an unused one-time link lasts. */
-export const oneTimeLinkDays = 7;
+export const ONE_TIME_LINK_DAYS = 7;
 
 const [links, setLinks] = createSignal<Link[]>([]);
 export { links };
 
 export async function loadLinks() {
-  setLinks((await call<Page<Link>>("GET", "/api/shares", { query: { limit: 1000 } })).items);
+  setLinks((await api.get("/api/shares", { query: { limit: 1000 } })).items);
 }
 
 /** Returns the user's links to a file or folder. */
@@ -31,41 +31,44 @@ export function linksTo(project: string, path: string): Link[] {
   return links().filter((link) => link.project === project && link.path === path);
 }
 
-export function makeLink(project: string, path: string): Promise<Link> {
-  return addLink(project, { path, expires: daysFromNow(lastsFor) });
+export function createLink(project: string, path: string): Promise<Link> {
+  return addLink(project, { path, expires: daysFromNow(DEFAULT_LINK_DAYS) });
 }
 
 /** Creates a link that stops working after one download. The file stays in its project. */
-export function makeOneTimeLink(project: string, path: string): Promise<Link> {
-  return addLink(project, { path, downloads: 1, expires: daysFromNow(oneTimeLinkDays) });
+export function createOneTimeLink(project: string, path: string): Promise<Link> {
+  return addLink(project, { path, downloads: 1, expires: daysFromNow(ONE_TIME_LINK_DAYS) });
 }
 
 async function addLink(project: string, body: Schemas["NewShare"]): Promise<Link> {
-  const made = await call<Link>("POST", ofProject(project, "shares"), { body });
-  setLinks((all) => [...all, made]);
-  return made;
+  const created = await api.post("/api/projects/{project}/shares", { params: { project }, body });
+  setLinks((all) => [...all, created]);
+  return created;
 }
 
 export async function changeLink(link: Link, body: LinkChange) {
-  const changed = await call<Link>("PATCH", ofProject(link.project, "shares", link.id), { body });
-  setLinks((all) => all.map((one) => (one.id === link.id ? changed : one)));
+  const changed = await api.patch("/api/projects/{project}/shares/{id}", {
+    params: { project: link.project, id: link.id },
+    body,
+  });
+  setLinks((all) => all.map((item) => (item.id === link.id ? changed : item)));
 }
 
 export async function removeLink(link: Link) {
-  await call("DELETE", ofProject(link.project, "shares", link.id));
-  setLinks((all) => all.filter((one) => one.id !== link.id));
+  await api.delete("/api/projects/{project}/shares/{id}", { params: { project: link.project, id: link.id } });
+  setLinks((all) => all.filter((item) => item.id !== link.id));
 }
 
-/** Returns the address to send, or `undefined` for a link of an earlier release, which has no copy of it. */
-export function addressOf(link: Link): string | undefined {
-  return link.link?.startsWith("/") ? location.origin + base + link.link : (link.link ?? undefined);
+/** Returns a link's URL, or `undefined` for links created by older releases, which did not store it. */
+export function linkUrl(link: Link): string | undefined {
+  return link.link?.startsWith("/") ? location.origin + basePath + link.link : (link.link ?? undefined);
 }
 
 export function daysFromNow(days: number): string {
-  return new Date(Date.now() + days * day).toISOString();
+  return new Date(Date.now() + days * DAY_MS).toISOString();
 }
 
-/** Returns how many days are left until a time. */
+/** Returns the number of days until a time. */
 export function daysUntil(time: string): number {
-  return Math.round((new Date(time).getTime() - Date.now()) / day);
+  return Math.round((new Date(time).getTime() - Date.now()) / DAY_MS);
 }

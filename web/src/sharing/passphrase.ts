@@ -1,5 +1,5 @@
-// Passwords that people can say on the telephone. They protect a link, which has a long secret of its own,
-// and the server limits attempts.
+// Generates passwords that are easy to say over the phone. They can be short because they protect a link that
+// has its own long secret, and the server rate-limits attempts.
 
 const words =
   "acorn amber anchor apple apron arrow aspen autumn badge bamboo barley basil basket beach beacon beaver " +
@@ -20,10 +20,10 @@ const words =
   "tunnel turnip turtle umbrella valley vanilla velvet violet violin wagon walnut walrus willow window " +
   "winter woodland yellow zebra";
 
-const all = words.split(" ");
+const wordList = words.split(" ");
 
-/** Makes a password such as `maple-rivet-42`. */
-export function newPassword(): string {
-  const [one, other, number] = crypto.getRandomValues(new Uint32Array(3));
-  return `${all[one! % all.length]}-${all[other! % all.length]}-${10 + (number! % 90)}`;
+/** Returns a password such as `maple-rivet-42`. */
+export function generatePassphrase(): string {
+  const [first, second, number] = crypto.getRandomValues(new Uint32Array(3));
+  return `${wordList[first! % wordList.length]}-${wordList[second! % wordList.length]}-${10 + (number! % 90)}`;
 }

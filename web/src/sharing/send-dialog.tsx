@@ -2,35 +2,15 @@
 
 import { Show, createSignal } from "solid-js";
 import type { Link } from "../api/types";
-import { date } from "../format";
-import "../parts/card.css";
-import { Copied } from "../parts/copied";
-import { copy } from "../parts/copy";
-import { Dialog, openDialog } from "../parts/dialog";
-import { words } from "../words";
-import { addressOf, makeOneTimeLink, oneTimeLinkDays } from "./links";
+import { formatDate } from "../format";
+import "../components/card.css";
+import { CopyField } from "../components/copy-field";
+import { copyToClipboard } from "../components/clipboard";
+import { Dialog, openDialog } from "../components/dialog";
+import { featureTexts } from "../i18n";
+import { linkUrl, createOneTimeLink, ONE_TIME_LINK_DAYS } from "./links";
 
-const texts = words({
-  en: {
-    title: (name: string) => `Send “${name}”`,
-    about: (days: number) =>
-      `Create a link that works for one download within ${days} days. The recipient needs no account.`,
-    create: "Create link",
-    copied: "Link copied.",
-    ready: (end: string) => `It works for one download, until ${end}.`,
-    revoke: "You can revoke it under “Links I shared”.",
-    link: "link",
-  },
-  de: {
-    title: (name) => `„${name}“ senden`,
-    about: (days) => `Erstelle einen Link, der ${days} Tage lang für einen Download gilt, auch ohne Konto.`,
-    create: "Link erstellen",
-    copied: "Link kopiert.",
-    ready: (end) => `Er gilt für einen Download, bis ${end}.`,
-    revoke: "Unter „Meine Links“ kannst du ihn widerrufen.",
-    link: "Link",
-  },
-});
+const texts = () => featureTexts().sharing.sendDialog;
 
 export function openSendDialog(project: string, file: { name: string; path: string }) {
   openDialog((close) => <SendDialog project={project} name={file.name} path={file.path} onClose={close} />);
@@ -38,7 +18,7 @@ export function openSendDialog(project: string, file: { name: string; path: stri
 
 function SendDialog(props: { project: string; name: string; path: string; onClose: () => void }) {
   const [link, setLink] = createSignal<Link>();
-  const [status, setStatus] = createSignal(texts().about(oneTimeLinkDays));
+  const [status, setStatus] = createSignal(texts().about(ONE_TIME_LINK_DAYS));
   const [problem, setProblem] = createSignal<string>();
   const [isBusy, setBusy] = createSignal(false);
   let result!: HTMLDivElement;
@@ -47,15 +27,15 @@ function SendDialog(props: { project: string; name: string; path: string; onClos
     setBusy(true);
     setProblem(undefined);
     try {
-      const made = await makeOneTimeLink(props.project, props.path);
-      const isCopied = await copy(addressOf(made)!);
-      const ready = texts().ready(date(made.expires!));
+      const created = await createOneTimeLink(props.project, props.path);
+      const isCopied = await copyToClipboard(linkUrl(created)!);
+      const ready = texts().ready(formatDate(created.expires!));
       setStatus(isCopied ? `${texts().copied} ${ready}` : ready);
-      setLink(made);
+      setLink(created);
       // The button that had the focus is gone now.
       result.querySelector("button")?.focus();
     } catch (error) {
-      // Shown here, because the dialog covers the page's messages.
+      // Shown inline, because the dialog covers the toasts.
       setProblem((error as Error).message);
     }
     setBusy(false);
@@ -64,7 +44,7 @@ function SendDialog(props: { project: string; name: string; path: string; onClos
   return (
     <Dialog title={texts().title(props.name)} onClose={props.onClose}>
       <p role="status">{status()}</p>
-      <p class="bad small" role="alert" hidden={!problem()}>
+      <p class="danger small" role="alert" hidden={!problem()}>
         {problem()}
       </p>
       <Show
@@ -77,10 +57,10 @@ function SendDialog(props: { project: string; name: string; path: string; onClos
           </div>
         }
       >
-        {(made) => (
+        {(created) => (
           <div class="stack" ref={result}>
-            <Copied label={texts().link} text={addressOf(made())!} />
-            <p class="dim small">{texts().revoke}</p>
+            <CopyField label={texts().link} text={linkUrl(created())!} />
+            <p class="muted small">{texts().revoke}</p>
           </div>
         )}
       </Show>

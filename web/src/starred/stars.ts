@@ -1,22 +1,22 @@
-// What the user has marked with a star. Only the user sees it.
+// The user's starred entries. Stars are private to each user.
 
 import { createSignal } from "solid-js";
-import { call, ofProject } from "../api/call";
-import type { Entry, Page, PlacedEntry } from "../api/types";
-import { ownId } from "../files/paths";
+import { api } from "../api/client";
+import type { Entry, PlacedEntry } from "../api/types";
+import { localId } from "../files/paths";
 
 const [stars, setStars] = createSignal<ReadonlySet<string>>(new Set());
 
-const keyOf = (project: string, entry: { id: string }) => `${project}:${ownId(entry)}`;
+const keyOf = (project: string, entry: { id: string }) => `${project}:${localId(entry)}`;
 
-/** Loads the marked entries, and returns them. */
+/** Loads and returns the starred entries. */
 export async function loadStars(): Promise<PlacedEntry[]> {
-  const { items } = await call<Page<PlacedEntry>>("GET", "/api/stars", { query: { limit: 1000 } });
+  const { items } = await api.get("/api/stars", { query: { limit: 1000 } });
   setStars(new Set(items.map((item) => keyOf(item.project, item))));
   return items;
 }
 
-/** Changes when an entry gets or loses its star. */
+/** A reactive value that changes when an entry is starred or unstarred. */
 export function starCount(): number {
   return stars().size;
 }
@@ -28,7 +28,9 @@ export function isStarred(project: string, entry: { id: string }): boolean {
 export async function toggleStar(project: string, entry: Entry) {
   const next = new Set(stars());
   const isRemoved = next.delete(keyOf(project, entry));
-  await call(isRemoved ? "DELETE" : "PUT", ofProject(project, "stars", ownId(entry)));
+  const params = { project, id: localId(entry) };
+  if (isRemoved) await api.delete("/api/projects/{project}/stars/{id}", { params });
+  else await api.put("/api/projects/{project}/stars/{id}", { params });
   if (!isRemoved) next.add(keyOf(project, entry));
   setStars(next);
 }

@@ -1,58 +1,60 @@
-// Takes files and folders that the user drops, pastes or chooses. What sends them is loaded then.
+// Accepts files and folders that the user drops, pastes or picks. The upload queue is loaded on demand.
 
 import { createSignal } from "solid-js";
 import type { Target } from "../files/changes";
-import { attempt } from "../parts/messages";
+import { attempt } from "../components/toasts";
 
 /** Files and folders that have not been read yet. */
 export interface Source {
-  /** Chosen files. Those of a folder know their path in it. */
+  /** Files from a file picker. If a folder was picked, they have a `webkitRelativePath`. */
   files: File[];
   /** Dropped files and folders. */
   entries: FileSystemEntry[];
-  /** The same, if the browser can open them again after a reload. */
+  /** Handles for the dropped items, if the browser can reopen them after a reload. */
   handles: FileSystemHandle[];
 }
 
-/** The folder that the page shows, if its user may add something. */
+/** The folder that is currently shown, if the user may write to it. */
 const [shownFolder, setShownFolder] = createSignal<Target>();
 export { setShownFolder, shownFolder };
 
-/** What Chromium adds to dropped items. Source: WICG File System Access, drag and drop. */
-interface Reopenable {
+/** Chromium's extension of dropped items. Source: WICG File System Access, drag and drop. */
+interface ItemWithHandle {
   getAsFileSystemHandle?: () => Promise<FileSystemHandle | null>;
 }
 
-/** Returns true if files from outside of the page are dragged. */
+/** Returns true if the drag carries files from outside the page. */
 export function hasFiles(event: DragEvent): boolean {
   return event.dataTransfer?.types.includes("Files") ?? false;
 }
 
-/** Adds what was dropped or pasted to a folder. Must be called while the event is handled. */
+/** Uploads dropped or pasted items. Must be called synchronously from the event handler. */
 export function addFrom(transfer: DataTransfer, target: Target) {
   const source = sourceOf(transfer);
-  // Over plain HTTP, Chromium ends the page that asks for a handle.
-  const opened = [...(isSecureContext ? transfer.items : [])].map((item) =>
-    (item as Reopenable).getAsFileSystemHandle?.().catch(() => null),
+  // Over plain HTTP, Chromium crashes a page that requests a handle.
+  const pendingHandles = [...(isSecureContext ? transfer.items : [])].map((item) =>
+    (item as ItemWithHandle).getAsFileSystemHandle?.().catch(() => null),
   );
   attempt(async () => {
-    const handles = (await Promise.all(opened)).filter((handle) => handle != null);
+    const handles = (await Promise.all(pendingHandles)).filter((handle) => handle != null);
     await add({ ...source, handles }, target);
   });
 }
 
-/** Returns what was dropped or pasted. Must be called while the event is handled. */
+/** Returns the dropped or pasted items. Must be called synchronously from the event handler. */
 export function sourceOf(transfer: DataTransfer): Source {
-  const entries = [...transfer.items].map((item) => item.webkitGetAsEntry()).filter((one) => one !== null);
+  const entries = [...transfer.items]
+    .map((item) => item.webkitGetAsEntry())
+    .filter((entry) => entry !== null);
   return { files: entries.length > 0 ? [] : [...transfer.files], entries, handles: [] };
 }
 
-/** Lets the user choose files, or a folder, and adds them. */
+/** Opens a file or folder picker, and uploads the selection. */
 export function choose(target: Target, kind: "files" | "folder") {
   chooseSource(kind, (source) => attempt(() => add(source, target)));
 }
 
-/** Lets the user choose files, or a folder. */
+/** Opens a file or folder picker. */
 export function chooseSource(kind: "files" | "folder", onChosen: (source: Source) => void) {
   const input = document.createElement("input");
   input.type = "file";
@@ -62,8 +64,8 @@ export function chooseSource(kind: "files" | "folder", onChosen: (source: Source
   input.click();
 }
 
-/** Adds files and folders to a folder. */
+/** Uploads files and folders into `target`. */
 export async function add(source: Source, target: Target) {
-  const { add } = await import("./queue");
-  await add(source, target);
+  const { uploadQueue } = await import("./instance");
+  await uploadQueue().add(source, target);
 }

@@ -1,20 +1,17 @@
-// Takes files that are dropped anywhere on the page, or pasted: into the folder below the pointer, or the one
-// that the page shows.
+// Uploads files that are pasted or dropped anywhere on the page. They go into the folder under the pointer, or
+// else into the current folder.
 
 import { Show, createSignal, onCleanup, onMount } from "solid-js";
-import { setTarget, target } from "../files/drag";
-import { Icon } from "../parts/icon";
-import { words } from "../words";
+import { setDropTarget, dropTarget } from "../files/drag";
+import { Icon } from "../components/icon";
+import { coreTexts } from "../i18n";
 import { addFrom, hasFiles, shownFolder } from "./add";
 
-const texts = words({
-  en: { drop: (folder: string) => `Drop to add to “${folder}”` },
-  de: { drop: (folder) => `Loslassen, um sie in „${folder}“ abzulegen` },
-});
+const texts = () => coreTexts().files.dropZone;
 
 export function DropZone() {
   const [isOver, setOver] = createSignal(false);
-  const folder = () => target() ?? shownFolder();
+  const folder = () => dropTarget() ?? shownFolder();
 
   function onDragOver(event: DragEvent) {
     if (!hasFiles(event)) return;
@@ -31,34 +28,35 @@ export function DropZone() {
   function onDrop(event: DragEvent) {
     if (!hasFiles(event)) return;
     event.preventDefault();
-    const to = folder();
+    const destination = folder();
     setOver(false);
-    setTarget(undefined);
-    if (to) addFrom(event.dataTransfer!, to);
+    setDropTarget(undefined);
+    if (destination) addFrom(event.dataTransfer!, destination);
   }
 
   function onPaste(event: ClipboardEvent) {
-    const to = shownFolder();
-    if (to && event.clipboardData?.types.includes("Files")) addFrom(event.clipboardData, to);
+    const destination = shownFolder();
+    if (destination && event.clipboardData?.types.includes("Files"))
+      addFrom(event.clipboardData, destination);
   }
 
   onMount(() => {
-    const stop = new AbortController();
-    const options = { signal: stop.signal };
+    const controller = new AbortController();
+    const options = { signal: controller.signal };
     addEventListener("dragover", onDragOver, options);
     addEventListener("dragleave", onDragLeave, options);
     addEventListener("drop", onDrop, options);
     addEventListener("paste", onPaste, options);
-    onCleanup(() => stop.abort());
+    onCleanup(() => controller.abort());
   });
 
   return (
     <Show when={isOver() && folder()}>
-      {(to) => (
+      {(destination) => (
         <div class="drop-zone">
           <span class="tag">
             <Icon name="upload" small />
-            {texts().drop(to().name)}
+            {texts().drop(destination().name)}
           </span>
         </div>
       )}

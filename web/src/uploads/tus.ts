@@ -1,95 +1,98 @@
-// Sends one file by tus, a protocol for uploads that can be resumed.
+// Uploads a single file with tus, the resumable upload protocol.
 
 import type { DetailedError } from "tus-js-client";
-import { base } from "../address";
-import { Problem, changeHeaders } from "../api/call";
+import { basePath } from "../router";
+import { Problem, csrfHeaders } from "../api/client";
 import { nameOf, parentOf } from "../files/paths";
-import { patiently } from "./patience";
+import { withRetry } from "./retry";
 
-/** From this size on, a file is sent in parts, and goes on after an interruption. */
-const largeBytes = 16 * 1024 * 1024;
-const partsOfLarge = 3;
+/** Files of this size or larger are uploaded in parallel parts, and resume after an interruption. */
+const LARGE_FILE_BYTES = 16 * 1024 * 1024;
+const PARALLEL_PARTS = 3;
 
-export interface SentFile {
+export interface Upload {
   project: string;
   path: string;
   file: File;
-  /** The version that it replaces; 0 for none. */
+  /** The version to replace, or 0 for a new file. */
   replaces: number;
 }
 
-/** Returns how many connections are used for a file. */
+/** Returns how many connections the upload of a file uses. */
 export function connectionsFor(file: File): number {
-  return file.size < largeBytes ? 1 : partsOfLarge;
+  return file.size < LARGE_FILE_BYTES ? 1 : PARALLEL_PARTS;
 }
 
 /**
- * Sends a file. `onProgress` gets the number of bytes that have been sent.
+ * Uploads a file, and retries after transient errors. `onProgress` receives the number of bytes sent so far.
  *
- * Throws a `Problem` if the server refuses the file, and an `AbortError` if `signal` stops this. What has
- * arrived of a large file is then kept.
+ * Throws a `Problem` if the server rejects the file, and an `AbortError` if `signal` is aborted. An aborted
+ * upload of a large file can be resumed.
  */
-export function send(
-  sent: SentFile,
+export function uploadFile(
+  upload: Upload,
   signal: AbortSignal,
   onProgress: (bytes: number) => void,
 ): Promise<void> {
-  return patiently(() => attempt(sent, signal, onProgress), signal);
+  return withRetry(() => uploadOnce(upload, signal, onProgress), signal);
 }
 
-async function attempt(sent: SentFile, signal: AbortSignal, onProgress: (bytes: number) => void) {
-  const { project, path, file, replaces } = sent;
-  const { Upload } = await import("tus-js-client");
-  const isLarge = file.size >= largeBytes;
+/** Like `uploadFile`, but without retries. */
+export async function uploadOnce(upload: Upload, signal: AbortSignal, onProgress: (bytes: number) => void) {
+  const { project, path, file, replaces } = upload;
+  const { Upload: TusUpload } = await import("tus-js-client");
+  // The listener below would miss an abort that happened while the library was loading.
+  signal.throwIfAborted();
+  const isLarge = file.size >= LARGE_FILE_BYTES;
   await new Promise<void>((resolve, reject) => {
-    const upload = new Upload(file, {
-      // Parts have no metadata, so the address names the project.
-      endpoint: `${location.origin}${base}/api/tus?project=${encodeURIComponent(project)}`,
+    const tus = new TusUpload(file, {
+      // Partial uploads have no metadata, so the URL names the project.
+      endpoint: `${location.origin}${basePath}/api/tus?project=${encodeURIComponent(project)}`,
       metadata: {
         filename: nameOf(path),
         path: parentOf(path),
         mtime: String(file.lastModified / 1000),
         if_version: String(replaces),
       },
-      parallelUploads: isLarge ? partsOfLarge : 1,
+      parallelUploads: isLarge ? PARALLEL_PARTS : 1,
       uploadDataDuringCreation: !isLarge,
       storeFingerprintForResuming: isLarge,
       removeFingerprintOnSuccess: true,
       fingerprint: async () => [project, path, file.size, file.lastModified].join("\n"),
       retryDelays: null,
       onBeforeRequest: (request) =>
-        Object.entries(changeHeaders()).forEach(([name, value]) => request.setHeader(name, value)),
+        Object.entries(csrfHeaders()).forEach(([name, value]) => request.setHeader(name, value)),
       onProgress,
       onSuccess: () => resolve(),
-      onError: (error) => reject(problem(error)),
+      onError: (error) => reject(toProblem(error)),
     });
     signal.addEventListener("abort", () => {
-      void upload.abort();
+      void tus.abort();
       reject(signal.reason);
     });
     void (async () => {
-      const [earlier] = isLarge ? await upload.findPreviousUploads() : [];
-      if (earlier) upload.resumeFromPreviousUpload(earlier);
-      if (!signal.aborted) upload.start();
+      const [previous] = isLarge ? await tus.findPreviousUploads() : [];
+      if (previous) tus.resumeFromPreviousUpload(previous);
+      if (!signal.aborted) tus.start();
     })();
   }).catch(async (error) => {
-    // Fails if the file has gone or was changed. The request only seems to have lost its connection then.
+    // A deleted or modified file looks like a network error. Reading from the file throws the real cause.
     await file.slice(0, 1).arrayBuffer();
     throw error;
   });
 }
 
-/** Returns the reason that the server gave. */
-function problem(error: Error | DetailedError): Error {
+/** Converts a tus error into a `Problem` with the server's reason. */
+function toProblem(error: Error | DetailedError): Error {
   if (!("originalRequest" in error)) return error;
   const response = error.originalResponse;
   if (!response) return new Problem(0, "unavailable", error.message);
-  let said: { kind?: string; what?: string; hint?: string } = {};
+  let body: { code?: Problem["code"]; what?: string; hint?: string } = {};
   try {
-    said = JSON.parse(response.getBody());
+    body = JSON.parse(response.getBody());
   } catch {
-    // A proxy may have answered.
+    // The response may come from a proxy.
   }
-  const { kind = "internal", what = error.message, hint } = said;
-  return new Problem(response.getStatus(), kind, what, hint);
+  const { code = "internal", what = error.message, hint } = body;
+  return new Problem(response.getStatus(), code, what, hint);
 }

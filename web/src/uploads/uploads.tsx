@@ -1,224 +1,158 @@
-// What people see of uploads on every page: a panel, or a ring in the top bar, and the question about files
-// that exist already.
+// The upload panel, which appears on every page and can be minimized to a ring in the top bar.
 
 import { For, Index, Show, createSignal } from "solid-js";
-import { Problem } from "../api/call";
+import { Problem } from "../api/client";
 import { isOnline } from "../api/events";
 import { iconOf } from "../files/kinds";
 import { nameOf } from "../files/paths";
-import { duration, number, size } from "../format";
-import { Icon } from "../parts/icon";
-import { attempt, report } from "../parts/messages";
-import { words } from "../words";
-import { Conflicts } from "./conflicts";
-import type { LeftFiles } from "./left";
-import {
-  dismiss,
-  goOn,
-  interrupted,
-  isPaused,
-  pause,
-  progress,
-  questions,
-  refused,
-  resume,
-  settleRefused,
-  type Question,
-} from "./queue";
+import { formatDuration, formatSize } from "../format";
+import { Icon } from "../components/icon";
+import { attempt, showToast } from "../components/toasts";
+import { coreTexts } from "../i18n";
+import { ConflictDialog } from "./conflicts";
+import { uploadQueue } from "./instance";
+import type { InterruptedBatch } from "./interrupted";
+import type { ConflictPrompt } from "./queue";
 import "./uploads.css";
 
-/** Smaller files are sent too fast for a line of their own. */
-const shownMin = 2_000_000;
-/** More refused files are only counted. */
-const refusedMax = 3;
+/** Smaller files finish too quickly to get their own row. */
+const MIN_LISTED_BYTES = 2_000_000;
+/** Further rejected files are only counted. */
+const MAX_LISTED_REJECTED = 3;
 
-const texts = words({
-  en: {
-    uploads: "Uploads",
-    adding: (n: number, folder?: string) => `Adding ${files(n)}${folder ? ` to ${folder}` : ""}`,
-    added: (n: number) => (n > 0 ? `Added ${files(n)}` : "Nothing new to add"),
-    done: (n: number) => `${number(n)} done`,
-    left: (time: string) => `${time} left`,
-    paused: "Paused",
-    offline: "No connection. Goes on when it is back.",
-    pause: "Pause",
-    goOn: "Go on",
-    smaller: "Make smaller",
-    of: (sent: string, all: string) => `${sent} of ${all}`,
-    same: "Already here, 0 B sent",
-    waiting: "Waiting for you",
-    exist: (n: number) => `${files(n)} exist already`,
-    more: (n: number) => `${number(n)} more`,
-    again: "Try again",
-    leave: "Leave out",
-    unreadable: "It has changed, or cannot be read. Add it again.",
-    interrupted: (n: number) =>
-      n === 1 ? "1 upload was interrupted" : `${number(n)} uploads were interrupted`,
-    continue: "Continue",
-    dropAgain: "Drop the same folder again to continue.",
-  },
-  de: {
-    uploads: "Uploads",
-    adding: (n, folder) =>
-      `${files(n)} ${n === 1 ? "kommt" : "kommen"}${folder ? ` nach ${folder}` : " dazu"}`,
-    added: (n) => (n > 0 ? `${files(n)} hinzugefügt` : "Nichts Neues dabei"),
-    done: (n) => `${number(n)} fertig`,
-    left: (time) => `noch ${time}`,
-    paused: "Angehalten",
-    offline: "Keine Verbindung. Geht danach weiter.",
-    pause: "Anhalten",
-    goOn: "Weiter",
-    smaller: "Verkleinern",
-    of: (sent, all) => `${sent} von ${all}`,
-    same: "Schon da, 0 B gesendet",
-    waiting: "Wartet auf dich",
-    exist: (n) => `${files(n)} gibt es schon`,
-    more: (n) => `${number(n)} weitere`,
-    again: "Noch einmal",
-    leave: "Weglassen",
-    unreadable: "Sie wurde geändert oder ist nicht lesbar. Füge sie noch einmal hinzu.",
-    interrupted: (n) =>
-      n === 1 ? "1 Upload wurde unterbrochen" : `${number(n)} Uploads wurden unterbrochen`,
-    continue: "Fortsetzen",
-    dropAgain: "Ziehe denselben Ordner noch einmal hierher.",
-  },
-});
-
-const units = words({
-  en: { file: "1 file", files: (n: number) => `${number(n)} files` },
-  de: { file: "1 Datei", files: (n) => `${number(n)} Dateien` },
-});
-
-function files(n: number): string {
-  return n === 1 ? units().file : units().files(n);
-}
+const texts = () => coreTexts().uploads.panel;
 
 export function Uploads() {
-  const [isSmall, setSmall] = createSignal(false);
-  /** The question that waits in the panel. */
-  const [postponed, setPostponed] = createSignal<Question>();
+  const { interrupted, progress, prompts, rejected } = uploadQueue();
+  const [isMinimized, setMinimized] = createSignal(false);
+  /** The prompt whose dialog the user has closed. It can be reopened from the panel. */
+  const [postponed, setPostponed] = createSignal<ConflictPrompt>();
   const isActive = () => progress().files > 0;
-  const isNeeded = () => isActive() || refused().length > 0 || interrupted().length > 0;
+  const isVisible = () => isActive() || rejected().length > 0 || interrupted().length > 0;
 
   return (
     <>
-      <Show when={isNeeded() && isSmall()}>
-        <button class="btn icon" aria-label={texts().uploads} onClick={() => setSmall(false)}>
-          <Show when={refused().length === 0} fallback={<Icon name="warning" class="warn" />}>
-            <Ring part={progress().part} />
+      <Show when={isVisible() && isMinimized()}>
+        <button class="btn icon" aria-label={texts().uploads} onClick={() => setMinimized(false)}>
+          <Show when={rejected().length === 0} fallback={<Icon name="warning" class="warn" />}>
+            <Ring fraction={progress().fraction} />
           </Show>
         </button>
       </Show>
-      <Show when={isNeeded() && !isSmall()}>
+      <Show when={isVisible() && !isMinimized()}>
         <section class="panel" aria-label={texts().uploads}>
           <Show when={isActive()}>
-            <Summary onShrink={() => setSmall(true)} />
+            <Summary onMinimize={() => setMinimized(true)} />
           </Show>
           <ul>
-            <For each={interrupted()}>{(left) => <Interrupted left={left} />}</For>
-            <Refused />
-            <For each={questions()}>
-              {(question) => (
+            <For each={interrupted()}>{(batch) => <Interrupted batch={batch} />}</For>
+            <RejectedFiles />
+            <For each={prompts()}>
+              {(prompt) => (
                 <li>
                   <Icon name="warning" class="warn" />
-                  <span class="clip">{texts().exist(question.conflicts.length)}</span>
+                  <span class="truncate">{texts().exist(prompt.conflicts.length)}</span>
                   <button class="link" onClick={() => setPostponed(undefined)}>
                     {texts().waiting}
                   </button>
                 </li>
               )}
             </For>
-            <Index each={progress().active.filter((file) => file.size >= shownMin)}>
+            <Index each={progress().active.filter((file) => file.size >= MIN_LISTED_BYTES)}>
               {(file) => (
                 <li>
                   <Icon {...iconOf({ type: "file", mime_type: file().type })} />
-                  <span class="clip">{nameOf(file().path)}</span>
-                  <small class="dim num">{texts().of(size(file().bytes), size(file().size))}</small>
-                  <progress value={file().bytes} max={file().size} aria-label={nameOf(file().path)} />
+                  <span class="truncate">{nameOf(file().path)}</span>
+                  <small class="muted num">
+                    {texts().of(formatSize(file().sentBytes), formatSize(file().size))}
+                  </small>
+                  <progress value={file().sentBytes} max={file().size} aria-label={nameOf(file().path)} />
                 </li>
               )}
             </Index>
-            <Show when={progress().same > 0}>
+            <Show when={progress().identical > 0}>
               <li>
                 <Icon name="check" class="ok" />
-                <span class="clip">{files(progress().same)}</span>
-                <small class="dim num">{texts().same}</small>
+                <span class="truncate">{texts().fileCount(progress().identical)}</span>
+                <small class="muted num">{texts().same}</small>
               </li>
             </Show>
           </ul>
         </section>
       </Show>
-      <Show when={questions().find((question) => question !== postponed())} keyed>
-        {(question) => <Conflicts question={question} onPostpone={() => setPostponed(question)} />}
+      <Show when={prompts().find((prompt) => prompt !== postponed())} keyed>
+        {(prompt) => <ConflictDialog prompt={prompt} onPostpone={() => setPostponed(prompt)} />}
       </Show>
     </>
   );
 }
 
-/** How far all uploads are. Screen readers announce the end only. */
-function Summary(props: { onShrink: () => void }) {
+/** The overall progress. Screen readers announce only the completion. */
+function Summary(props: { onMinimize: () => void }) {
+  const { isPaused, pause, progress, resume } = uploadQueue();
   const title = () =>
     progress().isDone ? texts().added(progress().added) : texts().adding(progress().files, progress().folder);
   const state = () => {
     if (!isOnline()) return texts().offline;
     if (isPaused()) return texts().paused;
     const { secondsLeft, done, isDone } = progress();
-    const left = secondsLeft === undefined || isDone ? [] : [texts().left(duration(secondsLeft))];
+    const left = secondsLeft === undefined || isDone ? [] : [texts().left(formatDuration(secondsLeft))];
     return [texts().done(done), ...left].join(" · ");
   };
   return (
     <header>
       <div class="row">
-        <h3 class="grow clip">{title()}</h3>
+        <h3 class="grow truncate">{title()}</h3>
         <Show when={!progress().isDone || isPaused()}>
           <button
             class="btn icon"
-            aria-label={isPaused() ? texts().goOn : texts().pause}
-            onClick={() => (isPaused() ? goOn() : pause())}
+            aria-label={isPaused() ? texts().resume : texts().pause}
+            onClick={() => (isPaused() ? resume() : pause())}
           >
             <Icon name={isPaused() ? "play" : "pause"} />
           </button>
         </Show>
-        <button class="btn icon" aria-label={texts().smaller} onClick={() => props.onShrink()}>
+        <button class="btn icon" aria-label={texts().smaller} onClick={() => props.onMinimize()}>
           <Icon name="down" />
         </button>
       </div>
-      <progress value={progress().part} aria-label={title()} />
-      <div class="row small dim">
-        <span class="grow clip">{state()}</span>
-        <Show when={!isPaused() && progress().speed}>{(speed) => <span>{size(speed())}/s</span>}</Show>
+      <progress value={progress().fraction} aria-label={title()} />
+      <div class="row small muted">
+        <span class="grow truncate">{state()}</span>
+        <Show when={!isPaused() && progress().speed}>{(speed) => <span>{formatSize(speed())}/s</span>}</Show>
       </div>
-      <span class="spoken" role="status">
+      <span class="sr-only" role="status">
         {progress().isDone ? texts().added(progress().added) : ""}
       </span>
     </header>
   );
 }
 
-function Refused() {
+function RejectedFiles() {
+  const { rejected, retryRejected, skipRejected } = uploadQueue();
   return (
     <>
-      <For each={refused().slice(0, refusedMax)}>
-        {({ path, problem }) => (
+      <For each={rejected().slice(0, MAX_LISTED_REJECTED)}>
+        {({ path, error }) => (
           <li>
             <Icon name="warning" class="warn" />
             <span>
-              <span class="clip">{nameOf(path)}</span>
-              <small class="dim">{problem instanceof Problem ? problem.message : texts().unreadable}</small>
+              <span class="truncate">{nameOf(path)}</span>
+              <small class="muted">{error instanceof Problem ? error.message : texts().unreadable}</small>
             </span>
           </li>
         )}
       </For>
-      <Show when={refused().length > 0}>
+      <Show when={rejected().length > 0}>
         <li class="commands">
-          <small class="dim grow">
-            {refused().length > refusedMax && texts().more(refused().length - refusedMax)}
+          <small class="muted grow">
+            {rejected().length > MAX_LISTED_REJECTED && texts().more(rejected().length - MAX_LISTED_REJECTED)}
           </small>
-          <button class="btn" onClick={() => attempt(() => settleRefused(false))}>
+          <button class="btn" onClick={skipRejected}>
             {texts().leave}
           </button>
-          <button class="btn" onClick={() => attempt(() => settleRefused(true))}>
-            {texts().again}
+          <button class="btn" onClick={() => attempt(retryRejected)}>
+            {texts().retry}
           </button>
         </li>
       </Show>
@@ -226,22 +160,26 @@ function Refused() {
   );
 }
 
-function Interrupted(props: { left: LeftFiles }) {
-  const goOn = async () => {
-    if (!(await resume(props.left))) report(texts().dropAgain);
+function Interrupted(props: { batch: InterruptedBatch }) {
+  const resume = async () => {
+    if (!(await uploadQueue().resumeInterrupted(props.batch))) showToast(texts().dropAgain);
   };
   return (
     <li>
-      <Icon name="pause" class="dim" />
+      <Icon name="pause" class="muted" />
       <span>
-        {texts().interrupted(props.left.count)}
-        <small class="dim clip">{props.left.names.join(", ")}</small>
+        {texts().interrupted(props.batch.count)}
+        <small class="muted truncate">{props.batch.names.join(", ")}</small>
       </span>
       <span class="row">
-        <button class="link" onClick={() => attempt(goOn)}>
+        <button class="link" onClick={() => attempt(resume)}>
           {texts().continue}
         </button>
-        <button class="btn icon" aria-label={texts().leave} onClick={() => dismiss(props.left)}>
+        <button
+          class="btn icon"
+          aria-label={texts().leave}
+          onClick={() => uploadQueue().dismissInterrupted(props.batch)}
+        >
           <Icon name="close" small />
         </button>
       </span>
@@ -249,11 +187,11 @@ function Interrupted(props: { left: LeftFiles }) {
   );
 }
 
-function Ring(props: { part: number }) {
+function Ring(props: { fraction: number }) {
   return (
-    <svg class="i ring" viewBox="0 0 24 24" aria-hidden="true">
+    <svg class="svg-icon ring" viewBox="0 0 24 24" aria-hidden="true">
       <circle cx="12" cy="12" r="9" />
-      <circle cx="12" cy="12" r="9" pathLength="1" stroke-dasharray={`${props.part} 1`} />
+      <circle cx="12" cy="12" r="9" pathLength="1" stroke-dasharray={`${props.fraction} 1`} />
     </svg>
   );
 }

@@ -1,54 +1,56 @@
-// Walks through what the user has added, folder by folder.
+// Recursively lists the files that the user has added.
 
-import { inFolder } from "../files/paths";
+import { joinPath } from "../files/paths";
 import type { Source } from "./add";
-import { withTakenTime } from "./taken";
+import { withCaptureTime } from "./exif";
 
-export interface FoundFile {
-  /** The path below the folder to which it is added. */
+export interface WalkedFile {
+  /** Relative to the target folder. */
   path: string;
   /** `null` for an empty folder. */
   file: File | null;
 }
 
-/** Returns all files, and the folders without entries. */
-export async function* filesIn(source: Source): AsyncGenerator<FoundFile> {
+/** Yields all files and all empty folders. */
+export async function* walk(source: Source): AsyncGenerator<WalkedFile> {
   for (const file of source.files)
-    yield { path: file.webkitRelativePath || file.name, file: await withTakenTime(file) };
-  for (const entry of source.entries) yield* belowEntry(entry, entry.name);
+    yield { path: file.webkitRelativePath || file.name, file: await withCaptureTime(file) };
+  for (const entry of source.entries) yield* walkEntry(entry, entry.name);
   if (source.entries.length > 0) return;
-  for (const handle of source.handles) yield* belowHandle(handle, handle.name);
+  for (const handle of source.handles) yield* walkHandle(handle, handle.name);
 }
 
-async function* belowEntry(entry: FileSystemEntry, path: string): AsyncGenerator<FoundFile> {
+async function* walkEntry(entry: FileSystemEntry, path: string): AsyncGenerator<WalkedFile> {
   if (entry.isFile) {
-    const file = await new Promise<File>((found, failed) =>
-      (entry as FileSystemFileEntry).file(found, failed),
+    const file = await new Promise<File>((resolve, reject) =>
+      (entry as FileSystemFileEntry).file(resolve, reject),
     );
     yield { path, file };
     return;
   }
   const reader = (entry as FileSystemDirectoryEntry).createReader();
   let isEmpty = true;
-  // A call returns some of the entries, and none at the end.
+  // Each call returns the next page of entries, and an empty page at the end.
   for (;;) {
-    const some = await new Promise<FileSystemEntry[]>((found, failed) => reader.readEntries(found, failed));
-    if (some.length === 0) break;
+    const children = await new Promise<FileSystemEntry[]>((resolve, reject) =>
+      reader.readEntries(resolve, reject),
+    );
+    if (children.length === 0) break;
     isEmpty = false;
-    for (const inner of some) yield* belowEntry(inner, inFolder(path, inner.name));
+    for (const child of children) yield* walkEntry(child, joinPath(path, child.name));
   }
   if (isEmpty) yield { path, file: null };
 }
 
-async function* belowHandle(handle: FileSystemHandle, path: string): AsyncGenerator<FoundFile> {
+async function* walkHandle(handle: FileSystemHandle, path: string): AsyncGenerator<WalkedFile> {
   if (handle.kind === "file") {
     yield { path, file: await (handle as FileSystemFileHandle).getFile() };
     return;
   }
   let isEmpty = true;
-  for await (const inner of (handle as FileSystemDirectoryHandle).values()) {
+  for await (const child of (handle as FileSystemDirectoryHandle).values()) {
     isEmpty = false;
-    yield* belowHandle(inner, inFolder(path, inner.name));
+    yield* walkHandle(child, joinPath(path, child.name));
   }
   if (isEmpty) yield { path, file: null };
 }

@@ -1,39 +1,37 @@
-// The content of a file, as far as a browser can show it.
+// Previews a file's content, if the browser can display it.
 
-import { Match, Show, Switch, createSignal, lazy, type JSX } from "solid-js";
-import { contentAddress } from "../api/call";
+import { Match, Show, Switch, createSignal, lazy, untrack, type JSX } from "solid-js";
+import { contentUrl } from "../api/client";
 import type { Entry } from "../api/types";
-import type { FolderAddress } from "../files/folder";
+import type { FolderParams } from "../files/folder";
 import { iconOf, kindOf } from "../files/kinds";
-import { visible } from "../files/paths";
-import { hasThumbnail, thumbnailAddress } from "../files/thumbnail";
-import { size } from "../format";
-import { Icon } from "../parts/icon";
-import { words } from "../words";
+import { displayName } from "../files/paths";
+import { hasThumbnail, thumbnailUrl } from "../files/thumbnail";
+import { formatSize } from "../format";
+import { Icon } from "../components/icon";
+import { featureTexts } from "../i18n";
+import { withTexts } from "../i18n/load";
 import { createZoom } from "./zoom";
 
-const Text = lazy(() => import("../documents/text"));
-const Pdf = lazy(() => import("../documents/pdf"));
+const Text = lazy(() => withTexts(import("../documents/text")));
+const Pdf = lazy(() => withTexts(import("../documents/pdf")));
 
-const texts = words({
-  en: { open: "Open in a new tab", download: "Download", noPreview: "There is no preview." },
-  de: { open: "In neuem Tab öffnen", download: "Herunterladen", noPreview: "Es gibt keine Vorschau." },
-});
+const texts = () => featureTexts().viewer.content;
 
-/** The longest text that is shown, in bytes. */
-const textMax = 2 << 20;
-/** The media types of texts, of unknown files, and of the films that have the extension of TypeScript. */
-const textTypes = /^text\/|json|xml|javascript|x-sh|x-tex|yaml|toml|sql|octet-stream|mpeg-tts/;
-/** Documents of office programs are archives. */
-const otherTypes = /officedocument|opendocument|msword|^image/;
+/** The largest text file that is displayed. */
+const MAX_TEXT_BYTES = 2 << 20;
+/** The media types of text, of unknown files, and of the video format that shares TypeScript's extension. */
+const TEXT_TYPES = /^text\/|json|xml|javascript|x-sh|x-tex|yaml|toml|sql|octet-stream|mpeg-tts/;
+/** Office documents have `xml` in their media types, but are archives. */
+const NON_TEXT_TYPES = /officedocument|opendocument|msword|^image/;
 
-/** Returns true if a file is opened as a text. Its content may still show that it has none. */
+/** Returns true if a file opens as text. Its content may still turn out to be binary. */
 export function isText({ mime_type, size }: Entry): boolean {
-  return textTypes.test(mime_type ?? "") && !otherTypes.test(mime_type!) && size <= textMax;
+  return TEXT_TYPES.test(mime_type ?? "") && !NON_TEXT_TYPES.test(mime_type!) && size <= MAX_TEXT_BYTES;
 }
 
 interface ContentProps {
-  folder: FolderAddress;
+  folder: FolderParams;
   file: Entry;
   canWrite: boolean;
   onStep: (step: 1 | -1) => void;
@@ -41,71 +39,71 @@ interface ContentProps {
 }
 
 export function FileContent(props: ContentProps) {
-  const address = () => contentAddress(props.folder.project, props.file.path, { at: props.folder.at });
+  const url = () => contentUrl(props.folder.project, props.file.path, { at: props.folder.at });
   const kind = () => kindOf(props.file);
-  const card = () => <Card file={props.file} address={address()} />;
+  const card = () => <FileCard file={props.file} url={url()} />;
   return (
     <Switch fallback={card()}>
       <Match when={isText(props.file)}>
         <Text folder={props.folder} file={props.file} canWrite={props.canWrite} fallback={card()} />
       </Match>
       <Match when={kind() === "pdf"}>
-        <Pdf address={address()} name={props.file.name} fallback={card()} />
+        <Pdf url={url()} name={props.file.name} fallback={card()} />
       </Match>
       <Match when={kind() === "image"}>
-        <Picture {...props} address={address()} />
+        <ImageView {...props} url={url()} />
       </Match>
       <Match when={kind() === "video"}>
         <video
-          src={address()}
-          poster={thumbnailAddress({ folder: props.folder, entry: props.file, edge: 1024 })}
+          src={url()}
+          poster={thumbnailUrl({ folder: props.folder, entry: props.file, size: 1024 })}
           controls
           autoplay
           playsinline
-          onPlay={takeKeys}
-          onPause={takeKeys}
-          onSeeked={takeKeys}
-          onVolumeChange={takeKeys}
+          onPlay={reclaimKeyboard}
+          onPause={reclaimKeyboard}
+          onSeeked={reclaimKeyboard}
+          onVolumeChange={reclaimKeyboard}
           aria-label={props.file.name}
         />
       </Match>
       <Match when={kind() === "audio"}>
-        <Card file={props.file} address={address()}>
-          <audio src={address()} controls preload="metadata" aria-label={props.file.name} />
-        </Card>
+        <FileCard file={props.file} url={url()}>
+          <audio src={url()} controls preload="metadata" aria-label={props.file.name} />
+        </FileCard>
       </Match>
     </Switch>
   );
 }
 
-/** After a click on one of its controls, Chromium would keep all keys in there, also Esc. */
-function takeKeys({ currentTarget: film }: { currentTarget: HTMLVideoElement }) {
-  if (film.matches(":hover:focus-within")) film.focus();
+/** After a click on a video control, Chromium would keep all key events inside the controls, even Esc. */
+function reclaimKeyboard({ currentTarget: video }: { currentTarget: HTMLVideoElement }) {
+  if (video.matches(":hover:focus-within")) video.focus();
 }
 
-/** A picture: the thumbnail at once, and then the original over it. */
-function Picture(props: ContentProps & { address: string }) {
-  const [isWhole, setWhole] = createSignal(false);
+/** Shows an image's thumbnail immediately, then the original on top of it. */
+function ImageView(props: ContentProps & { url: string }) {
+  const [isLoaded, setLoaded] = createSignal(false);
   const [isLarge, setLarge] = createSignal(true);
   const [isBroken, setBroken] = createSignal(false);
-  const [hasSmall, setSmall] = createSignal(hasThumbnail(props.file));
-  const zoom = createZoom({ onSwipe: props.onStep, onClose: props.onClose });
+  const [hasPreview, setHasPreview] = createSignal(untrack(() => hasThumbnail(props.file)));
+  const zoom = createZoom({ onSwipe: (step) => props.onStep(step), onClose: () => props.onClose() });
   const transform = () => {
     const { scale, x, y } = zoom.view();
     return `translate(${x}px, ${y}px) scale(${scale})`;
   };
-  const thumbnail = () => thumbnailAddress({ folder: props.folder, entry: props.file, edge: 1024 });
+  const thumbnail = () => thumbnailUrl({ folder: props.folder, entry: props.file, size: 1024 });
   return (
-    // Few browsers can show HEIC. The thumbnail then stays.
-    <Show when={!isBroken() || hasSmall()} fallback={<Card file={props.file} address={props.address} />}>
-      <div class="picture" classList={{ large: isLarge() }} {...zoom.handlers}>
-        <Show when={hasSmall() && !isWhole()}>
+    // Few browsers can display HEIC, in which case the thumbnail stays.
+    <Show when={!isBroken() || hasPreview()} fallback={<FileCard file={props.file} url={props.url} />}>
+      <div class="image-view" classList={{ large: isLarge() }} {...zoom.handlers}>
+        <Show when={hasPreview() && !isLoaded()}>
           <img
             src={thumbnail()}
             alt={isBroken() ? props.file.name : ""}
-            onError={() => setSmall(false)}
+            onError={() => setHasPreview(false)}
             style={{ transform: transform() }}
-            // A smaller one is the whole picture, which is not enlarged.
+            // A thumbnail under 1,024 pixels is already the full-size image, and should not be scaled up.
             onLoad={({ currentTarget: { naturalWidth, naturalHeight } }) =>
               setLarge(Math.max(naturalWidth, naturalHeight) >= 1024)
             }
@@ -113,11 +111,11 @@ function Picture(props: ContentProps & { address: string }) {
         </Show>
         <Show when={!isBroken()}>
           <img
-            src={props.address}
+            src={props.url}
             alt={props.file.name}
             draggable={false}
             style={{ transform: transform() }}
-            onLoad={() => setWhole(true)}
+            onLoad={() => setLoaded(true)}
             onError={() => setBroken(true)}
           />
         </Show>
@@ -126,23 +124,23 @@ function Picture(props: ContentProps & { address: string }) {
   );
 }
 
-/** What is left to say about a file that cannot be shown. */
-function Card(props: { file: Entry; address: string; children?: JSX.Element }) {
+/** The fallback for a file that cannot be previewed. */
+function FileCard(props: { file: Entry; url: string; children?: JSX.Element }) {
   return (
     <div class="card">
       <Icon {...iconOf(props.file)} />
-      <p class="strong">{visible(props.file.name)}</p>
-      <p class="dim">{size(props.file.size)}</p>
-      <Show when={props.children} fallback={<p class="dim">{texts().noPreview}</p>}>
+      <p class="strong">{displayName(props.file.name)}</p>
+      <p class="muted">{formatSize(props.file.size)}</p>
+      <Show when={props.children} fallback={<p class="muted">{texts().noPreview}</p>}>
         {props.children}
       </Show>
       <div class="row">
         <Show when={kindOf(props.file) === "pdf"}>
-          <a class="btn cta" href={props.address} target="_blank" rel="noopener">
+          <a class="btn cta" href={props.url} target="_blank" rel="noopener">
             {texts().open}
           </a>
         </Show>
-        <a class="btn" href={props.address} download={props.file.name}>
+        <a class="btn" href={props.url} download={props.file.name}>
           {texts().download}
         </a>
       </div>

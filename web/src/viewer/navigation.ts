@@ -1,72 +1,80 @@
-// The files before and after the open one, in the order of the folder.
+// Finds the files before and after the open one, in the folder's sort order.
 
 import { createEffect, createMemo, createSignal, type Accessor } from "solid-js";
-import { call, ofProject } from "../api/call";
-import type { Entry, EntryPage } from "../api/types";
+import { api } from "../api/client";
+import type { Entry } from "../api/types";
 import type { Folder } from "../files/folder";
-import { inFolder } from "../files/paths";
-import { attempt } from "../parts/messages";
+import { joinPath } from "../files/paths";
+import { attempt } from "../components/toasts";
 
-/** How many files the film strip shows on each side. */
-const stripLength = 12;
+/** The number of files that the filmstrip shows on each side. */
+const FILMSTRIP_RADIUS = 12;
 
-/** Finds the file with this name in `folder`, also if that part of the list was not looked at yet. */
-export function createNeighbours(folder: Folder, name: Accessor<string>) {
-  const place = createMemo(() => {
+/** Locates the named file in `folder`, even if that part of the list has not been loaded. */
+export function createFileNavigation(folder: Folder, name: Accessor<string>) {
+  const index = createMemo(() => {
     const found = [...folder.pages().values()].flat().find((item) => item.name === name());
-    return found && folder.placeOf(found.id);
+    return found && folder.indexOf(found.id);
   });
-  const [alone, setAlone] = createSignal<Entry>();
-  // A list that is loaded again has the same files in other objects, which must not interrupt a film.
-  const state = (entry?: Entry) => [entry?.id, entry?.path, entry?.version, entry?.locked_by].join();
+  const [standalone, setStandalone] = createSignal<Entry>();
+  // A reload creates new objects for the same files, which must not interrupt a video.
+  const identity = (entry?: Entry) => [entry?.id, entry?.path, entry?.version, entry?.locked_by].join();
   const file = createMemo<Entry | undefined>(
-    // A file that moves out of the loaded part stays, because the user may be typing in it.
+    // Keep a file that moves out of the loaded range, because the user may be editing it.
     (last) =>
-      place() === undefined ? [alone(), last].find((one) => one?.name === name()) : folder.row(place()!),
+      index() === undefined ? [standalone(), last].find((one) => one?.name === name()) : folder.row(index()!),
     undefined,
-    { equals: (one, other) => state(one) === state(other) },
+    { equals: (a, b) => identity(a) === identity(b) },
   );
 
   createEffect(() => {
     const wanted = name();
-    if (folder.total() !== undefined && place() === undefined) attempt(() => find(wanted));
+    if (folder.total() !== undefined && index() === undefined) attempt(() => find(wanted));
   });
   createEffect(() => {
-    const at = place();
-    if (at !== undefined) folder.look(Math.max(0, at - stripLength), Math.min(at + stripLength, last()));
+    const at = index();
+    if (at !== undefined)
+      folder.setVisibleRange(Math.max(0, at - FILMSTRIP_RADIUS), Math.min(at + FILMSTRIP_RADIUS, last()));
   });
 
   const last = () => (folder.total() ?? 1) - 1;
 
-  /** Loads a file that is far down in the list, and what is around it. */
+  /** Loads a file that is far down the list, and its neighbors. */
   async function find(wanted: string) {
-    const { project, path, sort, order, at } = folder.address();
-    const steps = inFolder(path, wanted).split("/");
-    setAlone(await call<Entry>("GET", ofProject(project, "files", ...steps), { query: { meta: true, at } }));
+    const { project, path, sort, order, at } = folder.params();
+    const params = { project, path: joinPath(path, wanted) };
+    setStandalone(
+      await api.get("/api/projects/{project}/files/{path}", { params, query: { meta: true, at } }),
+    );
     if (sort !== "name") return;
     const query = { path, sort, order, at, from: wanted, limit: 1 };
-    const { offset } = await call<EntryPage>("GET", ofProject(project, "entries"), { query });
-    folder.look(offset, offset);
+    const { offset } = await api.get("/api/projects/{project}/entries", { params: { project }, query });
+    folder.setVisibleRange(offset, offset);
   }
 
+  /** The loaded files around the open one. */
+  const filmstrip = createMemo(() => {
+    const middle = index();
+    if (middle === undefined) return [];
+    const indexes = Array.from(
+      { length: 2 * FILMSTRIP_RADIUS + 1 },
+      (_, at) => middle - FILMSTRIP_RADIUS + at,
+    );
+    return indexes.flatMap((at) => folder.row(at) ?? []).filter((entry) => entry.type !== "folder");
+  });
+
   return {
-    place,
+    index,
     file,
     /** Returns the next file in a direction, or `undefined` at the end. */
     async next(step: 1 | -1): Promise<Entry | undefined> {
-      if (place() === undefined) return undefined;
-      for (let at = place()! + step; at >= 0 && at <= last(); at += step) {
-        const entry = folder.row(at) ?? (await folder.between(at, at))[0];
+      if (index() === undefined) return undefined;
+      for (let at = index()! + step; at >= 0 && at <= last(); at += step) {
+        const entry = folder.row(at) ?? (await folder.getRange(at, at))[0];
         if (entry && entry.type !== "folder") return entry;
       }
       return undefined;
     },
-    /** The files around the open one, as far as they are loaded. */
-    strip: createMemo(() => {
-      const middle = place();
-      if (middle === undefined) return [];
-      const places = Array.from({ length: 2 * stripLength + 1 }, (_, at) => middle - stripLength + at);
-      return places.flatMap((at) => folder.row(at) ?? []).filter((entry) => entry.type !== "folder");
-    }),
+    filmstrip,
   };
 }

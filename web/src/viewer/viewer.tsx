@@ -1,90 +1,69 @@
-// Shows one file over the page, and those before and after it. The list stays below as it was.
+// Shows one file in an overlay, with navigation to its neighbors. The list underneath keeps its state.
 
-import { For, Show, createEffect, on, onCleanup, onMount } from "solid-js";
+import { For, Show, createEffect, on, onCleanup, onMount, untrack } from "solid-js";
 import { Portal } from "solid-js/web";
 import type { Entry } from "../api/types";
 import { Details } from "../details/details";
-import { isDetailed, toggleDetails } from "../details/shown";
+import { isDetailsOpen, toggleDetails } from "../details/visibility";
 import type { Commands } from "../files/commands";
 import type { Folder } from "../files/folder";
-import { visible } from "../files/paths";
+import { displayName } from "../files/paths";
 import { Thumbnail } from "../files/thumbnail";
-import { moment, number } from "../format";
-import { Icon } from "../parts/icon";
-import { attempt } from "../parts/messages";
+import { formatDateTime } from "../format";
+import { Icon } from "../components/icon";
+import { attempt } from "../components/toasts";
 import { isStarred } from "../starred/stars";
-import { words } from "../words";
+import { featureTexts } from "../i18n";
 import { FileContent, isText } from "./content";
-import { createNeighbours } from "./neighbours";
-import { closeFile, openFile } from "./opened";
+import { createFileNavigation } from "./navigation";
+import { closeFile, openFile } from "./open-file";
 import "./viewer.css";
 
-const texts = words({
-  en: {
-    close: "Close",
-    place: (at: number, total: number) => `${number(at)} of ${number(total)}`,
-    previous: "Previous",
-    next: "Next",
-    download: "Download",
-    star: "Star",
-    share: "Share",
-    remove: "Delete",
-    details: "Details",
-    others: "Other files",
-  },
-  de: {
-    close: "Schließen",
-    place: (at, total) => `${number(at)} von ${number(total)}`,
-    previous: "Zurück",
-    next: "Weiter",
-    download: "Herunterladen",
-    star: "Stern",
-    share: "Teilen",
-    remove: "Löschen",
-    details: "Details",
-    others: "Andere Dateien",
-  },
-});
+const texts = () => featureTexts().viewer.controls;
 
 interface ViewerProps {
   folder: Folder;
   commands: Commands;
   name: string;
-  /** Selects a file in the page below. */
-  pick: (place: number) => void;
+  /** Selects a file in the list underneath. */
+  onSelect: (index: number) => void;
 }
 
 export function Viewer(props: ViewerProps) {
   let stage!: HTMLDivElement;
-  const near = createNeighbours(props.folder, () => props.name);
-  coverPage(() => stage);
-  const pick = () => near.place() !== undefined && props.pick(near.place()!);
-  // If the page below goes, too, nothing of it may be read any more.
-  const below = location.pathname;
-  onCleanup(() => location.pathname === below && pick());
-  // The focus may have been in the last file.
-  createEffect(on(near.file, () => document.activeElement === document.body && stage.focus()));
+  const navigation = createFileNavigation(
+    untrack(() => props.folder),
+    () => props.name,
+  );
+  trapFocus(() => stage);
+  const selectCurrent = () => navigation.index() !== undefined && props.onSelect(navigation.index()!);
+  // If the page underneath is also unmounting, its state must no longer be read.
+  const pagePath = location.pathname;
+  onCleanup(() => location.pathname === pagePath && selectCurrent());
+  // The focus may have been inside the previous file's content.
+  createEffect(on(navigation.file, () => document.activeElement === document.body && stage.focus()));
 
-  const isEnd = (end: 0 | -1) => near.strip().at(end)?.name === props.name;
+  const isEnd = (end: 0 | -1) => navigation.filmstrip().at(end)?.name === props.name;
   const step = (direction: 1 | -1) =>
     attempt(async () => {
-      const next = await near.next(direction);
+      const next = await navigation.next(direction);
       if (next) openFile(next.name);
     });
 
   const remove = () =>
     attempt(async () => {
-      const file = near.file();
-      const next = (await near.next(1)) ?? (await near.next(-1));
-      pick();
+      const file = navigation.file();
+      const next = (await navigation.next(1)) ?? (await navigation.next(-1));
+      selectCurrent();
       props.commands.remove(file);
       if (next) openFile(next.name);
       else closeFile();
     });
 
   function onKeyDown(event: KeyboardEvent) {
-    // A text, and the controls of a film or a sound, have keys of their own.
-    const isOwn = (event.target as Element).matches("video, audio, textarea") && event.key !== "Escape";
+    // Text areas and media controls handle their own keys.
+    const handlesOwnKeys =
+      (event.target as Element).matches("video, audio, textarea") && event.key !== "Escape";
     const keys: Record<string, () => void> = {
       ArrowLeft: () => step(-1),
       ArrowRight: () => step(1),
@@ -94,7 +73,14 @@ export function Viewer(props: ViewerProps) {
       Delete: () => props.commands.canWrite() && remove(),
     };
     const isOnButton = event.key === " " && event.target !== stage;
-    if (isOwn || event.isComposing || isOnButton || event.ctrlKey || event.metaKey || !keys[event.key])
+    if (
+      handlesOwnKeys ||
+      event.isComposing ||
+      isOnButton ||
+      event.ctrlKey ||
+      event.metaKey ||
+      !keys[event.key]
+    )
       return;
     event.preventDefault();
     event.stopPropagation();
@@ -105,7 +91,7 @@ export function Viewer(props: ViewerProps) {
     <Portal>
       <div
         ref={stage}
-        class="stage"
+        class="viewer"
         role="dialog"
         aria-modal="true"
         aria-label={props.name}
@@ -116,34 +102,36 @@ export function Viewer(props: ViewerProps) {
           <button class="btn icon" aria-label={texts().close} onClick={closeFile}>
             <Icon name="left" />
           </button>
-          <p class="grow clip">
-            <span class="strong">{visible(props.name)}</span>
-            <Show when={near.file()}>
-              {(file) => <small class="desk">{moment(file().modified_at)}</small>}
+          <p class="grow truncate">
+            <span class="strong">{displayName(props.name)}</span>
+            <Show when={navigation.file()}>
+              {(file) => <small class="desktop-only">{formatDateTime(file().modified_at)}</small>}
             </Show>
-            <Show when={near.place() !== undefined}>
-              <small class="desk">{texts().place(near.place()! + 1, props.folder.total() ?? 0)}</small>
+            <Show when={navigation.index() !== undefined}>
+              <small class="desktop-only">
+                {texts().position(navigation.index()! + 1, props.folder.total() ?? 0)}
+              </small>
             </Show>
           </p>
-          <Show when={near.file()}>
-            {(file) => <FileButtons {...props} file={file()} onPick={pick} onRemove={remove} />}
+          <Show when={navigation.file()}>
+            {(file) => <FileButtons {...props} file={file()} onSelect={selectCurrent} onRemove={remove} />}
           </Show>
         </header>
-        <div class="show">
+        <div class="viewer-content">
           <button
-            class="btn icon desk"
+            class="btn icon desktop-only"
             aria-label={texts().previous}
             aria-disabled={isEnd(0)}
             onClick={() => step(-1)}
           >
             <Icon name="left" />
           </button>
-          <Show when={near.file()}>
+          <Show when={navigation.file()}>
             {(file) => (
-              // A text stays while it is saved, and follows new versions itself.
+              // A text file stays mounted while it is saved, and loads new versions itself.
               <Show when={isText(file()) ? file().path : `${file().id}/${file().version}`} keyed>
                 <FileContent
-                  folder={props.folder.address()}
+                  folder={props.folder.params()}
                   file={file()}
                   canWrite={props.commands.canWrite()}
                   onStep={step}
@@ -153,7 +141,7 @@ export function Viewer(props: ViewerProps) {
             )}
           </Show>
           <button
-            class="btn icon desk"
+            class="btn icon desktop-only"
             aria-label={texts().next}
             aria-disabled={isEnd(-1)}
             onClick={() => step(1)}
@@ -161,30 +149,33 @@ export function Viewer(props: ViewerProps) {
             <Icon name="right" />
           </button>
         </div>
-        <Show when={isDetailed() && near.file()}>
+        <Show when={isDetailsOpen() && navigation.file()}>
           {(file) => (
-            <Details folder={props.folder.address()} entry={file()} canWrite={props.commands.canWrite()} />
+            <Details folder={props.folder.params()} entry={file()} canWrite={props.commands.canWrite()} />
           )}
         </Show>
-        <Strip folder={props.folder} files={near.strip()} name={props.name} />
+        <Filmstrip folder={props.folder} files={navigation.filmstrip()} name={props.name} />
       </div>
     </Portal>
   );
 }
 
-function FileButtons(props: ViewerProps & { file: Entry; onPick: () => void; onRemove: () => void }) {
-  const hasStar = () => isStarred(props.folder.address().project, props.file);
+function FileButtons(props: ViewerProps & { file: Entry; onSelect: () => void; onRemove: () => void }) {
+  const hasStar = () => isStarred(props.folder.params().project, props.file);
   return (
     <>
       <Show when={props.commands.canWrite()}>
-        <StageButton name="star" isOn={hasStar()} onClick={() => props.commands.star(props.file)} />
-        <StageButton name="share" onClick={() => props.commands.share(props.file)} />
+        <ToolbarButton name="star" isOn={hasStar()} onClick={() => props.commands.star(props.file)} />
+        <ToolbarButton name="share" onClick={() => props.commands.share(props.file)} />
       </Show>
-      <StageButton name="download" onClick={() => (props.onPick(), props.commands.download(props.file))} />
+      <ToolbarButton
+        name="download"
+        onClick={() => (props.onSelect(), props.commands.download(props.file))}
+      />
       <Show when={props.commands.canWrite()}>
-        <StageButton name="remove" onClick={props.onRemove} />
+        <ToolbarButton name="remove" onClick={props.onRemove} />
       </Show>
-      <StageButton name="details" isOn={isDetailed()} onClick={toggleDetails} />
+      <ToolbarButton name="details" isOn={isDetailsOpen()} onClick={toggleDetails} />
     </>
   );
 }
@@ -197,7 +188,7 @@ const icons = {
   details: "details",
 } as const;
 
-function StageButton(props: { name: keyof typeof icons; isOn?: boolean; onClick: () => void }) {
+function ToolbarButton(props: { name: keyof typeof icons; isOn?: boolean; onClick: () => void }) {
   return (
     <button
       class={`btn icon ${props.name}-button`}
@@ -211,8 +202,7 @@ function StageButton(props: { name: keyof typeof icons; isOn?: boolean; onClick:
   );
 }
 
-/** The film strip. */
-function Strip(props: { folder: Folder; files: Entry[]; name: string }) {
+function Filmstrip(props: { folder: Folder; files: Entry[]; name: string }) {
   let strip!: HTMLElement;
   createEffect(
     on([() => props.name, () => props.files], () => {
@@ -221,7 +211,7 @@ function Strip(props: { folder: Folder; files: Entry[]; name: string }) {
     }),
   );
   return (
-    <nav ref={strip} class="reel" aria-label={texts().others}>
+    <nav ref={strip} class="filmstrip" aria-label={texts().others}>
       <For each={props.files}>
         {(file) => (
           <button
@@ -230,7 +220,7 @@ function Strip(props: { folder: Folder; files: Entry[]; name: string }) {
             aria-current={file.name === props.name ? "true" : undefined}
             onClick={() => openFile(file.name)}
           >
-            <Thumbnail folder={props.folder.address()} entry={file} edge={256} />
+            <Thumbnail folder={props.folder.params()} entry={file} size={256} />
           </button>
         )}
       </For>
@@ -238,16 +228,16 @@ function Strip(props: { folder: Folder; files: Entry[]; name: string }) {
   );
 }
 
-/** Keeps the focus out of the page below, and gives it back at the end. */
-function coverPage(stage: () => HTMLElement) {
+/** Keeps the focus out of the page underneath, and restores it on close. */
+function trapFocus(stage: () => HTMLElement) {
   const page = document.querySelector<HTMLElement>(".app");
-  const last = document.activeElement as HTMLElement | null;
+  const previousFocus = document.activeElement as HTMLElement | null;
   onMount(() => {
     if (page) page.inert = true;
     stage().focus();
   });
   onCleanup(() => {
     if (page) page.inert = false;
-    last?.focus?.();
+    previousFocus?.focus?.();
   });
 }

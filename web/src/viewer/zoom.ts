@@ -1,95 +1,93 @@
-// Enlarges what is shown with two fingers, the wheel or a double click, and moves it. While nothing is
-// enlarged, a swipe leads to the next file, and one down closes the viewer.
+// Zooming by pinch, wheel or double click, and panning. When zoomed out, a horizontal swipe moves to the
+// adjacent file and a downward swipe closes the viewer.
 
 import { createSignal } from "solid-js";
 
-const scaleMax = 8;
-/** The scale after a double click. */
-const scaleNear = 2.5;
-/** The shortest swipe, in pixels. */
-const swipeMin = 50;
+const MAX_SCALE = 8;
+const DOUBLE_CLICK_SCALE = 2.5;
+const MIN_SWIPE_PX = 50;
 
 interface Point {
   x: number;
   y: number;
 }
 
-interface Swipes {
+interface SwipeHandlers {
   onSwipe: (step: 1 | -1) => void;
   onClose: () => void;
 }
 
-export function createZoom({ onSwipe, onClose }: Swipes) {
-  const whole = { scale: 1, x: 0, y: 0 };
-  const [view, setView] = createSignal(whole);
-  const fingers = new Map<number, Point>();
+export function createZoom({ onSwipe, onClose }: SwipeHandlers) {
+  const unzoomed = { scale: 1, x: 0, y: 0 };
+  const [view, setView] = createSignal(unzoomed);
+  const pointers = new Map<number, Point>();
   let start: Point | undefined;
 
-  /** Returns a point as seen from the middle of the picture. */
-  const fromMiddle = ({ x, y }: Point, box: DOMRect) => ({
+  /** Returns a point relative to the center of the image. */
+  const fromCenter = ({ x, y }: Point, box: DOMRect) => ({
     x: x - box.left - box.width / 2,
     y: y - box.top - box.height / 2,
   });
 
-  /** Enlarges by `factor`, so that what is at `point` stays there. */
-  function enlarge(factor: number, point: Point) {
+  /** Zooms by `factor`, keeping `point` fixed. */
+  function zoomBy(factor: number, point: Point) {
     setView(({ scale, x, y }) => {
-      const next = Math.min(scaleMax, Math.max(1, scale * factor));
-      const grown = next / scale;
-      if (next === 1) return whole;
-      return { scale: next, x: point.x - (point.x - x) * grown, y: point.y - (point.y - y) * grown };
+      const next = Math.min(MAX_SCALE, Math.max(1, scale * factor));
+      const ratio = next / scale;
+      if (next === 1) return unzoomed;
+      return { scale: next, x: point.x - (point.x - x) * ratio, y: point.y - (point.y - y) * ratio };
     });
   }
 
-  function shape() {
-    const [one, other] = [...fingers.values()];
-    if (!one || !other) return undefined;
-    const middle = { x: (one.x + other.x) / 2, y: (one.y + other.y) / 2 };
-    return { middle, width: Math.hypot(one.x - other.x, one.y - other.y) };
+  function pinch() {
+    const [a, b] = [...pointers.values()];
+    if (!a || !b) return undefined;
+    const center = { x: (a.x + b.x) / 2, y: (a.y + b.y) / 2 };
+    return { center, width: Math.hypot(a.x - b.x, a.y - b.y) };
   }
 
   return {
     view,
-    reset: () => setView(whole),
+    reset: () => setView(unzoomed),
     handlers: {
       onWheel(event: WheelEvent & { currentTarget: Element }) {
         event.preventDefault();
-        const point = fromMiddle(event, event.currentTarget.getBoundingClientRect());
-        enlarge(Math.exp(-event.deltaY / 300), point);
+        const point = fromCenter(event, event.currentTarget.getBoundingClientRect());
+        zoomBy(Math.exp(-event.deltaY / 300), point);
       },
       onDblClick(event: MouseEvent & { currentTarget: Element }) {
-        const point = fromMiddle(event, event.currentTarget.getBoundingClientRect());
-        if (view().scale > 1) setView(whole);
-        else enlarge(scaleNear, point);
+        const point = fromCenter(event, event.currentTarget.getBoundingClientRect());
+        if (view().scale > 1) setView(unzoomed);
+        else zoomBy(DOUBLE_CLICK_SCALE, point);
       },
       onPointerDown(event: PointerEvent & { currentTarget: Element }) {
         event.currentTarget.setPointerCapture(event.pointerId);
-        fingers.set(event.pointerId, event);
-        start = fingers.size === 1 ? event : undefined;
+        pointers.set(event.pointerId, event);
+        start = pointers.size === 1 ? event : undefined;
       },
       onPointerMove(event: PointerEvent & { currentTarget: Element }) {
-        const last = fingers.get(event.pointerId);
+        const last = pointers.get(event.pointerId);
         if (!last) return;
-        const before = shape();
-        fingers.set(event.pointerId, event);
-        const now = shape();
+        const before = pinch();
+        pointers.set(event.pointerId, event);
+        const now = pinch();
         if (before && now) {
-          enlarge(
+          zoomBy(
             now.width / before.width,
-            fromMiddle(now.middle, event.currentTarget.getBoundingClientRect()),
+            fromCenter(now.center, event.currentTarget.getBoundingClientRect()),
           );
         } else if (view().scale > 1) {
           setView(({ scale, x, y }) => ({ scale, x: x + event.x - last.x, y: y + event.y - last.y }));
         }
       },
       onPointerUp(event: PointerEvent) {
-        fingers.delete(event.pointerId);
+        pointers.delete(event.pointerId);
         if (!start || view().scale > 1 || event.pointerType === "mouse") return;
         const moved = { x: event.x - start.x, y: event.y - start.y };
-        if (Math.abs(moved.x) > Math.max(swipeMin, Math.abs(moved.y))) onSwipe(moved.x < 0 ? 1 : -1);
-        else if (moved.y > 2 * swipeMin) onClose();
+        if (Math.abs(moved.x) > Math.max(MIN_SWIPE_PX, Math.abs(moved.y))) onSwipe(moved.x < 0 ? 1 : -1);
+        else if (moved.y > 2 * MIN_SWIPE_PX) onClose();
       },
-      onPointerCancel: (event: PointerEvent) => fingers.delete(event.pointerId),
+      onPointerCancel: (event: PointerEvent) => pointers.delete(event.pointerId),
     },
   };
 }

@@ -1,23 +1,26 @@
-// The parts of files that arrive, in the browser's private storage (OPFS). Each is named after its offer,
-// and its size is the position of the transfer. None may stay for good: people cannot see them.
+// Partially received files in the origin private file system (OPFS). Each is named after its offer ID, and its
+// size is the offset at which the transfer resumes. Users cannot see these files, so all must be cleaned up.
 
 import type { Commands } from "./room-worker";
 
-/** A part that no page has written for so long is removed, in milliseconds. A pause ends after an hour. */
-const staleAfter = 2 * 3600_000;
-/** A page never learns that the browser has copied a part. It gets this time, and the bytes at 20 MB/s. */
-const savedAfter = (size: number) => 120_000 + size / 20_000;
-/** Ends the name of an empty file that says when the part of that name was handed to the browser. */
-const savedMark = ".saved";
-const sweepEvery = 60_000;
-/** With this key in `localStorage`, each page of the app loads this module: see `main.tsx`. */
-const hasParts = "has-parts";
+/** A file that has not been written for this long is removed. A paused transfer times out after one hour. */
+const STALE_AFTER_MS = 2 * 3600_000;
+/** A page cannot tell when the browser has finished saving a file. Allow two minutes, plus a copy at 20 MB/s. */
+const copyTimeMs = (size: number) => 120_000 + size / 20_000;
+/** The suffix of an empty marker file, whose timestamp records when the download was started. */
+const SAVED_SUFFIX = ".saved";
+const CLEANUP_INTERVAL_MS = 60_000;
+/** While this key is in `localStorage`, `main.tsx` starts the cleanup on every page load. */
+const HAS_FILES_KEY = "has-parts";
 
-/** Starts a worker. `run` takes one command at a time. */
-export function startWorker() {
+export const partialFiles = { startWorker, create, getHandle, isInProgress, save, remove };
+export type PartialFiles = typeof partialFiles;
+
+/** Starts a worker. Wait for each `run` to finish before calling it again. */
+function startWorker() {
   const worker = new Worker(new URL("./room-worker.ts", import.meta.url));
   let failure: Error | undefined;
-  let fail = (_: Error) => {};
+  let fail: (error: Error) => void = () => {};
   worker.onerror = () => fail((failure = new Error("the worker does not start")));
   return {
     stop: () => worker.terminate(),
@@ -34,75 +37,81 @@ export function startWorker() {
   };
 }
 
-async function folder() {
+async function directory() {
   return (await navigator.storage.getDirectory()).getDirectoryHandle("parts", { create: true });
 }
 
-async function fileNamed(name: string): Promise<File | undefined> {
-  return folder()
-    .then((parts) => parts.getFileHandle(name))
+async function findFile(name: string): Promise<File | undefined> {
+  return directory()
+    .then((handle) => handle.getFileHandle(name))
     .then((handle) => handle.getFile())
     .catch(() => undefined);
 }
 
-/** Makes an empty part. Returns false if this page cannot keep parts, or the browser has no room for it. */
-export async function begin(id: string, size: number): Promise<boolean> {
+/** Creates an empty file. Returns false if OPFS is unavailable, or has too little space. */
+async function create(id: string, size: number): Promise<boolean> {
   try {
     const { quota = 0, usage = 0 } = await navigator.storage.estimate();
-    // What was saved before may still be being copied.
-    if (size >= quota - usage || (await fileNamed(id + savedMark))) return false;
-    await partOf(id);
-    localStorage.setItem(hasParts, "1");
+    // The browser may still be saving an earlier download of the same offer.
+    if (size >= quota - usage || (await findFile(id + SAVED_SUFFIX))) return false;
+    await getHandle(id);
+    localStorage.setItem(HAS_FILES_KEY, "1");
     return true;
   } catch {
-    // Pages over plain HTTP have no such storage, nor have some private windows.
+    // OPFS is unavailable over plain HTTP, and in some private windows.
     return false;
   }
 }
 
-/** Returns the part of an offer, which is empty if it is new. */
-export async function partOf(id: string): Promise<FileSystemFileHandle> {
-  return (await folder()).getFileHandle(id, { create: true });
+/** Returns the file for an offer, and creates it if necessary. */
+async function getHandle(id: string): Promise<FileSystemFileHandle> {
+  return (await directory()).getFileHandle(id, { create: true });
 }
 
-/** Returns true if an offer has a part that was not saved yet. */
-export async function isBegun(id: string): Promise<boolean> {
-  return Boolean(await fileNamed(id)) && !(await fileNamed(id + savedMark));
+/** Returns true if an offer has a file that has not been saved yet. */
+async function isInProgress(id: string): Promise<boolean> {
+  return Boolean(await findFile(id)) && !(await findFile(id + SAVED_SUFFIX));
 }
 
-/** Hands a part to the browser as a download. It is removed later. `close` ends the writing. */
-export async function save(id: string, name: string, close: () => Promise<void>) {
-  // First, so that no other page takes the part over. If there is no room for this, it is saved all the same.
-  await partOf(id + savedMark).catch(() => {});
+/** Saves a file as a download, after closing its writer with `close`. The cleanup removes the file later. */
+async function save(id: string, name: string, close: () => Promise<void>) {
+  // Create the marker first, so that no other tab takes over the file. If that fails, save the file anyway.
+  await getHandle(id + SAVED_SUFFIX).catch(() => {});
   await close();
-  const file = await (await partOf(id)).getFile();
-  // With another type, a browser could show the address as a page of this server.
+  const file = await (await getHandle(id)).getFile();
+  // With any other type, a browser might render the blob URL as a page of this origin.
   const href = URL.createObjectURL(file.slice(0, file.size, "application/octet-stream"));
   Object.assign(document.createElement("a"), { href, download: name }).click();
 }
 
-/** Removes a part, unless a page writes it. */
-export async function remove(id: string) {
+/** Removes a file, unless another tab is writing it. */
+async function remove(id: string) {
   try {
-    for (const name of [id, id + savedMark]) await (await folder()).removeEntry(name);
+    for (const name of [id, id + SAVED_SUFFIX]) await (await directory()).removeEntry(name);
   } catch {
-    // It is gone, or that page removes it.
+    // The file is already gone, or the other tab will remove it.
   }
 }
 
-/** Removes the parts that were saved, and those of pages that were closed. */
+/** Removes files that have been saved, and files that closed tabs have abandoned. */
 async function removeStale() {
   let count = 0;
-  for await (const id of (await folder()).keys()) {
-    const [part, mark] = [await fileNamed(id), await fileNamed(id + savedMark)];
-    if (!part) continue;
-    const end = mark ? mark.lastModified + savedAfter(part.size) : part.lastModified + staleAfter;
-    if (end < Date.now()) await remove(id);
+  for await (const id of (await directory()).keys()) {
+    const [file, marker] = [await findFile(id), await findFile(id + SAVED_SUFFIX)];
+    if (!file) continue;
+    const expiry = marker ? marker.lastModified + copyTimeMs(file.size) : file.lastModified + STALE_AFTER_MS;
+    if (expiry < Date.now()) await remove(id);
     else count += 1;
   }
-  if (count === 0) localStorage.removeItem(hasParts);
+  if (count === 0) localStorage.removeItem(HAS_FILES_KEY);
 }
 
-const sweep = () => localStorage.getItem(hasParts) && removeStale().catch(() => {});
-void sweep();
-setInterval(sweep, sweepEvery);
+let cleanupTimer: ReturnType<typeof setInterval> | undefined;
+
+/** Removes stale files now and periodically. Further calls have no effect. */
+export function startCleanup() {
+  if (cleanupTimer) return;
+  const cleanUp = () => localStorage.getItem(HAS_FILES_KEY) && removeStale().catch(() => {});
+  void cleanUp();
+  cleanupTimer = setInterval(cleanUp, CLEANUP_INTERVAL_MS);
+}

@@ -1,36 +1,36 @@
-// Writes one file in the browser's private storage (OPFS), and computes its hash. Only a worker can write
-// there so that the bytes outlast the page. It answers each command once, in order, and has no network.
+// Writes one file to the origin private file system (OPFS), and hashes it. Only a worker can write in place, so
+// that the bytes survive a closed tab. The worker responds once to each command, and makes no network requests.
 
 import { blake3 } from "@noble/hashes/blake3.js";
 import { bytesToHex } from "@noble/hashes/utils.js";
 
-/** Source: WHATWG File System, § 2.6. TypeScript has it for workers alone. */
-interface Access {
+/** Source: WHATWG File System, § 2.6. TypeScript declares this type only in its library for workers. */
+interface SyncAccessHandle {
   getSize(): number;
-  read(into: Uint8Array, where: { at: number }): number;
-  write(bytes: Uint8Array, where: { at: number }): number;
+  read(into: Uint8Array, options: { at: number }): number;
+  write(bytes: Uint8Array, options: { at: number }): number;
   truncate(size: number): void;
   close(): void;
 }
 
-const slice = new Uint8Array(1 << 20);
+const readBuffer = new Uint8Array(1 << 20);
 /**
- * What is sent here is freed at once. Chromium collects buffers only when 70 MB have gathered, and those that
- * `transfer(0)` has emptied hardly ever.
+ * Buffers transferred to this port are freed immediately. Otherwise Chromium collects buffers only after 70 MB
+ * have accumulated, and almost never those that `transfer(0)` has detached.
  */
-const { port1: bin, port2: nowhere } = new MessageChannel();
-nowhere.close();
-let file: Access;
+const { port1: discardPort, port2: closedPort } = new MessageChannel();
+closedPort.close();
+let file: SyncAccessHandle;
 let size = 0;
 let hash = blake3.create();
 let hashed = 0;
 
 const commands = {
-  /** Returns the size that the file has, or `undefined` while another page writes it. */
+  /** Returns the file's current size, or `undefined` while another tab is writing it. */
   async open(handle: FileSystemFileHandle) {
     try {
       file = await (
-        handle as unknown as { createSyncAccessHandle(): Promise<Access> }
+        handle as unknown as { createSyncAccessHandle(): Promise<SyncAccessHandle> }
       ).createSyncAccessHandle();
     } catch (error) {
       if ((error as Error).name === "NoModificationAllowedError") return undefined;
@@ -45,11 +45,11 @@ const commands = {
       if (file.write(bytes, { at: size }) !== bytes.length) throw new DOMException("", "QuotaExceededError");
       size += bytes.length;
     }
-    bin.postMessage(
+    discardPort.postMessage(
       null,
       batch.map((bytes) => bytes.buffer),
     );
-    // Faster than bytes arrive, so that the hash catches up after a reload.
+    // Hash faster than bytes arrive, so that the hash catches up after a reload.
     hashUpTo(Math.min(size, hashed + 4 * (size - before)));
     return size;
   },
@@ -58,7 +58,7 @@ const commands = {
     hashUpTo(size);
     return bytesToHex(hash.digest());
   },
-  empty() {
+  reset() {
     file.truncate(0);
     hash = blake3.create();
     return (size = hashed = 0);
@@ -67,12 +67,14 @@ const commands = {
 };
 export type Commands = typeof commands;
 
-/** Reads back what was written: the hash is that of the bytes that will be saved. */
+/** Reads the bytes back from the file, so that the hash covers exactly what will be saved. */
 function hashUpTo(end: number) {
   while (hashed < end) {
-    const count = file.read(slice.subarray(0, Math.min(slice.length, end - hashed)), { at: hashed });
+    const count = file.read(readBuffer.subarray(0, Math.min(readBuffer.length, end - hashed)), {
+      at: hashed,
+    });
     if (count === 0) throw new DOMException("the file has become shorter", "NotReadableError");
-    hash.update(slice.subarray(0, count));
+    hash.update(readBuffer.subarray(0, count));
     hashed += count;
   }
 }

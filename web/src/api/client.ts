@@ -1,0 +1,181 @@
+// The client for the server's REST API. Paths, parameters, bodies and responses are checked against the
+// OpenAPI document:
+//
+//     const page = await api.get("/api/projects/{project}/entries", { params: { project }, query: { path } });
+
+import { basePath } from "../router";
+import type { CommonOptions, Method, Params, Path, Query, Requester } from "./endpoints";
+import { checkConnection } from "./events";
+import { isCacheable, readCache, writeCache } from "./offline";
+import type { Schemas } from "./types";
+
+type Values = Record<string, unknown>;
+
+interface Request extends CommonOptions {
+  params?: Values;
+  query?: Values;
+  body?: unknown;
+}
+
+/** Why a request failed. Branch on `code`, because `message` and `hint` are only meant for display. */
+export class Problem extends Error {
+  constructor(
+    /** The HTTP status, or 0 if the server is unreachable. */
+    readonly status: number,
+    readonly code: Schemas["ErrorCode"],
+    message: string,
+    readonly hint?: string,
+    /** Identifies the request in the server's log. */
+    readonly requestId?: string,
+  ) {
+    super(message);
+  }
+}
+
+/** Callbacks into modules that import this client, and that the client therefore cannot import. */
+export interface ApiHooks {
+  hasSession: () => boolean;
+  /** Resolves once the user has logged in again. Rejects with `error` if the user declines. */
+  promptLogin: (reason: "expired" | "stale", error?: Error) => Promise<void>;
+  /** Resolves with the result of a request that the server runs as a job. */
+  waitForJob: (job: Schemas["JobState"]) => Promise<unknown>;
+}
+
+let hooks: ApiHooks;
+let csrfToken = "";
+
+/** Must be called before the first request. */
+export function configureApi(apiHooks: ApiHooks) {
+  hooks = apiHooks;
+}
+
+export function setCsrfToken(token: string | null) {
+  csrfToken = token ?? "";
+}
+
+export function csrfHeaders(): Record<string, string> {
+  return { "X-CSRF-Token": csrfToken };
+}
+
+function requester<M extends Method>(method: M): Requester<M> {
+  const run = (path: string, request: Request = {}) => requestJson(method.toUpperCase(), path, request);
+  return run as Requester<M>;
+}
+
+/**
+ * Each method sends a request and returns the parsed response. If the session has expired, or is too old for
+ * the request, it waits until the user has logged in again and then retries.
+ *
+ * Throws a `Problem` if the server rejects the request or is unreachable.
+ */
+export const api = {
+  get: requester("get"),
+  post: requester("post"),
+  put: requester("put"),
+  patch: requester("patch"),
+  delete: requester("delete"),
+};
+
+export type Api = typeof api;
+
+/** Returns the URL of an endpoint, for requests that `api` does not send: links, sockets and binary bodies. */
+export function apiUrl<P extends Path<"get" | "put">>(
+  path: P,
+  params: NonNullable<Params<"get" | "put", P>>,
+): string {
+  return buildUrl(path, { params });
+}
+
+const FILE_PATH = "/api/projects/{project}/files/{path}";
+type FileQuery = Query<"get", typeof FILE_PATH>;
+
+/** Returns the URL of a file's content. */
+export function contentUrl(project: string, path: string, query?: FileQuery): string {
+  return buildUrl(FILE_PATH, { params: { project, path }, query });
+}
+
+/** Downloads a file's content. Handles errors like `api`. */
+export async function fetchContent(project: string, path: string, query?: FileQuery): Promise<Uint8Array> {
+  const response = await send("GET", contentUrl(project, path, query), { headers: { Accept: "*/*" } });
+  return new Uint8Array(await response.arrayBuffer());
+}
+
+async function requestJson(method: string, path: string, request: Request): Promise<unknown> {
+  const url = buildUrl(path, request);
+  if (method === "GET" && isCacheable(path)) return JSON.parse(await getWithCache(url, request));
+  const response = await send(method, url, request);
+  const text = await response.text();
+  const result = text ? JSON.parse(text) : undefined;
+  const isJob = response.headers.has("Preference-Applied");
+  return isJob ? hooks.waitForJob(result) : result;
+}
+
+/** Falls back to the last response for the same URL if the server is unreachable. */
+async function getWithCache(url: string, request: Request): Promise<string> {
+  try {
+    const text = await (await send("GET", url, request)).text();
+    writeCache(url, text);
+    return text;
+  } catch (error) {
+    const cached = (error as Problem).status === 0 && (await readCache(url));
+    if (!cached) throw error;
+    return cached;
+  }
+}
+
+async function send(method: string, url: string, request: Request): Promise<Response> {
+  const headers: Record<string, string> = {
+    Accept: "application/json",
+    // Also sent with GET. Over plain HTTP, this header is the server's only sign that a request comes from
+    // the app, so that a 401 must not open the browser's password dialog.
+    ...csrfHeaders(),
+    ...request.headers,
+  };
+  if (method === "POST") headers.Prefer = "respond-async";
+  if (request.body !== undefined) headers["Content-Type"] = "application/json";
+  const response = await fetch(url, {
+    method,
+    headers,
+    signal: request.signal,
+    body: JSON.stringify(request.body),
+  }).catch((error: Error) => {
+    if (error.name === "AbortError") throw error;
+    void checkConnection();
+    throw new Problem(0, "unavailable", error.message);
+  });
+  if (response.status === 401 && hooks.hasSession() && !request.skipLoginPrompt) {
+    await hooks.promptLogin("expired");
+    return send(method, url, request);
+  }
+  if (!response.ok) {
+    const problem = await readProblem(response);
+    if (problem.code !== "recent-login-required") throw problem;
+    await hooks.promptLogin("stale", problem);
+    return send(method, url, request);
+  }
+  return response;
+}
+
+function buildUrl(template: string, { params, query = {} }: Request): string {
+  const path = template.replace(/{(\w+)}/g, (_, name: string) => {
+    const value = String(params![name]);
+    // A file path is the only parameter that can span several URL segments.
+    return name === "path" ? value.split("/").map(encodeSegment).join("/") : encodeSegment(value);
+  });
+  const defined = Object.entries(query).filter(([, value]) => value !== undefined);
+  const search = new URLSearchParams(defined.map(([name, value]) => [name, String(value)])).toString();
+  // `+` means a space only in forms.
+  return basePath + path + (search && "?" + search.replaceAll("+", "%20"));
+}
+
+/** In JSON, the API writes a byte that is not UTF-8 as U+FFFD and two hex digits. URLs carry the byte itself. */
+function encodeSegment(name: string): string {
+  return encodeURIComponent(name).replace(/%EF%BF%BD(?=[89A-F][\dA-F])/g, "%");
+}
+
+async function readProblem(response: Response): Promise<Problem> {
+  const body = await response.json().catch(() => ({}));
+  const requestId = response.headers.get("x-request-id") ?? undefined;
+  const message = body.what ?? response.statusText;
+  return new Problem(response.status, body.code ?? "internal", message, body.hint, requestId);
+}

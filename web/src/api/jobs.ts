@@ -1,0 +1,34 @@
+// Waits for a long-running request that the server executes as a job, with progress and a cancel button.
+
+import { attempt, hideProgress, showProgress } from "../components/toasts";
+import { coreTexts } from "../i18n";
+import { api, Problem } from "./client";
+import { refreshNow } from "./events";
+import type { Schemas } from "./types";
+
+type Job = Schemas["JobState"];
+
+const texts = () => coreTexts().jobs.progress;
+
+const POLL_INTERVAL_MS = 300;
+
+/** Returns the result of a job. Throws a `Problem` if the job fails or is canceled. */
+export async function waitForJob(job: Job): Promise<unknown> {
+  const params = { id: job.id };
+  const cancel = () => attempt(() => api.post("/api/jobs/{id}/cancel", { params }));
+  try {
+    while (!job.status) {
+      showProgress(texts().working(job.done), cancel);
+      await new Promise((resolve) => setTimeout(resolve, POLL_INTERVAL_MS));
+      job = await api.get("/api/jobs/{id}", { params });
+    }
+  } finally {
+    hideProgress();
+  }
+  refreshNow();
+  // Discard the job, because the server would otherwise keep its result for a minute.
+  api.delete("/api/jobs/{id}", { params }).catch(() => {});
+  if (job.status < 400) return job.answer;
+  const { code, what, hint } = job.answer as Schemas["Problem"];
+  throw new Problem(job.status, code, what, hint);
+}

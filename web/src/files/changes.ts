@@ -1,0 +1,144 @@
+// File operations. Each one shows a toast that can undo it.
+
+import { api, Problem } from "../api/client";
+import { refresh } from "../api/events";
+import type { Entry, Schemas } from "../api/types";
+import { showToast } from "../components/toasts";
+import { coreTexts } from "../i18n";
+import { joinPath, nameOf, parentOf, projectOf } from "./paths";
+
+const texts = () => coreTexts().files.changes;
+
+/** The maximum number of changes per request. */
+const MAX_BATCH_SIZE = 1000;
+
+/** A destination folder, possibly in another project. */
+export interface Target {
+  project: string;
+  path: string;
+  /** The display name. */
+  name: string;
+}
+
+export interface Change {
+  op: "add" | "mkdir" | "rename" | "copy" | "delete";
+  path: string;
+  /** For `add`: the content in base64. */
+  content?: string;
+  to?: string;
+  to_project?: string;
+  on_conflict?: "fail" | "keep_both" | "replace";
+  /** Also creates missing parent folders. */
+  parents?: boolean;
+}
+
+type Result = Schemas["FileResult"];
+
+/** Creates a folder and returns its path. */
+export async function createFolderAt(project: string, folder: string, name: string): Promise<string> {
+  const [created] = await applyChanges(project, [{ op: "mkdir", path: joinPath(folder, name) }]);
+  showToast(texts().created(name), () =>
+    applyChanges(project, [{ op: "delete", path: created!.path! }]).then(() => {}),
+  );
+  return created!.path!;
+}
+
+export async function rename(project: string, entry: Entry, name: string) {
+  const to = joinPath(parentOf(entry.path), name);
+  await applyChanges(project, [{ op: "rename", path: entry.path, to }]);
+  showToast(texts().renamed(name), () =>
+    applyChanges(project, [{ op: "rename", path: to, to: entry.path }]).then(() => {}),
+  );
+}
+
+/** Deletes entries. Entries without a project of their own belong to `currentProject`. */
+export async function remove(currentProject: string, entries: Entry[]) {
+  const undo = await forEachProject(currentProject, entries, async (project, group) => {
+    const results = await applyChanges(
+      project,
+      group.map(({ path }) => ({ op: "delete", path })),
+    );
+    const ids = results.map((result) => result.deleted_id!);
+    return async () => {
+      await api.post("/api/projects/{project}/trash/restore", { params: { project }, body: { ids } });
+      refresh();
+    };
+  });
+  showToast(texts().deleted(entries.length, entries[0]!.name), undo);
+}
+
+/** Moves or copies entries into a folder. If a name is taken there, both files are kept. */
+export async function moveOrCopy(
+  op: "rename" | "copy",
+  currentProject: string,
+  entries: Entry[],
+  target: Target,
+) {
+  const isInTarget = (entry: Entry) =>
+    target.project === projectOf(entry, currentProject) && parentOf(entry.path) === target.path;
+  const affected = op === "copy" ? entries : entries.filter((entry) => !isInTarget(entry));
+  if (affected.length === 0) return;
+  const undo = await forEachProject(currentProject, affected, async (project, group) => {
+    const results = await applyChanges(
+      project,
+      group.map((entry) => moveOrCopyChange(op, entry.path, project, target)),
+    );
+    const undoChanges = results.map(({ path }, index): Change => {
+      if (op === "copy") return { op: "delete", path: path! };
+      const origin = { project, path: parentOf(group[index]!.path), name: "" };
+      return moveOrCopyChange("rename", path!, target.project, origin, group[index]!.path);
+    });
+    return () => applyChanges(target.project, undoChanges);
+  });
+  showToast(op === "copy" ? texts().copied(target.name) : texts().moved(target.name), undo);
+}
+
+type Undo = () => Promise<unknown>;
+
+/** Applies `run` to the entries of each project in turn. Returns a function that undoes everything. */
+async function forEachProject(
+  currentProject: string,
+  entries: Entry[],
+  run: (project: string, entries: Entry[]) => Promise<Undo>,
+): Promise<() => Promise<void>> {
+  const undos: Undo[] = [];
+  for (const project of new Set(entries.map((entry) => projectOf(entry, currentProject)))) {
+    const group = entries.filter((entry) => projectOf(entry, currentProject) === project);
+    undos.push(await run(project, group));
+  }
+  return async () => {
+    for (const undo of undos) await undo();
+  };
+}
+
+function moveOrCopyChange(
+  op: "rename" | "copy",
+  path: string,
+  from: string,
+  target: Target,
+  to?: string,
+): Change {
+  const toProject = target.project === from ? undefined : target.project;
+  return {
+    op,
+    path,
+    to: to ?? joinPath(target.path, nameOf(path)),
+    to_project: toProject,
+    on_conflict: "keep_both",
+  };
+}
+
+/** Applies changes in order. If any fail, throws the first error after applying the others. */
+export async function applyChanges(project: string, deltas: Change[]): Promise<Result[]> {
+  const results: Result[] = [];
+  for (let index = 0; index < deltas.length; index += MAX_BATCH_SIZE) {
+    const body = { deltas: deltas.slice(index, index + MAX_BATCH_SIZE) };
+    results.push(
+      ...(await api.post("/api/projects/{project}/changes", { params: { project }, body })).results,
+    );
+  }
+  refresh();
+  const problem = results.find((result) => result.problem)?.problem;
+  if (problem) throw new Problem(409, problem.code as Problem["code"], problem.what);
+  return results;
+}

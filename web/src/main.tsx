@@ -1,0 +1,52 @@
+// The entry point. Other modules do nothing when they are imported, so the app starts here.
+
+import { render } from "solid-js/web";
+import { startRouter } from "./router";
+import { configureApi } from "./api/client";
+import { watchNetwork } from "./api/events";
+import { App } from "./app";
+import { showError } from "./components/toasts";
+import { trackPointer } from "./components/pointer";
+import { trackDragEnd } from "./files/drag";
+import { startClock } from "./format";
+import { initI18n } from "./i18n/load";
+import { hasSession, loadSession, promptLogin } from "./session/session";
+import { restorePreferences } from "./settings/preferences";
+import { installTrustedTypesPolicy } from "./trusted-types";
+// This font distinguishes l, I and 1, which matters in file names, links and passwords.
+import "@fontsource-variable/atkinson-hyperlegible-next";
+import "./styles/tokens.css";
+import "./styles/base.css";
+import "./styles/components.css";
+
+installTrustedTypesPolicy();
+configureApi({
+  hasSession,
+  promptLogin,
+  waitForJob: async (job) => (await import("./api/jobs")).waitForJob(job),
+});
+startRouter();
+startClock();
+watchNetwork();
+trackPointer();
+trackDragEnd();
+restorePreferences();
+
+// The session request runs while the translation catalog downloads, so the catalog adds no round trip.
+const i18nReady = initI18n();
+void loadSession()
+  .catch((error: unknown) => i18nReady.then(() => showError(error)))
+  .then(async () => {
+    if (!import.meta.env.PROD) return;
+    const { registerServiceWorker, watchForUpgrades } = await import("./install/install");
+    registerServiceWorker();
+    watchForUpgrades();
+  });
+
+// Not a top-level `await`: the catalog imports from this chunk, so the two would wait for each other.
+void i18nReady.then(() => render(() => <App />, document.body));
+
+// Room transfers may have left partial files in the browser's storage.
+if (localStorage.getItem("has-parts")) {
+  void import("./rooms/direct/partial-files").then(({ startCleanup }) => startCleanup());
+}

@@ -1,0 +1,46 @@
+// This tab's upload queue, connected to the server and the browser.
+
+import { api } from "../api/client";
+import { refresh } from "../api/events";
+import { showError } from "../components/toasts";
+import { applyChanges } from "../files/changes";
+import { me } from "../session/session";
+import { uploadBundle } from "./bundle";
+import { createBatchStore } from "./interrupted";
+import { createUploadQueue, type UploadQueue } from "./queue";
+import { withRetry } from "./retry";
+import { uploadOnce } from "./tus";
+
+let instance: UploadQueue | undefined;
+
+/** Returns the queue, and starts it on first use. */
+export function uploadQueue(): UploadQueue {
+  return (instance ??= start());
+}
+
+function start(): UploadQueue {
+  const queue = createUploadQueue({
+    lookup,
+    upload: uploadOnce,
+    uploadBundle,
+    createFolders,
+    retry: withRetry,
+    store: createBatchStore(() => me()?.user),
+    onUploaded: refresh,
+    onError: showError,
+  });
+  addEventListener("beforeunload", (event) => queue.isSending() && event.preventDefault());
+  return queue;
+}
+
+async function lookup(project: string, paths: string[]) {
+  const request = { params: { project }, body: { paths } };
+  return (await api.post("/api/projects/{project}/entries/lookup", request)).items;
+}
+
+function createFolders(project: string, paths: string[]) {
+  return applyChanges(
+    project,
+    paths.map((path) => ({ op: "mkdir", path, parents: true, on_conflict: "replace" })),
+  );
+}
