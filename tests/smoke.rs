@@ -8,36 +8,36 @@ use larder_testkit::Random;
 use serde_json::Value;
 use std::fs;
 use std::time::Instant;
+use support::eventually;
 use support::http::Client;
 use support::mount::can_mount;
-use support::remote::{MIB, World, names};
-use support::server::Place;
-use support::soon;
+use support::remote::{MIB, RemoteWorld, names};
+use support::server::TestEnv;
 
 /// Upper bound for the traffic of listings and notifications, in bytes.
 const METADATA_BYTES: u64 = 64 << 10;
 
 /// Runs `larder COMMAND PATH` for a file in the device's mount, and returns the JSON output.
 #[track_caller]
-fn run_on(world: &World, command: &str, name: &str) -> Value {
+fn run_on(world: &RemoteWorld, command: &str, name: &str) -> Value {
     world.device.json(&[command, &world.file(name).display().to_string()], 60)
 }
 
-fn fetch_state(world: &World, name: &str) -> Value {
+fn fetch_state(world: &RemoteWorld, name: &str) -> Value {
     run_on(world, "status", name)["fetches"][0]["state"].clone()
 }
 
 #[test]
 fn webdav_uploads_survive_a_crash() {
-    let place = Place::new();
-    let server = place.start();
+    let env = TestEnv::new();
+    let server = env.start();
     let photo = Random::seeded().bytes(3 << 20);
     let mut client = server.client();
     client.ok("MKCOL", "/dav/home/photos", &[], b"");
     client.ok("PUT", "/dav/home/photos/beach.jpg", &[], &photo);
     server.kill();
 
-    let server = place.start();
+    let server = env.start();
     let mut client = server.client();
     let listing = client.ok("PROPFIND", "/dav/home/photos/", &[("Depth", "1")], b"").text();
     assert!(listing.contains("beach.jpg"), "{listing}");
@@ -46,80 +46,87 @@ fn webdav_uploads_survive_a_crash() {
     let anonymous = Client::anonymous(server.address()).send("GET", "/dav/home/photos/beach.jpg", &[], b"");
     assert_eq!(anonymous.expect("the server responds").status, 401);
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }
 
 #[test]
-fn a_mount_and_webdav_show_the_same_files() {
+fn mount_and_webdav_show_the_same_files() {
     if !can_mount() {
         return;
     }
-    let place = Place::new().mounted(300);
-    let server = place.start();
+    let env = TestEnv::new().with_mount(300);
+    let server = env.start();
     let mut client = server.client();
 
-    fs::write(place.mount().join("written"), "in the mount").expect("the file is written");
+    fs::write(env.mount_point().join("written"), "in the mount").expect("the file is written");
     assert_eq!(client.ok("GET", "/dav/home/written", &[], b"").text(), "in the mount");
 
     client.ok("PUT", "/dav/home/uploaded", &[], b"over WebDAV");
-    assert_eq!(fs::read(place.mount().join("uploaded")).expect("the file is read"), b"over WebDAV");
+    assert_eq!(fs::read(env.mount_point().join("uploaded")).expect("the file is read"), b"over WebDAV");
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }
 
 #[test]
-fn a_device_fetches_a_file_when_it_is_opened() {
-    let Some(world) = World::new() else { return };
+fn device_fetches_a_file_when_it_is_opened() {
+    let Some(world) = RemoteWorld::new() else { return };
     let opened = world.random_bytes(2 * MIB);
     world.put("opened", &opened);
     world.put("untouched", &world.random_bytes(2 * MIB));
     let device = world.mount();
 
-    assert_eq!(names(&world.device.mount()), ["opened", "untouched"]);
-    assert!(world.proxy.moved() < METADATA_BYTES, "a listing moved {} bytes", world.proxy.moved());
+    assert_eq!(names(&world.device.mount_point()), ["opened", "untouched"]);
+    assert!(
+        world.proxy.bytes_to_devices() < METADATA_BYTES,
+        "a listing transferred {} bytes",
+        world.proxy.bytes_to_devices()
+    );
 
     assert!(world.read("opened").expect("the file is read") == opened);
-    assert!(soon(|| run_on(&world, "status", "opened")["here_bytes"] == 2 * MIB));
+    assert!(eventually(|| run_on(&world, "status", "opened")["here_bytes"] == 2 * MIB));
     assert_eq!(run_on(&world, "status", "untouched")["here_bytes"], 0);
-    world.end(device);
+    world.shut_down(device);
 }
 
 #[test]
-fn a_fetch_can_be_paused_and_resumed() {
-    let Some(world) = World::new() else { return };
+fn fetch_can_be_paused_and_resumed() {
+    let Some(world) = RemoteWorld::new() else { return };
     let video = world.random_bytes(8 * MIB);
     world.put("video", &video);
     let device = world.mount();
 
     // The proxy stalls the download halfway, so that the fetch cannot finish before it is paused.
-    world.proxy.pause_at(Some(world.proxy.moved() + 4 * MIB));
+    world.proxy.pause_at(Some(world.proxy.bytes_to_devices() + 4 * MIB));
     run_on(&world, "fetch", "video");
-    assert!(soon(|| world.proxy.is_paused()));
-    let closed = world.proxy.closed();
+    assert!(eventually(|| world.proxy.is_paused()));
+    let closed = world.proxy.closed_connections();
     run_on(&world, "pause", "video");
-    assert!(soon(|| world.proxy.closed() > closed), "the pause did not abort the running request");
+    assert!(
+        eventually(|| world.proxy.closed_connections() > closed),
+        "the pause did not abort the running request"
+    );
     world.proxy.pause_at(None);
-    world.settled();
+    world.wait_until_idle();
     assert_eq!(fetch_state(&world, "video"), "paused");
     assert_ne!(run_on(&world, "status", "video")["here_bytes"], 8 * MIB);
 
     run_on(&world, "resume", "video");
-    assert!(soon(|| fetch_state(&world, "video") == "done"), "{}", world.device.log());
+    assert!(eventually(|| fetch_state(&world, "video") == "done"), "{}", world.device.log());
     assert!(world.read("video").expect("the file is read") == video);
-    world.end(device);
+    world.shut_down(device);
 }
 
 #[test]
-fn a_device_stays_below_its_download_limit() {
-    let Some(world) = World::new() else { return };
+fn device_stays_below_its_download_limit() {
+    let Some(world) = RemoteWorld::new() else { return };
     let song = world.random_bytes(2 * MIB);
     world.put("song", &song);
     let device = world.mount();
-    world.device.json(&["limit", &world.device.mount().display().to_string(), "--down", "1MiB/s"], 60);
+    world.device.json(&["limit", &world.device.mount_point().display().to_string(), "--down", "1MiB/s"], 60);
 
     let started = Instant::now();
     assert!(world.read("song").expect("the file is read") == song);
     // 2 s, minus the initial burst of the token bucket. A busy machine can only make the read slower.
     assert!(started.elapsed().as_secs_f64() > 1.7, "2 MiB took {:?}", started.elapsed());
-    world.end(device);
+    world.shut_down(device);
 }

@@ -1,13 +1,13 @@
 //! Gives each machine its own clock, with a small preloaded library that replaces `clock_gettime(2)`.
 
 use super::process;
-use super::server::Place;
+use super::server::TestEnv;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Adds the offset in a file, in seconds, to the time of day. It uses the system call, because it replaces
-/// the function of the C library.
-const LIBRARY: &str = r#"
+/// C source of a `clock_gettime` that adds an offset in seconds, read from a file, to the wall clock. It
+/// makes the raw system call because it replaces the libc function.
+const LIBRARY_SOURCE: &str = r#"
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <stdlib.h>
@@ -29,34 +29,34 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 "#;
 
 /// The clock of one machine.
-pub struct Machine(PathBuf);
+pub struct MachineClock(PathBuf);
 
-impl Machine {
-    /// Gives a place its own clock. This needs `cc`.
-    pub fn of(place: Place) -> (Machine, Place) {
-        let library = compiled(&place.path("."));
-        let file = place.path("clock");
+impl MachineClock {
+    /// Gives `env` its own clock. Requires `cc`.
+    pub fn install(env: TestEnv) -> (MachineClock, TestEnv) {
+        let library = compile_library(&env.path("."));
+        let file = env.path("clock");
         fs::write(&file, "0").expect("the file is written");
-        // Variables of a place live as long as the test program.
-        let text = |path: &Path| -> &'static str { Box::leak(path.display().to_string().into_boxed_str()) };
-        let place = place.with_variable("LD_PRELOAD", text(&library));
-        let place = place.with_variable("LARDER_TEST_CLOCK", text(&file));
-        (Machine(file), place)
+        // `TestEnv::with_env_var` needs `'static` strings, so leak them.
+        let leak = |path: &Path| -> &'static str { Box::leak(path.display().to_string().into_boxed_str()) };
+        let env = env.with_env_var("LD_PRELOAD", leak(&library));
+        let env = env.with_env_var("LARDER_TEST_CLOCK", leak(&file));
+        (MachineClock(file), env)
     }
 
     /// Sets the clock to this offset from the true time, in seconds.
     pub fn set(&self, offset_s: i64) {
-        let new = self.0.with_extension("new");
-        fs::write(&new, offset_s.to_string())
-            .and_then(|()| fs::rename(&new, &self.0))
+        let temp_path = self.0.with_extension("new");
+        fs::write(&temp_path, offset_s.to_string())
+            .and_then(|()| fs::rename(&temp_path, &self.0))
             .expect("the clock file was replaced");
     }
 }
 
-fn compiled(folder: &Path) -> PathBuf {
+fn compile_library(folder: &Path) -> PathBuf {
     let source = folder.join("clock.c");
     let library = folder.join("clock.so");
-    fs::write(&source, LIBRARY).expect("the file is written");
+    fs::write(&source, LIBRARY_SOURCE).expect("the file is written");
     let files = [&source, &library].map(|path| path.display().to_string());
     process::ok("cc", &["-shared", "-fPIC", "-O1", "-o", &files[1], &files[0]], 60);
     library

@@ -1,15 +1,15 @@
-//! A disk that can become full, and can grow.
+//! A small disk that tests can fill up and grow.
 
 use super::process::{ok, run};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Initial size of the disk: less than a segment on a larger disk.
+/// Initial size of the disk. It is smaller than a single log segment would be on a larger disk.
 pub const DISK_MIB: u64 = 160;
 /// Size of the disk after it has grown.
-pub const LARGER_MIB: u64 = 224;
+pub const GROWN_DISK_MIB: u64 = 224;
 
-/// Free space that is left on a full disk, and number of attempts to fill it while programs write to it.
+/// The free space that remains on a "full" disk.
 const SLACK_BYTES: u64 = 64 << 10;
 const FILL_ATTEMPTS: u32 = 20;
 
@@ -17,13 +17,13 @@ const FILL_ATTEMPTS: u32 = 20;
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Mounts a small disk at `path`. Only root can.
+    /// Mounts a small disk at `path`. Requires root.
     pub fn mount(path: PathBuf) -> SmallDisk {
-        Self::of_size(path, DISK_MIB)
+        Self::with_size(path, DISK_MIB)
     }
 
-    /// Does the same for a disk of another size.
-    pub fn of_size(path: PathBuf, size_mib: u64) -> SmallDisk {
+    /// Mounts a disk of `size_mib` MiB at `path`. Requires root.
+    pub fn with_size(path: PathBuf, size_mib: u64) -> SmallDisk {
         std::fs::create_dir_all(&path).expect("the mount point is created");
         let options = format!("size={size_mib}m,mode=0700");
         ok("mount", &["-t", "tmpfs", "-o", &options, "larder-small-disk", text(&path)], 20);
@@ -32,20 +32,20 @@ impl SmallDisk {
 
     /// Makes the disk larger.
     pub fn grow(&self) {
-        assert!(self.resize(LARGER_MIB << 20), "a disk grows");
+        assert!(self.resize(GROWN_DISK_MIB << 20), "failed to grow the disk");
     }
 
-    /// Shrinks the disk to its contents plus a few pages, so that it can grow again. Returns false if that
-    /// failed, because a program may be writing.
+    /// Fills the disk by shrinking it to its contents plus a few pages, so that it can grow again later.
+    /// Returns false on failure, which can happen while another process is writing.
     pub fn fill(&self) -> bool {
         (0..FILL_ATTEMPTS).any(|_| {
-            let shown = ok("df", &["--output=used", "-B1", text(&self.0)], 20).stdout;
-            let used: u64 = shown
+            let output = ok("df", &["--output=used", "-B1", text(&self.0)], 20).stdout;
+            let used: u64 = output
                 .lines()
                 .nth(1)
                 .and_then(|line| line.trim().parse().ok())
                 .expect("the text has a number");
-            self.resize((used + SLACK_BYTES).min(LARGER_MIB << 20))
+            self.resize((used + SLACK_BYTES).min(GROWN_DISK_MIB << 20))
         })
     }
 
@@ -61,7 +61,7 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Returns a path as an argument.
+/// Converts a path to a string, for use as a command argument.
 pub fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
 }

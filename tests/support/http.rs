@@ -1,4 +1,4 @@
-//! A simple HTTP/1.1 client with one persistent connection and a limit on every wait.
+//! A simple HTTP/1.1 client with one persistent connection and a timeout on every operation.
 
 use rustix::net::{self, AddressFamily, SocketType};
 use serde_json::Value;
@@ -6,15 +6,15 @@ use std::io::{BufRead, BufReader, Error, ErrorKind, Read, Result, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// Maximum time to wait for any byte. An upload is answered when it is durable, and a slow disk may need a
-/// minute for that.
-pub const PATIENCE: Duration = Duration::from_secs(120);
-/// The header of a request with JSON.
+/// Default socket timeout. The server responds to an upload only once it is durable, which can take a minute
+/// on a slow disk.
+pub const TIMEOUT: Duration = Duration::from_secs(120);
+/// The `Content-Type` header for JSON requests.
 pub const JSON: (&str, &str) = ("Content-Type", "application/json");
 
 /// A response.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct TestResponse {
     /// Status code.
     pub status: u16,
     /// Header names in lower case, and values.
@@ -23,10 +23,10 @@ pub struct Answer {
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl TestResponse {
     /// Returns the first value of the header `name`.
     pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(own, _)| own == name).map(|(_, value)| value.as_str())
+        self.headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
     /// Returns true for a 2xx status.
@@ -51,7 +51,7 @@ pub struct Client {
     address: SocketAddr,
     authorization: String,
     stream: Option<BufReader<TcpStream>>,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Client {
@@ -61,24 +61,24 @@ impl Client {
         Client { authorization, ..Client::anonymous(address) }
     }
 
-    /// Creates a client with the token of a device.
+    /// Creates a client that authenticates with a device token.
     pub fn bearer(address: SocketAddr, token: &str) -> Client {
         Client { address, authorization: format!("Bearer {token}"), ..Client::anonymous(address) }
     }
 
     /// Creates a client without credentials.
     pub fn anonymous(address: SocketAddr) -> Client {
-        Client { address, authorization: String::new(), stream: None, patience: PATIENCE }
+        Client { address, authorization: String::new(), stream: None, timeout: TIMEOUT }
     }
 
-    /// Returns the same client for a server at another address.
-    pub fn moved(self, address: SocketAddr) -> Client {
+    /// Points the client at a different server address.
+    pub fn with_address(self, address: SocketAddr) -> Client {
         Client { address, stream: None, ..self }
     }
 
-    /// Returns the same client, which waits at most this long for a connection or a byte.
-    pub fn impatient(self, patience: Duration) -> Client {
-        Client { patience, stream: None, ..self }
+    /// Sets the timeout for connecting, reading and writing.
+    pub fn with_timeout(self, timeout: Duration) -> Client {
+        Client { timeout, stream: None, ..self }
     }
 
     /// Returns the value of the Authorization header.
@@ -86,77 +86,85 @@ impl Client {
         &self.authorization
     }
 
-    /// Sends the head of a request over a new connection. Returns the connection after the head of the first
-    /// answer, which may be 100 Continue, and that head.
+    /// Sends a request line and headers over a new connection. Returns the connection and the status line and
+    /// headers of the first response, which may be 100 Continue. The body is left unread.
     #[track_caller]
-    pub fn open(&self, line: &str, fields: &str) -> (BufReader<TcpStream>, String) {
+    pub fn open(&self, request_line: &str, header_lines: &str) -> (BufReader<TcpStream>, String) {
         let Client { address, authorization, .. } = self;
         let mut stream = connect(*address).expect("the client connects");
-        let own = if authorization.is_empty() { "" } else { &format!("Authorization: {authorization}\r\n") };
-        let head = format!("{line} HTTP/1.1\r\nHost: {address}\r\n{own}{fields}\r\n");
+        let auth_header =
+            if authorization.is_empty() { "" } else { &format!("Authorization: {authorization}\r\n") };
+        let head = format!("{request_line} HTTP/1.1\r\nHost: {address}\r\n{auth_header}{header_lines}\r\n");
         stream.get_mut().write_all(head.as_bytes()).expect("the request is sent");
-        let mut answer = String::new();
-        while !answer.ends_with("\r\n\r\n") {
-            assert_ne!(stream.read_line(&mut answer).expect("the server answers"), 0, "{line}: {answer}");
+        let mut response = String::new();
+        while !response.ends_with("\r\n\r\n") {
+            assert_ne!(
+                stream.read_line(&mut response).expect("the server responds"),
+                0,
+                "{request_line}: {response}"
+            );
         }
-        (stream, answer)
+        (stream, response)
     }
 
-    /// Sends a request and waits for the complete response. Sends it again if the server has closed the
-    /// connection of an earlier one, as it may at any time. Source: RFC 9112 § 9.3.1.
+    /// Sends a request and waits for the complete response. Retries once if the server has closed the reused
+    /// connection, which it may do at any time. Source: RFC 9112 § 9.3.1.
     ///
     /// # Errors
-    /// Errors of the connection. The next request opens a new one.
+    /// Any connection error. The next request reconnects.
     pub fn send(
         &mut self,
         method: &str,
         path: &str,
         headers: &[(&str, &str)],
         body: &[u8],
-    ) -> Result<Answer> {
-        let is_kept = self.stream.is_some();
+    ) -> Result<TestResponse> {
+        let is_reused = self.stream.is_some();
         match self.send_once(method, path, headers, body, || ()) {
-            Err(error) if is_kept && is_end(&error) => self.send_once(method, path, headers, body, || ()),
-            answer => answer,
+            Err(error) if is_reused && is_disconnect(&error) => {
+                self.send_once(method, path, headers, body, || ())
+            }
+            response => response,
         }
     }
 
-    /// Does the same as [`Client::send`], but never sends the request again. Calls `meanwhile` when the
-    /// request is on its way.
+    /// Like [`Client::upload_with_larder`], but never retries. Calls `before_response` between sending the
+    /// request and reading the response.
     ///
     /// # Errors
-    /// Errors of the connection. The next request opens a new one.
+    /// Any connection error. The next request reconnects.
     pub fn send_once(
         &mut self,
         method: &str,
         path: &str,
         headers: &[(&str, &str)],
         body: &[u8],
-        meanwhile: impl FnOnce(),
-    ) -> Result<Answer> {
+        before_response: impl FnOnce(),
+    ) -> Result<TestResponse> {
         if self.stream.is_none() {
-            let stream = TcpStream::connect_timeout(&self.address, self.patience)?;
-            self.stream = Some(ready(stream, self.patience)?);
+            let stream = TcpStream::connect_timeout(&self.address, self.timeout)?;
+            self.stream = Some(configure(stream, self.timeout)?);
         }
-        let answer = self.request(method, path, headers, body).and_then(|()| {
-            meanwhile();
+        let response = self.request(method, path, headers, body).and_then(|()| {
+            before_response();
             let stream = self.stream.as_mut().ok_or(ErrorKind::NotConnected)?;
-            read_answer(stream, method == "HEAD")
+            read_response(stream, method == "HEAD")
         });
-        let close = answer.as_ref().map_or(true, |answer| answer.header("connection") == Some("close"));
-        if close {
+        let should_close =
+            response.as_ref().map_or(true, |response| response.header("connection") == Some("close"));
+        if should_close {
             self.stream = None;
         }
-        answer
+        response
     }
 
     /// Sends a request, and panics unless it succeeds.
     #[track_caller]
-    pub fn ok(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
-        let answer = self.send(method, path, headers, body);
-        let answer = answer.unwrap_or_else(|e| panic!("{method} {path}: {e}"));
-        assert!(answer.is_success(), "{method} {path}: {} {}", answer.status, answer.text());
-        answer
+    pub fn ok(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> TestResponse {
+        let response = self.send(method, path, headers, body);
+        let response = response.unwrap_or_else(|e| panic!("{method} {path}: {e}"));
+        assert!(response.is_success(), "{method} {path}: {} {}", response.status, response.text());
+        response
     }
 
     /// Returns the value of a metric without labels.
@@ -181,8 +189,8 @@ impl Client {
         stream.get_mut().write_all(body)
     }
 
-    /// Sends a GET, drops the body as it arrives, and returns its length. Panics unless the request succeeds.
-    /// The connection is closed afterwards.
+    /// Sends a GET, discards the body as it arrives, and returns its length. Panics unless the request
+    /// succeeds. The connection is closed afterwards.
     #[track_caller]
     pub fn drain(&mut self, path: &str) -> u64 {
         let mut drain = || {
@@ -199,19 +207,19 @@ impl Client {
 }
 
 /// Returns true if the other side has closed the connection.
-fn is_end(error: &Error) -> bool {
+fn is_disconnect(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
 }
 
-/// Connects, with a limit on all waits.
+/// Connects, with a timeout on connecting, reading and writing.
 ///
 /// # Errors
 /// Errors from connect(2).
 pub fn connect(address: SocketAddr) -> Result<BufReader<TcpStream>> {
-    ready(TcpStream::connect_timeout(&address, PATIENCE)?, PATIENCE)
+    configure(TcpStream::connect_timeout(&address, TIMEOUT)?, TIMEOUT)
 }
 
-/// Connects from the local address `source`, with a limit on all waits.
+/// Connects from the local address `source`, with a timeout on reading and writing.
 ///
 /// # Errors
 /// Errors from socket(2), bind(2) and connect(2).
@@ -219,30 +227,30 @@ pub fn connect_from(source: IpAddr, address: SocketAddr) -> Result<BufReader<Tcp
     let socket = net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
     net::bind(&socket, &SocketAddr::new(source, 0))?;
     net::connect(&socket, &address)?;
-    ready(TcpStream::from(socket), PATIENCE)
+    configure(TcpStream::from(socket), TIMEOUT)
 }
 
-fn ready(stream: TcpStream, patience: Duration) -> Result<BufReader<TcpStream>> {
-    stream.set_read_timeout(Some(patience))?;
-    stream.set_write_timeout(Some(patience))?;
+fn configure(stream: TcpStream, timeout: Duration) -> Result<BufReader<TcpStream>> {
+    stream.set_read_timeout(Some(timeout))?;
+    stream.set_write_timeout(Some(timeout))?;
     stream.set_nodelay(true)?;
     Ok(BufReader::new(stream))
 }
 
-/// Reads one response, and skips 1xx ones.
+/// Reads one response, skipping any 1xx responses.
 ///
 /// # Errors
-/// `UnexpectedEof` if the connection ends early; `InvalidData` if it is not a response.
-pub fn read_answer(stream: &mut impl BufRead, no_body: bool) -> Result<Answer> {
-    let mut answer = read_head(stream)?;
-    if !no_body && answer.status != 204 && answer.status != 304 {
-        answer.body = body(stream, &answer)?;
+/// `UnexpectedEof` if the connection closes early; `InvalidData` if the response is malformed.
+pub fn read_response(stream: &mut impl BufRead, no_body: bool) -> Result<TestResponse> {
+    let mut response = read_head(stream)?;
+    if !no_body && response.status != 204 && response.status != 304 {
+        response.body = body(stream, &response)?;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Reads a response up to its body.
-fn read_head(stream: &mut impl BufRead) -> Result<Answer> {
+fn read_head(stream: &mut impl BufRead) -> Result<TestResponse> {
     loop {
         let status = line(stream)?;
         let code = status.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.get(..3)?.parse().ok());
@@ -254,14 +262,14 @@ fn read_head(stream: &mut impl BufRead) -> Result<Answer> {
             headers.push((name.to_lowercase(), value.trim().to_string()));
         }
         if code >= 200 {
-            return Ok(Answer { status: code, headers, body: Vec::new() });
+            return Ok(TestResponse { status: code, headers, body: Vec::new() });
         }
     }
 }
 
-fn body(stream: &mut impl BufRead, answer: &Answer) -> Result<Vec<u8>> {
+fn body(stream: &mut impl BufRead, response: &TestResponse) -> Result<Vec<u8>> {
     let mut body = Vec::new();
-    if answer.header("transfer-encoding") == Some("chunked") {
+    if response.header("transfer-encoding") == Some("chunked") {
         loop {
             let size = line(stream)?;
             let size = usize::from_str_radix(size.split(';').next().unwrap_or_default(), 16);
@@ -275,7 +283,7 @@ fn body(stream: &mut impl BufRead, answer: &Answer) -> Result<Vec<u8>> {
             }
         }
     }
-    match answer.header("content-length").map(|length| length.parse()) {
+    match response.header("content-length").map(|length| length.parse()) {
         Some(Ok(length)) => {
             body.resize(length, 0);
             stream.read_exact(&mut body)?;
@@ -288,7 +296,7 @@ fn body(stream: &mut impl BufRead, answer: &Answer) -> Result<Vec<u8>> {
     Ok(body)
 }
 
-/// Reads a line, and returns it without its end.
+/// Reads a line and strips the line ending.
 fn line(stream: &mut impl BufRead) -> Result<String> {
     let mut bytes = Vec::new();
     stream.read_until(b'\n', &mut bytes)?;
@@ -300,14 +308,14 @@ fn line(stream: &mut impl BufRead) -> Result<String> {
 
 /// Encodes Base64. Source: RFC 4648 § 4.
 pub fn base64(bytes: &[u8]) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    const CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut text = String::new();
     for group in bytes.chunks(3) {
         let word =
             group.iter().fold(0u32, |word, byte| word << 8 | u32::from(*byte)) << (8 * (3 - group.len()));
-        for place in 0..4 {
-            let letter = LETTERS[(word >> (18 - 6 * place) & 63) as usize];
-            text.push(if place <= group.len() { letter.into() } else { '=' });
+        for index in 0..4 {
+            let character = CHARACTERS[(word >> (18 - 6 * index) & 63) as usize];
+            text.push(if index <= group.len() { character.into() } else { '=' });
         }
     }
     text

@@ -1,4 +1,4 @@
-//! Files mapped into memory.
+//! Memory-mapped files.
 
 use std::fs::File;
 
@@ -7,17 +7,17 @@ pub struct Mapping(*mut libc::c_void, usize);
 
 impl Mapping {
     /// Maps `file` completely.
-    pub fn of(file: &File) -> Self {
+    pub fn new(file: &File) -> Self {
         let len = file.metadata().expect("the file exists").len() as usize;
         let prot = rustix::mm::ProtFlags::READ;
         let flags = rustix::mm::MapFlags::SHARED;
         // SAFETY: a new mapping, at an address that the kernel chooses.
-        let at = unsafe { rustix::mm::mmap(std::ptr::null_mut(), len, prot, flags, file, 0) }
+        let address = unsafe { rustix::mm::mmap(std::ptr::null_mut(), len, prot, flags, file, 0) }
             .expect("the file is mapped");
-        Self(at, len)
+        Self(address, len)
     }
 
-    /// Returns the present content of the mapping.
+    /// Returns the current contents of the mapping.
     pub fn bytes(&self) -> &[u8] {
         // SAFETY: the memory is mapped for reading while `self` lives, and nothing here writes to the file.
         unsafe { std::slice::from_raw_parts(self.0.cast::<u8>(), self.1) }
@@ -26,7 +26,7 @@ impl Mapping {
 
 impl Drop for Mapping {
     fn drop(&mut self) {
-        // SAFETY: `of` mapped it, and no slice outlives it.
+        // SAFETY: `new` mapped it, and no slice outlives it.
         let _ = unsafe { rustix::mm::munmap(self.0, self.1) };
     }
 }

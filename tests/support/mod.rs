@@ -1,6 +1,6 @@
-//! Shared by the tests of the finished program: processes with a time limit, a running server, a watchdog for
-//! mounts, a mounted drive, a server with devices and a simple HTTP client.
-#![allow(dead_code, reason = "each test program uses a part of it")]
+//! Shared helpers for end-to-end tests of the `larder` binary: processes with timeouts, a running server, a
+//! watchdog for mounts, a mounted drive, a server with devices and a simple HTTP client.
+#![allow(dead_code, reason = "each test binary uses only some of it")]
 
 pub mod clock;
 pub mod disk;
@@ -18,7 +18,7 @@ pub mod watchdog;
 pub mod websocket;
 pub mod world;
 
-#[allow(unused_imports, reason = "each test program uses a part of it")]
+#[allow(unused_imports, reason = "each test binary uses only some of it")]
 pub use larder_testkit::{is_scaled_up, scaled, setting, skip};
 
 use std::cell::Cell;
@@ -28,17 +28,18 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-/// Returns why the machine lacks one of `programs` or the ability to mount, or `None` if it has all.
-pub fn lacking(mount: bool, programs: &[&str]) -> Option<String> {
+/// Checks that all `programs` are installed and, if `mount` is set, that FUSE is available. Returns a message
+/// about the first missing requirement, or `None`.
+pub fn missing_requirement(mount: bool, programs: &[&str]) -> Option<String> {
     if mount && !Path::new("/dev/fuse").exists() {
         return Some("there is no /dev/fuse".into());
     }
-    let missing = programs.iter().find(|program| found(program).is_none())?;
+    let missing = programs.iter().find(|program| find_program(program).is_none())?;
     Some(format!("{missing} is not installed"))
 }
 
-/// What a small copy of the toolchain has: its smaller libraries, and one of its manuals.
-const PART: [&str; 11] = [
+/// rsync filters for a partial copy of the toolchain: the smaller libraries and one manual.
+const PARTIAL_COPY_FILTERS: [&str; 11] = [
     "--max-size=4m",
     "--prune-empty-dirs",
     "--exclude=/lib/rustlib/src",
@@ -55,60 +56,62 @@ const PART: [&str; 11] = [
 /// Copies the Rust toolchain to `target`, as an example of real data: about 400 files with 57 MB, or all
 /// 52,000 files with 1.4 GB when scaled up.
 pub fn copy_toolchain(target: &Path) {
-    let filters = if is_scaled_up() { &[][..] } else { &PART[..] };
+    let filters = if is_scaled_up() { &[][..] } else { &PARTIAL_COPY_FILTERS[..] };
     let source = process::ok("rustc", &["--print", "sysroot"], 60).stdout;
     let source = format!("{}/", source.trim());
     let target = target.display().to_string();
     process::ok("rsync", &[&["-a"], filters, &[source.as_str(), &target]].concat(), 300);
 }
 
-/// Returns the folder of the library that the variable `name` names. Without it or its `interpreter`, records
-/// that the test is skipped, and returns `None`.
+/// Returns the library directory given by the environment variable `name`. If the directory or `interpreter`
+/// is missing, records the test as skipped and returns `None`.
 pub fn library(name: &str, interpreter: &str) -> Option<String> {
     let folder = setting(name).filter(|folder| Path::new(folder).is_dir());
-    let missing = || format!("{name} names no library: run tests/run");
-    if let Some(why) = lacking(false, &[interpreter]).or_else(|| folder.is_none().then(missing)) {
+    let missing = || format!("{name} does not point to a library: run tests/run");
+    if let Some(why) = missing_requirement(false, &[interpreter]).or_else(|| folder.is_none().then(missing)) {
         skip(&why);
         return None;
     }
     folder
 }
 
-/// Returns the path of `program`, which may also be in the directories of system programs.
-pub fn found(program: &str) -> Option<PathBuf> {
+/// Looks up `program` in `PATH`, `/usr/sbin` and `/sbin`.
+pub fn find_program(program: &str) -> Option<PathBuf> {
     let path = format!("{}:/usr/sbin:/sbin", setting("PATH").unwrap_or_default());
     path.split(':').map(|folder| Path::new(folder).join(program)).find(|file| file.is_file())
 }
 
-/// Polls until `done` is true. Returns false after two minutes, which is ample even on a busy machine. For
-/// changes that send no notification.
-pub fn soon(done: impl FnMut() -> bool) -> bool {
+/// Polls until `done` is true. Returns false after two minutes, which is ample even on a busy machine. Use
+/// this for changes that send no notification.
+pub fn eventually(done: impl FnMut() -> bool) -> bool {
     within(Duration::from_secs(120), done)
 }
 
-/// Polls until `done` is true. Returns false after `limit`.
-pub fn within(limit: Duration, mut done: impl FnMut() -> bool) -> bool {
+/// Polls until `done` is true. Returns false after `timeout`.
+pub fn within(timeout: Duration, mut done: impl FnMut() -> bool) -> bool {
     let (_sender, never) = std::sync::mpsc::channel::<()>();
     let started = std::time::Instant::now();
     loop {
         if done() {
             return true;
         }
-        if started.elapsed() > limit {
+        if started.elapsed() > timeout {
             return false;
         }
-        let _ = never.recv_timeout(Duration::from_millis(5));
+        // Many conditions are checked by running a command, so poll less often the longer the wait lasts.
+        let pause = (started.elapsed() / 10).clamp(Duration::from_millis(5), Duration::from_millis(100));
+        let _ = never.recv_timeout(pause);
     }
 }
 
-/// Repeats `work` while it fails with one of these error codes, for two minutes at most. Returns the last
-/// outcome.
+/// Retries `work` for up to two minutes while it fails with one of the errno values in `codes`. Returns the
+/// last result.
 ///
 /// # Errors
-/// The last error.
-pub fn repeated<T>(codes: &[i32], work: impl Fn() -> io::Result<T>) -> io::Result<T> {
+/// The error from the last attempt.
+pub fn retry_on_errno<T>(codes: &[i32], work: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let last = Cell::new(None);
-    soon(|| {
+    eventually(|| {
         let outcome = work();
         let code = outcome.as_ref().err().and_then(io::Error::raw_os_error);
         last.set(Some(outcome));
@@ -117,13 +120,14 @@ pub fn repeated<T>(codes: &[i32], work: impl Fn() -> io::Result<T>) -> io::Resul
     last.take().expect("the work was done at least once")
 }
 
-/// Returns a port of this machine that no program uses. The system gives only higher ones to connections.
+/// Returns an unused local port. It lies below the ephemeral range, so the kernel will not assign it to an
+/// outgoing connection.
 pub fn free_port() -> u16 {
-    static TRIED: AtomicU16 = AtomicU16::new(0);
-    // Other test programs begin elsewhere.
+    static PORTS_TRIED: AtomicU16 = AtomicU16::new(0);
+    // Start at a different port in each test process.
     let first = 20_000 + (std::process::id() % 1000) as u16 * 10;
     loop {
-        let port = first + TRIED.fetch_add(1, Ordering::Relaxed);
+        let port = first + PORTS_TRIED.fetch_add(1, Ordering::Relaxed);
         if TcpListener::bind(("127.0.0.1", port)).is_ok() {
             return port;
         }

@@ -1,7 +1,7 @@
 //! A drive that is mounted for one test.
 
 use larder_core::{DrivePath, Name, Node, NodeId};
-use larder_drive::{Actor, Clock, Door, Drive, DriveParts, DriveSettings, WriteTarget};
+use larder_drive::{Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend, WriteTarget};
 use larder_fuse::{FuseMount, FuseOptions};
 use larder_store::log::{self, LogStore};
 use larder_store::memory::{MemoryChunks, MemoryKv};
@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// Default time limit of a mount.
-pub const LIMIT_S: u64 = 300;
-/// The time for which a change through another door waits until the kernel has been notified.
-const NOTIFIED_WITHIN: Duration = Duration::from_millis(100);
-/// Aborts the connection of the mount at the time limit. If the test process has exited, another mount may
-/// have the same connection number by now, so then the connection is aborted only if it is still mounted at
-/// the same path.
-const GUARD: &str = r#"
+pub const TIME_LIMIT_S: u64 = 300;
+/// How long a change made through another frontend waits for the kernel to be notified.
+const NOTIFY_TIMEOUT: Duration = Duration::from_millis(100);
+/// Script that aborts the mount's FUSE connection at the time limit. If the test process has exited, another
+/// mount may have reused the connection number, so the script first checks that the connection is still
+/// mounted at the same path.
+const GUARD_SCRIPT: &str = r#"
 second=0
 while [ $second -lt $3 ] && kill -0 $4 2>/dev/null; do sleep 1; second=$((second + 1)); done
 kill -0 $4 2>/dev/null || grep -q " 0:$1 / $2 " /proc/self/mountinfo || exit 0
@@ -40,21 +40,21 @@ pub struct TestMount {
 impl TestMount {
     /// Mounts a new drive. Returns `None` if this machine cannot mount, and records the test as skipped.
     pub fn new() -> Option<Self> {
-        Self::lasting(LIMIT_S)
+        Self::with_time_limit(TIME_LIMIT_S)
     }
 
-    /// Does the same as [`TestMount::new`], for a test that takes up to `limit_s` seconds.
-    pub fn lasting(limit_s: u64) -> Option<Self> {
-        Self::with(limit_s, |_| ())
+    /// Like [`TestMount::new`], for a test that takes up to `limit_s` seconds.
+    pub fn with_time_limit(limit_s: u64) -> Option<Self> {
+        Self::with_options(limit_s, |_| ())
     }
 
-    /// Does the same as [`TestMount::lasting`], with changed mount options.
-    pub fn with(limit_s: u64, change: impl FnOnce(&mut FuseOptions)) -> Option<Self> {
-        Self::of(drive_in_memory(), limit_s, change)
+    /// Like [`TestMount::with_time_limit`], but lets `change` adjust the mount options.
+    pub fn with_options(limit_s: u64, change: impl FnOnce(&mut FuseOptions)) -> Option<Self> {
+        Self::for_drive(drive_in_memory(), limit_s, change)
     }
 
-    /// Does the same as [`TestMount::with`], for an existing drive.
-    pub fn of(drive: Arc<Drive>, limit_s: u64, change: impl FnOnce(&mut FuseOptions)) -> Option<Self> {
+    /// Like [`TestMount::with_options`], but mounts an existing drive.
+    pub fn for_drive(drive: Arc<Drive>, limit_s: u64, change: impl FnOnce(&mut FuseOptions)) -> Option<Self> {
         if !can_mount() {
             return None;
         }
@@ -64,16 +64,16 @@ impl TestMount {
         let mounted = larder_fuse::spawn(&drive, folder.path(), &options).expect("the drive is mounted");
         let guard = guard(&mounted, limit_s);
         let mount = Self { drive, mounted: Some(mounted), folder, guard };
-        // Other users get the access that the mode of the root folder allows.
+        // Open up the root folder, because its mode determines what other users can access.
         if !options.read_only {
-            open_to_all(mount.folder.path());
+            make_world_writable(mount.folder.path());
         }
         Some(mount)
     }
 
     /// Returns the path of `name` in the mount; "" is the root folder.
     pub fn path(&self, name: &str) -> PathBuf {
-        let root = self.folder.path().canonicalize().expect("the mount answers");
+        let root = self.folder.path().canonicalize().expect("the mount responds");
         if name.is_empty() { root } else { root.join(name) }
     }
 
@@ -89,28 +89,28 @@ impl TestMount {
 
     /// Stores a file, like a WebDAV PUT.
     pub fn upload(&self, path: &str, bytes: &[u8]) -> Node {
-        self.upload_as(&dav(), path, bytes)
+        self.upload_as(&dav_actor(), path, bytes)
     }
 
-    /// Does the same as [`TestMount::upload`] for another actor. The kernel is not notified of changes by
-    /// [`unannounced`].
+    /// Like [`TestMount::upload`], but as `actor`. The kernel is not notified of changes by [`silent_actor`].
     pub fn upload_as(&self, actor: &Actor, path: &str, bytes: &[u8]) -> Node {
         let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
         let parent = self.drive.resolve(&drive_path(folder)).expect("the folder exists").id;
         let mut upload = self.drive.upload();
-        upload.write(bytes).expect("bytes are taken");
+        upload.write(bytes).expect("the bytes are written");
         let name = Name::new(name).expect("the name is valid");
         let target = WriteTarget { parent, name, expect: Vec::new(), mtime: None, mode: 0o644 };
         let published = self.change(|_| upload.finish(actor, target)).expect("the upload is published");
         self.drive.node(published.id).expect("the node exists")
     }
 
-    /// Makes a change through another door, which the mount must show at once. On a busy machine, the kernel
-    /// may be notified only after the change has stopped waiting for that. Then this waits for it.
+    /// Makes a change through another frontend, which the mount must show immediately. The change normally
+    /// waits until the kernel has been notified. On a busy machine that wait may time out, in which case this
+    /// method waits for the notification instead.
     pub fn change<T>(&self, change: impl FnOnce(&Arc<Drive>) -> T) -> T {
         let started = Instant::now();
         let changed = change(&self.drive);
-        if started.elapsed() >= NOTIFIED_WITHIN {
+        if started.elapsed() >= NOTIFY_TIMEOUT {
             self.settle();
         }
         changed
@@ -119,44 +119,44 @@ impl TestMount {
     /// Commits operations directly to the drive, which is much faster than a system call for each.
     pub fn commit(&self, ops: &[Op]) {
         for batch in ops.chunks(1000) {
-            let committed = self.drive.commit(&dav(), Vec::new(), batch.to_vec(), Durability::Process);
+            let committed = self.drive.commit(&dav_actor(), Vec::new(), batch.to_vec(), Durability::Process);
             committed.expect("the change is committed");
         }
         self.settle();
     }
 
-    /// Returns the content of a file as other doors see it.
+    /// Returns the content of a file as other frontends see it.
     pub fn download(&self, path: &str) -> larder_core::Result<Vec<u8>> {
         let reader = self.drive.reader(&self.drive.resolve(&drive_path(path))?)?;
         let mut bytes = Vec::new();
         loop {
-            let piece = reader.read(bytes.len() as u64, usize::MAX)?;
-            if piece.is_empty() {
+            let block = reader.read(bytes.len() as u64, usize::MAX)?;
+            if block.is_empty() {
                 return Ok(bytes);
             }
-            bytes.extend_from_slice(&piece);
+            bytes.extend_from_slice(&block);
         }
     }
 
-    /// Waits until the kernel has processed all notifications about changes through other doors.
+    /// Waits until the kernel has processed all notifications about changes made through other frontends.
     pub fn settle(&self) {
         assert!(
             self.mounted().wait_notified(Duration::from_secs(60)),
-            "the kernel does not take notifications"
+            "the kernel is not accepting notifications"
         );
     }
 
-    /// Waits until no program has the file open for writing.
-    pub fn until_closed(&self, path: &str) {
-        // The server learns of the last close only after close(2) has returned.
+    /// Waits until no process has the file open for writing.
+    pub fn wait_until_closed(&self, path: &str) {
+        // The mount is told about the last close only after close(2) has returned.
         assert!(
-            super::soon(|| !self.drive.files_in_use().is_busy(self.node(path))),
+            super::eventually(|| !self.drive.files_in_use().is_busy(self.node_id(path))),
             "{path} is still being written"
         );
     }
 
     /// Returns the id of the node at `path`.
-    pub fn node(&self, path: &str) -> NodeId {
+    pub fn node_id(&self, path: &str) -> NodeId {
         self.drive.resolve(&drive_path(path)).expect("the path exists").id
     }
 }
@@ -172,13 +172,13 @@ impl Drop for TestMount {
 }
 
 /// Returns an actor that changes files over WebDAV.
-pub fn dav() -> Actor {
-    Actor::new(Door::Dav, 0, 0, "ann")
+pub fn dav_actor() -> Actor {
+    Actor::new(Frontend::Dav, 0, 0, "ann")
 }
 
 /// Returns an actor whose changes are not reported to the kernel.
-pub fn unannounced() -> Actor {
-    Actor::new(Door::Mount, 0, 0, "")
+pub fn silent_actor() -> Actor {
+    Actor::new(Frontend::Mount, 0, 0, "")
 }
 
 /// Parses a path in the drive.
@@ -191,18 +191,18 @@ pub fn drive_in_memory() -> Arc<Drive> {
     let clock = Clock::system();
     let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("the catalog opens");
     let chunks = Arc::new(MemoryChunks::default());
-    let parts = DriveParts { chunks, catalog: Arc::new(catalog), clock, random };
-    Drive::open(parts, DriveSettings::default()).expect("the file opens")
+    let deps = DriveDeps { chunks, catalog: Arc::new(catalog), clock, random };
+    Drive::open(deps, DriveSettings::default()).expect("the file opens")
 }
 
 /// Creates a drive in `folder`.
 pub fn drive_in(folder: &Path) -> Arc<Drive> {
     let clock = Clock::system();
-    let parts = log::LogParts { boot_id: "test".to_owned(), random, key: None, trace: None };
-    let store = LogStore::open(folder, log::LogSettings::default(), &parts).expect("the store opens");
+    let deps = log::LogDeps { boot_id: "test".to_owned(), random, key: None, trace: None };
+    let store = LogStore::open(folder, log::LogSettings::default(), &deps).expect("the store opens");
     let catalog = KvCatalog::open(store.kv(), clock.now(), (0, 0)).expect("the catalog opens");
-    let parts = DriveParts { chunks: store, catalog: Arc::new(catalog), clock, random };
-    Drive::open(parts, DriveSettings { data: Some(folder.to_owned()), ..DriveSettings::default() })
+    let deps = DriveDeps { chunks: store, catalog: Arc::new(catalog), clock, random };
+    Drive::open(deps, DriveSettings { data_dir: Some(folder.to_owned()), ..DriveSettings::default() })
         .expect("the file opens")
 }
 
@@ -210,18 +210,18 @@ fn random(bytes: &mut [u8]) {
     bytes.fill(7);
 }
 
-/// Starts the process that aborts the mount at its time limit. The test process itself could be waiting for
-/// the kernel, or have been killed.
+/// Starts the process that aborts the mount at its time limit. This needs a separate process because the test
+/// process could be blocked in the kernel, or have been killed.
 fn guard(mounted: &FuseMount, limit_s: u64) -> Child {
     let child = Command::new("setsid")
-        .args(["sh", "-c", GUARD, "guard", &mounted.minor().to_string()])
+        .args(["sh", "-c", GUARD_SCRIPT, "guard", &mounted.minor().to_string()])
         .arg(mounted.mountpoint())
         .args([limit_s.to_string(), std::process::id().to_string()])
         .current_dir("/")
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .spawn();
-    child.expect("setsid and sh are everywhere")
+    child.expect("setsid and sh are installed")
 }
 
 /// Returns true if this machine can mount. Otherwise it records the test as skipped, with the reason.
@@ -229,7 +229,7 @@ pub fn can_mount() -> bool {
     larder_fuse::is_available().map_err(|reason| super::skip(&reason.to_string())).is_ok()
 }
 
-fn open_to_all(folder: &Path) {
+fn make_world_writable(folder: &Path) {
     use std::os::unix::fs::PermissionsExt;
     std::fs::set_permissions(folder, std::fs::Permissions::from_mode(0o777)).expect("mode was changed");
 }

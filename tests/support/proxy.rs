@@ -1,5 +1,6 @@
-//! A proxy between a device and its server. Tests use it to count, stop, cut and corrupt the traffic.
+//! A proxy between a device and its server. Tests use it to count, pause, drop and corrupt traffic.
 
+use memchr::memmem;
 use parking_lot::{Condvar, Mutex};
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -8,11 +9,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Size of the copy buffer.
-const STEP: usize = 64 << 10;
-/// Reads longer than this contain file content.
-const LONG: usize = 8 << 10;
-/// Time limit of a connection to a server, whose network may drop all packets.
-const CONNECTED_WITHIN: Duration = Duration::from_secs(5);
+const BUFFER_BYTES: usize = 64 << 10;
+/// Socket reads longer than this are assumed to contain file content.
+const CONTENT_THRESHOLD_BYTES: usize = 8 << 10;
+/// Timeout for connecting to the server, whose network may be dropping all packets.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Forwards connections to a server.
 pub struct Proxy {
@@ -25,39 +26,39 @@ struct Shared {
     /// Address of the server; `None` refuses connections.
     target: Mutex<Option<SocketAddr>>,
     /// Both ends of all connections.
-    open: Mutex<Vec<Arc<TcpStream>>>,
-    moved: AtomicU64,
-    sent: AtomicU64,
+    streams: Mutex<Vec<Arc<TcpStream>>>,
+    bytes_to_devices: AtomicU64,
+    bytes_to_server: AtomicU64,
     requests: AtomicU64,
-    closed: AtomicU64,
+    closed_connections: AtomicU64,
     /// Total numbers of bytes that may go to the server and to devices; `None` means no limit.
     limits: Mutex<[Option<u64>; 2]>,
     changed: Condvar,
-    /// True while a connection waits for a higher limit.
-    held: AtomicBool,
-    /// The number of pieces of file content that are still corrupted.
-    corrupts: AtomicU64,
-    corrupted: AtomicU64,
-    /// The end of a path to which no request gets through.
-    cut_path: Mutex<Option<&'static str>>,
-    /// A text, and what takes its place.
-    edit: Mutex<Option<[&'static str; 2]>>,
-    /// All that has passed since the recording began.
+    /// True while a connection is blocked by a limit.
+    is_paused: AtomicBool,
+    /// The number of content reads that remain to be corrupted.
+    reads_to_corrupt: AtomicU64,
+    corrupted_reads: AtomicU64,
+    /// Requests whose path ends with this suffix are dropped.
+    dropped_path: Mutex<Option<&'static str>>,
+    /// A search string and its replacement.
+    replacement: Mutex<Option<[&'static str; 2]>>,
+    /// All traffic since the recording started.
     recorded: Mutex<Option<Vec<u8>>>,
 }
 
 impl Proxy {
     /// Starts a proxy that forwards to `target`.
     pub fn start(target: SocketAddr) -> Proxy {
-        Self::on(TcpListener::bind("127.0.0.1:0").expect("a port is free"), target)
+        Self::with_listener(TcpListener::bind("127.0.0.1:0").expect("a port is free"), target)
     }
 
-    /// Does the same for the connections that `listener` gets.
-    pub fn on(listener: TcpListener, target: SocketAddr) -> Proxy {
+    /// Starts a proxy that forwards connections from `listener` to `target`.
+    pub fn with_listener(listener: TcpListener, target: SocketAddr) -> Proxy {
         let address = listener.local_addr().expect("the address is bound");
         let shared = Arc::new(Shared { target: Mutex::new(Some(target)), ..Shared::default() });
         let serving = shared.clone();
-        // The thread runs until the test program exits.
+        // The thread runs until the test process exits.
         std::thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
                 serving.forward(stream);
@@ -71,22 +72,22 @@ impl Proxy {
         self.address
     }
 
-    /// Cuts all connections. New ones go to `target`, or are refused if it is `None`.
+    /// Drops all connections. New connections go to `target`, or are rejected if it is `None`.
     pub fn redirect(&self, target: Option<SocketAddr>) {
         *self.shared.target.lock() = target;
-        for stream in self.shared.open.lock().drain(..) {
+        for stream in self.shared.streams.lock().drain(..) {
             let _ = stream.shutdown(Shutdown::Both);
         }
     }
 
     /// Returns the number of bytes sent from the server to devices so far.
-    pub fn moved(&self) -> u64 {
-        self.shared.moved.load(Ordering::Relaxed)
+    pub fn bytes_to_devices(&self) -> u64 {
+        self.shared.bytes_to_devices.load(Ordering::Relaxed)
     }
 
     /// Returns the number of bytes sent from devices to the server so far.
-    pub fn sent(&self) -> u64 {
-        self.shared.sent.load(Ordering::Relaxed)
+    pub fn bytes_to_server(&self) -> u64 {
+        self.shared.bytes_to_server.load(Ordering::Relaxed)
     }
 
     /// Returns the number of requests from devices so far.
@@ -95,48 +96,50 @@ impl Proxy {
     }
 
     /// Returns the number of connections that devices have closed so far.
-    pub fn closed(&self) -> u64 {
-        self.shared.closed.load(Ordering::Relaxed)
+    pub fn closed_connections(&self) -> u64 {
+        self.shared.closed_connections.load(Ordering::Relaxed)
     }
 
-    /// Sets the approximate total number of bytes that may go to devices; `None` removes the limit.
+    /// Pauses traffic to devices once about `limit` bytes have been sent to them in total. `None` removes the
+    /// limit.
     pub fn pause_at(&self, limit: Option<u64>) {
         self.shared.pause_at(true, limit);
     }
 
-    /// Sets the approximate total number of bytes that may go to the server; `None` removes the limit.
+    /// Pauses traffic to the server once about `limit` bytes have been sent to it in total. `None` removes
+    /// the limit.
     pub fn pause_sending_at(&self, limit: Option<u64>) {
         self.shared.pause_at(false, limit);
     }
 
-    /// Returns true if bytes are waiting for a higher limit.
+    /// Returns true if traffic is blocked by a limit.
     pub fn is_paused(&self) -> bool {
-        self.shared.held.load(Ordering::SeqCst)
+        self.shared.is_paused.load(Ordering::SeqCst)
     }
 
-    /// Corrupts all file content on its way, or stops doing so.
-    pub fn corrupt_content(&self, corrupts: bool) {
-        self.corrupt_pieces(if corrupts { u64::MAX } else { 0 });
+    /// Turns corruption of all file content in transit on or off.
+    pub fn corrupt_content(&self, enabled: bool) {
+        self.corrupt_next_reads(if enabled { u64::MAX } else { 0 });
     }
 
-    /// Corrupts this many pieces of file content on their way, and no further ones.
-    pub fn corrupt_pieces(&self, count: u64) {
-        self.shared.corrupts.store(count, Ordering::Relaxed);
+    /// Corrupts only the next `count` reads of file content from the server.
+    pub fn corrupt_next_reads(&self, count: u64) {
+        self.shared.reads_to_corrupt.store(count, Ordering::Relaxed);
     }
 
-    /// Returns how many pieces of file content were corrupted so far.
-    pub fn corrupted(&self) -> u64 {
-        self.shared.corrupted.load(Ordering::Relaxed)
+    /// Returns how many reads of file content have been corrupted so far.
+    pub fn corrupted_reads(&self) -> u64 {
+        self.shared.corrupted_reads.load(Ordering::Relaxed)
     }
 
-    /// Cuts connections at requests to paths that end with `path`; `None` lets all requests through.
-    pub fn cut_requests_to(&self, path: Option<&'static str>) {
-        *self.shared.cut_path.lock() = path;
+    /// Drops any connection that requests a path ending in `path`; `None` lets all requests through.
+    pub fn drop_requests_to(&self, path: Option<&'static str>) {
+        *self.shared.dropped_path.lock() = path;
     }
 
-    /// Replaces the first text by the second one in both directions, unless it is split between two reads.
+    /// Replaces the first string with the second in both directions. Matches that span two reads are missed.
     pub fn edit(&self, edit: Option<[&'static str; 2]>) {
-        *self.shared.edit.lock() = edit;
+        *self.shared.replacement.lock() = edit;
     }
 
     /// Records the traffic from now on. Returns what was recorded since the last call.
@@ -146,78 +149,85 @@ impl Proxy {
 }
 
 impl Shared {
-    fn pause_at(&self, down: bool, limit: Option<u64>) {
-        // Locked until the end, because a connection that begins to wait in between would count as moving.
+    fn pause_at(&self, to_device: bool, limit: Option<u64>) {
+        // Hold the lock throughout. Otherwise a connection that blocks in between would not be reported as
+        // paused.
         let mut limits = self.limits.lock();
-        limits[usize::from(down)] = limit;
-        self.held.store(false, Ordering::SeqCst);
+        limits[usize::from(to_device)] = limit;
+        self.is_paused.store(false, Ordering::SeqCst);
         self.changed.notify_all();
     }
 
     fn forward(self: &Arc<Self>, device: TcpStream) {
-        // Locked until the connection is listed, because `redirect` would not cut it otherwise.
+        // Hold the lock until the connection is registered, or `redirect` could miss it.
         let target = self.target.lock();
-        let server = target.and_then(|target| TcpStream::connect_timeout(&target, CONNECTED_WITHIN).ok());
+        let server = target.and_then(|target| TcpStream::connect_timeout(&target, CONNECT_TIMEOUT).ok());
         let Some(server) = server else { return };
         let ends = [Arc::new(device), Arc::new(server)];
-        self.open.lock().extend(ends.clone());
+        self.streams.lock().extend(ends.clone());
         drop(target);
-        for down in [false, true] {
+        for to_device in [false, true] {
             let shared = self.clone();
             let [device, server] = ends.clone();
             std::thread::spawn(move || {
-                if down { shared.copy(&server, &device, down) } else { shared.copy(&device, &server, down) }
+                if to_device {
+                    shared.copy(&server, &device, to_device)
+                } else {
+                    shared.copy(&device, &server, to_device)
+                }
             });
         }
     }
 
-    fn copy(&self, from: &Arc<TcpStream>, to: &Arc<TcpStream>, down: bool) {
-        let mut buffer = vec![0; STEP];
+    fn copy(&self, from: &Arc<TcpStream>, to: &Arc<TcpStream>, to_device: bool) {
+        let mut buffer = vec![0; BUFFER_BYTES];
         while let Ok(len @ 1..) = (&**from).read(&mut buffer) {
-            if !down && contains(&buffer[..len], " HTTP/1.1") {
+            if !to_device && contains(&buffer[..len], " HTTP/1.1") {
                 self.requests.fetch_add(1, Ordering::Relaxed);
-                let cut = *self.cut_path.lock();
-                if cut.is_some_and(|path| contains(&buffer[..len], &format!("{path} HTTP/1.1"))) {
+                let dropped_path = *self.dropped_path.lock();
+                if dropped_path.is_some_and(|path| contains(&buffer[..len], &format!("{path} HTTP/1.1"))) {
                     break;
                 }
             }
-            let moved = if down { &self.moved } else { &self.sent };
+            let transferred = if to_device { &self.bytes_to_devices } else { &self.bytes_to_server };
             let mut limits = self.limits.lock();
-            while limits[usize::from(down)].is_some_and(|limit| moved.load(Ordering::Relaxed) >= limit) {
-                self.held.store(true, Ordering::SeqCst);
+            while limits[usize::from(to_device)]
+                .is_some_and(|limit| transferred.load(Ordering::Relaxed) >= limit)
+            {
+                self.is_paused.store(true, Ordering::SeqCst);
                 self.changed.wait(&mut limits);
             }
             drop(limits);
-            moved.fetch_add(len as u64, Ordering::Relaxed);
-            if down && len > LONG && self.corrupts_next() {
+            transferred.fetch_add(len as u64, Ordering::Relaxed);
+            if to_device && len > CONTENT_THRESHOLD_BYTES && self.should_corrupt() {
                 buffer[len / 2] ^= 1;
-                self.corrupted.fetch_add(1, Ordering::Relaxed);
+                self.corrupted_reads.fetch_add(1, Ordering::Relaxed);
             }
             if let Some(recorded) = self.recorded.lock().as_mut() {
                 recorded.extend_from_slice(&buffer[..len]);
             }
-            let edited = self.edit.lock().map(|edit| replaced(&buffer[..len], edit));
+            let edited = self.replacement.lock().map(|replacement| replace_all(&buffer[..len], replacement));
             if (&**to).write_all(edited.as_deref().unwrap_or(&buffer[..len])).is_err() {
                 break;
             }
         }
-        self.closed.fetch_add(u64::from(!down), Ordering::Relaxed);
+        self.closed_connections.fetch_add(u64::from(!to_device), Ordering::Relaxed);
         let _ = from.shutdown(Shutdown::Both);
         let _ = to.shutdown(Shutdown::Both);
-        // While one end is open here, the other side may wait for it to accept data that is never read.
-        self.open.lock().retain(|end| !Arc::ptr_eq(end, from) && !Arc::ptr_eq(end, to));
+        // Close both sockets. While one stays open, its peer may block sending data that is never read.
+        self.streams.lock().retain(|end| !Arc::ptr_eq(end, from) && !Arc::ptr_eq(end, to));
     }
 
-    /// Returns true if the next piece of file content has to be corrupted, and counts that.
-    fn corrupts_next(&self) -> bool {
-        let left = |left: u64| left.checked_sub(1);
-        self.corrupts.fetch_update(Ordering::Relaxed, Ordering::Relaxed, left).is_ok()
+    /// Returns true if the next read of file content should be corrupted, and decrements the remaining count.
+    fn should_corrupt(&self) -> bool {
+        let decrement = |decrement: u64| decrement.checked_sub(1);
+        self.reads_to_corrupt.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
     }
 }
 
-fn replaced(mut bytes: &[u8], [old, new]: [&str; 2]) -> Vec<u8> {
+fn replace_all(mut bytes: &[u8], [old, new]: [&str; 2]) -> Vec<u8> {
     let mut edited = Vec::new();
-    while let Some(at) = bytes.windows(old.len()).position(|part| part == old.as_bytes()) {
+    while let Some(at) = memmem::find(bytes, old.as_bytes()) {
         edited.extend_from_slice(&bytes[..at]);
         edited.extend_from_slice(new.as_bytes());
         bytes = &bytes[at + old.len()..];
@@ -227,5 +237,5 @@ fn replaced(mut bytes: &[u8], [old, new]: [&str; 2]) -> Vec<u8> {
 
 /// Returns true if `text` occurs in `bytes`.
 pub fn contains(bytes: &[u8], text: &str) -> bool {
-    bytes.windows(text.len()).any(|part| part == text.as_bytes())
+    memmem::find(bytes, text.as_bytes()).is_some()
 }

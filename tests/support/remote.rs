@@ -1,8 +1,8 @@
 //! A server, a device that mounts its drive, and a proxy between them.
 
 use super::proxy::Proxy;
-use super::server::{Place, Server};
-use super::{lacking, repeated, skip};
+use super::server::{Server, TestEnv};
+use super::{missing_requirement, retry_on_errno, skip};
 use larder_testkit::Random;
 use std::cell::RefCell;
 use std::fs;
@@ -14,67 +14,67 @@ use std::time::Duration;
 /// One mebibyte.
 pub const MIB: u64 = 1 << 20;
 /// Time limit for the longest tests, in seconds.
-const STORY_LIMIT_S: u64 = 900;
-/// Traffic counts as finished after this many pauses without a byte. In a single longer one, the whole
-/// machine may have paused.
-const PAUSES: usize = 5;
-/// Length of such a pause.
-const PAUSE: Duration = Duration::from_millis(100);
-/// Arguments for devices on which reads fail after waiting. Elsewhere, a busy machine may need the usual
-/// time.
-pub const IMPATIENT: [&str; 2] = ["--reader-deadline", "5"];
+const TEST_TIMEOUT_SECS: u64 = 900;
+/// Traffic counts as finished after this many consecutive idle intervals. A single longer interval could be
+/// fooled by a stall of the whole machine.
+const IDLE_INTERVALS: usize = 5;
+/// Length of one idle interval.
+const IDLE_INTERVAL: Duration = Duration::from_millis(100);
+/// Arguments that shorten the read deadline, for tests that expect reads to time out. Other tests keep the
+/// default, which a busy machine may need.
+pub const SHORT_READ_DEADLINE: [&str; 2] = ["--reader-deadline", "5"];
 
 /// A server, a device, and the proxy between them.
-pub struct World {
+pub struct RemoteWorld {
     /// The device.
-    pub device: Place,
-    /// The place of the server.
-    pub home: Place,
+    pub device: TestEnv,
+    /// The server's test environment.
+    pub server_env: TestEnv,
     server: Option<Server>,
     /// The proxy.
     pub proxy: Proxy,
     random: RefCell<Random>,
 }
 
-impl World {
+impl RemoteWorld {
     /// Starts a server, and logs a device in. Returns `None` if this machine cannot mount.
-    pub fn new() -> Option<World> {
-        Self::with(&[])
+    pub fn new() -> Option<RemoteWorld> {
+        Self::with_mount_args(&[])
     }
 
-    /// Does the same as [`World::new`], for tests in which reads cannot succeed: they fail after 5 s.
-    pub fn impatient() -> Option<World> {
-        Self::with(&IMPATIENT)
+    /// Like [`RemoteWorld::new`], but reads time out after 5 s. For tests in which reads cannot succeed.
+    pub fn with_short_read_deadline() -> Option<RemoteWorld> {
+        Self::with_mount_args(&SHORT_READ_DEADLINE)
     }
 
-    /// Does the same as [`World::new`], with further arguments for `larder mount`.
-    pub fn with(arguments: &[&str]) -> Option<World> {
-        Self::of(Place::new, arguments)
+    /// Like [`RemoteWorld::new`], with extra arguments for `larder mount`.
+    pub fn with_mount_args(arguments: &[&str]) -> Option<RemoteWorld> {
+        Self::start(TestEnv::new, arguments)
     }
 
-    /// Does the same as [`World::new`], with further arguments for the server.
-    pub fn with_server(arguments: &[&str]) -> Option<World> {
-        Self::of(|| Place::new().with(arguments), &[])
+    /// Like [`RemoteWorld::new`], with extra arguments for the server.
+    pub fn with_server_args(arguments: &[&str]) -> Option<RemoteWorld> {
+        Self::start(|| TestEnv::new().with_args(arguments), &[])
     }
 
-    /// Does the same, but the server mounts its drive, too, and runs in its own network namespace if that is
-    /// allowed.
-    pub fn in_own_network() -> Option<World> {
-        Self::of(|| Place::new().mounted(STORY_LIMIT_S).in_own_network(), &[])
+    /// Like `RemoteWorld::new`, but the server also mounts its drive, and runs in its own network namespace
+    /// if permitted.
+    pub fn in_own_network() -> Option<RemoteWorld> {
+        Self::start(|| TestEnv::new().with_mount(TEST_TIMEOUT_SECS).in_own_network(), &[])
     }
 
-    fn of(home: impl FnOnce() -> Place, arguments: &[&str]) -> Option<World> {
-        if let Some(why) = lacking(true, &[]) {
-            skip(&why);
+    fn start(server_env: impl FnOnce() -> TestEnv, arguments: &[&str]) -> Option<RemoteWorld> {
+        if let Some(reason) = missing_requirement(true, &[]) {
+            skip(&reason);
             return None;
         }
-        let home = home();
-        let server = home.start();
+        let server_env = server_env();
+        let server = server_env.start();
         let proxy = Proxy::start(server.address());
-        let device = Place::new().mounted(STORY_LIMIT_S).with(arguments);
+        let device = TestEnv::new().with_mount(TEST_TIMEOUT_SECS).with_args(arguments);
         device.log_in(proxy.address());
         let random = RefCell::new(Random::seeded());
-        Some(World { device, home, server: Some(server), proxy, random })
+        Some(RemoteWorld { device, server_env, server: Some(server), proxy, random })
     }
 
     /// Mounts the server's drive on the device.
@@ -82,10 +82,10 @@ impl World {
     pub fn mount(&self) -> Server {
         self.device
             .mount_home(self.proxy.address())
-            .unwrap_or_else(|why| panic!("{why}\n{}", self.device.log()))
+            .unwrap_or_else(|reason| panic!("{reason}\n{}", self.device.log()))
     }
 
-    /// Returns bytes that occur nowhere else.
+    /// Returns unique random bytes.
     pub fn random_bytes(&self, len: u64) -> Vec<u8> {
         self.random.borrow_mut().bytes(len as usize)
     }
@@ -102,35 +102,35 @@ impl World {
 
     /// Returns the server.
     pub fn server(&self) -> &Server {
-        self.server.as_ref().expect("the server runs")
+        self.server.as_ref().expect("the server is running")
     }
 
     /// Kills the server with SIGKILL, and starts it again.
-    pub fn server_dies(&mut self) {
+    pub fn crash_and_restart_server(&mut self) {
         self.proxy.redirect(None);
-        self.server.take().expect("the server runs").kill();
-        let server = self.home.start();
+        self.server.take().expect("the server is running").kill();
+        let server = self.server_env.start();
         self.proxy.redirect(Some(server.address()));
         self.server = Some(server);
     }
 
     /// Waits until traffic to the device has stopped, and returns the number of bytes so far.
-    pub fn settled(&self) -> u64 {
+    pub fn wait_until_idle(&self) -> u64 {
         let (_sender, never) = mpsc::channel::<()>();
-        let mut before = self.proxy.moved();
-        let mut pauses = 0;
-        while pauses < PAUSES {
-            let _ = never.recv_timeout(PAUSE);
-            let now = self.proxy.moved();
-            pauses = if now == before { pauses + 1 } else { 0 };
-            before = now;
+        let mut before = self.proxy.bytes_to_devices();
+        let mut idle_intervals = 0;
+        while idle_intervals < IDLE_INTERVALS {
+            let _ = never.recv_timeout(IDLE_INTERVAL);
+            let current = self.proxy.bytes_to_devices();
+            idle_intervals = if current == before { idle_intervals + 1 } else { 0 };
+            before = current;
         }
         before
     }
 
     /// Returns a path in the mount.
     pub fn file(&self, name: &str) -> PathBuf {
-        self.device.mount().join(name)
+        self.device.mount_point().join(name)
     }
 
     /// Reads a file through the mount.
@@ -138,27 +138,27 @@ impl World {
         fs::read(self.file(name))
     }
 
-    /// Does the same on an impatient device whose server answers. If the machine pauses, a read may reach its
-    /// deadline all the same, and is repeated.
+    /// Reads a file on a device that has a short read deadline and a reachable server. Retries on timeout,
+    /// because a stall of the machine can still make a read miss its deadline.
     #[track_caller]
-    pub fn read_at_last(&self, name: &str) -> Vec<u8> {
-        let read = repeated(&[libc::ETIMEDOUT], || self.read(name));
+    pub fn read_with_retry(&self, name: &str) -> Vec<u8> {
+        let read = retry_on_errno(&[libc::ETIMEDOUT], || self.read(name));
         read.unwrap_or_else(|e| panic!("{name}: {e}\n{}", self.device.log()))
     }
 
-    /// Stops both, and checks their logs.
-    pub fn end(mut self, device: Server) {
+    /// Stops the device and the server, and checks their logs for panics.
+    pub fn shut_down(mut self, device: Server) {
         device.stop();
-        self.server.take().expect("the server runs").stop();
+        self.server.take().expect("the server is running").stop();
         self.device.assert_no_panic();
-        self.home.assert_no_panic();
+        self.server_env.assert_no_panic();
     }
 }
 
 /// Returns the names in a folder, sorted.
 pub fn names(folder: &Path) -> Vec<String> {
-    let listed = fs::read_dir(folder).expect("the folder is listed");
-    let mut names: Vec<String> = listed
+    let entries = fs::read_dir(folder).expect("the folder is listed");
+    let mut names: Vec<String> = entries
         .map(|entry| entry.expect("the entry is readable").file_name().to_string_lossy().into_owned())
         .collect();
     names.sort_unstable();
@@ -166,6 +166,6 @@ pub fn names(folder: &Path) -> Vec<String> {
 }
 
 /// Returns the errno of a failure.
-pub fn errno<T>(outcome: io::Result<T>) -> Option<i32> {
-    outcome.err().and_then(|error| error.raw_os_error())
+pub fn errno<T>(result: io::Result<T>) -> Option<i32> {
+    result.err().and_then(|error| error.raw_os_error())
 }

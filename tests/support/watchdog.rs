@@ -1,8 +1,8 @@
 //! Limits how long a mount may live, so that a test cannot wedge the machine.
 //!
-//! A process that waits for a dead FUSE server cannot be killed, and every `df` joins it. So the watchdog
-//! aborts the connection in the kernel at the time limit, and detaches the mount at the end, whatever its
-//! state.
+//! A process that waits for a dead FUSE server cannot be killed, and every `df` hangs too. The watchdog
+//! therefore aborts the FUSE connection at the time limit, and always detaches the mount when the test
+//! finishes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,27 +16,31 @@ pub struct Watchdog {
     point: PathBuf,
     stop: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
-    barked: Arc<AtomicBool>,
+    fired: Arc<AtomicBool>,
 }
 
 impl Watchdog {
-    /// Watches what is mounted at `point`, now or later, for at most `limit_s` seconds.
-    pub fn start(point: &Path, limit_s: u64) -> Watchdog {
+    /// Watches whatever is mounted at `point`, now or later, and aborts it after `timeout_secs` seconds.
+    pub fn start(point: &Path, timeout_secs: u64) -> Watchdog {
         let (stop, stopped) = mpsc::channel();
-        let barked = Arc::new(AtomicBool::new(false));
-        let seen = barked.clone();
-        let place = point.to_path_buf();
+        let fired = Arc::new(AtomicBool::new(false));
+        let thread_fired = fired.clone();
+        let path = point.to_path_buf();
         let thread = std::thread::spawn(move || {
-            let mut wait = Duration::from_secs(limit_s);
-            // Repeated each second, because the test may mount again in the meantime.
+            let mut wait = Duration::from_secs(timeout_secs);
+            // After the time limit, abort again every second, because the test may mount again in the
+            // meantime.
             while stopped.recv_timeout(wait) == Err(RecvTimeoutError::Timeout) {
-                seen.store(true, Ordering::SeqCst);
-                eprintln!("watchdog: {} was mounted for {limit_s} s and is aborted", place.display());
-                abort(&place);
+                thread_fired.store(true, Ordering::SeqCst);
+                eprintln!(
+                    "watchdog: aborting {}, which has been mounted for {timeout_secs} s",
+                    path.display()
+                );
+                abort(&path);
                 wait = Duration::from_secs(1);
             }
         });
-        Watchdog { point: point.to_path_buf(), stop: Some(stop), thread: Some(thread), barked }
+        Watchdog { point: point.to_path_buf(), stop: Some(stop), thread: Some(thread), fired }
     }
 
     /// Returns the mount point.
@@ -51,14 +55,14 @@ impl Drop for Watchdog {
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
-        while let Some((minor, place)) = mounts_below(&self.point).pop() {
+        while let Some((minor, path)) = mounts_below(&self.point).pop() {
             abort_connection(minor);
-            detach(&place);
-            if mounts_below(&self.point).last() == Some(&(minor, place)) {
+            detach(&path);
+            if mounts_below(&self.point).last() == Some(&(minor, path)) {
                 break;
             }
         }
-        if self.barked.load(Ordering::SeqCst) && !std::thread::panicking() {
+        if self.fired.load(Ordering::SeqCst) && !std::thread::panicking() {
             panic!("the watchdog had to abort the mount at {}", self.point.display());
         }
     }
@@ -66,8 +70,8 @@ impl Drop for Watchdog {
 
 /// Removes the topmost mount at `point` without waiting for its server.
 pub fn detach(point: &Path) {
-    let programs: [(&str, &[&str]); 2] = [("umount", &["-l"]), ("fusermount3", &["-u", "-z", "-q"])];
-    for (program, arguments) in programs {
+    let commands: [(&str, &[&str]); 2] = [("umount", &["-l"]), ("fusermount3", &["-u", "-z", "-q"])];
+    for (program, arguments) in commands {
         let mut command = std::process::Command::new(program);
         if super::process::run(command.args(arguments).arg(point), 10).code() == 0 {
             return;
@@ -78,20 +82,20 @@ pub fn detach(point: &Path) {
 /// Returns true if something is mounted at `point`. It reads the mount table and never touches the mount,
 /// which may hang.
 pub fn is_mounted(point: &Path) -> bool {
-    mounts_below(point).iter().any(|(_, place)| place == point)
+    mounts_below(point).iter().any(|(_, path)| path == point)
 }
 
-/// Returns the mounts at and below `point`, the newest last, with their minor device numbers. A FUSE
-/// connection has the same number.
+/// Returns the mounts at and below `point`, the newest last, with their minor device numbers. For a FUSE
+/// mount, the minor number is also the number of its connection.
 fn mounts_below(point: &Path) -> Vec<(u32, PathBuf)> {
     let table = std::fs::read_to_string("/proc/self/mountinfo").expect("the mount table is read");
-    let mounted = |line: &str| {
+    let parse_line = |line: &str| {
         let fields: Vec<&str> = line.split(' ').collect();
-        let place = PathBuf::from(fields.get(4)?.replace("\\040", " "));
+        let path = PathBuf::from(fields.get(4)?.replace("\\040", " "));
         let minor = fields.get(2)?.split_once(':')?.1.parse().ok()?;
-        place.starts_with(point).then_some((minor, place))
+        path.starts_with(point).then_some((minor, path))
     };
-    table.lines().filter_map(mounted).collect()
+    table.lines().filter_map(parse_line).collect()
 }
 
 fn abort(point: &Path) {

@@ -8,11 +8,11 @@ use std::net::TcpStream;
 /// The headers of a request that opens a WebSocket.
 pub const HANDSHAKE: &str = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
                              Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
-/// The head of a text that fits into one frame.
+/// First byte of an unfragmented text frame.
 const TEXT: u8 = 0x81;
-/// The head of a ping, which the server sends to see whether its client is there.
+/// First byte of a ping frame, which the server sends to check that the client is alive.
 const PING: u8 = 0x89;
-/// An empty pong. Frames of clients have a mask, here of zeros.
+/// An empty pong frame. Client frames must be masked; this mask is all zeros.
 const PONG: [u8; 6] = [0x8a, 0x80, 0, 0, 0, 0];
 
 /// An open WebSocket.
@@ -25,36 +25,36 @@ impl WebSocket {
         Self::open_with(client, path, HANDSHAKE)
     }
 
-    /// Does the same with these header fields, which include [`HANDSHAKE`].
+    /// Opens the WebSocket with custom header fields, which must include [`HANDSHAKE`].
     #[track_caller]
-    pub fn open_with(client: &Client, path: &str, fields: &str) -> WebSocket {
-        let (stream, answer) = client.open(&format!("GET {path}"), fields);
-        assert!(answer.starts_with("HTTP/1.1 101 "), "{path}: {answer}");
+    pub fn open_with(client: &Client, path: &str, header_lines: &str) -> WebSocket {
+        let (stream, response) = client.open(&format!("GET {path}"), header_lines);
+        assert!(response.starts_with("HTTP/1.1 101 "), "{path}: {response}");
         WebSocket(stream)
     }
 
-    /// Sends a message below 64 KiB.
+    /// Sends a message, which must be shorter than 64 KiB.
     pub fn send(&mut self, message: &Value) {
         let text = message.to_string();
-        let length = u16::try_from(text.len()).expect("it is short").to_be_bytes();
+        let length = u16::try_from(text.len()).expect("the message is under 64 KiB").to_be_bytes();
         let length = if text.len() < 126 { vec![0x80 | length[1]] } else { [&[0xfe], &length[..]].concat() };
         let frame = [&[TEXT], &length[..], &[0; 4], text.as_bytes()].concat();
         self.0.get_mut().write_all(&frame).expect("the connection is open");
     }
 
-    /// Shows the server that the client is still there.
+    /// Sends a pong, to show the server that the client is alive.
     pub fn pong(&mut self) {
         self.0.get_mut().write_all(&PONG).expect("the connection is open");
     }
 
-    /// Waits for the next text, and returns it as JSON. Answers pings meanwhile.
+    /// Waits for the next text message and parses it as JSON. Responds to pings in the meantime.
     #[track_caller]
     pub fn message(&mut self) -> Value {
         loop {
-            let mut head = [0; 2];
-            self.0.read_exact(&mut head).expect("the frame is read");
-            let mut length = usize::from(head[1]);
-            assert!(length < 127, "not masked, and below 64 KiB: {head:?}");
+            let mut header = [0; 2];
+            self.0.read_exact(&mut header).expect("the frame is read");
+            let mut length = usize::from(header[1]);
+            assert!(length < 127, "expected an unmasked frame under 64 KiB: {header:?}");
             if length == 126 {
                 let mut bytes = [0; 2];
                 self.0.read_exact(&mut bytes).expect("the length is read");
@@ -62,11 +62,12 @@ impl WebSocket {
             }
             let mut body = vec![0; length];
             self.0.read_exact(&mut body).expect("the whole frame is read");
-            if head[0] == TEXT {
+            if header[0] == TEXT {
                 return serde_json::from_slice(&body).expect("the content is valid JSON");
             }
-            assert_eq!(head[0], PING, "only pings come between messages");
-            // If the server has closed the connection, what it sent before can still be read.
+            assert_eq!(header[0], PING, "only pings come between messages");
+            // Ignore write errors: if the server has closed the connection, its earlier messages can still be
+            // read.
             let _ = self.0.get_mut().write_all(&PONG);
         }
     }

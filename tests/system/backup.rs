@@ -1,48 +1,48 @@
-//! Tests a drive with a copy in a bucket: `restore` after the loss of its machine, `faults` of settings, of
-//! the bucket and of the disk, and `large` a drive that does not fit on its disk.
+//! Tests backups to a bucket. `restore` covers losing the machine, `faults` covers bad settings and bucket or
+//! disk failures, and `large` covers a drive that does not fit on its disk.
 
 mod faults;
 mod large;
 mod restore;
 
 use crate::support::http::Client;
-use crate::support::server::Place;
+use crate::support::server::TestEnv;
 use larder_testkit::bucket::Bucket;
 use larder_testkit::objects::MemoryObjects;
 use serde_json::Value;
 use std::net::Ipv4Addr;
 
 /// Time limit of a command, in seconds.
-const LIMIT_S: u64 = 180;
-/// The key of the copies of these tests.
+const TIMEOUT_SECS: u64 = 180;
+/// The backup encryption key used by these tests.
 const KEY: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
 
-/// Returns a place that has the credentials of buckets.
-fn with_credentials() -> Place {
-    Bucket::ENV.into_iter().fold(Place::new(), |place, (name, value)| place.with_variable(name, value))
+/// Returns a test environment with bucket credentials.
+fn env_with_credentials() -> TestEnv {
+    Bucket::ENV.into_iter().fold(TestEnv::new(), |env, (name, value)| env.with_env_var(name, value))
 }
 
-/// Returns a place that also has the key, and whose servers get these arguments.
-pub fn place(arguments: &[&str]) -> Place {
-    with_credentials().with_variable("LARDER_COPY_KEY", KEY).with(arguments)
+/// Returns a test environment with bucket credentials and the backup key, whose servers get `arguments`.
+pub fn backup_env(arguments: &[&str]) -> TestEnv {
+    env_with_credentials().with_env_var("LARDER_BACKUP_KEY", KEY).with_args(arguments)
 }
 
-/// Starts a bucket whose objects a test can see and damage.
+/// Starts an in-memory bucket whose objects the test can inspect and corrupt.
 pub fn bucket_in_memory() -> (Bucket, MemoryObjects) {
     let objects = MemoryObjects::new();
     (Bucket::in_memory(Ipv4Addr::LOCALHOST.into(), objects.clone()), objects)
 }
 
-/// Runs `larder copy WORD`, which must succeed.
+/// Runs `larder backup` with `subcommand`, which must succeed, and returns its JSON output.
 #[track_caller]
-fn copy(place: &Place, word: &str) -> Value {
-    place.json(&["copy", word], LIMIT_S)
+fn backup(env: &TestEnv, subcommand: &str) -> Value {
+    env.json(&["backup", subcommand], TIMEOUT_SECS)
 }
 
-/// Returns the state of the copy, whether or not all is well.
+/// Returns the backup status, even if the backup is unhealthy.
 #[track_caller]
-fn state(place: &Place) -> Value {
-    place.json(&["status"], LIMIT_S)["copy"].clone()
+fn backup_status(env: &TestEnv) -> Value {
+    env.json(&["status"], TIMEOUT_SECS)["backup"].clone()
 }
 
 #[track_caller]

@@ -1,9 +1,9 @@
 //! The system tests, which use the `larder` binary as users, clients and attackers do. `tests/run` runs them.
 
+mod backup;
 mod cli;
 mod cluster;
 mod config;
-mod copy;
 #[path = "../support/mod.rs"]
 mod support;
 mod sync;
@@ -36,10 +36,9 @@ mod people {
     mod all_projects;
     mod authors;
     mod crash;
-    mod doors;
     mod first_hour;
+    mod frontends;
     mod invites;
-    mod main_job;
     mod openid;
     mod owner;
     mod revoked;
@@ -47,31 +46,32 @@ mod people {
     mod sending;
     mod sessions;
     pub mod team;
+    mod team_workflow;
     mod tokens;
     mod watchers;
 }
 mod mounts {
-    mod below;
+    mod frozen_server;
     mod fsx;
     mod id_mapped;
-    mod neighbours;
+    mod mount_points;
+    mod other_users;
     mod overlay;
     mod pjdfstest;
-    mod places;
     mod posix;
     mod privileges;
     mod real_tree;
     mod semantics;
     mod tree;
-    mod wedge;
+    mod underlying_folder;
 }
 mod devices {
     mod bandwidth;
     mod cache_size;
     mod clock_jumps;
-    mod deaths;
     mod faults;
     mod fetching;
+    mod file_status;
     mod focused;
     mod healing;
     mod indexers;
@@ -81,9 +81,9 @@ mod devices {
     mod peers;
     mod pinning;
     mod pushing;
+    mod random_kills;
     mod rules;
     mod schedules;
-    mod seen;
     mod times;
     mod torture;
 }
@@ -91,5 +91,5 @@ mod workers {
     pub mod dav;
     pub mod folder;
     pub mod mount;
-    pub mod others;
+    pub mod other_users;
 }

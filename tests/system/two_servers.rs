@@ -1,11 +1,11 @@
-//! Two servers take turns with a drive, with a real PostgreSQL and a bucket. `cluster` does the same under
-//! load, and with a network between them.
+//! Tests failover between two servers, with a real PostgreSQL and a bucket. `cluster` tests failover under
+//! load, and with a network between the servers.
 
 use crate::support::http::{Client, JSON};
 use crate::support::process::{self, signal};
-use crate::support::server::{LineProcess, PASSWORD, Place};
+use crate::support::server::{LineProcess, PASSWORD, TestEnv};
 use crate::support::websocket::HANDSHAKE;
-use crate::support::{free_port, skip, soon};
+use crate::support::{eventually, free_port, skip};
 use larder_testkit::Random;
 use larder_testkit::bucket::Bucket;
 use larder_testkit::objects::MemoryObjects;
@@ -19,30 +19,30 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Time limit of a command, and of a change of the owner, in seconds.
-const LIMIT_S: u64 = 120;
+/// Time limit for a command and for a failover, in seconds.
+const TIMEOUT_SECS: u64 = 120;
 const LOCK: &[u8] =
     b"<lockinfo xmlns='DAV:'><lockscope><exclusive/></lockscope><locktype><write/></locktype>\
                       </lockinfo>";
 const FINGERPRINT: &[u8] =
     b"<propfind xmlns='DAV:'><prop><data-fingerprint xmlns='http://owncloud.org/ns'/></prop></propfind>";
 
-struct Engines {
+struct Backends {
     database: Postgres,
     bucket: Bucket,
 }
 
-/// A data directory and a port.
+/// A simulated machine: a data directory and a port.
 struct Machine {
-    place: Place,
+    env: TestEnv,
     address: SocketAddr,
     arguments: Vec<String>,
 }
 
-impl Engines {
+impl Backends {
     fn start() -> Option<Self> {
         let Some(database) = Postgres::start() else {
-            skip("there is no PostgreSQL server");
+            skip("PostgreSQL is not installed");
             return None;
         };
         Some(Self { database, bucket: Bucket::in_memory(Ipv4Addr::LOCALHOST.into(), MemoryObjects::new()) })
@@ -53,41 +53,43 @@ impl Engines {
     }
 
     fn machine_with(&self, prefix: &str, key_digits: &str) -> Machine {
-        let place = Bucket::ENV.iter().fold(Place::new(), |place, set| place.with_variable(set.0, set.1));
-        let key = OpenOptions::new().create_new(true).write(true).mode(0o600).open(place.path("key"));
+        let env =
+            Bucket::ENV.iter().fold(TestEnv::new(), |env, variable| env.with_env_var(variable.0, variable.1));
+        let key = OpenOptions::new().create_new(true).write(true).mode(0o600).open(env.path("key"));
         key.and_then(|mut key| key.write_all(key_digits.repeat(32).as_bytes())).expect("the key is written");
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let url = self.database.url().replace('@', ":hidden@");
-        let copy = self.bucket.url(prefix);
-        let key = place.path("key").display().to_string();
-        let line = format!("--json up --listen {address} --copy {copy} --copy-key {key} --drive {url}");
-        Machine { place, address, arguments: line.split(' ').map(str::to_owned).collect() }
+        let backup_url = self.bucket.url(prefix);
+        let key = env.path("key").display().to_string();
+        let line =
+            format!("--json up --listen {address} --backup {backup_url} --backup-key {key} --cluster {url}");
+        Machine { env, address, arguments: line.split(' ').map(str::to_owned).collect() }
     }
 }
 
 impl Machine {
     fn command(&self) -> Command {
-        self.place.command(&self.arguments.iter().map(String::as_str).collect::<Vec<_>>())
+        self.env.command(&self.arguments.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
     /// Starts a server, which begins as a standby. Its log goes to the output of the test.
-    fn stand_by(&self, more: &[&str]) -> LineProcess {
-        let server = LineProcess::start(self.command().args(more));
-        next(&server, "standby");
+    fn start_standby(&self, extra_args: &[&str]) -> LineProcess {
+        let server = LineProcess::start(self.command().args(extra_args));
+        expect_state(&server, "standby");
         server
     }
 
-    fn own(&self) -> LineProcess {
-        let server = self.stand_by(&[]);
-        next(&server, "ready");
+    fn start_primary(&self) -> LineProcess {
+        let server = self.start_standby(&[]);
+        expect_state(&server, "ready");
         server
     }
 
-    /// Waits until `larder status` says `state`.
+    /// Waits until `larder status` reports `state`.
     #[track_caller]
     fn await_state(&self, state: &str) {
-        let status = || self.place.run(&["status"], LIMIT_S);
-        assert!(soon(|| status().stderr.contains(state)), "{}", status());
+        let status = || self.env.run(&["status"], TIMEOUT_SECS);
+        assert!(eventually(|| status().stderr.contains(state)), "{}", status());
     }
 
     fn client(&self) -> Client {
@@ -105,47 +107,48 @@ impl Machine {
     }
 
     fn health(&self) -> Option<u16> {
-        Client::anonymous(self.address).send("GET", "/healthz", &[], b"").ok().map(|answer| answer.status)
+        Client::anonymous(self.address).send("GET", "/healthz", &[], b"").ok().map(|response| response.status)
     }
 }
 
-/// Reads the next line of a server, which must say that it is in this state.
+/// Reads the next output line of a server, which must report `state`.
 #[track_caller]
-fn next(server: &LineProcess, state: &str) -> Value {
-    let line: Value = serde_json::from_str(&server.line(LIMIT_S)).expect("the line is JSON");
+fn expect_state(server: &LineProcess, state: &str) -> Value {
+    let line: Value = serde_json::from_str(&server.line(TIMEOUT_SECS)).expect("the line is JSON");
     assert_eq!(line[state], true, "{line}");
     line
 }
 
-/// Ends or stops `owner` with a signal, and waits until `standby` serves.
-fn replace(owner: &LineProcess, number: i32, standby: &LineProcess) -> Value {
+/// Terminates or pauses the primary with a signal, and waits until `standby` is serving.
+fn fail_over(primary: &LineProcess, signal_number: i32, standby: &LineProcess) -> Value {
     let started = Instant::now();
-    signal(owner.id(), number);
-    let ready = next(standby, "ready");
-    println!("served again {:?} after signal {number}", started.elapsed());
+    signal(primary.id(), signal_number);
+    let ready = expect_state(standby, "ready");
+    println!("served again {:?} after signal {signal_number}", started.elapsed());
     ready
 }
 
 fn stop(server: LineProcess) {
     signal(server.id(), libc::SIGTERM);
-    assert!(server.ended().success());
+    assert!(server.exit_status().success());
 }
 
 #[test]
-fn locks_uploads_sessions_and_cursors_outlive_a_killed_owner() {
-    let Some(engines) = Engines::start() else { return };
-    let [first, second] = [0; 2].map(|_| engines.machine());
-    let owner = first.own();
-    let standby = second.stand_by(&[]);
-    second.await_state("standby; the owner is");
+fn failover_keeps_locks_uploads_sessions_and_cursors() {
+    let Some(backends) = Backends::start() else { return };
+    let [first, second] = [0; 2].map(|_| backends.machine());
+    let primary = first.start_primary();
+    let standby = second.start_standby(&[]);
+    second.await_state("standby; the primary is");
     assert!(TcpStream::connect(second.address).is_err(), "a standby has no open port");
     let mut client = first.client();
     let content = Random::seeded().bytes(2 << 20);
     first.put("large", &content);
     let locked = client.ok("LOCK", "/dav/home/large", &[("Timeout", "Second-3600")], LOCK);
     let lock = format!("({})", locked.header("lock-token").expect("there is a token"));
-    let new = json!({ "project": "home", "file_name": "up", "total_size": 2 << 20, "chunk_size": 1 << 20 });
-    let upload = client.ok("POST", "/api/sync/upload/start", &[JSON], new.to_string().as_bytes()).json();
+    let request =
+        json!({ "project": "home", "file_name": "up", "total_size": 2 << 20, "chunk_size": 1 << 20 });
+    let upload = client.ok("POST", "/api/sync/upload/start", &[JSON], request.to_string().as_bytes()).json();
     let send_chunk = |client: &mut Client, number: usize| {
         let call = format!("/api/sync/upload/{}/chunk/{number}", upload["upload_id"].as_str().unwrap_or(""));
         client.ok(
@@ -156,79 +159,80 @@ fn locks_uploads_sessions_and_cursors_outlive_a_killed_owner() {
         )
     };
     send_chunk(&mut client, 0);
-    let log_in = json!({ "user": "admin", "password": PASSWORD }).to_string();
-    let session = Client::anonymous(first.address).ok("POST", "/api/auth/login", &[JSON], log_in.as_bytes());
+    let login = json!({ "user": "admin", "password": PASSWORD }).to_string();
+    let session = Client::anonymous(first.address).ok("POST", "/api/auth/login", &[JSON], login.as_bytes());
     let cookie =
         session.header("set-cookie").and_then(|set| set.split(';').next()).expect("there is a cookie");
     let fingerprint = |client: &mut Client| {
         client.ok("PROPFIND", "/remote.php/dav/files/admin/home/", &[("Depth", "0")], FINGERPRINT).text()
     };
     let before = fingerprint(&mut client);
-    first.place.run(&["project", "add", "photos"], LIMIT_S).ok();
+    first.env.run(&["project", "add", "photos"], TIMEOUT_SECS).ok();
     let device = client.ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#).json();
     let mut device = Client::bearer(first.address, device["token"].as_str().expect("there is a token"));
     let cursor = device.ok("GET", "/api/v1/projects/home", &[], b"").json()["cursor"].take();
     first.put("last", b"acknowledged");
 
-    replace(&owner, libc::SIGKILL, &standby);
+    fail_over(&primary, libc::SIGKILL, &standby);
     let mut client = second.client();
     assert!(second.get("large") == content && second.get("last") == b"acknowledged");
-    assert_eq!(client.send("PUT", "/dav/home/large", &[], b"").expect("it answers").status, 423);
+    assert_eq!(client.send("PUT", "/dav/home/large", &[], b"").expect("the server responds").status, 423);
     client.ok("PUT", "/dav/home/large", &[("If", &lock)], b"by the holder of the lock");
     send_chunk(&mut client, 1);
     assert!(second.get("up") == content);
     Client::anonymous(second.address).ok("GET", "/api/me", &[("Cookie", cookie)], b"");
-    assert_eq!(fingerprint(&mut client), before, "clients of Nextcloud would assume a restore");
+    assert_eq!(fingerprint(&mut client), before, "Nextcloud clients would assume a restore");
     client.ok("PUT", "/dav/photos/first", &[], b"");
     let changes = format!("/api/v1/projects/home/changes?after={}", cursor.as_str().unwrap_or(""));
-    assert!(device.moved(second.address).ok("GET", &changes, &[], b"").text().contains("\"last\""));
-    assert!(client.metric("larder_tail_rows_total") > 0 && client.metric("larder_owner_generation") > 1);
+    assert!(device.with_address(second.address).ok("GET", &changes, &[], b"").text().contains("\"last\""));
+    assert!(client.metric("larder_tail_rows_total") > 0 && client.metric("larder_primary_epoch") > 1);
     stop(standby);
 }
 
 #[test]
 fn a_stopped_server_hands_over_despite_open_connections() {
-    let Some(engines) = Engines::start() else { return };
-    let machines = [0; 2].map(|_| engines.machine());
-    let mut owner = machines[0].own();
+    let Some(backends) = Backends::start() else { return };
+    let machines = [0; 2].map(|_| backends.machine());
+    let mut primary = machines[0].start_primary();
     for round in 0..3 {
         let [from, to] = [round % 2, (round + 1) % 2].map(|index| &machines[index]);
-        let standby = to.stand_by(&[]);
-        to.await_state("standby; the owner is");
+        let standby = to.start_standby(&[]);
+        to.await_state("standby; the primary is");
         from.put(&format!("{round}"), b"kept");
         let _socket = from.client().open("GET /api/projects/home/ws", HANDSHAKE);
         let _upload =
             from.client().open("PUT /dav/home/slow", "Expect: 100-continue\r\nContent-Length: 9\r\n");
-        replace(&owner, libc::SIGTERM, &standby);
-        assert!(owner.ended().success());
+        fail_over(&primary, libc::SIGTERM, &standby);
+        assert!(primary.exit_status().success());
         (0..=round).for_each(|earlier| assert_eq!(to.get(&format!("{earlier}")), b"kept"));
-        owner = standby;
+        primary = standby;
     }
-    stop(owner);
+    stop(primary);
 }
 
 #[test]
-fn the_next_owner_has_the_certificate_of_the_first() {
-    let Some(engines) = Engines::start() else { return };
-    let [first, second] = [0; 2].map(|_| engines.machine());
-    let owner = first.stand_by(&["--tls-self-signed"]);
-    let fingerprint = next(&owner, "ready")["fingerprint"].take();
-    drop(owner);
-    // Nothing was handed over, but the test does not wait for the lease.
-    engines.database.sql("UPDATE larder_drives SET token = ''");
-    let owner = second.stand_by(&["--tls-self-signed"]);
-    assert!(fingerprint.is_string() && next(&owner, "ready")["fingerprint"] == fingerprint);
+fn new_primary_keeps_the_certificate() {
+    let Some(backends) = Backends::start() else { return };
+    let [first, second] = [0; 2].map(|_| backends.machine());
+    let primary = first.start_standby(&["--tls-self-signed"]);
+    let fingerprint = expect_state(&primary, "ready")["fingerprint"].take();
+    drop(primary);
+    // The primary was killed without a handover. Clear its token, so that the test need not wait for the
+    // lease to expire.
+    backends.database.sql("UPDATE larder_drives SET token = ''");
+    let primary = second.start_standby(&["--tls-self-signed"]);
+    assert!(fingerprint.is_string() && expect_state(&primary, "ready")["fingerprint"] == fingerprint);
 }
 
 #[test]
-fn a_paused_owner_shows_nothing_old_and_stands_by_again() {
-    let Some(engines) = Engines::start() else { return };
-    let [first, second] = [0; 2].map(|_| engines.machine());
-    let owner = first.own();
-    let standby = second.stand_by(&[]);
+fn paused_primary_serves_nothing_stale_and_becomes_a_standby() {
+    let Some(backends) = Backends::start() else { return };
+    let [first, second] = [0; 2].map(|_| backends.machine());
+    let primary = first.start_primary();
+    let standby = second.start_standby(&[]);
     let mut clients = [0; 2].map(|_| first.client());
     clients.iter_mut().for_each(|client| drop(client.ok("PUT", "/dav/home/file", &[], b"old")));
-    replace(&owner, libc::SIGSTOP, &standby);
+    fail_over(&primary, libc::SIGSTOP, &standby);
     second.put("file", b"new");
     let waiting = [("GET", ""), ("PUT", "late")].map(|(method, body)| {
         let mut stream = TcpStream::connect(first.address).expect("the kernel accepts it");
@@ -239,78 +243,79 @@ fn a_paused_owner_shows_nothing_old_and_stands_by_again() {
         stream.write_all(request.as_bytes()).expect("the request is sent");
         stream
     });
-    signal(owner.id(), libc::SIGCONT);
-    next(&owner, "standby");
+    signal(primary.id(), libc::SIGCONT);
+    expect_state(&primary, "standby");
     for mut stream in waiting {
-        let mut answer = String::new();
+        let mut response = String::new();
         // The connection may be reset.
-        let _ = stream.read_to_string(&mut answer);
-        assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 503 "), "{answer}");
+        let _ = stream.read_to_string(&mut response);
+        assert!(response.is_empty() || response.starts_with("HTTP/1.1 503 "), "{response}");
     }
     assert_eq!(first.health(), None);
-    replace(&standby, libc::SIGTERM, &owner);
+    fail_over(&standby, libc::SIGTERM, &primary);
     assert_eq!(first.get("file"), b"new");
-    stop(owner);
+    stop(primary);
 }
 
 #[test]
-fn an_owner_is_silent_without_its_database_and_then_goes_on() {
-    let Some(mut engines) = Engines::start() else { return };
-    let machine = engines.machine();
-    let owner = machine.own();
+fn primary_is_unavailable_without_its_database_and_recovers() {
+    let Some(mut backends) = Backends::start() else { return };
+    let machine = backends.machine();
+    let primary = machine.start_primary();
     machine.put("file", b"stored");
     let (mut socket, _) = machine.client().open("GET /api/projects/home/ws", HANDSHAKE);
-    engines.database.kill();
+    backends.database.kill();
     std::thread::scope(|scope| {
         let writing = scope.spawn(|| machine.client().send("PUT", "/dav/home/file", &[], b"unstored"));
-        assert!(soon(|| {
-            let answer = machine.client().send("GET", "/dav/home/file", &[], b"").expect("it answers");
-            assert!(answer.text() == "stored" || answer.status == 503, "{}", answer.text());
-            answer.status == 503 && answer.header("retry-after").is_some()
+        assert!(eventually(|| {
+            let response =
+                machine.client().send("GET", "/dav/home/file", &[], b"").expect("the server responds");
+            assert!(response.text() == "stored" || response.status == 503, "{}", response.text());
+            response.status == 503 && response.header("retry-after").is_some()
         }));
         assert_eq!(machine.health(), Some(503));
-        assert_ne!(machine.place.run(&["user", "list"], LIMIT_S).code(), 0);
+        assert_ne!(machine.env.run(&["user", "list"], TIMEOUT_SECS).code(), 0);
         let mut events = Vec::new();
-        socket.read_to_end(&mut events).expect("the socket ends with the lease");
+        socket.read_to_end(&mut events).expect("the socket closes when the lease expires");
         assert!(!String::from_utf8_lossy(&events).contains("\"file\""));
-        assert_eq!(writing.join().expect("no panic").expect("it answers").status, 503);
+        assert_eq!(writing.join().expect("no panic").expect("the server responds").status, 503);
     });
-    engines.database.restart();
-    assert!(soon(|| machine.health() == Some(200)));
+    backends.database.restart();
+    assert!(eventually(|| machine.health() == Some(200)));
     machine.put("file", b"later");
-    assert_eq!(machine.client().metric("larder_owner_generation"), 1);
-    // The same machine does not wait for its own lease.
-    drop(owner);
-    let owner = machine.own();
+    assert_eq!(machine.client().metric("larder_primary_epoch"), 1);
+    // A primary that restarts on the same machine does not wait for its own lease to expire.
+    drop(primary);
+    let primary = machine.start_primary();
     assert_eq!(machine.get("file"), b"later");
-    stop(owner);
+    stop(primary);
 }
 
 #[test]
-fn an_owner_whose_database_was_set_back_begins_again() {
-    let Some(engines) = Engines::start() else { return };
-    let machine = engines.machine();
-    let owner = machine.own();
-    let stop_before = engines.database.sql("SELECT stop FROM larder_drives");
+fn primary_restarts_after_a_database_rollback() {
+    let Some(backends) = Backends::start() else { return };
+    let machine = backends.machine();
+    let primary = machine.start_primary();
+    let stop_before = backends.database.sql("SELECT stop FROM larder_drives");
     machine.put("file", b"only on this disk");
-    engines.database.sql(&format!(
+    backends.database.sql(&format!(
         "UPDATE larder_drives SET stop = {stop_before}; DELETE FROM larder_tail WHERE stop > {stop_before}"
     ));
-    next(&owner, "standby");
-    next(&owner, "ready");
+    expect_state(&primary, "standby");
+    expect_state(&primary, "ready");
     assert_eq!(machine.get("file"), b"only on this disk");
-    stop(owner);
+    stop(primary);
 }
 
 #[test]
 fn a_standby_waits_for_its_database_and_its_bucket() {
-    let Some(mut engines) = Engines::start() else { return };
-    let machine = engines.machine();
-    engines.database.kill();
-    let systemd = UnixDatagram::bind(machine.place.path("notify")).expect("the socket is created");
-    systemd.set_read_timeout(Some(Duration::from_secs(LIMIT_S))).expect("the limit is set");
+    let Some(mut backends) = Backends::start() else { return };
+    let machine = backends.machine();
+    backends.database.kill();
+    let systemd = UnixDatagram::bind(machine.env.path("notify")).expect("the socket is created");
+    systemd.set_read_timeout(Some(Duration::from_secs(TIMEOUT_SECS))).expect("the limit is set");
     let mut command = machine.command();
-    command.env("NOTIFY_SOCKET", machine.place.path("notify")).env("WATCHDOG_USEC", "200000");
+    command.env("NOTIFY_SOCKET", machine.env.path("notify")).env("WATCHDOG_USEC", "200000");
     let waiting = LineProcess::start(&mut command);
     let mut expected = vec!["READY=1", "STATUS=standby, blocked", "WATCHDOG=1"];
     while !expected.is_empty() {
@@ -320,63 +325,65 @@ fn a_standby_waits_for_its_database_and_its_bucket() {
     }
     drop(systemd);
     machine.await_state("standby, blocked: postgres://");
-    let found = machine.place.run(&["doctor"], LIMIT_S).stdout;
-    assert!(found.contains("standby, blocked") && !found.contains("hidden"), "{found}");
+    let output = machine.env.run(&["doctor"], TIMEOUT_SECS).stdout;
+    assert!(output.contains("standby, blocked") && !output.contains("hidden"), "{output}");
     stop(waiting);
-    engines.bucket.kill();
-    engines.database.restart();
-    let server = machine.stand_by(&[]);
+    backends.bucket.kill();
+    backends.database.restart();
+    let server = machine.start_standby(&[]);
     machine.await_state("standby, blocked: s3://");
-    engines.bucket.restart();
-    next(&server, "ready");
+    backends.bucket.restart();
+    expect_state(&server, "ready");
     stop(server);
 }
 
 #[test]
-fn what_would_bypass_the_owner_is_refused() {
-    let Some(engines) = Engines::start() else { return };
-    let machine = engines.machine();
-    let owner = machine.own();
+fn commands_that_would_bypass_the_primary_are_rejected() {
+    let Some(backends) = Backends::start() else { return };
+    let machine = backends.machine();
+    let primary = machine.start_primary();
     machine.put("file", b"kept");
-    for stranger in [engines.machine_with("other", "ab"), engines.machine_with("drive", "cd")] {
-        let refused = process::run(&mut stranger.command(), LIMIT_S);
-        assert!(refused.code() > 0 && !refused.stderr.contains("hidden"), "{refused}");
+    for mismatched in [backends.machine_with("other", "ab"), backends.machine_with("drive", "cd")] {
+        let rejected = process::run(&mut mismatched.command(), TIMEOUT_SECS);
+        assert!(rejected.code() > 0 && !rejected.stderr.contains("hidden"), "{rejected}");
     }
-    assert_eq!(engines.database.sql("SELECT generation FROM larder_drives"), "1");
-    stop(owner);
-    let point = machine.place.path("home").display().to_string();
-    assert!(process::run(machine.command().arg(&point), LIMIT_S).stderr.contains("`larder mount ADDRESS`"));
+    assert_eq!(backends.database.sql("SELECT generation FROM larder_drives"), "1");
+    stop(primary);
+    let point = machine.env.path("home").display().to_string();
+    assert!(
+        process::run(machine.command().arg(&point), TIMEOUT_SECS).stderr.contains("`larder mount ADDRESS`")
+    );
     for arguments in [&["user", "list"][..], &["up", "--no-mount"]] {
-        let refused = machine.place.run(arguments, LIMIT_S);
-        assert!(refused.stderr.contains("one of several servers"), "{refused}");
+        let rejected = machine.env.run(arguments, TIMEOUT_SECS);
+        assert!(rejected.stderr.contains("belongs to a server in a cluster"), "{rejected}");
     }
-    // The way back, as the guide describes it.
-    fs::remove_file(machine.place.data().join("seat")).expect("the file is removed");
-    let alone = LineProcess::start(&mut machine.place.command(&[
+    // Go back to a single server, as the guide describes.
+    fs::remove_file(machine.env.data_dir().join("seat")).expect("the file is removed");
+    let single_server = LineProcess::start(&mut machine.env.command(&[
         "--json",
         "up",
         "--no-mount",
         "--listen",
         &machine.address.to_string(),
     ]));
-    next(&alone, "ready");
+    expect_state(&single_server, "ready");
     assert_eq!(machine.get("file"), b"kept");
-    stop(alone);
+    stop(single_server);
 }
 
 #[test]
-fn a_drive_gets_a_second_server_and_outlives_its_database() {
-    let Some(engines) = Engines::start() else { return };
-    let [first, second] = [0; 2].map(|_| engines.machine());
-    let alone = first.place.start();
-    alone.client().ok("PUT", "/dav/home/early", &[], b"before the copy");
-    alone.stop();
-    let owner = first.own();
+fn drive_gains_a_second_server_and_survives_losing_its_database() {
+    let Some(backends) = Backends::start() else { return };
+    let [first, second] = [0; 2].map(|_| backends.machine());
+    let single_server = first.env.start();
+    single_server.client().ok("PUT", "/dav/home/early", &[], b"before the copy");
+    single_server.stop();
+    let primary = first.start_primary();
     first.put("later", b"with the database");
-    first.place.run(&["copy", "send"], LIMIT_S).ok();
-    drop(owner);
-    engines.database.sql("DROP TABLE larder_tail, larder_drives, larder_schema");
-    let owner = second.own();
+    first.env.run(&["backup", "run"], TIMEOUT_SECS).ok();
+    drop(primary);
+    backends.database.sql("DROP TABLE larder_tail, larder_drives, larder_schema");
+    let primary = second.start_primary();
     assert!(second.get("early") == b"before the copy" && second.get("later") == b"with the database");
-    stop(owner);
+    stop(primary);
 }

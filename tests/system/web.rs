@@ -1,16 +1,17 @@
-//! Uses the web app in Chromium. The flows are in `crates/larder-web/ui/tests/`, one file for each subject;
-//! each starts a server of its own.
+//! Tests the web app in Chromium. The flows are in `web/tests/`, one file per subject, and each file starts
+//! its own server.
 
 use crate::support::server::binary;
-use crate::support::{lacking, process, skip};
+use crate::support::{missing_requirement, process, skip};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The longest time for the flows of a subject, in seconds.
-const LIMIT_S: u64 = 480;
-/// Runs a command in a new network namespace. Chromium ends all its requests when an interface comes or goes,
-/// and other tests add some. Without any but the loopback one, it would take itself for offline.
-const OWN_NETWORK: &str = r#"
+/// Time limit for the flows of one subject, in seconds.
+const TIMEOUT_SECS: u64 = 480;
+/// Runs a command in a new network namespace, because Chromium aborts all its requests when an interface
+/// appears or disappears, and other tests add interfaces. The veth pair is needed because Chromium considers
+/// itself offline with only a loopback interface.
+const NETWORK_SETUP_SCRIPT: &str = r#"
 ip link set lo up
 ip link add near type veth peer name far
 for end in near far; do
@@ -21,31 +22,31 @@ ip address add 192.0.2.1/24 dev near
 exec "$@"
 "#;
 
-fn ui() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/larder-web/ui")
+fn web_dir() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("web")
 }
 
-/// Returns a command for `program` in a network of its own, if this user can make one.
+/// Returns a command that runs `program` in its own network namespace, if this user may create one.
 fn in_own_network(program: &str) -> Option<Command> {
     let command = |program: &str| {
         let mut command = Command::new("unshare");
-        command.args(["--net", "sh", "-ec", OWN_NETWORK, "sh", program]);
+        command.args(["--net", "sh", "-ec", NETWORK_SETUP_SCRIPT, "sh", program]);
         command
     };
-    command("true").output().is_ok_and(|tried| tried.status.success()).then(|| command(program))
+    command("true").output().is_ok_and(|output| output.status.success()).then(|| command(program))
 }
 
 /// Runs the flows of a subject.
 fn check(subject: &str) {
-    let is_installed = ui().join("node_modules/playwright-core").is_dir();
+    let is_installed = web_dir().join("node_modules/playwright-core").is_dir();
     let missing =
         (!is_installed).then(|| "the packages of the web app are not installed: run tests/run".into());
-    if let Some(why) = lacking(false, &["node", "chromium"]).or(missing) {
-        return skip(&why);
+    if let Some(reason) = missing_requirement(false, &["node", "chromium-headless-shell"]).or(missing) {
+        return skip(&reason);
     }
     let mut command = in_own_network("node").unwrap_or_else(|| Command::new("node"));
-    command.current_dir(ui()).args(["--test", &format!("tests/{subject}.test.mjs")]);
-    process::run(command.env("LARDER_BIN", binary()), LIMIT_S).ok();
+    command.current_dir(web_dir()).args(["--test", &format!("tests/{subject}.test.mjs")]);
+    process::run(command.env("LARDER_BIN", binary()), TIMEOUT_SECS).ok();
 }
 
 #[test]
@@ -54,7 +55,7 @@ fn files_are_used_in_a_browser() {
 }
 
 #[test]
-fn files_are_used_by_keys_alone_in_a_browser() {
+fn keyboard_navigation_works_in_a_browser() {
     check("keys");
 }
 
@@ -64,12 +65,12 @@ fn large_folders_are_used_in_a_browser() {
 }
 
 #[test]
-fn what_holds_for_all_pages_holds_in_a_browser() {
+fn all_pages_meet_the_common_rules_in_a_browser() {
     check("pages");
 }
 
 #[test]
-fn pages_keep_no_memory_in_a_browser() {
+fn pages_do_not_leak_memory_in_a_browser() {
     check("memory");
 }
 
@@ -79,12 +80,12 @@ fn the_app_works_behind_a_proxy_in_a_browser() {
 }
 
 #[test]
-fn admins_see_the_health_in_a_browser() {
+fn health_page_works_in_a_browser() {
     check("health");
 }
 
 #[test]
-fn log_ins_work_in_a_browser() {
+fn logins_work_in_a_browser() {
     check("log-in");
 }
 
@@ -99,7 +100,7 @@ fn phones_use_the_app_in_a_browser() {
 }
 
 #[test]
-fn pictures_are_seen_in_a_browser() {
+fn pictures_are_displayed_in_a_browser() {
     check("pictures");
 }
 
@@ -134,6 +135,11 @@ fn the_web_app_derives_the_documented_room_keys() {
 }
 
 #[test]
+fn the_web_app_types_match_the_openapi_document() {
+    check("schema");
+}
+
+#[test]
 fn files_are_found_in_a_browser() {
     check("search");
 }
@@ -144,7 +150,7 @@ fn files_are_uploaded_in_a_browser() {
 }
 
 #[test]
-fn folders_of_the_past_come_back_in_a_browser() {
+fn past_folders_are_restored_in_a_browser() {
     check("past");
 }
 
@@ -159,18 +165,18 @@ fn devices_are_managed_in_a_browser() {
 }
 
 #[test]
-fn a_mount_is_looked_after_in_a_browser() {
-    if let Some(why) = lacking(true, &[]) {
-        return skip(&why);
+fn mounts_are_managed_in_a_browser() {
+    if let Some(reason) = missing_requirement(true, &[]) {
+        return skip(&reason);
     }
     check("mount");
 }
 
 #[test]
-fn browsers_in_one_home_send_files_directly() {
+fn browsers_on_one_lan_send_files_directly() {
     let denied = in_own_network("true").is_none().then(|| "this user cannot make network namespaces".into());
-    if let Some(why) = lacking(false, &["nft", "curl"]).or(denied) {
-        return skip(&why);
+    if let Some(reason) = missing_requirement(false, &["nft", "curl"]).or(denied) {
+        return skip(&reason);
     }
     check("direct");
 }
@@ -181,8 +187,8 @@ fn settings_are_changed_in_a_browser() {
 }
 
 #[test]
-fn each_subject_of_the_web_app_is_checked() {
-    let files = std::fs::read_dir(ui().join("tests")).expect("the folder is read");
+fn every_web_test_file_is_run() {
+    let files = std::fs::read_dir(web_dir().join("tests")).expect("the folder is read");
     let names = files.map(|file| file.expect("the folder is read").file_name().display().to_string());
     for subject in names.filter_map(|name| name.strip_suffix(".test.mjs").map(str::to_owned)) {
         assert!(include_str!("web.rs").contains(&format!("check(\"{subject}\")")), "{subject} has no test");

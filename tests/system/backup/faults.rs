@@ -1,147 +1,154 @@
-//! Tests wrong settings, a bucket that is away, damage on the disk, and the end of a copy.
+//! Tests invalid settings, an unreachable bucket, disk corruption, and stopping a backup.
 
-use super::{KEY, LIMIT_S, bucket_in_memory, copy, get, place, put, state, warnings, with_credentials};
+use super::{
+    KEY, TIMEOUT_SECS, backup, backup_env, backup_status, bucket_in_memory, env_with_credentials, get, put,
+    warnings,
+};
 use crate::support::process::{self, on_terminal};
-use crate::support::server::{LineProcess, Place};
+use crate::support::server::{LineProcess, TestEnv};
 use crate::support::world::MIB;
-use crate::support::{lacking, skip, soon};
+use crate::support::{eventually, missing_requirement, skip};
 use larder_testkit::Random;
 use larder_testkit::bucket::Bucket;
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 
-/// The command of a server, for starts that are expected to fail.
+/// Arguments that start a server, for starts that are expected to fail.
 const SERVE: [&str; 4] = ["up", "--no-mount", "--listen", "127.0.0.1:0"];
 
-/// Starts a server with `--json`, and returns it with the line that it prints.
-fn start(place: &Place, arguments: &[&str]) -> (LineProcess, Value) {
-    let server = LineProcess::start(&mut place.command(&[&SERVE[..], &["--json"], arguments].concat()));
-    let ready = serde_json::from_str(&server.line(LIMIT_S)).expect("the line is JSON");
+/// Starts a server with `--json`, and returns it with the JSON line that it prints when it is ready.
+fn start(env: &TestEnv, arguments: &[&str]) -> (LineProcess, Value) {
+    let server = LineProcess::start(&mut env.command(&[&SERVE[..], &["--json"], arguments].concat()));
+    let ready = serde_json::from_str(&server.line(TIMEOUT_SECS)).expect("the line is JSON");
     (server, ready)
 }
 
 #[test]
-fn wrong_settings_of_a_copy_change_nothing() {
+fn invalid_backup_settings_change_nothing() {
     let bucket = Bucket::start();
     let url = bucket.url("home");
-    place(&["--copy", &url]).start().stop();
-    let other_key = || with_credentials().with_variable("LARDER_COPY_KEY", KEY.replace('0', "1").leak());
-    let stranger = place(&[]).with_variable("AWS_ACCESS_KEY_ID", "GK000000000000000000000000");
+    backup_env(&["--backup", &url]).start().stop();
+    let other_key = || env_with_credentials().with_env_var("LARDER_BACKUP_KEY", KEY.replace('0', "1").leak());
+    let wrong_credentials = backup_env(&[]).with_env_var("AWS_ACCESS_KEY_ID", "GK000000000000000000000000");
     let empty = bucket.url("empty");
     let no_bucket = url.replace("//larder/", "//other/");
-    for (place, arguments, expected) in [
-        (Place::new().with_variable("AWS_ACCESS_KEY_ID", ""), ["--copy", &empty], "needs credentials"),
-        (stranger, ["--copy", &empty], "AWS_ACCESS_KEY_ID"),
-        (place(&[]), ["--copy", &no_bucket], "s3://other/home"),
-        (place(&[]), ["--copy", &url], "holds a drive already"),
-        (other_key(), ["--copy", &url], "holds a drive already"),
-        (other_key(), ["--from", &url], "key"),
-        (with_credentials(), ["--from", &url], "needs the key"),
-        (place(&[]), ["--from", &empty], "no copy"),
-        (place(&[]), ["--at", "2h"], "needs --from"),
+    for (env, arguments, expected) in [
+        (TestEnv::new().with_env_var("AWS_ACCESS_KEY_ID", ""), ["--backup", &empty], "needs credentials"),
+        (wrong_credentials, ["--backup", &empty], "AWS_ACCESS_KEY_ID"),
+        (backup_env(&[]), ["--backup", &no_bucket], "s3://other/home"),
+        (backup_env(&[]), ["--backup", &url], "already contains a drive"),
+        (other_key(), ["--backup", &url], "already contains a drive"),
+        (other_key(), ["--restore-from", &url], "key"),
+        (env_with_credentials(), ["--restore-from", &url], "requires the backup key"),
+        (backup_env(&[]), ["--restore-from", &empty], "no backup"),
+        (backup_env(&[]), ["--at", "2h"], "requires --restore-from"),
     ] {
-        let refused = place.run(&[&SERVE[..], &arguments].concat(), LIMIT_S);
-        assert!(refused.code() > 0 && refused.stderr.contains(expected), "{expected}: {refused}");
-        let left = fs::read_dir(place.data()).into_iter().flatten().flatten().map(|entry| entry.file_name());
-        assert_eq!(left.filter(|name| name != "lock").count(), 0, "{refused}");
+        let rejected = env.run(&[&SERVE[..], &arguments].concat(), TIMEOUT_SECS);
+        assert!(rejected.code() > 0 && rejected.stderr.contains(expected), "{expected}: {rejected}");
+        let leftovers =
+            fs::read_dir(env.data_dir()).into_iter().flatten().flatten().map(|entry| entry.file_name());
+        assert_eq!(leftovers.filter(|name| name != "lock").count(), 0, "{rejected}");
     }
-    let own = place(&[]);
-    own.start().stop();
-    let refused = own.run(&[&SERVE[..], &["--from", &url]].concat(), LIMIT_S);
-    assert!(refused.code() == 1 && refused.stderr.contains("holds a drive already"), "{refused}");
+    let existing = backup_env(&[]);
+    existing.start().stop();
+    let rejected = existing.run(&[&SERVE[..], &["--restore-from", &url]].concat(), TIMEOUT_SECS);
+    assert!(rejected.code() == 1 && rejected.stderr.contains("already contains a drive"), "{rejected}");
 }
 
 #[test]
-fn the_key_is_shown_once_and_brings_the_drive_back() {
-    if let Some(why) = lacking(false, &["script"]) {
-        return skip(&why);
+fn backup_key_is_shown_once_and_restores_the_drive() {
+    if let Some(reason) = missing_requirement(false, &["script"]) {
+        return skip(&reason);
     }
     let (bucket, _) = bucket_in_memory();
     let url = bucket.url("home");
-    let home = with_credentials();
+    let home = env_with_credentials();
     let server = home.start();
     put(&mut server.client(), "letter", b"older than the copy");
     server.stop();
     // This start fails after it has opened the store.
-    fs::write(home.data().join("tls-cert.pem"), "damaged").expect("the file is written");
-    let failed = home.run(&[&SERVE[..], &["--copy", &url, "--tls-self-signed"]].concat(), LIMIT_S);
-    assert!(failed.code() > 0 && home.data().join("copy-state").exists(), "{failed}");
-    fs::remove_file(home.data().join("tls-cert.pem")).expect("the file is removed");
-    let (server, ready) = start(&home, &["--copy", &url]);
-    let key = ready["copy_key"].as_str().expect("the key is shown");
-    copy(&home, "send");
+    fs::write(home.data_dir().join("tls-cert.pem"), "damaged").expect("the file is written");
+    let failed = home.run(&[&SERVE[..], &["--backup", &url, "--tls-self-signed"]].concat(), TIMEOUT_SECS);
+    assert!(failed.code() > 0 && home.data_dir().join("copy-state").exists(), "{failed}");
+    fs::remove_file(home.data_dir().join("tls-cert.pem")).expect("the file is removed");
+    let (server, ready) = start(&home, &["--backup", &url]);
+    let key = ready["backup_key"].as_str().expect("the key is shown");
+    backup(&home, "run");
     for name in ["copy-key", "copy.json"] {
-        assert_eq!(fs::metadata(home.data().join(name)).expect(name).permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::metadata(home.data_dir().join(name)).expect(name).permissions().mode() & 0o777, 0o600);
     }
-    for command in [&["status", "--json"][..], &["copy", "status"], &["doctor"]] {
-        let shown = home.run(command, LIMIT_S).stdout;
-        assert!(!shown.contains(key) && !shown.contains(Bucket::SECRET), "{shown}");
+    for command in [&["status", "--json"][..], &["backup", "status"], &["doctor"]] {
+        let output = home.run(command, TIMEOUT_SECS).stdout;
+        assert!(!output.contains(key) && !output.contains(Bucket::SECRET), "{output}");
     }
     drop(server);
-    let home = home.with_variable("AWS_ACCESS_KEY_ID", "");
-    assert_eq!(copy(&home, "send")["unsent_bytes"], 0, "a command needs neither settings nor a server");
-    let (server, again) = start(&home, &["--copy", "s3://larder/home"]);
-    assert!(again["copy"] == ready["copy"] && again["copy_key"].is_null(), "{again}");
+    let home = home.with_env_var("AWS_ACCESS_KEY_ID", "");
+    assert_eq!(backup(&home, "run")["unsent_bytes"], 0, "a command needs neither settings nor a server");
+    let (server, ready_again) = start(&home, &["--backup", "s3://larder/home"]);
+    assert!(ready_again["backup"] == ready["backup"] && ready_again["backup_key"].is_null(), "{ready_again}");
     drop(server);
 
-    let next = with_credentials();
-    let restore = next.command(&[&SERVE[..], &["--from", &url, "--daemon"]].concat());
-    process::start(&mut on_terminal(&restore)).feed(format!("{key}\n").as_bytes()).finish(LIMIT_S).ok();
-    let pid = next.json(&["status"], LIMIT_S)["pid"].as_i64().expect("it runs in the background");
+    let replacement = env_with_credentials();
+    let restore = replacement.command(&[&SERVE[..], &["--restore-from", &url, "--daemon"]].concat());
+    process::start(&mut on_terminal(&restore)).feed(format!("{key}\n").as_bytes()).finish(TIMEOUT_SECS).ok();
+    let pid = replacement.json(&["status"], TIMEOUT_SECS)["pid"].as_i64().expect("it runs in the background");
     process::signal(pid as i32, libc::SIGKILL);
-    assert!(soon(|| next.run(&["status", "--json"], LIMIT_S).stdout.contains("\"running\":false")));
-    assert_eq!(get(&mut next.start().client(), "letter"), b"older than the copy");
+    assert!(eventually(|| replacement
+        .run(&["status", "--json"], TIMEOUT_SECS)
+        .stdout
+        .contains("\"running\":false")));
+    assert_eq!(get(&mut replacement.start().client(), "letter"), b"older than the copy");
 }
 
 #[test]
-fn a_server_starts_works_and_stops_without_its_bucket() {
+fn server_works_while_the_bucket_is_unreachable() {
     let bucket = Bucket::start();
     let url = bucket.url("home");
-    let home = place(&["--copy", &url, "--copy-lag", "1s"]);
+    let home = backup_env(&["--backup", &url, "--backup-interval", "1s"]);
     let server = home.start();
-    copy(&home, "send");
+    backup(&home, "run");
     bucket.pause();
     put(&mut server.client(), "first", b"while it hangs");
     server.stop();
-    assert!(home.log().contains("not in the copy yet"), "{}", home.log());
+    assert!(home.log().contains("not backed up yet"), "{}", home.log());
 
     bucket.kill();
     let server = home.start();
     put(&mut server.client(), "second", b"while it is away");
-    assert!(soon(|| state(&home)["error"].is_string()), "{}", state(&home));
-    assert_eq!(home.run(&["copy", "status"], LIMIT_S).code(), 1);
-    assert_eq!(server.client().metric("larder_copy_failing"), 1);
-    assert!(warnings(&mut server.client()).contains(&"copy_late".into()));
+    assert!(eventually(|| backup_status(&home)["error"].is_string()), "{}", backup_status(&home));
+    assert_eq!(home.run(&["backup", "status"], TIMEOUT_SECS).code(), 1);
+    assert_eq!(server.client().metric("larder_backup_failing"), 1);
+    assert!(warnings(&mut server.client()).contains(&"backup_late".into()));
     server.client().ok("GET", "/healthz", &[], b"");
     bucket.restart();
-    assert!(soon(|| state(&home)["unsent_bytes"] == 0), "{}", state(&home));
+    assert!(eventually(|| backup_status(&home)["unsent_bytes"] == 0), "{}", backup_status(&home));
     server.kill();
-    assert!(home.log().matches("copy not updated").count() <= 2, "one for each start: {}", home.log());
+    assert!(home.log().matches("backup failed").count() <= 2, "expected one per start: {}", home.log());
 
-    let next = place(&["--from", &url]);
-    let server = next.start();
+    let replacement = backup_env(&["--restore-from", &url]);
+    let server = replacement.start();
     assert_eq!(get(&mut server.client(), "first"), b"while it hangs");
     assert_eq!(get(&mut server.client(), "second"), b"while it is away");
     server.stop();
 }
 
-/// Inverts a byte where `part` is in the log.
-fn damage(place: &Place, part: &[u8]) {
-    let segments = fs::read_dir(place.data().join("segments")).expect("there are segments").flatten();
+/// Corrupts the log: finds the given bytes in a segment, and inverts the first of them.
+fn damage(env: &TestEnv, needle: &[u8]) {
+    let segments = fs::read_dir(env.data_dir().join("segments")).expect("there are segments").flatten();
     let found = segments.map(|entry| entry.path()).find_map(|path| {
-        let start = fs::read(&path).ok()?.windows(part.len()).position(|bytes| bytes == part)?;
+        let start = memchr::memmem::find(&fs::read(&path).ok()?, needle)?;
         Some((path, start as u64))
     });
-    let (path, start) = found.expect("random bytes are stored as they are");
+    let (path, start) = found.expect("random bytes are stored verbatim");
     let file = fs::File::options().write(true).open(path).expect("the segment opens");
-    file.write_all_at(&[!part[0]], start).expect("the byte is written");
+    file.write_all_at(&[!needle[0]], start).expect("the byte is written");
 }
 
 #[test]
-fn damage_on_the_disk_repairs_itself_from_the_copy() {
+fn disk_corruption_is_repaired_from_the_backup() {
     let (bucket, _) = bucket_in_memory();
-    let home = place(&["--copy", &bucket.url("home")]);
+    let home = backup_env(&["--backup", &bucket.url("home")]);
     let mut random = Random::seeded();
     let [read, scrubbed] = [0; 2].map(|_| random.bytes(MIB));
     let server = home.start();
@@ -152,36 +159,36 @@ fn damage_on_the_disk_repairs_itself_from_the_copy() {
     damage(&home, &scrubbed[1000..1032]);
     let server = home.start();
     assert!(get(&mut server.client(), "read") == read);
-    home.run(&["admin", "scrub"], LIMIT_S).ok();
-    // The server hashes files by itself, and two readers of one chunk may both repair it.
-    assert!(server.client().metric("larder_copy_repaired_chunks_total") >= 2);
+    home.run(&["admin", "scrub"], TIMEOUT_SECS).ok();
+    // The server also hashes files in the background, and two readers of one chunk may both repair it.
+    assert!(server.client().metric("larder_backup_repaired_chunks_total") >= 2);
     bucket.kill();
     assert!(get(&mut server.client(), "scrubbed") == scrubbed);
 }
 
 #[test]
-fn a_drive_that_leaves_its_copy_has_everything_again() {
+fn stopping_the_backup_downloads_offloaded_data() {
     let (bucket, objects) = bucket_in_memory();
-    let home =
-        place(&[]).configured(&format!("copy = {:?}\ncopy-local-size = \"64MiB\"", bucket.url("home")));
+    let home = backup_env(&[])
+        .with_config(&format!("backup = {:?}\nbackup-local-size = \"64MiB\"", bucket.url("home")));
     let film = Random::seeded().bytes(10 * MIB);
     let server = home.start();
     put(&mut server.client(), "film", &film);
-    copy(&home, "send");
-    assert!(copy(&home, "evict")["evicted_bytes"].as_u64() > Some(4 << 20), "{}", state(&home));
-    assert_eq!(copy(&home, "prune")["deleted_objects"], 0);
-    assert_eq!(home.run(&["copy", "stop"], LIMIT_S).code(), 2, "it has to be confirmed");
-    home.json(&["copy", "stop", "--yes"], LIMIT_S);
+    backup(&home, "run");
+    assert!(backup(&home, "offload")["offloaded_bytes"].as_u64() > Some(4 << 20), "{}", backup_status(&home));
+    assert_eq!(backup(&home, "prune")["deleted_objects"], 0);
+    assert_eq!(home.run(&["backup", "stop"], TIMEOUT_SECS).code(), 2, "confirmation is required");
+    home.json(&["backup", "stop", "--yes"], TIMEOUT_SECS);
     let names = objects.names("");
     put(&mut server.client(), "letter", b"in no copy");
-    assert!(state(&home).is_null() && !home.data().join("copy.json").exists());
+    assert!(backup_status(&home).is_null() && !home.data_dir().join("copy.json").exists());
     server.stop();
     assert_eq!(objects.names(""), names);
 
     bucket.kill();
-    let home = home.configured("");
+    let home = home.with_config("");
     let server = home.start();
     assert!(get(&mut server.client(), "film") == film);
-    home.run(&["admin", "scrub"], LIMIT_S).ok();
+    home.run(&["admin", "scrub"], TIMEOUT_SECS).ok();
     server.stop();
 }

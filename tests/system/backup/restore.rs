@@ -1,40 +1,47 @@
-//! Tests `larder up --from`, with and without `--at`, and the drill.
+//! Tests `larder up --restore-from`, with and without `--at`, and the drill.
 
-use super::{LIMIT_S, bucket_in_memory, copy, get, place, put, state, warnings};
+use super::{TIMEOUT_SECS, backup, backup_env, backup_status, bucket_in_memory, get, put, warnings};
 use crate::server::shares::share;
 use crate::support::http::Client;
-use crate::support::server::{LineProcess, PASSWORD, Place};
+use crate::support::server::{LineProcess, PASSWORD, TestEnv};
 use crate::support::world::{MIB, World};
-use crate::support::{free_port, lacking, process, skip, soon};
+use crate::support::{eventually, free_port, missing_requirement, process, skip};
 use larder_testkit::Random;
 use larder_testkit::bucket::Bucket;
 use serde_json::json;
 
 #[test]
-fn users_links_and_devices_outlive_their_machine() {
-    if let Some(why) = lacking(true, &[]) {
-        return skip(&why);
+fn restore_keeps_users_links_and_devices() {
+    if let Some(reason) = missing_requirement(true, &[]) {
+        return skip(&reason);
     }
     let bucket = Bucket::start();
     let url = bucket.url("home");
-    let mut world = World::at(place(&["--copy", &url, "--copy-lag", "1s"]));
+    let mut world = World::start_in(backup_env(&["--backup", &url, "--backup-interval", "1s"]));
     let film = world.random_bytes(3 * MIB);
     put(&mut world.server().client(), "film", &film);
     let add = ["user", "add", "ben", "--password-stdin"];
-    process::start(&mut world.home.command(&add)).feed(b"the words of ben").finish(LIMIT_S).ok();
-    let (_, link) = share(&world.home, &["home/film"]);
+    process::start(&mut world.server_env.command(&add)).feed(b"the words of ben").finish(TIMEOUT_SECS).ok();
+    let (_, link) = share(&world.server_env, &["home/film"]);
     let device = world.device();
     device.write("letter", b"from the device");
     device.push();
-    let is_sent = || state(&world.home)["unsent_bytes"] == 0 && state(&world.home)["is_complete"] == true;
-    assert!(soon(is_sent), "changes are sent by themselves: {}", state(&world.home));
+    let is_backed_up = || {
+        backup_status(&world.server_env)["unsent_bytes"] == 0
+            && backup_status(&world.server_env)["is_complete"] == true
+    };
+    assert!(
+        eventually(is_backed_up),
+        "changes are backed up automatically: {}",
+        backup_status(&world.server_env)
+    );
 
-    world.cut();
-    world.server.take().expect("the server runs").kill();
+    world.disconnect();
+    world.server.take().expect("the server is running").kill();
     device.write("meanwhile", b"without a server");
-    world.home = place(&["--from", &url]);
-    world.server = Some(world.home.start());
-    world.mend();
+    world.server_env = backup_env(&["--restore-from", &url]);
+    world.server = Some(world.server_env.start());
+    world.reconnect();
 
     let address = world.server().address();
     let mut ben = Client::new(address, "ben", "the words of ben");
@@ -44,10 +51,10 @@ fn users_links_and_devices_outlive_their_machine() {
     assert_eq!(world.get("meanwhile"), b"without a server");
     assert!(device.read("film") == film);
     assert_eq!(device.names(), ["film", "letter", "meanwhile"], "there are no conflicts");
-    // The flag may stay in the file of a service.
-    world.server_dies();
+    // Restarting with `--restore-from` is harmless, so the flag can stay in a service file.
+    world.crash_and_restart_server();
     assert_eq!(world.get("meanwhile"), b"without a server");
-    world.end(vec![device]);
+    world.shut_down(vec![device]);
 }
 
 #[test]
@@ -55,126 +62,139 @@ fn a_restored_server_has_the_same_certificate() {
     let (bucket, _) = bucket_in_memory();
     let url = bucket.url("home");
     let port = free_port();
-    let first = place(&["--copy", &url, "--tls-self-signed"]).on_port(port);
+    let first = backup_env(&["--backup", &url, "--tls-self-signed"]).on_port(port);
     let server = first.start();
-    let fingerprint = first.json(&["status"], LIMIT_S)["fingerprint"].clone();
-    let laptop = Place::new();
+    let fingerprint = first.json(&["status"], TIMEOUT_SECS)["fingerprint"].clone();
+    let laptop = TestEnv::new();
     let address = format!("https://{}", server.address());
     let text = fingerprint.as_str().expect("there is a fingerprint");
     let login = ["login", &address, "--user", "admin", "--password-stdin", "--fingerprint", text];
-    process::start(&mut laptop.command(&login)).feed(PASSWORD.as_bytes()).finish(LIMIT_S).ok();
-    // This sends the log-in, long before the lag has passed.
+    process::start(&mut laptop.command(&login)).feed(PASSWORD.as_bytes()).finish(TIMEOUT_SECS).ok();
+    // Stopping the server backs up the login, even though the backup interval has not elapsed yet.
     server.stop();
 
-    let second = place(&["--from", &url, "--tls-self-signed"]).on_port(port);
+    let second = backup_env(&["--restore-from", &url, "--tls-self-signed"]).on_port(port);
     let server = second.start();
-    assert_eq!(second.json(&["status"], LIMIT_S)["fingerprint"], fingerprint);
-    laptop.json(&["project", "list", "--server", &address], LIMIT_S);
+    assert_eq!(second.json(&["status"], TIMEOUT_SECS)["fingerprint"], fingerprint);
+    laptop.json(&["project", "list", "--server", &address], TIMEOUT_SECS);
     server.stop();
 }
 
 #[test]
-fn a_view_of_the_past_changes_nothing_in_the_copy() {
+fn point_in_time_view_does_not_modify_the_backup() {
     let (bucket, objects) = bucket_in_memory();
     let url = bucket.url("home");
-    let home = place(&["--copy", &url, "--copy-lag", "1d"]);
+    let home = backup_env(&["--backup", &url, "--backup-interval", "1d"]);
     let server = home.start();
     put(&mut server.client(), "letter", b"first");
-    copy(&home, "send");
+    backup(&home, "run");
     let now = larder_drive::Clock::system().now();
-    let then = jiff::Timestamp::from_nanosecond(now.0.into()).expect("it is a time").to_string();
+    let restore_time =
+        jiff::Timestamp::from_nanosecond(now.0.into()).expect("the timestamp is valid").to_string();
     put(&mut server.client(), "letter", b"second");
-    copy(&home, "send");
+    backup(&home, "run");
 
     let names = objects.names("");
-    let past = place(&["--from", &url, "--at", &then]);
+    let past_env = backup_env(&["--restore-from", &url, "--at", &restore_time]);
     for _ in 0..2 {
-        let view = past.start();
+        let view = past_env.start();
         assert_eq!(get(&mut view.client(), "letter"), b"first");
         put(&mut view.client(), "note", b"goes nowhere");
         assert!(warnings(&mut view.client()).contains(&json!("past_view")));
-        assert!(past.run(&["copy", "status"], LIMIT_S).ok().stdout.contains("changes here go nowhere"));
+        assert!(
+            past_env
+                .run(&["backup", "status"], TIMEOUT_SECS)
+                .ok()
+                .stdout
+                .contains("changes made here are not backed up")
+        );
         view.stop();
     }
     assert_eq!(objects.names(""), names);
-    let present = past.run(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--from", &url], LIMIT_S);
+    let present =
+        past_env.run(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--restore-from", &url], TIMEOUT_SECS);
     assert!(present.code() == 1 && present.stderr.contains("shows the drive as it was"), "{present}");
-    let early = ["up", "--no-mount", "--listen", "127.0.0.1:0", "--from", &url, "--at", "2020-01-01"];
-    assert_eq!(place(&[]).run(&early, LIMIT_S).code(), 1);
+    let early = ["up", "--no-mount", "--listen", "127.0.0.1:0", "--restore-from", &url, "--at", "2020-01-01"];
+    assert_eq!(backup_env(&[]).run(&early, TIMEOUT_SECS).code(), 1);
 
     put(&mut server.client(), "letter", b"third");
-    assert_eq!(copy(&home, "send")["role"], "owner");
+    assert_eq!(backup(&home, "run")["role"], "owner");
     server.stop();
 
-    // The past becomes a drive of its own.
-    copy(&past, "stop");
-    let again = bucket.url("again");
+    // Turn the point-in-time view into an independent drive.
+    backup(&past_env, "stop");
+    let new_url = bucket.url("again");
     let mut start =
-        past.command(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--copy", &again, "--json"]);
-    let own = LineProcess::start(&mut start);
-    own.line(LIMIT_S);
-    assert_eq!(copy(&past, "send")["role"], "owner");
-    let restored = place(&["--from", &again]);
+        past_env.command(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--backup", &new_url, "--json"]);
+    let independent = LineProcess::start(&mut start);
+    independent.line(TIMEOUT_SECS);
+    assert_eq!(backup(&past_env, "run")["role"], "owner");
+    let restored = backup_env(&["--restore-from", &new_url]);
     assert_eq!(get(&mut restored.start().client(), "letter"), b"first");
 }
 
 #[test]
-fn a_former_server_stops_sending_and_says_so() {
+fn replaced_primary_stops_backing_up_and_warns() {
     let (bucket, _) = bucket_in_memory();
     let url = bucket.url("home");
-    let former = place(&["--copy", &url, "--copy-lag", "1s"]);
-    let old = former.start();
+    let former_env = backup_env(&["--backup", &url, "--backup-interval", "1s"]);
+    let old = former_env.start();
     put(&mut old.client(), "both", b"sent");
-    copy(&former, "send");
-    let next = place(&["--from", &url]);
-    let new = next.start();
+    backup(&former_env, "run");
+    let next_env = backup_env(&["--restore-from", &url]);
+    let new = next_env.start();
     put(&mut new.client(), "new", b"of the next one");
     put(&mut old.client(), "old", b"only here");
-    assert!(soon(|| state(&former)["role"] == "replaced"), "{}", state(&former));
+    assert!(
+        eventually(|| backup_status(&former_env)["role"] == "replaced"),
+        "{}",
+        backup_status(&former_env)
+    );
     assert!(warnings(&mut old.client()).contains(&json!("replaced")));
-    for command in [&["copy", "status"][..], &["doctor"]] {
-        let shown = former.run(command, LIMIT_S);
-        assert!(shown.code() == 1 && shown.stdout.contains("has continued this drive"), "{shown}");
+    for command in [&["backup", "status"][..], &["doctor"]] {
+        let output = former_env.run(command, TIMEOUT_SECS);
+        assert!(output.code() == 1 && output.stdout.contains("has taken over this drive"), "{output}");
     }
-    assert_ne!(former.run(&["copy", "send"], LIMIT_S).code(), 0);
+    assert_ne!(former_env.run(&["backup", "run"], TIMEOUT_SECS).code(), 0);
     new.stop();
     old.stop();
 
-    let third = place(&["--from", &url]);
+    let third = backup_env(&["--restore-from", &url]);
     let last = third.start();
     assert_eq!(get(&mut last.client(), "new"), b"of the next one");
-    let answer = last.client().send("GET", "/dav/home/old", &[], b"").expect("the server answers");
-    assert_eq!(answer.status, 404);
+    let response = last.client().send("GET", "/dav/home/old", &[], b"").expect("the server responds");
+    assert_eq!(response.status, 404);
     last.stop();
 }
 
 #[test]
-fn a_drill_reads_from_the_bucket_and_finds_its_damage() {
+fn drill_detects_corruption_in_the_bucket() {
     let (bucket, objects) = bucket_in_memory();
-    let home = place(&["--copy", &bucket.url("home"), "--copy-lag", "1d"]);
+    let home = backup_env(&["--backup", &bucket.url("home"), "--backup-interval", "1d"]);
     let server = home.start();
     let film = Random::seeded().bytes(MIB / 2);
     put(&mut server.client(), "film", &film);
-    home.json(&["project", "add", "photos", "--owner", "admin"], LIMIT_S);
+    home.json(&["project", "add", "photos", "--owner", "admin"], TIMEOUT_SECS);
     server.client().ok("PUT", "/dav/photos/cat", &[], b"a cat");
-    copy(&home, "send");
-    let drilled = copy(&home, "drill");
-    assert_eq!([&drilled["projects"], &drilled["read_files"]], [2, 2], "{drilled}");
-    assert_eq!(drilled["read_bytes"], film.len() + 5);
-    assert!(!home.data().join("drill").exists());
+    backup(&home, "run");
+    let report = backup(&home, "drill");
+    assert_eq!([&report["projects"], &report["read_files"]], [2, 2], "{report}");
+    assert_eq!(report["read_bytes"], film.len() + 5);
+    assert!(!home.data_dir().join("drill").exists());
 
-    let made = home.json(&["admin", "schedule", "create", "--task", "drill"], LIMIT_S);
-    let run = ["admin", "schedule", "run", made["id"].as_str().expect("it has an id"), "--of-server"];
-    let last = || home.json(&["admin", "schedule", "list", "--of-server"], LIMIT_S)[0]["last_result"].clone();
-    home.run(&run, LIMIT_S).ok();
-    assert!(soon(|| last()["success"] == true), "{}", last());
-    assert_eq!(copy(&home, "send")["role"], "owner");
+    let schedule = home.json(&["admin", "schedule", "create", "--task", "drill"], TIMEOUT_SECS);
+    let run = ["admin", "schedule", "run", schedule["id"].as_str().expect("it has an id"), "--of-server"];
+    let last_result =
+        || home.json(&["admin", "schedule", "list", "--of-server"], TIMEOUT_SECS)[0]["last_result"].clone();
+    home.run(&run, TIMEOUT_SECS).ok();
+    assert!(eventually(|| last_result()["success"] == true), "{}", last_result());
+    assert_eq!(backup(&home, "run")["role"], "owner");
 
     let size = |name: &String| objects.body(name).map_or(0, |body| body.len() as u64);
     let largest = objects.names("").into_iter().max_by_key(size).expect("there are objects");
-    objects.damage(&largest, size(&largest) / 2);
-    assert_eq!(home.run(&["copy", "drill"], LIMIT_S).code(), 1);
-    assert_eq!(copy(&home, "verify")["repaired"], 1);
-    copy(&home, "drill");
+    objects.flip_bit_in(&largest, size(&largest) / 2);
+    assert_eq!(home.run(&["backup", "drill"], TIMEOUT_SECS).code(), 1);
+    assert_eq!(backup(&home, "verify")["repaired"], 1);
+    backup(&home, "drill");
     server.stop();
 }

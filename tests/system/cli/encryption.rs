@@ -1,118 +1,118 @@
 //! Tests `--encryption-key`: every command works with the key, and none without it.
 
-use crate::support::process::{self, Finished};
-use crate::support::server::Place;
+use crate::support::process::{self, ProcessOutput};
+use crate::support::server::TestEnv;
 use crate::support::watchdog::Watchdog;
-use crate::support::{lacking, skip};
+use crate::support::{missing_requirement, skip};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 const SECRET: &[u8] = b"written by this test only, and in clear on no disk";
 
-fn key_file(place: &Place, name: &str, text: &str, mode: u32) -> String {
-    let path = place.path(name);
+fn key_file(env: &TestEnv, name: &str, text: &str, mode: u32) -> String {
+    let path = env.path(name);
     std::fs::write(&path, text).expect("the key file is written");
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).expect("the mode is set");
     path.display().to_string()
 }
 
 #[track_caller]
-fn assert_refused(done: &Finished, code: i32, word: &str) {
-    assert_eq!(done.code(), code, "{done}");
-    assert!(done.stderr.contains(word), "{word}: {done}");
+fn assert_rejected(output: &ProcessOutput, code: i32, expected: &str) {
+    assert_eq!(output.code(), code, "{output}");
+    assert!(output.stderr.contains(expected), "{expected}: {output}");
 }
 
-fn is_in_clear(folder: &Path) -> bool {
+fn contains_plaintext(folder: &Path) -> bool {
     std::fs::read_dir(folder)
         .expect("the folder is listed")
         .map(|entry| entry.expect("the entry is readable").path())
         .any(|path| {
             if path.is_dir() {
-                return is_in_clear(&path);
+                return contains_plaintext(&path);
             }
             let bytes = std::fs::read(path).unwrap_or_default();
-            bytes.windows(SECRET.len()).any(|window| window == SECRET)
+            memchr::memmem::find(&bytes, SECRET).is_some()
         })
 }
 
 #[test]
 fn every_command_works_with_the_key_even_without_an_index() {
-    let place = Place::new();
-    let key = key_file(&place, "key", &"0123456789abcdef".repeat(4), 0o600);
-    let wrong = key_file(&place, "wrong", &"f".repeat(64), 0o600);
-    let place = place.with(&["--encryption-key", &key]);
-    let server = place.start();
+    let env = TestEnv::new();
+    let key = key_file(&env, "key", &"0123456789abcdef".repeat(4), 0o600);
+    let wrong = key_file(&env, "wrong", &"f".repeat(64), 0o600);
+    let env = env.with_args(&["--encryption-key", &key]);
+    let server = env.start();
     server.client().ok("PUT", "/dav/home/secret", &[], SECRET);
     // A running server already has the key, so the command needs none.
-    assert_eq!(place.json(&["status", "/secret"], 60)["size_bytes"], SECRET.len());
+    assert_eq!(env.json(&["status", "/secret"], 60)["size_bytes"], SECRET.len());
     assert!(server.stop().success());
-    assert!(!is_in_clear(&place.data()));
+    assert!(!contains_plaintext(&env.data_dir()));
 
-    assert!(place.json(&["admin", "stats", "--encryption-key", &key], 60)["chunks"].as_u64() > Some(0));
-    let mut command = place.command(&["admin", "stats"]);
+    assert!(env.json(&["admin", "stats", "--encryption-key", &key], 60)["chunks"].as_u64() > Some(0));
+    let mut command = env.command(&["admin", "stats"]);
     process::run(command.env("LARDER_ENCRYPTION_KEY", &key), 60).ok();
     for arguments in [&["admin", "stats"][..], &["admin", "stats", "--encryption-key", &wrong]] {
-        assert_refused(&place.run(arguments, 60), 1, "encryption key");
+        assert_rejected(&env.run(arguments, 60), 1, "encryption key");
     }
 
-    std::fs::remove_dir_all(place.data().join("index")).expect("the index is deleted");
-    std::fs::remove_file(place.data().join("superblock")).expect("the superblock is deleted");
+    std::fs::remove_dir_all(env.data_dir().join("index")).expect("the index is deleted");
+    std::fs::remove_file(env.data_dir().join("superblock")).expect("the superblock is deleted");
     for arguments in [&["admin", "stats"][..], &["admin", "stats", "--encryption-key", &wrong]] {
-        assert_refused(&place.run(arguments, 60), 1, "give the encryption key");
+        assert_rejected(&env.run(arguments, 60), 1, "use the encryption key");
     }
-    assert!(place.json(&["admin", "stats", "--encryption-key", &key], 60)["chunks"].as_u64() > Some(0));
-    let server = place.start();
+    assert!(env.json(&["admin", "stats", "--encryption-key", &key], 60)["chunks"].as_u64() > Some(0));
+    let server = env.start();
     assert_eq!(server.client().ok("GET", "/dav/home/secret", &[], b"").body, SECRET);
     assert!(server.stop().success());
-    assert!(!is_in_clear(&place.data()));
+    assert!(!contains_plaintext(&env.data_dir()));
 }
 
 #[test]
-fn an_unencrypted_drive_refuses_a_key() {
-    let place = Place::new();
-    let key = key_file(&place, "key", &"0123456789abcdef".repeat(4), 0o600);
-    assert!(place.start().stop().success());
-    assert_refused(
-        &place.run(&["admin", "stats", "--encryption-key", &key], 60),
+fn an_unencrypted_drive_rejects_a_key() {
+    let env = TestEnv::new();
+    let key = key_file(&env, "key", &"0123456789abcdef".repeat(4), 0o600);
+    assert!(env.start().stop().success());
+    assert_rejected(
+        &env.run(&["admin", "stats", "--encryption-key", &key], 60),
         1,
-        "without an encryption key",
+        "is not encrypted, but an encryption key was given",
     );
 }
 
 #[test]
-fn unsafe_or_invalid_key_files_are_refused() {
-    let place = Place::new();
+fn unsafe_or_invalid_key_files_are_rejected() {
+    let env = TestEnv::new();
     let digits = "0123456789abcdef".repeat(4);
-    for (text, mode, word) in [
+    for (text, mode, expected) in [
         (&*digits, 0o644, "chmod 600"),
         (&digits[1..], 0o600, "64 hexadecimal digits"),
         (&digits.replace('0', "x"), 0o600, "64 hexadecimal digits"),
         ("", 0o600, "64 hexadecimal digits"),
     ] {
-        let key = key_file(&place, "key", text, mode);
-        let done = place.run(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--encryption-key", &key], 60);
-        assert_refused(&done, 2, word);
+        let key = key_file(&env, "key", text, mode);
+        let output = env.run(&["up", "--no-mount", "--listen", "127.0.0.1:0", "--encryption-key", &key], 60);
+        assert_rejected(&output, 2, expected);
     }
-    assert!(!place.data().join("superblock").exists(), "a refused start left a drive");
+    assert!(!env.data_dir().join("superblock").exists(), "a rejected start created a drive");
 }
 
 #[test]
-fn mount_takes_the_key() {
-    if let Some(why) = lacking(true, &["fusermount3"]) {
-        return skip(&why);
+fn mount_accepts_an_encryption_key() {
+    if let Some(reason) = missing_requirement(true, &["fusermount3"]) {
+        return skip(&reason);
     }
-    let place = Place::new();
-    let key = key_file(&place, "key", &"0123456789abcdef".repeat(4), 0o600);
-    let point = place.path("point");
+    let env = TestEnv::new();
+    let key = key_file(&env, "key", &"0123456789abcdef".repeat(4), 0o600);
+    let point = env.path("point");
     std::fs::create_dir(&point).expect("the mount point is created");
     let _watchdog = Watchdog::start(&point, 300);
-    let data = place.data().display().to_string();
-    let shown = point.display().to_string();
+    let data = env.data_dir().display().to_string();
+    let point_arg = point.display().to_string();
     for _ in 0..2 {
-        place.run(&["mount", &data, &shown, "--daemon", "--encryption-key", &key], 60).ok();
+        env.run(&["mount", &data, &point_arg, "--daemon", "--encryption-key", &key], 60).ok();
         std::fs::write(point.join("secret"), SECRET).expect("the file is written");
         assert_eq!(std::fs::read(point.join("secret")).expect("the file is read"), SECRET);
-        super::background::end(&place);
+        super::background::stop_daemon(&env);
     }
-    assert!(!is_in_clear(&place.data()));
+    assert!(!contains_plaintext(&env.data_dir()));
 }

@@ -1,62 +1,62 @@
 //! Tests `versions` and `restore`.
 
-use crate::support::server::Place;
+use crate::support::server::TestEnv;
 
 #[test]
-fn versions_and_deleted_files_come_back() {
-    let place = Place::new();
-    let server = place.start();
+fn restores_versions_and_deleted_files() {
+    let env = TestEnv::new();
+    let server = env.start();
     let mut client = server.client();
     for text in ["one", "two", "three"] {
         client.ok("PUT", "/dav/home/note.txt", &[], text.as_bytes());
     }
-    let versions = place.json(&["versions", "/note.txt"], 60);
+    let versions = env.json(&["versions", "/note.txt"], 60);
     let sizes: Vec<u64> =
         versions.as_array().expect("there is a list").iter().filter_map(|v| v["size"].as_u64()).collect();
     assert_eq!(sizes, [3, 3, 5]);
-    assert_eq!(versions[2].get("until"), Some(&serde_json::Value::Null), "it is the present one");
+    assert_eq!(versions[2].get("until"), Some(&serde_json::Value::Null), "the last version is current");
 
-    place.run(&["restore", "/note.txt", "--version", "1"], 60).ok();
+    env.run(&["restore", "/note.txt", "--version", "1"], 60).ok();
     assert_eq!(client.ok("GET", "/dav/home/note.txt", &[], b"").text(), "one");
 
     client.ok("DELETE", "/dav/home/note.txt", &[], b"");
-    assert_eq!(client.send("GET", "/dav/home/note.txt", &[], b"").expect("the server answers").status, 404);
-    place.run(&["restore", "/note.txt"], 60).ok();
+    assert_eq!(client.send("GET", "/dav/home/note.txt", &[], b"").expect("the server responds").status, 404);
+    env.run(&["restore", "/note.txt"], 60).ok();
     assert_eq!(client.ok("GET", "/dav/home/note.txt", &[], b"").text(), "one");
     assert!(server.stop().success());
 
-    // The same without a server.
-    let versions = place.json(&["versions", "note.txt"], 60);
+    // Listing versions also works without a running server.
+    let versions = env.json(&["versions", "note.txt"], 60);
     assert!(versions.as_array().expect("there is a list").len() >= 4, "{versions}");
-    let server = place.start();
+    let server = env.start();
     server.client().ok("PUT", "/dav/home/at.txt", &[], b"first");
-    let between = jiff::Timestamp::now().to_string();
+    let time_between_writes = jiff::Timestamp::now().to_string();
     server.client().ok("PUT", "/dav/home/at.txt", &[], b"second");
-    place.run(&["restore", "/at.txt", "--at", &between], 60).ok();
+    env.run(&["restore", "/at.txt", "--at", &time_between_writes], 60).ok();
     assert_eq!(server.client().ok("GET", "/dav/home/at.txt", &[], b"").text(), "first");
     assert_eq!(
-        place.run(&["restore", "/at.txt", "--at", "1h"], 60).code(),
+        env.run(&["restore", "/at.txt", "--at", "1h"], 60).code(),
         1,
         "restored a file that did not exist at that time"
     );
     assert!(server.stop().success());
 
-    let missing = place.run(&["restore", "/nothing"], 60);
+    let missing = env.run(&["restore", "/nothing"], 60);
     assert_eq!(missing.code(), 1, "{missing}");
-    let bad = place.run(&["restore", "/note.txt", "--at", "yesterday"], 60);
+    let bad = env.run(&["restore", "/note.txt", "--at", "yesterday"], 60);
     assert_eq!(bad.code(), 2, "{bad}");
     assert!(bad.stderr.contains("2026-11-20T18:00:00Z"), "{bad}");
 }
 
-fn names(listed: &serde_json::Value) -> Vec<&str> {
+fn deleted_names(listed: &serde_json::Value) -> Vec<&str> {
     let entries = listed["deleted"].as_array().expect("there is a list").iter();
     entries.map(|entry| entry["name"].as_str().expect("there is a name")).collect()
 }
 
 #[test]
 fn a_removed_folder_is_restored_with_its_content() {
-    let place = Place::new();
-    let server = place.start();
+    let env = TestEnv::new();
+    let server = env.start();
     let mut client = server.client();
     for folder in ["/dav/home/g", "/dav/home/g/h"] {
         client.ok("MKCOL", folder, &[], b"");
@@ -65,76 +65,76 @@ fn a_removed_folder_is_restored_with_its_content() {
         client.ok("PUT", &format!("/dav/home/g/{file}"), &[], file.as_bytes());
     }
     // Delete in the order of `rm -r`.
-    for gone in ["g/a0", "g/a1", "g/h/a2", "g/h", "g"] {
-        client.ok("DELETE", &format!("/dav/home/{gone}"), &[], b"");
+    for path in ["g/a0", "g/a1", "g/h/a2", "g/h", "g"] {
+        client.ok("DELETE", &format!("/dav/home/{path}"), &[], b"");
     }
-    assert_eq!(names(&place.json(&["deleted"], 60)), ["g"]);
-    let first = place.json(&["deleted", "/g", "--limit", "2"], 60);
-    assert_eq!(names(&first), ["a0", "a1"]);
+    assert_eq!(deleted_names(&env.json(&["deleted"], 60)), ["g"]);
+    let first = env.json(&["deleted", "/g", "--limit", "2"], 60);
+    assert_eq!(deleted_names(&first), ["a0", "a1"]);
     let next = first["next"].as_str().expect("there is a next page");
-    let rest = place.json(&["deleted", "/g", "--after", next], 60);
-    assert_eq!((names(&rest), rest["next"].is_null()), (vec!["h"], true));
-    let shown = place.run(&["deleted", "/g"], 60).ok().stdout;
-    assert!(shown.starts_with("Deleted") && shown.contains("2 B") && shown.contains("folder"), "{shown}");
+    let rest = env.json(&["deleted", "/g", "--after", next], 60);
+    assert_eq!((deleted_names(&rest), rest["next"].is_null()), (vec!["h"], true));
+    let output = env.run(&["deleted", "/g"], 60).ok().stdout;
+    assert!(output.starts_with("Deleted") && output.contains("2 B") && output.contains("folder"), "{output}");
 
-    let restored = place.run(&["restore", "/g"], 60).ok().stdout;
-    assert_eq!(restored, "Restored /g, with 4 files and folders in it\n");
+    let restored = env.run(&["restore", "/g"], 60).ok().stdout;
+    assert_eq!(restored, "Restored /g, including 4 files and folders\n");
     for file in ["a0", "a1", "h/a2"] {
         assert_eq!(client.ok("GET", &format!("/dav/home/g/{file}"), &[], b"").text(), file);
     }
-    assert!(names(&place.json(&["deleted"], 60)).is_empty());
+    assert!(deleted_names(&env.json(&["deleted"], 60)).is_empty());
     client.ok("MKCOL", "/dav/home/there", &[], b"");
-    let existing = place.run(&["restore", "/there"], 60);
+    let existing = env.run(&["restore", "/there"], 60);
     assert!(existing.code() == 1 && existing.stderr.contains("/there was not deleted"), "{existing}");
-    let bad = place.run(&["deleted", "--after", "x"], 60);
+    let bad = env.run(&["deleted", "--after", "x"], 60);
     assert_eq!(bad.code(), 2, "{bad}");
-    assert_eq!(place.run(&["deleted", "/nothing"], 60).code(), 1);
+    assert_eq!(env.run(&["deleted", "/nothing"], 60).code(), 1);
 }
 
 #[test]
 fn versions_of_a_path_are_found_after_its_folder_was_replaced() {
-    let place = Place::new();
-    let server = place.start();
+    let env = TestEnv::new();
+    let server = env.start();
     let mut client = server.client();
     client.ok("MKCOL", "/dav/home/d", &[], b"");
     client.ok("PUT", "/dav/home/d/a", &[], b"one");
     client.ok("DELETE", "/dav/home/d", &[], b"");
     client.ok("MKCOL", "/dav/home/d", &[], b"");
-    assert_eq!(place.json(&["versions", "d/a"], 60)[0]["deleted"], true);
-    let refused = place.run(&["restore", "d", "--version", "1"], 60);
-    assert!(refused.code() != 0 && refused.stderr.contains("--to"), "{refused}");
-    place.run(&["restore", "d/a"], 60).ok();
+    assert_eq!(env.json(&["versions", "d/a"], 60)[0]["deleted"], true);
+    let rejected = env.run(&["restore", "d", "--version", "1"], 60);
+    assert!(rejected.code() != 0 && rejected.stderr.contains("--to"), "{rejected}");
+    env.run(&["restore", "d/a"], 60).ok();
     assert_eq!(client.ok("GET", "/dav/home/d/a", &[], b"").text(), "one");
-    place.run(&["restore", "d", "--version", "1", "--to", "/d.old"], 60).ok();
+    env.run(&["restore", "d", "--version", "1", "--to", "/d.old"], 60).ok();
     assert_eq!(client.ok("GET", "/dav/home/d.old/a", &[], b"").text(), "one");
 
     client.ok("MOVE", "/dav/home/d", &[("Destination", "/dav/home/e2")], b"");
-    let versions = place.json(&["versions", "d/a"], 60);
+    let versions = env.json(&["versions", "d/a"], 60);
     let now_at = |version: &serde_json::Value| version["now_at"].as_str().map(str::to_owned);
     let found: Vec<_> = versions.as_array().expect("there is a list").iter().filter_map(now_at).collect();
     assert!(found.contains(&"e2/a".to_owned()), "{versions}");
-    assert!(place.run(&["versions", "d/a"], 60).ok().stdout.contains("/e2/a"));
+    assert!(env.run(&["versions", "d/a"], 60).ok().stdout.contains("/e2/a"));
 }
 
 #[test]
-fn names_of_files_cannot_control_a_terminal() {
-    let place = Place::new();
-    let server = place.start();
+fn file_names_are_escaped_for_the_terminal() {
+    let env = TestEnv::new();
+    let server = env.start();
     let mut client = server.client();
-    // It sets the title of a terminal.
+    // This name is an escape sequence that sets the terminal title.
     client.ok("PUT", "/dav/home/%1B%5D0;pwned%07", &[], b"one");
     client.ok("DELETE", "/dav/home/%1B%5D0;pwned%07", &[], b"");
     for command in [&["deleted"][..], &["restore", "/\x1b]0;pwned\x07"]] {
-        let shown = place.run(command, 60).ok().stdout;
-        assert!(shown.contains("\\x1b]0;pwned\\x07") && !shown.contains('\x1b'), "{command:?}: {shown:?}");
+        let output = env.run(command, 60).ok().stdout;
+        assert!(output.contains("\\x1b]0;pwned\\x07") && !output.contains('\x1b'), "{command:?}: {output:?}");
     }
     assert!(server.stop().success());
 }
 
 #[test]
-fn space_of_deleted_files_can_be_had_at_once() {
-    let place = Place::new();
-    let server = place.start();
+fn purge_frees_space_immediately() {
+    let env = TestEnv::new();
+    let server = env.start();
     let mut client = server.client();
     let noise: Vec<u8> = (0..8 << 20).map(|at: u32| (at.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
     for name in ["large.bin", "letter.txt"] {
@@ -142,38 +142,38 @@ fn space_of_deleted_files_can_be_had_at_once() {
         client.ok("PUT", &format!("/dav/home/{name}"), &[], content);
         client.ok("DELETE", &format!("/dav/home/{name}"), &[], b"");
     }
-    assert_eq!(place.run(&["deleted", "--purge", "/nothing"], 60).code(), 1);
-    let stored = || place.json(&["admin", "stats"], 60)["stored_bytes"].as_u64().expect("there is a size");
+    assert_eq!(env.run(&["deleted", "--purge", "/nothing"], 60).code(), 1);
+    let stored = || env.json(&["admin", "stats"], 60)["stored_bytes"].as_u64().expect("there is a size");
     let before = stored();
-    assert_eq!(place.json(&["deleted", "--purge", "/large.bin"], 60)["purged"], 1);
+    assert_eq!(env.json(&["deleted", "--purge", "/large.bin"], 60)["purged"], 1);
     assert!(stored() < before / 2, "{} of {before} bytes are left", stored());
-    assert_eq!(names(&place.json(&["deleted", "/"], 60)), ["letter.txt"]);
-    assert_eq!(place.json(&["deleted", "--purge"], 60)["purged"], 1);
-    assert!(names(&place.json(&["deleted", "/"], 60)).is_empty());
+    assert_eq!(deleted_names(&env.json(&["deleted", "/"], 60)), ["letter.txt"]);
+    assert_eq!(env.json(&["deleted", "--purge"], 60)["purged"], 1);
+    assert!(deleted_names(&env.json(&["deleted", "/"], 60)).is_empty());
     assert!(server.stop().success());
 }
 
 #[test]
 fn a_path_may_begin_with_its_project() {
-    let place = Place::new();
-    let server = place.start();
-    place.run(&["project", "add", "photos"], 60).ok();
+    let env = TestEnv::new();
+    let server = env.start();
+    env.run(&["project", "add", "photos"], 60).ok();
     let mut client = server.client();
     client.ok("PUT", "/dav/photos/beach.jpg", &[], b"sand");
     client.ok("DELETE", "/dav/photos/beach.jpg", &[], b"");
 
-    let deleted = place.run(&["deleted", "photos"], 60).ok();
+    let deleted = env.run(&["deleted", "photos"], 60).ok();
     assert!(deleted.stdout.contains("file  admin  beach.jpg"), "{deleted}");
-    place.run(&["restore", "photos/beach.jpg"], 60).ok();
+    env.run(&["restore", "photos/beach.jpg"], 60).ok();
     assert_eq!(client.ok("GET", "/dav/photos/beach.jpg", &[], b"").text(), "sand");
-    let versions = place.json(&["versions", "photos/beach.jpg"], 60);
+    let versions = env.json(&["versions", "photos/beach.jpg"], 60);
     assert_eq!(versions[0]["type"], "file", "{versions}");
-    place.run(&["restore", "photos/beach.jpg", "--version", "1", "--to", "photos/copy.jpg"], 60).ok();
+    env.run(&["restore", "photos/beach.jpg", "--version", "1", "--to", "photos/copy.jpg"], 60).ok();
     assert_eq!(client.ok("GET", "/dav/photos/copy.jpg", &[], b"").text(), "sand");
 
-    // Earlier versions took a path without a project for one in `home`.
+    // Earlier releases treated a path without a project as a path in `home`, and that still works.
     client.ok("PUT", "/dav/home/film.mkv", &[], b"film");
-    let versions = place.json(&["versions", "film.mkv"], 60);
+    let versions = env.json(&["versions", "film.mkv"], 60);
     assert_eq!(versions[0]["size"], 4, "{versions}");
     assert!(server.stop().success());
 }

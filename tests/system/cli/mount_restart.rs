@@ -1,8 +1,8 @@
-//! Tests that everything POSIX offers survives in a mount when its server is killed and starts again, with
-//! its index and without it.
+//! Tests that all POSIX file types and attributes in a mount survive when the server is killed and restarted,
+//! with or without its index.
 
-use crate::support::server::Place;
-use crate::support::{is_root, lacking, skip};
+use crate::support::server::TestEnv;
+use crate::support::{is_root, missing_requirement, skip};
 use rustix::fs::{CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -12,23 +12,24 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, chown, symlink};
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 
-/// Offset of the second piece of data in a sparse file.
-const FAR: u64 = 300 << 20;
+/// Offset of the second data region in the sparse file.
+const FAR_OFFSET: u64 = 300 << 20;
 
 /// Creates one file of each kind.
-fn make(top: &Path) {
-    let path = |name: &str| top.join(name);
+fn create_files(root: &Path) {
+    let path = |name: &str| root.join(name);
     let set_mode =
         |name, bits| fs::set_permissions(path(name), Permissions::from_mode(bits)).expect("mode was changed");
     fs::write(path("program"), "#!/bin/sh\n").expect("the file is written");
-    fs::hard_link(path("program"), path("program, too")).expect("the link is made");
+    fs::hard_link(path("program"), path("program, too")).expect("the link is created");
     fs::create_dir_all(path("team/deep")).expect("folder was created");
-    fs::write(top.join(OsStr::from_bytes(b"team/no \xff\xfe text\n")), "bytes").expect("the file is written");
-    symlink(OsStr::from_bytes(b"nowhere \xff"), path("link")).expect("the link is made");
+    fs::write(root.join(OsStr::from_bytes(b"team/no \xff\xfe text\n")), "bytes")
+        .expect("the file is written");
+    symlink(OsStr::from_bytes(b"nowhere \xff"), path("link")).expect("the link is created");
     let sparse = File::create(path("sparse")).expect("file was created");
     sparse
         .write_all_at(b"near", 0)
-        .and_then(|()| sparse.write_all_at(b"far", FAR))
+        .and_then(|()| sparse.write_all_at(b"far", FAR_OFFSET))
         .expect("the data is written");
     drop(sparse);
     drop(UnixListener::bind(path("socket")).expect("the socket is bound"));
@@ -67,8 +68,9 @@ fn xattrs(path: &Path) -> BTreeMap<Vec<u8>, Vec<u8>> {
     names.map(|name| (name.to_vec(), value(name))).collect()
 }
 
-/// Returns all metadata and the content of `path`, except for the time of the last access.
-fn facts(path: &Path) -> String {
+/// Returns all metadata of `path` except the access time, along with the first and last 100 bytes of its
+/// content.
+fn snapshot_entry(path: &Path) -> String {
     let stat = fs::symlink_metadata(path).expect("the file exists");
     let numbers = [stat.ino(), stat.nlink(), stat.rdev(), stat.size(), stat.blocks()];
     let mode = stat.mode();
@@ -78,21 +80,21 @@ fn facts(path: &Path) -> String {
     let content = stat.is_file().then(|| {
         let file = File::open(path).expect("the file opens");
         let end = stat.size().min(100);
-        [0, stat.size() - end].map(|at| {
+        [0, stat.size() - end].map(|offset| {
             let mut bytes = vec![0; end as usize];
-            file.read_exact_at(&mut bytes, at).expect("the data is read");
+            file.read_exact_at(&mut bytes, offset).expect("the data is read");
             bytes
         })
     });
     format!("{numbers:?} {mode:o} {owner:?} {times:?} {target:?} {content:?} {:?}", xattrs(path))
 }
 
-/// Returns the facts of everything below `top`, by path.
-fn all(top: &Path) -> BTreeMap<Vec<u8>, String> {
+/// Returns a snapshot of every entry under `root`, keyed by path.
+fn snapshot_tree(root: &Path) -> BTreeMap<Vec<u8>, String> {
     let mut found = BTreeMap::new();
-    let mut pending = vec![top.to_path_buf()];
+    let mut pending = vec![root.to_path_buf()];
     while let Some(path) = pending.pop() {
-        found.insert(path.as_os_str().as_bytes().to_vec(), facts(&path));
+        found.insert(path.as_os_str().as_bytes().to_vec(), snapshot_entry(&path));
         if fs::symlink_metadata(&path).expect("the file exists").is_dir() {
             pending.extend(
                 fs::read_dir(&path)
@@ -106,27 +108,27 @@ fn all(top: &Path) -> BTreeMap<Vec<u8>, String> {
 
 #[test]
 fn all_attributes_survive_a_killed_server_and_a_lost_index() {
-    if let Some(why) = lacking(true, &["fusermount3"]) {
-        return skip(&why);
+    if let Some(reason) = missing_requirement(true, &["fusermount3"]) {
+        return skip(&reason);
     }
-    let place = Place::new().mounted(300);
-    let server = place.start();
-    make(&place.mount());
-    let made = all(&place.mount());
-    assert!(made.len() >= 10, "{:?}", made.keys());
+    let env = TestEnv::new().with_mount(300);
+    let server = env.start();
+    create_files(&env.mount_point());
+    let before = snapshot_tree(&env.mount_point());
+    assert!(before.len() >= 10, "{:?}", before.keys());
     server.kill();
     for index in ["kept", "deleted"] {
         if index == "deleted" {
-            fs::remove_dir_all(place.data().join("index")).expect("the index is deleted");
+            fs::remove_dir_all(env.data_dir().join("index")).expect("the index is deleted");
         }
-        let server = place.start();
-        let found = all(&place.mount());
-        for (path, facts) in &made {
+        let server = env.start();
+        let found = snapshot_tree(&env.mount_point());
+        for (path, expected) in &before {
             let shown = String::from_utf8_lossy(path);
-            assert_eq!(found.get(path), Some(facts), "{shown}, index {index}");
+            assert_eq!(found.get(path), Some(expected), "{shown}, index {index}");
         }
-        assert_eq!(found.len(), made.len(), "index {index}");
+        assert_eq!(found.len(), before.len(), "index {index}");
         server.kill();
     }
-    place.assert_no_panic();
+    env.assert_no_panic();
 }

@@ -2,34 +2,40 @@
 
 use crate::support::http;
 use crate::support::process::signal;
-use crate::support::server::{Place, Server};
-use crate::support::{lacking, skip, soon};
-use larder_testkit::load::in_time;
+use crate::support::server::{Server, TestEnv};
+use crate::support::{eventually, missing_requirement, skip};
+use larder_testkit::load::retry_if_too_slow;
 use std::io::{BufReader, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// Time that a server gives a new connection for its first request after a signal.
-const FIRST_REQUEST: Duration = Duration::from_secs(2);
-/// Time that it gives running requests.
-const RUNNING_REQUESTS: Duration = Duration::from_secs(10);
+/// How long a server waits, after a signal, for the first request on a new connection.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The grace period for in-flight requests.
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Waits until a server has closed its listening socket. Connects one at a time: many connections at once
 /// would make the server close idle ones from the same address.
 #[track_caller]
-fn await_close(server: &Server) {
-    let is_closed = soon(|| TcpStream::connect(server.address()).is_err());
+fn wait_until_not_listening(server: &Server) {
+    let is_closed = eventually(|| TcpStream::connect(server.address()).is_err());
     assert!(is_closed, "the server is still listening");
 }
 
-/// Reads an answer, which must be a success.
-fn success(stream: &mut BufReader<TcpStream>) -> Result<(), String> {
-    let answer = http::read_answer(stream, false).map_err(|error| format!("no answer: {error}"))?;
-    if answer.is_success() { Ok(()) } else { Err(format!("{} {}", answer.status, answer.text())) }
+/// Reads a response, which must be successful.
+fn read_success(stream: &mut BufReader<TcpStream>) -> Result<(), String> {
+    let response = http::read_response(stream, false).map_err(|error| format!("no response: {error}"))?;
+    if response.is_success() { Ok(()) } else { Err(format!("{} {}", response.status, response.text())) }
 }
 
-/// Starts an upload, stops the server, and sends the rest once it accepts no new connections.
-fn upload_across_the_end(server: &Server, number: i32, path: &str, body: &[u8]) -> Result<(), String> {
+/// Starts an upload, signals the server to stop, and sends the rest once the server no longer accepts
+/// connections.
+fn upload_during_shutdown(
+    server: &Server,
+    signal_number: i32,
+    path: &str,
+    body: &[u8],
+) -> Result<(), String> {
     let mut stream = http::connect(server.address()).expect("the client connects");
     let host = server.address();
     let length = body.len();
@@ -40,65 +46,66 @@ fn upload_across_the_end(server: &Server, number: i32, path: &str, body: &[u8]) 
     );
     let (first, rest) = body.split_at(length / 2);
     stream.get_mut().write_all(&[head.as_bytes(), first].concat()).expect("the data is sent");
-    signal(server.id(), number);
-    await_close(server);
-    // If the server has closed the connection, there is no answer either.
+    signal(server.id(), signal_number);
+    wait_until_not_listening(server);
+    // Ignore write errors: if the server has closed the connection, reading the response fails too.
     let _ = stream.get_mut().write_all(rest);
-    success(&mut stream)
+    read_success(&mut stream)
 }
 
 #[test]
-fn open_connections_are_answered_during_shutdown() {
-    let (place, server, streams) = in_time(FIRST_REQUEST, || {
-        let place = Place::new();
-        let server = place.start();
-        // One connection that the server accepted before the signal, and perhaps one that is still in the
-        // kernel's queue.
+fn open_connections_get_a_response_during_shutdown() {
+    let (env, server, streams) = retry_if_too_slow(FIRST_REQUEST_TIMEOUT, || {
+        let env = TestEnv::new();
+        let server = env.start();
+        // Open two connections: the server has accepted one before the signal, and the other may still be in
+        // the kernel's accept queue.
         let mut streams = [(); 2].map(|()| http::connect(server.address()).expect("the client connects"));
         signal(server.id(), libc::SIGTERM);
-        await_close(&server);
+        wait_until_not_listening(&server);
         let head = format!("GET /healthz HTTP/1.1\r\nHost: {}\r\n\r\n", server.address());
         for stream in &mut streams {
-            // If the server has closed the connection, there is no answer either.
+            // Ignore write errors: if the server has closed the connection, reading the response fails too.
             let _ = stream.get_mut().write_all(head.as_bytes());
         }
-        streams.iter_mut().try_for_each(success)?;
-        Ok((place, server, streams))
+        streams.iter_mut().try_for_each(read_success)?;
+        Ok((env, server, streams))
     });
-    assert!(server.ended().success());
+    assert!(server.wait().success());
     drop(streams);
-    assert!(!place.log().contains("requests aborted"), "the server waited for idle connections");
+    assert!(!env.log().contains("requests aborted"), "the server waited for idle connections");
 }
 
 #[test]
 fn running_uploads_and_unsynced_writes_survive_shutdown() {
-    if let Some(why) = lacking(true, &["fusermount3"]) {
+    if let Some(why) = missing_requirement(true, &["fusermount3"]) {
         return skip(&why);
     }
-    let place = Place::new().mounted(300).with(&["--log", "larder_store=info"]);
+    let env = TestEnv::new().with_mount(300).with_args(&["--log", "larder_store=info"]);
     let body: Vec<u8> = (0..2_000_000u32).flat_map(u32::to_le_bytes).collect();
-    for (round, number) in [libc::SIGTERM, libc::SIGINT].into_iter().enumerate() {
+    for (round, signal_number) in [libc::SIGTERM, libc::SIGINT].into_iter().enumerate() {
         let uploaded = format!("/dav/home/uploaded{round}");
         let written = format!("written{round}");
-        let started = in_time(RUNNING_REQUESTS, || {
-            let server = place.start();
-            let started = place.log().len();
-            let mut open = std::fs::File::create(place.mount().join(&written)).expect("created in the mount");
-            open.write_all(&body[..300_000]).expect("written and not synced");
-            upload_across_the_end(&server, number, &uploaded, &body)?;
-            assert!(server.ended().success());
-            Ok(started)
+        let log_offset = retry_if_too_slow(GRACE_PERIOD, || {
+            let server = env.start();
+            let log_offset = env.log().len();
+            let mut file =
+                std::fs::File::create(env.mount_point().join(&written)).expect("created in the mount");
+            file.write_all(&body[..300_000]).expect("written and not synced");
+            upload_during_shutdown(&server, signal_number, &uploaded, &body)?;
+            assert!(server.wait().success());
+            Ok(log_offset)
         });
 
-        let server = place.start();
-        let log = place.log();
+        let server = env.start();
+        let log = env.log();
         let replayed: Vec<&str> =
-            log[started..].lines().filter(|line| line.contains("log replayed")).collect();
+            log[log_offset..].lines().filter(|line| line.contains("log replayed")).collect();
         assert!(replayed.len() == 1 && replayed[0].contains("batches=0"), "{replayed:?}");
         let mut client = server.client();
         assert!(client.ok("GET", &uploaded, &[], b"").body == body, "{uploaded}");
         assert!(client.ok("GET", &format!("/dav/home/{written}"), &[], b"").body == body[..300_000]);
         assert!(server.stop().success());
     }
-    place.assert_no_panic();
+    env.assert_no_panic();
 }

@@ -1,7 +1,7 @@
-//! Files that are written once and must stay: by plain requests, by resumable uploads, and under locks. A
-//! reader of events must learn of each of them, and of no file that is lost later.
+//! Write-once files that must never be lost, written by plain requests, by resumable uploads and under locks.
+//! The event feed must report every such file, and must never report a file that is later lost.
 
-use super::run::{Run, Size, at_last, client, content, definite, insist, number_of};
+use super::run::{Run, Size, client, content, content_number, eventually, non_transient, send_with_retry};
 use crate::support::http::{Client, JSON};
 use larder_testkit::Random;
 use parking_lot::Mutex;
@@ -9,10 +9,11 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-/// The folder of these files. Each is named after the number of its content.
+/// The folder for these files. Each file is named after its content number.
 const FOLDER: &str = "archive";
-/// The large files that are there from the start: more than a server keeps on its disk.
-const FIRST_FILES: usize = 32;
+/// The number of large files created up front. Together they exceed what a server keeps on its disk, so some
+/// must be offloaded.
+const INITIAL_FILES: usize = 32;
 /// The size of the chunks of an upload.
 const CHUNK_BYTES: usize = 256 << 10;
 const EVENTS: &str = "/api/projects/home/events";
@@ -24,15 +25,15 @@ pub struct Archive<'a> {
     run: &'a Run,
     address: SocketAddr,
     acknowledged: Mutex<Vec<u64>>,
-    /// The cursor of the events, and the files that they have named.
+    /// The event cursor, and the files that events have reported so far.
     events: Mutex<(String, BTreeSet<u64>)>,
 }
 
-/// A lock and half of an upload, which must outlast a fault.
+/// A lock and a half-finished upload, both of which must survive a fault.
 pub struct Unfinished {
-    locked: String,
-    token: String,
-    upload: String,
+    locked_path: String,
+    lock_token: String,
+    upload_path: String,
     number: u64,
 }
 
@@ -41,13 +42,14 @@ impl<'a> Archive<'a> {
     pub fn new(run: &'a Run, address: SocketAddr) -> Self {
         let mut client = client(address);
         for folder in [FOLDER, "locked"] {
-            insist(&mut client, &format!("MKCOL /dav/home/{folder}"), &[], b"");
+            send_with_retry(&mut client, &format!("MKCOL /dav/home/{folder}"), &[], b"");
         }
-        let cursor = text(&insist(&mut client, &format!("GET {EVENTS}"), &[], b"").json()["cursor"]);
+        let cursor =
+            expect_string(&send_with_retry(&mut client, &format!("GET {EVENTS}"), &[], b"").json()["cursor"]);
         let events = Mutex::new((cursor, BTreeSet::new()));
         let archive = Archive { run, address, acknowledged: Mutex::default(), events };
-        for _ in 0..FIRST_FILES {
-            at_last("a first file", || archive.add(&mut client, Size::Large));
+        for _ in 0..INITIAL_FILES {
+            eventually("an initial file", || archive.add(&mut client, Size::Large));
         }
         archive
     }
@@ -55,60 +57,61 @@ impl<'a> Archive<'a> {
     /// Adds files, reads earlier ones and follows the events, until the run is over.
     pub fn work(&self, mut random: Random) {
         let mut client = client(self.address);
-        while self.run.goes_on_after(random.below(1500)) {
-            self.add(&mut client, *random.one_of(&[Size::Small, Size::Small, Size::Medium]));
-            let number = self.any(&mut random);
-            if let Some(answer) = definite(client.send("GET", &url(number), &[], b"")) {
-                assert_eq!(answer.status, 200, "{} was acknowledged", url(number));
-                assert_eq!(number_of(&answer.body, &url(number)), number);
+        while self.run.sleep_while_running(random.below(1500)) {
+            self.add(&mut client, *random.choose(&[Size::Small, Size::Small, Size::Medium]));
+            let number = self.random_file(&mut random);
+            if let Some(response) = non_transient(client.send("GET", &url(number), &[], b"")) {
+                assert_eq!(response.status, 200, "{} was acknowledged", url(number));
+                assert_eq!(content_number(&response.body, &url(number)), number);
             }
-            self.follow(&mut client);
+            self.poll_events(&mut client);
         }
     }
 
     /// Returns the number of an acknowledged file.
-    pub fn any(&self, random: &mut Random) -> u64 {
-        *random.one_of(&self.acknowledged.lock())
+    pub fn random_file(&self, random: &mut Random) -> u64 {
+        *random.choose(&self.acknowledged.lock())
     }
 
     fn add(&self, client: &mut Client, size: Size) -> Option<()> {
         let number = self.run.new_content(size);
-        let answer = definite(client.send("PUT", &url(number), &[], &content(number)))?;
-        assert!(answer.is_success(), "PUT {}: {} {}", url(number), answer.status, answer.text());
+        let response = non_transient(client.send("PUT", &url(number), &[], &content(number)))?;
+        assert!(response.is_success(), "PUT {}: {} {}", url(number), response.status, response.text());
         self.acknowledged.lock().push(number);
         Some(())
     }
 
     /// Reads the next events. Returns true if there are no more.
-    fn follow(&self, client: &mut Client) -> bool {
-        let (cursor, named) = &mut *self.events.lock();
-        let Some(answer) = definite(client.send("GET", &format!("{EVENTS}?since={cursor}"), &[], b"")) else {
+    fn poll_events(&self, client: &mut Client) -> bool {
+        let (cursor, reported) = &mut *self.events.lock();
+        let Some(response) = non_transient(client.send("GET", &format!("{EVENTS}?since={cursor}"), &[], b""))
+        else {
             return false;
         };
-        assert_eq!(answer.status, 200, "a cursor of events is refused: {}", answer.text());
-        let page = answer.json();
+        assert_eq!(response.status, 200, "an event cursor was rejected: {}", response.text());
+        let page = response.json();
         assert_eq!(page["resync"], false, "{page}");
         let paths = page["events"].as_array().expect("there is a list").iter().map(|event| &event["path"]);
         let names = paths.filter_map(|path| path.as_str()?.strip_prefix(FOLDER)?.strip_prefix('/'));
-        named.extend(names.map(|name| name.parse::<u64>().expect("the name is a number")));
-        *cursor = text(&page["cursor"]);
+        reported.extend(names.map(|name| name.parse::<u64>().expect("the name is a number")));
+        *cursor = expect_string(&page["cursor"]);
         page["more"] == false
     }
 
     /// Locks a new file, and sends the first two chunks of an upload.
     pub fn begin(&self) -> Unfinished {
         let mut client = client(self.address);
-        // A lock whose answer was lost stays, so each attempt takes another file.
-        let (locked, token) = at_last("a lock", || {
+        // A lock stays in place even if the response was lost, so each attempt locks a new file.
+        let (locked_path, lock_token) = eventually("a lock", || {
             let path = format!("/dav/home/locked/{}", self.run.new_content(Size::Small));
             let headers = [("Timeout", "Second-3600"), ("Content-Type", "text/xml")];
-            let answer = definite(client.send_once("LOCK", &path, &headers, LOCK.as_bytes(), || ()))?;
-            let token = answer.header("lock-token").unwrap_or_else(|| panic!("LOCK {path}: {answer:?}"));
+            let response = non_transient(client.send_once("LOCK", &path, &headers, LOCK.as_bytes(), || ()))?;
+            let token = response.header("lock-token").unwrap_or_else(|| panic!("LOCK {path}: {response:?}"));
             Some((path, token.to_owned()))
         });
         let number = self.run.new_content(Size::Large);
         let content = content(number);
-        let new = json!({
+        let request = json!({
             "project": "home",
             "file_path": FOLDER,
             "file_name": number.to_string(),
@@ -116,45 +119,48 @@ impl<'a> Archive<'a> {
             "total_size": content.len(),
             "chunk_size": CHUNK_BYTES,
         });
-        let started = insist(&mut client, "POST /api/uploads", &[JSON], new.to_string().as_bytes());
-        let upload = format!("/api/uploads/{}", text(&started.json()["id"]));
-        send_chunks(&mut client, &upload, &content, 0..2);
-        Unfinished { locked, token, upload, number }
+        let started =
+            send_with_retry(&mut client, "POST /api/uploads", &[JSON], request.to_string().as_bytes());
+        let upload_path = format!("/api/uploads/{}", expect_string(&started.json()["id"]));
+        send_chunks(&mut client, &upload_path, &content, 0..2);
+        Unfinished { locked_path, lock_token, upload_path, number }
     }
 
-    /// Checks that the lock still binds others and that the upload has its chunks, and finishes both.
+    /// Checks that the lock still blocks other clients and that the upload still has its chunks. Then writes
+    /// the locked file and completes the upload.
     pub fn finish(&self, unfinished: Unfinished) {
-        let Unfinished { locked, token, upload, number } = unfinished;
+        let Unfinished { locked_path, lock_token, upload_path, number } = unfinished;
         let mut client = client(self.address);
-        let put = format!("PUT {locked}");
-        assert_eq!(insist(&mut client, &put, &[], b"other").status, 423, "{locked} was locked");
-        let own = insist(&mut client, &put, &[("If", &format!("({token})"))], b"own");
-        assert!(own.is_success(), "{put}: {} {}", own.status, own.text());
+        let put = format!("PUT {locked_path}");
+        assert_eq!(send_with_retry(&mut client, &put, &[], b"other").status, 423, "{locked_path} was locked");
+        let with_token = send_with_retry(&mut client, &put, &[("If", &format!("({lock_token})"))], b"own");
+        assert!(with_token.is_success(), "{put}: {} {}", with_token.status, with_token.text());
 
-        let resumed = insist(&mut client, &format!("PATCH {upload}"), &[JSON], b"{}").json();
+        let resumed = send_with_retry(&mut client, &format!("PATCH {upload_path}"), &[JSON], b"{}").json();
         assert_eq!(resumed["missing_ranges"], json!([{ "first": 2, "last": 3 }]), "{resumed}");
-        send_chunks(&mut client, &upload, &content(number), 2..4);
+        send_chunks(&mut client, &upload_path, &content(number), 2..4);
         self.acknowledged.lock().push(number);
     }
 
-    /// Reads the remaining events, and checks that they have named each acknowledged file.
+    /// Reads the remaining events, and checks that every acknowledged file was reported.
     pub fn check_events(&self) {
         let mut client = client(self.address);
-        at_last("the last events", || self.follow(&mut client).then_some(()));
-        let named = &self.events.lock().1;
+        eventually("the last events", || self.poll_events(&mut client).then_some(()));
+        let reported = &self.events.lock().1;
         let mut missing = self.acknowledged.lock().clone();
-        missing.retain(|number| !named.contains(number));
-        assert!(missing.is_empty(), "no event names {missing:?}");
+        missing.retain(|number| !reported.contains(number));
+        assert!(missing.is_empty(), "no event reported {missing:?}");
     }
 
-    /// Checks that a server has each file that an answer or an event has named. Returns their number.
+    /// Checks that a server has every file that was acknowledged or reported by an event. Returns the number
+    /// of files.
     pub fn check(&self, client: &mut Client) -> usize {
         let mut numbers = self.events.lock().1.clone();
         numbers.extend(self.acknowledged.lock().iter());
         for number in &numbers {
-            let answer = insist(client, &format!("GET {}", url(*number)), &[], b"");
-            assert_eq!(answer.status, 200, "{} is lost", url(*number));
-            assert_eq!(number_of(&answer.body, &url(*number)), *number);
+            let response = send_with_retry(client, &format!("GET {}", url(*number)), &[], b"");
+            assert_eq!(response.status, 200, "{} was lost", url(*number));
+            assert_eq!(content_number(&response.body, &url(*number)), *number);
         }
         numbers.len()
     }
@@ -163,8 +169,8 @@ impl<'a> Archive<'a> {
 fn send_chunks(client: &mut Client, upload: &str, content: &[u8], numbers: std::ops::Range<usize>) {
     for (number, chunk) in content.chunks(CHUNK_BYTES).enumerate().take(numbers.end).skip(numbers.start) {
         let line = format!("POST {upload}/chunks/{number}");
-        let answer = insist(client, &line, &[("Content-Type", "application/octet-stream")], chunk);
-        assert!(answer.is_success(), "{line}: {} {}", answer.status, answer.text());
+        let response = send_with_retry(client, &line, &[("Content-Type", "application/octet-stream")], chunk);
+        assert!(response.is_success(), "{line}: {} {}", response.status, response.text());
     }
 }
 
@@ -178,6 +184,6 @@ fn url(number: u64) -> String {
 }
 
 #[track_caller]
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_else(|| panic!("{value} is not a text")).to_owned()
+fn expect_string(value: &Value) -> String {
+    value.as_str().unwrap_or_else(|| panic!("{value} is not a string")).to_owned()
 }

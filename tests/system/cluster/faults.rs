@@ -1,8 +1,8 @@
-//! What happens to the owner, the database and the bucket. Each fault is over when its function returns.
+//! Faults of the primary, the database and the bucket. Each fault is healed before its function returns.
 
 use super::registers::Registers;
 use super::run::Run;
-use super::world::World;
+use super::world::Cluster;
 use crate::support::process::signal;
 use larder_testkit::Random;
 use std::time::{Duration, Instant};
@@ -10,145 +10,148 @@ use std::time::{Duration, Instant};
 /// What fails, and how.
 #[derive(Clone, Copy, Debug)]
 pub enum Fault {
-    Owner(OwnerFault),
-    Engine(EngineFault),
+    Primary(PrimaryFault),
+    Backend(BackendFault),
     /// See [`restart_servers`].
     Restarts,
 }
 
 /// A fault that lasts until the other server has acknowledged a write.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum OwnerFault {
+pub enum PrimaryFault {
     Killed,
-    /// It is killed, and its data directory is gone.
+    /// The primary is killed and its data directory is deleted.
     Lost,
-    /// The same after the bucket was away: only the database has what the owner has acknowledged since.
-    LostBeforeSending,
-    /// It gets SIGTERM.
+    /// Like `Lost`, but after a bucket outage, so that the latest acknowledged writes exist only in the
+    /// database.
+    LostBeforeBackup,
+    /// The primary receives SIGTERM.
     Stopped,
     Paused,
-    /// Clients and the bucket still reach it.
-    CutOffFromDatabase,
-    CutOffFromAll,
+    /// The primary cannot reach the database, but it can still reach its clients and the bucket.
+    PartitionedFromDatabase,
+    Isolated,
 }
 
-/// A fault that lasts for some time.
+/// A backend fault that lasts for a given time.
 #[derive(Clone, Copy, Debug)]
-pub enum EngineFault {
+pub enum BackendFault {
     DatabaseKilled,
     DatabasePaused,
-    DatabaseCutOff,
-    /// The primary is lost, and its standby takes its place.
+    DatabasePartitioned,
+    /// The database primary is lost, and its standby is promoted.
     DatabaseReplaced,
-    /// Commits wait for the standby.
+    /// The database's standby is paused, so commits block while they wait for it.
     DatabaseStandbyPaused,
     BucketKilled,
     BucketPaused,
-    BucketCutOff,
+    BucketPartitioned,
 }
 
 /// All faults.
 pub const FAULTS: [Fault; 16] = [
     Fault::Restarts,
-    Fault::Owner(OwnerFault::Killed),
-    Fault::Owner(OwnerFault::Lost),
-    Fault::Owner(OwnerFault::LostBeforeSending),
-    Fault::Owner(OwnerFault::Stopped),
-    Fault::Owner(OwnerFault::Paused),
-    Fault::Owner(OwnerFault::CutOffFromDatabase),
-    Fault::Owner(OwnerFault::CutOffFromAll),
-    Fault::Engine(EngineFault::DatabaseKilled),
-    Fault::Engine(EngineFault::DatabasePaused),
-    Fault::Engine(EngineFault::DatabaseCutOff),
-    Fault::Engine(EngineFault::DatabaseReplaced),
-    Fault::Engine(EngineFault::DatabaseStandbyPaused),
-    Fault::Engine(EngineFault::BucketKilled),
-    Fault::Engine(EngineFault::BucketPaused),
-    Fault::Engine(EngineFault::BucketCutOff),
+    Fault::Primary(PrimaryFault::Killed),
+    Fault::Primary(PrimaryFault::Lost),
+    Fault::Primary(PrimaryFault::LostBeforeBackup),
+    Fault::Primary(PrimaryFault::Stopped),
+    Fault::Primary(PrimaryFault::Paused),
+    Fault::Primary(PrimaryFault::PartitionedFromDatabase),
+    Fault::Primary(PrimaryFault::Isolated),
+    Fault::Backend(BackendFault::DatabaseKilled),
+    Fault::Backend(BackendFault::DatabasePaused),
+    Fault::Backend(BackendFault::DatabasePartitioned),
+    Fault::Backend(BackendFault::DatabaseReplaced),
+    Fault::Backend(BackendFault::DatabaseStandbyPaused),
+    Fault::Backend(BackendFault::BucketKilled),
+    Fault::Backend(BackendFault::BucketPaused),
+    Fault::Backend(BackendFault::BucketPartitioned),
 ];
 
-/// How long the bucket is away before an owner is lost.
-const UNSENT_MS: u64 = 4000;
+/// How long the bucket is unreachable before the primary is lost.
+const BUCKET_OUTAGE_MS: u64 = 4000;
 
-/// How often servers are killed in a row.
+/// How many times in a row the servers are killed.
 const RESTARTS: usize = 8;
-/// The longest life of such a server: about as long as a take-over.
-const LIFE_MS: u64 = 1200;
+/// Maximum lifetime of a server between kills: about as long as a failover takes.
+const MAX_LIFETIME_MS: u64 = 1200;
 
-/// Kills both servers again and again, and starts them at once. The last owner takes over from itself without
-/// a wait, so it also dies in the middle of that.
-pub fn restart_servers(world: &mut World, run: &Run, random: &mut Random) {
+/// Repeatedly kills both servers and restarts them immediately. The server that was primary reacquires its
+/// own lease without waiting for it to expire, so some kills land in the middle of a failover.
+pub fn restart_servers(world: &mut Cluster, run: &Run, random: &mut Random) {
     for _ in 0..RESTARTS {
-        run.goes_on_after(random.below(LIFE_MS));
+        run.sleep_while_running(random.below(MAX_LIFETIME_MS));
         for machine in &mut world.machines {
             machine.server = None;
-            machine.server = Some(machine.place.spawn());
+            machine.server = Some(machine.env.spawn());
         }
     }
 }
 
-impl OwnerFault {
-    /// Lets the owner fail. Returns the time until the other server has acknowledged a write.
-    pub fn inject(self, world: &mut World, run: &Run, registers: &Registers) -> Duration {
-        let owner = world.owner();
+impl PrimaryFault {
+    /// Makes the primary fail. Returns the time until the other server acknowledges a write.
+    pub fn inject(self, world: &mut Cluster, run: &Run, registers: &Registers) -> Duration {
+        let primary = world.wait_for_primary();
         let databases = world.databases.each_ref().map(|database| database.address().port());
-        let mut successor = registers.client("the successor", world.machines[1 - owner].address);
-        let machine = &mut world.machines[owner];
-        // It has an open connection, and its password is checked: so its request is among the first ones that
-        // a resumed owner sees.
-        let mut former = registers.client("the former owner", machine.address);
-        former.probe(|| ());
-        if self == Self::LostBeforeSending {
-            machine.cut(&[world.bucket.address().port()]);
-            run.goes_on_after(UNSENT_MS);
+        let mut successor = registers.client("the successor", world.machines[1 - primary].address);
+        let machine = &mut world.machines[primary];
+        // Open a connection and authenticate now, so that this client's request is among the first that the
+        // primary sees when it resumes.
+        let mut old_primary = registers.client("the old primary", machine.address);
+        old_primary.probe(|| ());
+        if self == Self::LostBeforeBackup {
+            machine.block_ports(&[world.bucket.address().port()]);
+            run.sleep_while_running(BUCKET_OUTAGE_MS);
         }
         let started = Instant::now();
         let id = machine.id();
         match self {
             Self::Killed => machine.server = None,
-            Self::Lost | Self::LostBeforeSending => {
+            Self::Lost | Self::LostBeforeBackup => {
                 machine.server = None;
-                std::fs::remove_dir_all(machine.place.data()).expect("the data directory is removed");
+                std::fs::remove_dir_all(machine.env.data_dir()).expect("the data directory is removed");
             }
-            Self::Stopped => drop(machine.server.take().expect("the server runs").stop()),
+            Self::Stopped => drop(machine.server.take().expect("the server is running").stop()),
             Self::Paused => signal(id, libc::SIGSTOP),
-            Self::CutOffFromDatabase => machine.cut(&databases),
-            Self::CutOffFromAll => machine.isolate(),
+            Self::PartitionedFromDatabase => machine.block_ports(&databases),
+            Self::Isolated => machine.isolate(),
         }
-        successor.write_at_last();
-        let took = started.elapsed();
+        successor.write_with_retry();
+        let elapsed = started.elapsed();
 
-        // All that the former owner knows of the first register is outdated now.
+        // The old primary's view of the first register is now stale.
         match self {
             Self::Paused => {
-                former.probe(|| signal(id, libc::SIGCONT));
+                old_primary.probe(|| signal(id, libc::SIGCONT));
                 signal(id, libc::SIGCONT);
             }
-            Self::CutOffFromDatabase => former.probe(|| ()),
-            Self::CutOffFromAll => former.probe(|| machine.mend()),
-            _ => machine.server = Some(machine.place.spawn()),
+            Self::PartitionedFromDatabase => old_primary.probe(|| ()),
+            Self::Isolated => old_primary.probe(|| machine.heal()),
+            _ => machine.server = Some(machine.env.spawn()),
         }
-        machine.mend();
-        took
+        machine.heal();
+        elapsed
     }
 }
 
-impl EngineFault {
-    /// Lets an engine fail for `length_ms`.
-    pub fn inject(self, world: &mut World, run: &Run, length_ms: u64) {
-        let World { machines, databases, bucket, .. } = world;
+impl BackendFault {
+    /// Makes a backend fail for `duration_ms`.
+    pub fn inject(self, world: &mut Cluster, run: &Run, duration_ms: u64) {
+        let Cluster { machines, databases, bucket, .. } = world;
         let ports = databases.each_ref().map(|database| database.address().port());
         let [primary, standby] = databases;
         match self {
             Self::DatabaseKilled | Self::DatabaseReplaced => primary.kill(),
             Self::DatabasePaused => primary.pause(),
-            Self::DatabaseCutOff => machines.iter().for_each(|machine| machine.cut(&ports)),
+            Self::DatabasePartitioned => machines.iter().for_each(|machine| machine.block_ports(&ports)),
             Self::DatabaseStandbyPaused => standby.pause(),
             Self::BucketKilled => bucket.kill(),
             Self::BucketPaused => bucket.pause(),
-            Self::BucketCutOff => machines.iter().for_each(|machine| machine.cut(&[bucket.address().port()])),
+            Self::BucketPartitioned => {
+                machines.iter().for_each(|machine| machine.block_ports(&[bucket.address().port()]))
+            }
         }
-        run.goes_on_after(length_ms);
+        run.sleep_while_running(duration_ms);
         match self {
             Self::DatabaseKilled => primary.restart(),
             Self::DatabaseReplaced => {
@@ -160,7 +163,9 @@ impl EngineFault {
             Self::DatabaseStandbyPaused => standby.resume(),
             Self::BucketKilled => bucket.restart(),
             Self::BucketPaused => bucket.resume(),
-            Self::DatabaseCutOff | Self::BucketCutOff => machines.iter().for_each(|machine| machine.mend()),
+            Self::DatabasePartitioned | Self::BucketPartitioned => {
+                machines.iter().for_each(|machine| machine.heal())
+            }
         }
     }
 }

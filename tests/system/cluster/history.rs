@@ -1,20 +1,20 @@
-//! Decides whether the calls on one register are linearizable: whether each can take effect at one moment
-//! between its start and its end. No two calls may write the same value.
+//! Checks whether the calls on one register are linearizable, that is, whether each call can take effect
+//! atomically at some point between its start and its end. No two calls may write the same value.
 //!
 //! Sources: Wing, Gong, "Testing and verifying concurrent objects", 1993; Lowe, "Testing for
-//! linearizability", 2017, which visits no state of the search twice.
+//! linearizability", 2017, which adds memoization of visited search states.
 
 use std::collections::HashSet;
 
 /// The value of a register before the first write.
 pub const EMPTY: u64 = 0;
 
-/// What a call did, or has tried.
+/// What a call did or attempted.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Effect {
     Read(u64),
     Write(u64),
-    /// A write on the condition that the register has the value `old`.
+    /// A compare-and-swap, which writes only if the register has the value `old`.
     Swap {
         old: u64,
         new: u64,
@@ -22,8 +22,8 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// Returns the value that the register must have before.
-    fn needed(self) -> Option<u64> {
+    /// Returns the value that the register must have before the call.
+    fn value_before(self) -> Option<u64> {
         match self {
             Effect::Read(old) | Effect::Swap { old, .. } => Some(old),
             Effect::Write(_) => None,
@@ -31,13 +31,13 @@ impl Effect {
     }
 
     /// Returns the value that the register has afterwards.
-    fn left(self) -> u64 {
+    fn value_after(self) -> u64 {
         let (Effect::Read(value) | Effect::Write(value) | Effect::Swap { new: value, .. }) = self;
         value
     }
 }
 
-/// A call of a client. Times are in microseconds, by one clock.
+/// A client's call. Times are in microseconds, on a shared clock.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Call {
     /// Names the client in a report.
@@ -48,67 +48,68 @@ pub struct Call {
     pub end_us: Option<u64>,
 }
 
-/// A state of the search: the calls before `next` have taken effect, except those in `open`.
+/// A state of the search: the calls before `next` have taken effect, except those in `candidates`.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct State {
     next: usize,
-    open: Vec<usize>,
+    candidates: Vec<usize>,
     value: u64,
 }
 
-/// Searches for an order of `calls` in which each finds the value that it needs.
+/// Searches for an order of `calls` in which every call sees the value that it requires.
 ///
 /// # Errors
-/// The last calls of the longest order, and those of which none can follow.
+/// The last calls of the longest valid order, and the pending calls that cannot follow them.
 pub fn check(calls: &[Call]) -> Result<(), Vec<Call>> {
-    // A write with an unknown outcome whose value no call needs may as well never take effect.
-    let needed: HashSet<u64> = calls.iter().filter_map(|call| call.effect.needed()).collect();
+    // A write with an unknown outcome can be ignored if no call observed its value.
+    let needed: HashSet<u64> = calls.iter().filter_map(|call| call.effect.value_before()).collect();
     let mut calls = calls.to_vec();
-    calls.retain(|call| call.end_us.is_some() || needed.contains(&call.effect.left()));
+    calls.retain(|call| call.end_us.is_some() || needed.contains(&call.effect.value_after()));
     calls.sort_by_key(|call| call.start_us);
 
-    let mut furthest = State { next: 0, open: Vec::new(), value: EMPTY };
+    let mut furthest = State { next: 0, candidates: Vec::new(), value: EMPTY };
     let mut pending = vec![furthest.clone()];
     let mut visited = HashSet::new();
     while let Some(mut state) = pending.pop() {
-        state.open_calls(&calls);
-        if state.open.iter().all(|index| calls[*index].end_us.is_none()) {
+        state.add_candidates(&calls);
+        if state.candidates.iter().all(|index| calls[*index].end_us.is_none()) {
             return Ok(());
         }
-        for place in 0..state.open.len() {
-            let effect = calls[state.open[place]].effect;
-            if effect.needed().is_none_or(|needed| needed == state.value) {
-                let mut after = State { value: effect.left(), ..state.clone() };
-                after.open.remove(place);
+        for position in 0..state.candidates.len() {
+            let effect = calls[state.candidates[position]].effect;
+            if effect.value_before().is_none_or(|needed| needed == state.value) {
+                let mut after = State { value: effect.value_after(), ..state.clone() };
+                after.candidates.remove(position);
                 if visited.insert(after.clone()) {
                     pending.push(after);
                 }
             }
         }
-        if state.done() >= furthest.done() {
+        if state.applied_count() >= furthest.applied_count() {
             furthest = state;
         }
     }
-    let recent = furthest.next.saturating_sub(furthest.open.len() + 8)..furthest.next;
-    let earlier = furthest.open.iter().copied().filter(|index| *index < recent.start);
+    let recent = furthest.next.saturating_sub(furthest.candidates.len() + 8)..furthest.next;
+    let earlier = furthest.candidates.iter().copied().filter(|index| *index < recent.start);
     Err(earlier.chain(recent.clone()).map(|index| calls[index]).collect())
 }
 
 impl State {
-    /// Opens all calls that may be the next one: they begin before any open one has ended.
-    fn open_calls(&mut self, calls: &[Call]) {
+    /// Adds to `candidates` every call that could take effect next, meaning that it starts before any call in
+    /// `candidates` has ended.
+    fn add_candidates(&mut self, calls: &[Call]) {
         while let Some(call) = calls.get(self.next) {
-            let mut ends = self.open.iter().filter_map(|index| calls[*index].end_us);
+            let mut ends = self.candidates.iter().filter_map(|index| calls[*index].end_us);
             if ends.any(|end_us| end_us < call.start_us) {
                 return;
             }
-            self.open.push(self.next);
+            self.candidates.push(self.next);
             self.next += 1;
         }
     }
 
-    fn done(&self) -> usize {
-        self.next - self.open.len()
+    fn applied_count(&self) -> usize {
+        self.next - self.candidates.len()
     }
 }
 
@@ -117,7 +118,7 @@ mod tests {
     use super::*;
     use larder_testkit::Random;
 
-    /// The end of a call with an unknown outcome.
+    /// The end time of a call with an unknown outcome.
     const NEVER: u64 = u64::MAX;
 
     fn history(calls: &[(Effect, u64, u64)]) -> Vec<Call> {
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_with_an_unknown_outcome_may_come_late_or_never() {
+    fn write_with_unknown_outcome_may_apply_late_or_never() {
         let unknown = [(Write(1), 1, NEVER), (Write(2), 2, 3), (Read(2), 4, 5)];
         for last in [Read(1), Read(2), Swap { old: 1, new: 3 }] {
             assert_eq!(check(&history(&[&unknown[..], &[(last, 6, 7)]].concat())), Ok(()));
@@ -158,34 +159,37 @@ mod tests {
     }
 
     /// Tries all orders of all calls that may have taken effect.
-    fn has_order(calls: &[Call], value: u64) -> bool {
+    fn is_linearizable_brute_force(calls: &[Call], value: u64) -> bool {
         let can_be_first = |index: usize| {
             let Call { effect, start_us, .. } = calls[index];
             calls.iter().all(|other| other.end_us.is_none_or(|end_us| end_us >= start_us))
-                && effect.needed().is_none_or(|needed| needed == value)
-                && has_order(&[&calls[..index], &calls[index + 1..]].concat(), effect.left())
+                && effect.value_before().is_none_or(|needed| needed == value)
+                && is_linearizable_brute_force(
+                    &[&calls[..index], &calls[index + 1..]].concat(),
+                    effect.value_after(),
+                )
         };
         calls.iter().all(|call| call.end_us.is_none()) || (0..calls.len()).any(can_be_first)
     }
 
     #[test]
-    fn the_checker_agrees_with_a_search_of_all_orders() {
+    fn checker_agrees_with_brute_force() {
         let mut random = Random::seeded();
         let mut accepted = 0;
         for _ in 0..5000 {
             let mut calls = Vec::new();
             let mut written = vec![EMPTY];
             for new in 1..=6 {
-                let old = *random.one_of(&written);
-                let effect = *random.one_of(&[Read(old), Write(new), Swap { old, new }]);
+                let old = *random.choose(&written);
+                let effect = *random.choose(&[Read(old), Write(new), Swap { old, new }]);
                 let start_us = new + random.below(4);
-                let is_unknown = effect != Read(old) && random.once_in(3);
+                let is_unknown = effect != Read(old) && random.one_in(3);
                 calls.push((effect, start_us, if is_unknown { NEVER } else { start_us + random.below(5) }));
-                written.push(effect.left());
+                written.push(effect.value_after());
             }
             let calls = history(&calls);
             let is_accepted = check(&calls).is_ok();
-            assert_eq!(is_accepted, has_order(&calls, EMPTY), "{calls:#?}");
+            assert_eq!(is_accepted, is_linearizable_brute_force(&calls, EMPTY), "{calls:#?}");
             accepted += u32::from(is_accepted);
         }
         assert!((500..4500).contains(&accepted), "{accepted} histories are accepted");

@@ -1,19 +1,19 @@
-//! WebDAV clients that use a few files as registers, and record their calls and the answers. They never send
-//! a write twice: it could take effect twice.
+//! WebDAV clients that use a few files as registers, and record their calls and the responses. They never
+//! retry a write, because it could take effect twice.
 
 use super::history::{self, Call, EMPTY, Effect};
-use super::run::{Run, Size, at_last, client, content, definite, number_of};
+use super::run::{Run, Size, client, content, content_number, eventually, non_transient};
 use crate::support::http::Client;
 use crate::support::process::signal;
-use crate::support::server::Place;
+use crate::support::server::TestEnv;
 use larder_testkit::Random;
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 
-/// The number of files: few, so that clients meet.
+/// The number of files. It is small so that clients contend.
 const FILES: usize = 3;
-/// The longest pause of a client between two calls.
-const PAUSE_MS: u64 = 600;
+/// Maximum pause between two calls of a client.
+const MAX_PAUSE_MS: u64 = 600;
 
 /// The calls on each file.
 pub struct Registers<'a> {
@@ -40,7 +40,7 @@ impl<'a> Registers<'a> {
     /// Checks the history of each file, and returns how many calls of each kind were checked.
     ///
     /// # Errors
-    /// The calls that have no order.
+    /// A report of the calls that cannot be linearized.
     pub fn check(&self) -> Result<String, String> {
         let mut counts = [0; 4];
         for (file, calls) in self.calls.iter().enumerate() {
@@ -66,74 +66,80 @@ impl<'a> Registers<'a> {
 impl Recorder<'_> {
     /// Makes random calls until the run is over.
     pub fn work(&mut self, mut random: Random) {
-        while self.registers.run.goes_on_after(random.below(PAUSE_MS)) {
+        while self.registers.run.sleep_while_running(random.below(MAX_PAUSE_MS)) {
             let file = random.below(FILES as u64) as usize;
-            let size = if random.once_in(20) { Size::Medium } else { Size::Small };
-            if random.once_in(4) {
+            let size = if random.one_in(20) { Size::Medium } else { Size::Small };
+            if random.one_in(4) {
                 self.write(file, size, None);
-            } else if let Some((value, Some(tag))) = self.read(file, || ())
-                && random.once_in(3)
+            } else if let Some((value, Some(etag))) = self.read(file, || ())
+                && random.one_in(3)
             {
-                self.write(file, size, Some((value, &tag)));
+                self.write(file, size, Some((value, &etag)));
             }
         }
     }
 
-    /// Writes the first file, until that is acknowledged.
-    pub fn write_at_last(&mut self) {
-        at_last(&format!("a write through {}", self.name), || self.write(0, Size::Small, None).then_some(()));
+    /// Writes the first file, retrying with new values until a write is acknowledged.
+    pub fn write_with_retry(&mut self) {
+        eventually(&format!("a write through {}", self.name), || {
+            self.write(0, Size::Small, None).then_some(())
+        });
     }
 
-    /// Reads each file, until that succeeds.
+    /// Reads each file, retrying until the read succeeds.
     pub fn read_all(&mut self) {
         for file in 0..FILES {
-            at_last(&format!("a read through {}", self.name), || self.read(file, || ()));
+            eventually(&format!("a read through {}", self.name), || self.read(file, || ()));
         }
     }
 
-    /// Reads and writes the first file once. Calls `meanwhile` when the read is on its way, if it gets that
-    /// far.
-    pub fn probe(&mut self, meanwhile: impl FnOnce()) {
-        self.read(0, meanwhile);
+    /// Reads and writes the first file once. Calls `while_in_flight` while the read is in flight, provided
+    /// that the request could be sent.
+    pub fn probe(&mut self, while_in_flight: impl FnOnce()) {
+        self.read(0, while_in_flight);
         self.write(0, Size::Small, None);
     }
 
     /// Returns the value of a file and its entity tag.
-    fn read(&mut self, file: usize, meanwhile: impl FnOnce()) -> Option<(u64, Option<String>)> {
+    fn read(&mut self, file: usize, while_in_flight: impl FnOnce()) -> Option<(u64, Option<String>)> {
         let path = path(file);
         let start_us = self.now_us();
-        let answer = definite(self.client.send_once("GET", &path, &[], b"", meanwhile))?;
-        let value = match answer.status {
-            200 => number_of(&answer.body, &path),
+        let response = non_transient(self.client.send_once("GET", &path, &[], b"", while_in_flight))?;
+        let value = match response.status {
+            200 => content_number(&response.body, &path),
             404 => EMPTY,
-            status => panic!("GET {path} through {}: {status} {}", self.name, answer.text()),
+            status => panic!("GET {path} through {}: {status} {}", self.name, response.text()),
         };
         self.record(file, Effect::Read(value), start_us, true);
-        Some((value, answer.header("etag").map(str::to_owned)))
+        Some((value, response.header("etag").map(str::to_owned)))
     }
 
-    /// Writes a new value, perhaps only in place of the value with this entity tag. Returns true if that is
+    /// Writes a new value, conditional on the entity tag in `old` if given. Returns true if the write is
     /// acknowledged.
     fn write(&mut self, file: usize, size: Size, old: Option<(u64, &str)>) -> bool {
         let path = path(file);
         let new = self.registers.run.new_content(size);
-        let condition = old.map(|(_, tag)| ("If-Match", tag));
+        let condition = old.map(|(_, etag)| ("If-Match", etag));
         let start_us = self.now_us();
-        let answer =
-            definite(self.client.send_once("PUT", &path, condition.as_slice(), &content(new), || ()));
-        match &answer {
-            // If a client ever reads this value, the checker finds no call that wrote it.
-            Some(answer) if answer.status == 412 && old.is_some() => return false,
-            Some(answer) => assert!(answer.is_success(), "PUT {path}: {} {}", answer.status, answer.text()),
+        let response =
+            non_transient(self.client.send_once("PUT", &path, condition.as_slice(), &content(new), || ()));
+        match &response {
+            // The write was rejected, so it is not recorded. If a client ever reads this value, the checker
+            // finds no call that wrote it.
+            Some(response) if response.status == 412 && old.is_some() => return false,
+            Some(response) => {
+                assert!(response.is_success(), "PUT {path}: {} {}", response.status, response.text())
+            }
             None => (),
         }
         let effect = old.map_or(Effect::Write(new), |(old, _)| Effect::Swap { old, new });
-        self.record(file, effect, start_us, answer.is_some());
-        answer.is_some()
+        self.record(file, effect, start_us, response.is_some());
+        response.is_some()
     }
 
-    fn record(&self, file: usize, effect: Effect, start_us: u64, is_known: bool) {
-        let call = Call { client: self.name, effect, start_us, end_us: is_known.then(|| self.now_us()) };
+    fn record(&self, file: usize, effect: Effect, start_us: u64, is_outcome_known: bool) {
+        let call =
+            Call { client: self.name, effect, start_us, end_us: is_outcome_known.then(|| self.now_us()) };
         self.registers.calls[file].lock().push(call);
     }
 
@@ -146,25 +152,26 @@ fn path(file: usize) -> String {
     format!("/dav/home/register-{file}")
 }
 
-/// The control of the main job: the same calls as there after a paused owner, but no lease stops this one.
+/// Negative control for the main test. Makes the same calls that the main test makes after pausing the
+/// primary, but here no lease fences the old primary, so the checker must report a violation.
 #[test]
-fn a_former_owner_without_a_lease_is_caught() {
+fn detects_an_unfenced_old_primary() {
     let run = Run::new();
     let registers = Registers::new(&run);
-    let places = [Place::new(), Place::new()];
-    let first = places[0].start();
-    let mut former = registers.client("former", first.address());
-    former.write_at_last();
+    let envs = [TestEnv::new(), TestEnv::new()];
+    let first = envs[0].start();
+    let mut old_primary = registers.client("former", first.address());
+    old_primary.write_with_retry();
     signal(first.id(), libc::SIGSTOP);
-    let [from, to] = places.each_ref().map(|place| place.data().display().to_string());
+    let [from, to] = envs.each_ref().map(|env| env.data_dir().display().to_string());
     crate::support::process::ok("cp", &["-a", &from, &to], 60);
-    let second = places[1].start();
+    let second = envs[1].start();
     let mut successor = registers.client("successor", second.address());
     successor.read_all();
-    successor.write_at_last();
-    registers.check().expect("so far, there was one owner at a time");
+    successor.write_with_retry();
+    registers.check().expect("there has been only one primary at a time so far");
 
-    former.probe(|| signal(first.id(), libc::SIGCONT));
-    let report = registers.check().expect_err("two servers have answered");
+    old_primary.probe(|| signal(first.id(), libc::SIGCONT));
+    let report = registers.check().expect_err("two servers responded");
     assert!(report.contains("former"), "{report}");
 }

@@ -1,15 +1,16 @@
-//! Two servers of one drive in network namespaces, their engines, and a balancer that gives them one address.
+//! A two-server cluster in network namespaces, its backends, and a load balancer that gives the servers one
+//! address.
 //!
-//! In each namespace, the engines have their ports on the loopback address. So a server can be cut off from
-//! one engine, while the other server and all clients still reach theirs.
+//! Each namespace reaches the backends through ports on its own loopback address. A server can therefore be
+//! partitioned from one backend without affecting the other server or any client.
 
-use super::run::{Run, at_last};
+use super::run::{Run, eventually};
 use crate::support::disk::text;
 use crate::support::http::Client;
 use crate::support::namespace::Namespace;
 use crate::support::process;
 use crate::support::proxy::Proxy;
-use crate::support::server::{Place, Server};
+use crate::support::server::{Server, TestEnv};
 use larder_testkit::Random;
 use larder_testkit::bucket::Bucket;
 use larder_testkit::postgres::{self, Postgres};
@@ -21,19 +22,19 @@ use std::time::Duration;
 
 /// The port of both servers.
 const PORT: u16 = 4918;
-/// Where the copy is in its bucket.
+/// The prefix of the backup in its bucket.
 const PREFIX: &str = "drive";
-/// With these, the log has segments of 4 MiB, and all but four of them are evicted.
-const EAGER_COPY: [&str; 4] = ["--copy-lag", "1s", "--copy-local-size", "16MiB"];
-/// Time limit of the answer to a question about health.
-const HEALTH_WITHIN: Duration = Duration::from_secs(1);
-/// The time between two such questions.
-const HEALTH_PAUSE_MS: u64 = 250;
+/// With these arguments, the log uses 4 MiB segments, and all but four of them are offloaded.
+const EAGER_BACKUP: [&str; 4] = ["--backup-interval", "1s", "--backup-local-size", "16MiB"];
+/// Timeout of a health check.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
+/// The interval between health checks.
+const HEALTH_INTERVAL_MS: u64 = 250;
 
-/// All that can fail.
-pub struct World {
+/// All components that can fail.
+pub struct Cluster {
     pub machines: [Machine; 2],
-    /// The primary, and its synchronous standby.
+    /// The primary database, and its synchronous standby.
     pub databases: [Postgres; 2],
     pub bucket: Bucket,
     key: String,
@@ -44,56 +45,60 @@ pub struct Machine {
     pub name: &'static str,
     pub address: SocketAddr,
     pub server: Option<Server>,
-    pub place: Place,
+    pub env: TestEnv,
 }
 
-impl World {
+impl Cluster {
     /// Starts everything. Returns `None` if this user may not create network namespaces.
-    pub fn new(random: &mut Random) -> Option<World> {
+    pub fn new(random: &mut Random) -> Option<Cluster> {
         let namespaces = [("one", Namespace::new()?), ("two", Namespace::new()?)];
         let primary = Postgres::start().expect("PostgreSQL is installed");
         let standby = primary.start_standby(postgres::Machine::default());
         let bucket = Bucket::start();
         let key = blake3::hash(&random.bytes(32)).to_string();
         let ports = [&primary, &standby].map(|database| database.address().port());
-        let drive = format!("postgres://larder@127.0.0.1:{},127.0.0.1:{}/postgres", ports[0], ports[1]);
+        let database_url =
+            format!("postgres://larder@127.0.0.1:{},127.0.0.1:{}/postgres", ports[0], ports[1]);
         let machines = namespaces.map(|(name, namespace)| {
-            for engine in [primary.address(), standby.address(), bucket.address()] {
-                Proxy::on(namespace.listen(engine.port()), engine);
+            for backend in [primary.address(), standby.address(), bucket.address()] {
+                Proxy::with_listener(namespace.listen(backend.port()), backend);
             }
             let address = SocketAddr::new(namespace.address(), PORT);
-            let place = with_key(&key).in_namespace(namespace).on_port(PORT);
-            let place = place.with(&["--copy", &bucket.url(PREFIX), "--drive", &drive]).with(&EAGER_COPY);
-            Machine { name, address, server: Some(place.spawn()), place }
+            let env = env_with_key(&key).in_namespace(namespace).on_port(PORT);
+            let env = env
+                .with_args(&["--backup", &bucket.url(PREFIX), "--cluster", &database_url])
+                .with_args(&EAGER_BACKUP);
+            Machine { name, address, server: Some(env.spawn()), env }
         });
-        Some(World { machines, databases: [primary, standby], bucket, key })
+        Some(Cluster { machines, databases: [primary, standby], bucket, key })
     }
 
-    /// Waits until a server says that it is healthy, and returns its index. Panics if one has ended.
+    /// Waits until a server reports that it is healthy, and returns its index. Panics if either server has
+    /// exited.
     #[track_caller]
-    pub fn owner(&self) -> usize {
-        at_last("an owner", || {
+    pub fn wait_for_primary(&self) -> usize {
+        eventually("a primary", || {
             for machine in &self.machines {
-                assert!(machine.server.as_ref().is_some_and(Server::lives), "{} has ended", machine.name);
+                assert!(machine.server.as_ref().is_some_and(Server::is_alive), "{} has exited", machine.name);
             }
             self.machines.iter().position(|machine| is_healthy(machine.address))
         })
     }
 
-    /// Returns a place for a server that knows nothing but the bucket and the key.
-    pub fn empty_machine(&self) -> Place {
-        with_key(&self.key).with(&["--from", &self.bucket.url(PREFIX)])
+    /// Returns a test environment for a server that has only the bucket and the key.
+    pub fn empty_machine(&self) -> TestEnv {
+        env_with_key(&self.key).with_args(&["--restore-from", &self.bucket.url(PREFIX)])
     }
 }
 
 impl Machine {
     /// Returns the process id of the server.
     pub fn id(&self) -> i32 {
-        self.server.as_ref().expect("the server runs").id()
+        self.server.as_ref().expect("the server is running").id()
     }
 
-    /// Drops all packets to and from these ports, without an answer.
-    pub fn cut(&self, ports: &[u16]) {
+    /// Silently drops all packets to and from these ports.
+    pub fn block_ports(&self, ports: &[u16]) {
         let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
         let ports = ports.join(", ");
         self.filter(&format!("tcp dport {{ {ports} }} drop; tcp sport {{ {ports} }} drop;"));
@@ -104,8 +109,8 @@ impl Machine {
         self.filter("policy drop;");
     }
 
-    /// Lets all packets pass, also those that are sent again since the cut.
-    pub fn mend(&self) {
+    /// Lets all packets through again, including retransmissions of dropped packets.
+    pub fn heal(&self) {
         self.nft("flush ruleset");
     }
 
@@ -118,17 +123,17 @@ impl Machine {
     }
 
     fn nft(&self, script: &str) {
-        let mut nft = Command::new(crate::support::found("nft").expect("nft is installed"));
+        let mut nft = Command::new(crate::support::find_program("nft").expect("nft is installed"));
         nft.arg(script);
-        process::run(&mut self.place.inside(nft), 60).ok();
+        process::run(&mut self.env.wrap_in_namespace(nft), 60).ok();
     }
 }
 
-/// Sends the connections of `balancer` to the other one of `servers` whenever only that is healthy, until the
-/// run is over. Until then, it leaves clients with a server that is not.
+/// Until the run is over, switches `balancer` to the other server whenever only that server is healthy. While
+/// neither is healthy, clients stay with the current server.
 pub fn balance(run: &Run, balancer: &Proxy, servers: [SocketAddr; 2]) {
     let mut chosen = 0;
-    while run.goes_on_after(HEALTH_PAUSE_MS) {
+    while run.sleep_while_running(HEALTH_INTERVAL_MS) {
         if !is_healthy(servers[chosen]) && is_healthy(servers[1 - chosen]) {
             chosen = 1 - chosen;
             balancer.redirect(Some(servers[chosen]));
@@ -137,16 +142,16 @@ pub fn balance(run: &Run, balancer: &Proxy, servers: [SocketAddr; 2]) {
 }
 
 fn is_healthy(server: SocketAddr) -> bool {
-    let answer = Client::anonymous(server).impatient(HEALTH_WITHIN).send("GET", "/healthz", &[], b"");
-    answer.is_ok_and(|answer| answer.status == 200)
+    let response = Client::anonymous(server).with_timeout(HEALTH_TIMEOUT).send("GET", "/healthz", &[], b"");
+    response.is_ok_and(|response| response.status == 200)
 }
 
-/// Returns a place whose servers have the key of the copy, and access to its bucket.
-fn with_key(key: &str) -> Place {
-    let place = Place::new();
-    let file = place.path("copy-key");
+/// Returns a test environment whose servers have the backup key and the bucket credentials.
+fn env_with_key(key: &str) -> TestEnv {
+    let env = TestEnv::new();
+    let file = env.path("copy-key");
     fs::write(&file, key).expect("the key is written");
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).expect("the mode is changed");
-    let place = place.with(&["--copy-key", text(&file)]);
-    Bucket::ENV.iter().fold(place, |place, (name, value)| place.with_variable(name, value))
+    let env = env.with_args(&["--backup-key", text(&file)]);
+    Bucket::ENV.iter().fold(env, |env, (name, value)| env.with_env_var(name, value))
 }

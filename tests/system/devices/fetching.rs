@@ -3,9 +3,9 @@
 
 #![cfg(target_os = "linux")]
 
-use crate::support::remote::{IMPATIENT, MIB, World, errno, names};
+use crate::support::eventually;
+use crate::support::remote::{MIB, RemoteWorld, SHORT_READ_DEADLINE, errno, names};
 use crate::support::server::Server;
-use crate::support::soon;
 use rustix::io::Errno;
 use serde_json::Value;
 use std::cell::Cell;
@@ -13,75 +13,76 @@ use std::fs;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// More than the chunks of one request plus those of concurrent requests.
-const SLACK: u64 = 16 * MIB;
+/// Allowance for bytes that are transferred twice. It is larger than the chunks of one request plus those of
+/// all concurrent requests.
+const SLACK_BYTES: u64 = 16 * MIB;
 
-/// What an impatient read waits at least.
-const WAITED: Duration = Duration::from_secs(4);
+/// Minimum time that a read waits on a device with the short read deadline.
+const MIN_READ_WAIT: Duration = Duration::from_secs(4);
 
 /// Runs `larder ARGUMENTS PATH`, which must succeed. Returns its JSON output.
 #[track_caller]
-fn run_json(world: &World, arguments: &[&str], name: &str) -> Value {
+fn run_json(world: &RemoteWorld, arguments: &[&str], name: &str) -> Value {
     let path = world.file(name).display().to_string();
     world.device.json(&[&arguments[..1], &[&path], &arguments[1..]].concat(), 60)
 }
 
 /// Returns the fetches at and below a name, as `status` lists them.
-fn fetches(world: &World, name: &str) -> Vec<Value> {
+fn fetches(world: &RemoteWorld, name: &str) -> Vec<Value> {
     let status = run_json(world, &["status"], name);
     status["fetches"].as_array().expect("there is a list").clone()
 }
 
-fn fetch(world: &World, name: &str) -> Value {
+fn fetch(world: &RemoteWorld, name: &str) -> Value {
     fetches(world, name).first().cloned().unwrap_or_default()
 }
 
-fn state(world: &World, name: &str) -> String {
+fn state(world: &RemoteWorld, name: &str) -> String {
     fetch(world, name)["state"].as_str().unwrap_or("none").to_owned()
 }
 
 #[track_caller]
-fn await_state(world: &World, name: &str, wanted: &str) {
-    assert!(soon(|| state(world, name) == wanted), "{}\n{}", fetch(world, name), world.device.log());
+fn wait_for_state(world: &RemoteWorld, name: &str, wanted: &str) {
+    assert!(eventually(|| state(world, name) == wanted), "{}\n{}", fetch(world, name), world.device.log());
 }
 
-/// Starts a device that fetches `big`, a file of this size, and stops the traffic half-way.
-fn half_way(world: &World, bytes: u64) -> (Vec<u8>, Server) {
+/// Starts a device that fetches `big`, a file of this size, and stalls the traffic halfway.
+fn fetch_halfway(world: &RemoteWorld, bytes: u64) -> (Vec<u8>, Server) {
     let big = world.random_bytes(bytes);
     world.put("big", &big);
     let device = world.mount();
-    assert!(names(&world.device.mount()).contains(&"big".to_owned()), "the file is not listed");
-    world.proxy.pause_at(Some(world.proxy.moved() + bytes / 2));
-    let asked = run_json(world, &["fetch"], "big");
-    assert_eq!((&asked["files"], &asked["missing_bytes"]), (&1.into(), &bytes.into()), "{asked}");
-    assert!(soon(|| world.proxy.is_paused()), "{}", fetch(world, "big"));
+    assert!(names(&world.device.mount_point()).contains(&"big".to_owned()), "the file is not listed");
+    world.proxy.pause_at(Some(world.proxy.bytes_to_devices() + bytes / 2));
+    let queued = run_json(world, &["fetch"], "big");
+    assert_eq!((&queued["files"], &queued["missing_bytes"]), (&1.into(), &bytes.into()), "{queued}");
+    assert!(eventually(|| world.proxy.is_paused()), "{}", fetch(world, "big"));
     (big, device)
 }
 
-/// Reads `name`, of which all data must be on the device, so that nothing is fetched.
+/// Reads `name`, and asserts that it is served entirely from the device's cache.
 #[track_caller]
-fn is_here(world: &World, name: &str, bytes: &[u8]) {
-    let before = world.proxy.moved();
-    assert!(world.read(name).expect("the file is read") == bytes, "{name} has other bytes");
-    let moved = world.proxy.moved() - before;
-    assert!(moved < 64 << 10, "{moved} bytes fetched for a cached file");
+fn assert_cached(world: &RemoteWorld, name: &str, bytes: &[u8]) {
+    let before = world.proxy.bytes_to_devices();
+    assert!(world.read(name).expect("the file is read") == bytes, "{name} has the wrong content");
+    let transferred = world.proxy.bytes_to_devices() - before;
+    assert!(transferred < 64 << 10, "{transferred} bytes fetched for a cached file");
 }
 
 #[test]
-fn nothing_moves_while_a_fetch_is_paused() {
-    let Some(world) = World::new() else { return };
-    let (big, device) = half_way(&world, 64 * MIB);
-    let closed = world.proxy.closed();
+fn paused_fetch_transfers_nothing() {
+    let Some(world) = RemoteWorld::new() else { return };
+    let (big, device) = fetch_halfway(&world, 64 * MIB);
+    let closed = world.proxy.closed_connections();
     assert_eq!(run_json(&world, &["pause"], "big")["files"], 1);
-    assert!(soon(|| world.proxy.closed() > closed), "the running request was not closed");
+    assert!(eventually(|| world.proxy.closed_connections() > closed), "the running request was not closed");
     world.proxy.pause_at(None);
-    let before = world.settled();
+    let before = world.wait_until_idle();
     let (_sender, never) = mpsc::channel::<()>();
     let _ = never.recv_timeout(Duration::from_secs(3));
-    let moved = world.proxy.moved() - before;
-    assert!(moved < 8 << 10, "{moved} bytes while paused");
+    let transferred = world.proxy.bytes_to_devices() - before;
+    assert!(transferred < 8 << 10, "{transferred} bytes while paused");
     let paused = fetch(&world, "big");
-    let percent = paused["percent"].as_u64().expect("there is a number");
+    let percent = paused["percent"].as_u64().expect("the value is a number");
     assert!(paused["state"] == "paused" && (10..60).contains(&percent), "{paused}");
     // A program can still read the file.
     let mut last = vec![0; 1000];
@@ -91,52 +92,55 @@ fn nothing_moves_while_a_fetch_is_paused() {
     assert_eq!(state(&world, "big"), "paused");
 
     assert_eq!(run_json(&world, &["resume"], "big")["files"], 1);
-    await_state(&world, "big", "done");
-    is_here(&world, "big", &big);
-    let moved = world.proxy.moved();
-    assert!(moved < 64 * MIB + SLACK, "{moved} bytes for 64 MiB");
-    world.end(device);
+    wait_for_state(&world, "big", "done");
+    assert_cached(&world, "big", &big);
+    let transferred = world.proxy.bytes_to_devices();
+    assert!(transferred < 64 * MIB + SLACK_BYTES, "{transferred} bytes for 64 MiB");
+    world.shut_down(device);
 }
 
 #[test]
-fn a_cancelled_fetch_is_completed_by_the_next_one() {
-    let Some(world) = World::new() else { return };
-    let (big, device) = half_way(&world, 64 * MIB);
+fn canceled_fetch_is_completed_by_the_next_one() {
+    let Some(world) = RemoteWorld::new() else { return };
+    let (big, device) = fetch_halfway(&world, 64 * MIB);
     assert_eq!(
         world.device.json(&["admin", "cancel", &world.file("big").display().to_string()], 60)["files"],
         1
     );
     world.proxy.pause_at(None);
-    let before = world.settled();
+    let before = world.wait_until_idle();
     assert_eq!(state(&world, "big"), "cancelled");
-    let again = run_json(&world, &["fetch"], "big");
-    let rest = again["missing_bytes"].as_u64().expect("there is a number");
-    assert!((16 * MIB..56 * MIB).contains(&rest), "{again}");
-    await_state(&world, "big", "done");
-    let moved = world.proxy.moved() - before;
-    assert!((rest..rest + MIB).contains(&moved), "{moved} bytes for the {rest} that were missing");
-    is_here(&world, "big", &big);
-    let nothing = run_json(&world, &["fetch"], "big");
-    assert_eq!((&nothing["files"], &nothing["here_files"]), (&0.into(), &1.into()));
-    world.end(device);
+    let second_fetch = run_json(&world, &["fetch"], "big");
+    let missing_bytes = second_fetch["missing_bytes"].as_u64().expect("the value is a number");
+    assert!((16 * MIB..56 * MIB).contains(&missing_bytes), "{second_fetch}");
+    wait_for_state(&world, "big", "done");
+    let transferred = world.proxy.bytes_to_devices() - before;
+    assert!(
+        (missing_bytes..missing_bytes + MIB).contains(&transferred),
+        "{transferred} bytes for the {missing_bytes} that were missing"
+    );
+    assert_cached(&world, "big", &big);
+    let third_fetch = run_json(&world, &["fetch"], "big");
+    assert_eq!((&third_fetch["files"], &third_fetch["here_files"]), (&0.into(), &1.into()));
+    world.shut_down(device);
 }
 
 #[test]
-fn a_fetch_survives_the_death_of_the_device() {
-    let Some(world) = World::new() else { return };
+fn fetch_survives_a_device_crash() {
+    let Some(world) = RemoteWorld::new() else { return };
     world.put("later", &world.random_bytes(4 * MIB));
-    let (big, device) = half_way(&world, 64 * MIB);
+    let (big, device) = fetch_halfway(&world, 64 * MIB);
     run_json(&world, &["fetch", "--priority", "2", "--ttl", "3h"], "later");
     run_json(&world, &["pause"], "later");
     world.device.run(&["pause", "--up"], 30).ok();
     device.kill();
     world.proxy.pause_at(None);
-    let before = world.settled();
+    let before = world.wait_until_idle();
     let device = world.mount();
-    await_state(&world, "big", "done");
-    let moved = world.proxy.moved() - before;
-    assert!(moved < 56 * MIB, "{moved} bytes for half of 64 MiB");
-    is_here(&world, "big", &big);
+    wait_for_state(&world, "big", "done");
+    let transferred = world.proxy.bytes_to_devices() - before;
+    assert!(transferred < 56 * MIB, "{transferred} bytes for half of 64 MiB");
+    assert_cached(&world, "big", &big);
     let later = fetch(&world, "later");
     let shown = (&later["state"], &later["priority"], &later["ttl_s"], &later["done_bytes"]);
     assert_eq!(shown, (&"paused".into(), &2.into(), &10_800.0.into(), &0.into()), "{later}");
@@ -146,14 +150,15 @@ fn a_fetch_survives_the_death_of_the_device() {
         (&true.into(), &false.into(), &false.into())
     );
     run_json(&world, &["resume"], "later");
-    await_state(&world, "later", "done");
-    world.end(device);
+    wait_for_state(&world, "later", "done");
+    world.shut_down(device);
 }
 
-/// "| Prioritization | ✅ Mentioned | ✅ Priority levels 1-10 | Complete |"
+/// Checks this row of the plan that older clients follow: "| Prioritization | ✅ Mentioned | ✅ Priority levels
+/// 1-10 | Complete |"
 #[test]
 fn higher_priorities_come_first() {
-    let Some(world) = World::new() else { return };
+    let Some(world) = RemoteWorld::new() else { return };
     let folders = ["low", "middle", "high"];
     for folder in folders {
         world.send("MKCOL", folder, &[]);
@@ -166,62 +171,67 @@ fn higher_priorities_come_first() {
         assert_eq!(state(&world, folder), "paused", "the fetch is not paused");
     }
     let order = fetches(&world, "");
-    let first = |place: usize| order[place]["path"].as_str().expect("there is a path").split('/').nth(1);
-    assert_eq!((first(0), first(40), first(80)), (Some("high"), Some("middle"), Some("low")));
+    let top_folder = |index: usize| order[index]["path"].as_str().expect("there is a path").split('/').nth(1);
+    assert_eq!((top_folder(0), top_folder(40), top_folder(80)), (Some("high"), Some("middle"), Some("low")));
     let done = |folder: &str| fetches(&world, folder).iter().filter(|file| file["state"] == "done").count();
-    // Each file is one request, and up to eight run at the same time, so the last ones to start may finish
-    // earlier.
+    // The counts are ranges, because each file is one request and up to eight requests run at the same time,
+    // so files do not finish in exactly the order in which they start.
     for (mib, high, middle) in [(5, 9..=20, 0..=0), (15, 33..=40, 9..=20)] {
         world.proxy.pause_at(Some(mib * MIB));
         world.device.run(&["resume", "--down"], 30).ok();
-        let is_so = || high.contains(&done("high")) && middle.contains(&done("middle")) && done("low") == 0;
-        assert!(soon(|| world.proxy.is_paused() && is_so()), "{:?}", fetches(&world, ""));
+        let has_expected_progress =
+            || high.contains(&done("high")) && middle.contains(&done("middle")) && done("low") == 0;
+        assert!(
+            eventually(|| world.proxy.is_paused() && has_expected_progress()),
+            "{:?}",
+            fetches(&world, "")
+        );
     }
     world.proxy.pause_at(None);
-    assert!(soon(|| folders.iter().all(|folder| done(folder) == 40)));
-    world.end(device);
+    assert!(eventually(|| folders.iter().all(|folder| done(folder) == 40)));
+    world.shut_down(device);
 }
 
 #[test]
-fn reads_come_before_fetches() {
-    let Some(world) = World::new() else { return };
+fn reads_take_priority_over_fetches() {
+    let Some(world) = RemoteWorld::new() else { return };
     world.send("MKCOL", "folder", &[]);
     (0..32).for_each(|i| world.put(&format!("folder/{i:02}"), &world.random_bytes(4 * MIB)));
     let wanted = world.random_bytes(MIB);
     world.put("wanted", &wanted);
     let device = world.mount();
-    assert_eq!(names(&world.device.mount()), ["folder", "wanted"]);
+    assert_eq!(names(&world.device.mount_point()), ["folder", "wanted"]);
     world.proxy.pause_at(Some(8 * MIB));
     assert_eq!(run_json(&world, &["fetch", "--priority", "10"], "folder")["files"], 32);
-    assert!(soon(|| world.proxy.is_paused()));
-    world.settled();
+    assert!(eventually(|| world.proxy.is_paused()));
+    world.wait_until_idle();
     let requests = world.proxy.requests();
     let path = world.file("wanted");
     let reader = std::thread::spawn(move || fs::read(path));
-    assert!(soon(|| world.proxy.requests() > requests), "the read waits for the fetches");
-    // Only what is already in transfer may arrive before the read. It moves on little by little, at 5 MiB/s,
-    // so that a busy server has the time to answer.
-    let moved_at = Cell::new(Instant::now());
+    assert!(eventually(|| world.proxy.requests() > requests), "the read waits for the fetches");
+    // Only data already in flight may arrive before the read completes. Release traffic in small steps, at 5
+    // MiB/s, so that a busy server has time to respond.
+    let released_at = Cell::new(Instant::now());
     let is_read = || {
-        if moved_at.get().elapsed() > Duration::from_millis(50) {
-            world.proxy.pause_at(Some(world.proxy.moved() + MIB / 4));
-            moved_at.set(Instant::now());
+        if released_at.get().elapsed() > Duration::from_millis(50) {
+            world.proxy.pause_at(Some(world.proxy.bytes_to_devices() + MIB / 4));
+            released_at.set(Instant::now());
         }
         reader.is_finished()
     };
-    assert!(soon(is_read), "the read does not end");
+    assert!(eventually(is_read), "the read did not finish");
     assert!(reader.join().expect("no panic").expect("the file is read") == wanted);
     let left = fetches(&world, "folder").iter().filter(|file| file["state"] != "done").count();
     assert!(left >= 16, "{left} of 32 files are left");
     world.proxy.pause_at(None);
-    assert!(soon(|| fetches(&world, "folder").iter().all(|file| file["state"] == "done")));
-    world.end(device);
+    assert!(eventually(|| fetches(&world, "folder").iter().all(|file| file["state"] == "done")));
+    world.shut_down(device);
 }
 
 #[test]
-fn status_has_these_fields_for_each_fetched_file() {
-    let Some(world) = World::new() else { return };
-    let (_, device) = half_way(&world, 16 * MIB);
+fn status_reports_all_fields_of_a_fetch() {
+    let Some(world) = RemoteWorld::new() else { return };
+    let (_, device) = fetch_halfway(&world, 16 * MIB);
     let status = run_json(&world, &["status"], "big");
     assert!(
         status["here_ranges"].as_u64().is_some() && status["here_percent"].as_u64().is_some(),
@@ -272,123 +282,133 @@ fn status_has_these_fields_for_each_fetched_file() {
     let words = ["Fetching  1 file, ", "State   Done", "\nactive  ", "  /big\n"];
     assert!(words.iter().all(|word| shown.contains(word)), "{shown}");
     world.proxy.pause_at(None);
-    await_state(&world, "big", "done");
+    wait_for_state(&world, "big", "done");
     let file = fetch(&world, "big");
     assert_eq!((&file["percent"], &file["done_bytes"]), (&100.into(), &(16 * MIB).into()));
     assert_eq!(file["done_chunks"], file["total_chunks"]);
     let shown = world.device.run(&["status", &path], 30).ok().stdout;
     assert!(shown.contains("Available on this device\n") && !shown.contains("Fetching"), "{shown}");
-    world.end(device);
+    world.shut_down(device);
 }
 
 #[test]
-fn wrong_bytes_are_counted_and_fetched_again() {
-    let Some(world) = World::new() else { return };
+fn corrupt_chunks_are_counted_and_refetched() {
+    let Some(world) = RemoteWorld::new() else { return };
     let file = world.random_bytes(3 * MIB);
     world.put("file", &file);
     let device = world.mount();
-    assert_eq!(names(&world.device.mount()), ["file"]);
-    // A chunk that arrives wrong eight times ends the fetch.
-    world.proxy.corrupt_pieces(4);
+    assert_eq!(names(&world.device.mount_point()), ["file"]);
+    // The fetch would fail only if one chunk arrived corrupted eight times.
+    world.proxy.corrupt_next_reads(4);
     run_json(&world, &["fetch"], "file");
-    await_state(&world, "file", "done");
-    assert_eq!(world.proxy.corrupted(), 4);
+    wait_for_state(&world, "file", "done");
+    assert_eq!(world.proxy.corrupted_reads(), 4);
     assert!(run_json(&world, &["status"], "")["wrong_chunks"].as_u64() > Some(0));
-    is_here(&world, "file", &file);
-    world.end(device);
+    assert_cached(&world, "file", &file);
+    world.shut_down(device);
 }
 
 #[test]
-fn a_stalled_fetch_ends_after_its_ttl() {
-    let Some(world) = World::new() else { return };
+fn stalled_fetch_fails_after_its_ttl() {
+    let Some(world) = RemoteWorld::new() else { return };
     world.put("file", &world.random_bytes(MIB));
     world.put("paused", &world.random_bytes(MIB));
     let device = world.mount();
-    assert_eq!(names(&world.device.mount()), ["file", "paused"]);
+    assert_eq!(names(&world.device.mount_point()), ["file", "paused"]);
     world.proxy.redirect(None);
     run_json(&world, &["fetch", "--ttl", "1s"], "file");
     run_json(&world, &["fetch", "--ttl", "1500ms"], "paused");
-    // On a busy machine, its time may be over by now.
+    // On a busy machine, the TTL may have expired already.
     let paused = world.device.run(&["pause", &world.file("paused").display().to_string()], 60);
     assert!(paused.code() == 0 || paused.stderr.contains("nothing is being fetched"), "{paused}");
     for (name, why) in [("file", "no progress for 1 s"), ("paused", "no progress for 1.5 s")] {
-        await_state(&world, name, "failed");
+        wait_for_state(&world, name, "failed");
         assert_eq!(fetch(&world, name)["why"], why);
     }
     world.proxy.redirect(Some(world.server().address()));
-    world.end(device);
+    world.shut_down(device);
 }
 
 #[test]
 fn reads_of_paused_files_can_be_set_to_wait() {
-    let Some(world) = World::with(&[&["--paused-reads", "wait"][..], &IMPATIENT].concat()) else { return };
+    let Some(world) =
+        RemoteWorld::with_mount_args(&[&["--paused-reads", "wait"][..], &SHORT_READ_DEADLINE].concat())
+    else {
+        return;
+    };
     let file = world.random_bytes(MIB);
     let other = world.random_bytes(MIB);
     world.put("file", &file);
     world.put("other", &other);
     let device = world.mount();
-    assert_eq!(names(&world.device.mount()), ["file", "other"]);
+    assert_eq!(names(&world.device.mount_point()), ["file", "other"]);
     world.device.run(&["pause", "--all"], 30).ok();
-    let begun = Instant::now();
+    let started = Instant::now();
     assert_eq!(errno(world.read("file")), Some(Errno::TIMEDOUT.raw_os_error()));
-    assert!(begun.elapsed() > WAITED, "{:?}", begun.elapsed());
+    assert!(started.elapsed() > MIN_READ_WAIT, "{:?}", started.elapsed());
     run_json(&world, &["fetch"], "file");
     run_json(&world, &["pause"], "file");
     world.device.run(&["resume", "--all"], 30).ok();
-    assert!(world.read_at_last("other") == other);
+    assert!(world.read_with_retry("other") == other);
     assert_eq!(state(&world, "file"), "paused");
     let path = world.file("file");
-    let begun = Instant::now();
+    let started = Instant::now();
     let reader = std::thread::spawn(move || fs::read(path));
     run_json(&world, &["resume"], "file");
     let read = reader.join().expect("no panic");
-    // On a busy machine, the resume may come too late for it.
-    assert!(read.is_ok() || begun.elapsed() > WAITED, "the read did not wait for the resume: {read:?}");
-    assert!(read.unwrap_or_else(|_| world.read_at_last("file")) == file);
-    world.end(device);
+    // On a busy machine, the resume may come after the read's deadline.
+    assert!(
+        read.is_ok() || started.elapsed() > MIN_READ_WAIT,
+        "the read did not wait for the resume: {read:?}"
+    );
+    assert!(read.unwrap_or_else(|_| world.read_with_retry("file")) == file);
+    world.shut_down(device);
 }
 
 #[test]
-fn a_fetch_resumes_after_each_of_ten_server_crashes() {
-    let Some(mut world) = World::new() else { return };
-    // Each life of the server sends more than is lost with its death.
+fn fetch_resumes_after_each_of_ten_server_crashes() {
+    let Some(mut world) = RemoteWorld::new() else { return };
+    // Large enough that the server sends more between two crashes than each crash loses.
     let bytes = 440 * MIB;
     let big = world.random_bytes(bytes);
     world.put("big", &big);
     let device = world.mount();
-    for death in 1..=10 {
-        world.proxy.pause_at(Some(death * bytes / 11));
-        if death == 1 {
+    for crash in 1..=10 {
+        world.proxy.pause_at(Some(crash * bytes / 11));
+        if crash == 1 {
             run_json(&world, &["fetch"], "big");
         }
-        assert!(soon(|| world.proxy.is_paused()), "{}\n{}", fetch(&world, "big"), world.device.log());
-        world.server_dies();
+        assert!(eventually(|| world.proxy.is_paused()), "{}\n{}", fetch(&world, "big"), world.device.log());
+        world.crash_and_restart_server();
     }
     world.proxy.pause_at(None);
-    await_state(&world, "big", "done");
-    is_here(&world, "big", &big);
-    world.end(device);
+    wait_for_state(&world, "big", "done");
+    assert_cached(&world, "big", &big);
+    world.shut_down(device);
 }
 
 #[test]
-fn invalid_arguments_are_refused_with_the_reason() {
-    let Some(world) = World::new() else { return };
+fn invalid_arguments_are_rejected_with_the_reason() {
+    let Some(world) = RemoteWorld::new() else { return };
     world.put("file", b"x");
     let device = world.mount();
     let path = world.file("file").display().to_string();
-    for (arguments, said) in [
+    for (arguments, message) in [
         (&["fetch", &path, "--ttl", "1h3x"][..], "\"x\" at character 4 is not a unit of time"),
         (&["fetch", &path, "--priority", "11"], "11 is not in 1..=10"),
         (&["fetch", "/tmp"], "/tmp is not in a mount of a server's project"),
-        (&["admin", "cancel"], "name a path, or give --all"),
+        (&["admin", "cancel"], "give a path, or pass --all"),
         (&["pause", &path, "--all"], "cannot be used with"),
     ] {
-        let done = world.device.run(arguments, 30);
-        assert!(done.code() == 2 && done.stderr.contains(said), "{done}");
+        let output = world.device.run(arguments, 30);
+        assert!(output.code() == 2 && output.stderr.contains(message), "{output}");
     }
     let missing = world.file("missing").display().to_string();
     assert_eq!(world.device.run(&["fetch", &missing], 30).code(), 1);
-    let done = world.device.run(&["admin", "cancel", &path], 30);
-    assert!(done.code() == 1 && done.stderr.contains("nothing is being fetched at this path"), "{done}");
-    world.end(device);
+    let output = world.device.run(&["admin", "cancel", &path], 30);
+    assert!(
+        output.code() == 1 && output.stderr.contains("nothing is being fetched at this path"),
+        "{output}"
+    );
+    world.shut_down(device);
 }

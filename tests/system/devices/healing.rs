@@ -1,31 +1,31 @@
-//! The server takes chunks from the caches of devices: those that it has lost, and those of a published file
-//! whose owner is away.
+//! Tests that the server gets chunks from device caches: chunks that it has lost, and chunks of a published
+//! file whose host device is offline.
 
 #![cfg(target_os = "linux")]
 
-use crate::server::maintenance::flip_bit_of;
-use crate::support::remote::{MIB, World};
-use crate::support::server::{LineProcess, Place};
-use crate::support::soon;
+use crate::server::maintenance::flip_bit;
+use crate::support::eventually;
+use crate::support::remote::{MIB, RemoteWorld};
+use crate::support::server::{LineProcess, TestEnv};
 use std::fs;
 
-const LIMIT_S: u64 = 120;
+const TIMEOUT_S: u64 = 120;
 
-/// Returns true if the server sends this content.
-fn is_served(world: &World, path: &str, body: &[u8]) -> bool {
-    let answer = world.server().client().send("GET", &format!("/dav/home/{path}"), &[], b"");
-    answer.is_ok_and(|answer| answer.is_success() && answer.body == body)
+/// Returns true if a GET for `path` on the server returns `body`.
+fn is_served(world: &RemoteWorld, path: &str, body: &[u8]) -> bool {
+    let response = world.server().client().send("GET", &format!("/dav/home/{path}"), &[], b"");
+    response.is_ok_and(|response| response.is_success() && response.body == body)
 }
 
-fn warnings(world: &World) -> String {
+fn warnings(world: &RemoteWorld) -> String {
     world.server().client().ok("GET", "/api/server/status", &[], b"").json()["warnings"].to_string()
 }
 
 #[test]
-fn a_device_heals_what_a_read_or_a_scrub_finds() {
-    let Some(mut world) = World::new() else { return };
+fn device_heals_damage_found_by_a_read_or_scrub() {
+    let Some(mut world) = RemoteWorld::new() else { return };
     let names = ["read", "scrubbed", "nowhere"];
-    let [read, scrubbed, nowhere] = names.map(|name| {
+    let [read, scrubbed, uncached] = names.map(|name| {
         let body = world.random_bytes(2 * MIB);
         world.put(name, &body);
         body
@@ -33,57 +33,60 @@ fn a_device_heals_what_a_read_or_a_scrub_finds() {
     let device = world.mount();
     assert!(world.read("read").is_ok_and(|body| body == read));
     assert!(world.read("scrubbed").is_ok_and(|body| body == scrubbed));
-    [&read, &scrubbed, &nowhere].into_iter().for_each(|body| flip_bit_of(&world.home, body));
-    world.server_dies();
+    [&read, &scrubbed, &uncached].into_iter().for_each(|body| flip_bit(&world.server_env, body));
+    world.crash_and_restart_server();
 
-    assert!(soon(|| is_served(&world, "read", &read)), "{}", world.home.log());
-    assert!(world.home.log().contains("lost chunk stored again from a device"));
-    assert!(!is_served(&world, "nowhere", &nowhere));
-    // The summary may be older than the second read.
-    let mut found = String::new();
-    let is_healed = soon(|| {
-        found = world.home.run(&["admin", "scrub"], LIMIT_S).stdout;
-        found.contains("1 damaged chunk, from the caches of devices")
+    assert!(eventually(|| is_served(&world, "read", &read)), "{}", world.server_env.log());
+    assert!(world.server_env.log().contains("recovered a lost chunk from a device"));
+    assert!(!is_served(&world, "nowhere", &uncached));
+    // The device's Bloom filter may predate the second read, so retry.
+    let mut output = String::new();
+    let is_healed = eventually(|| {
+        output = world.server_env.run(&["admin", "scrub"], TIMEOUT_S).stdout;
+        output.contains("1 damaged chunk, from device caches")
     });
-    assert!(is_healed && found.contains("/nowhere") && found.contains("1 file damaged"), "{found}");
+    assert!(is_healed && output.contains("/nowhere") && output.contains("1 file damaged"), "{output}");
     assert!(warnings(&world).contains("amaged"));
-    world.put("again", &nowhere);
+    world.put("again", &uncached);
     assert!(!warnings(&world).contains("amaged"), "nothing is damaged any more");
 
     device.stop();
-    world.server_dies();
+    world.crash_and_restart_server();
     assert!(is_served(&world, "read", &read) && is_served(&world, "scrubbed", &scrubbed));
-    world.home.run(&["admin", "scrub"], LIMIT_S).ok();
-    world.home.assert_no_panic();
+    world.server_env.run(&["admin", "scrub"], TIMEOUT_S).ok();
+    world.server_env.assert_no_panic();
 }
 
 #[test]
-fn a_published_file_outlasts_its_owner_in_a_cache() {
-    let Some(mut world) = World::new() else { return };
-    let owner = Place::new();
-    owner.log_in(world.server().address());
-    let folder = owner.path("footage");
+fn published_file_is_served_from_a_cache_when_its_host_is_offline() {
+    let Some(mut world) = RemoteWorld::new() else { return };
+    let host = TestEnv::new();
+    host.log_in(world.server().address());
+    let folder = host.path("footage");
     fs::create_dir(&folder).expect("the folder is created");
     let [film, _] = ["film", "unread"].map(|name| {
         let body = world.random_bytes(8 * MIB);
         fs::write(folder.join(name), &body).expect("the file is written");
         body
     });
-    let mut command = owner.command(&["publish", "--keep-at-server", "never"]);
+    let mut command = host.command(&["publish", "--keep-at-server", "never"]);
     let publisher = LineProcess::start(command.arg(&folder).arg("home/shared"));
     let device = world.mount();
-    assert!(soon(|| world.read("shared/film").is_ok_and(|body| body == film)));
-    assert!(soon(|| world.file("shared/unread").exists()));
+    assert!(eventually(|| world.read("shared/film").is_ok_and(|body| body == film)));
+    assert!(eventually(|| world.file("shared/unread").exists()));
     drop(publisher);
     let unread = || world.server().client().send("GET", "/dav/home/shared/unread", &[], b"");
-    assert!(soon(|| unread().is_ok_and(|answer| answer.status == 503)), "no device has it");
+    assert!(eventually(|| unread().is_ok_and(|response| response.status == 503)), "no device has it");
 
-    // The memory of the server may still have the film.
-    world.server_dies();
-    let before = world.proxy.sent();
-    assert!(soon(|| is_served(&world, "shared/film", &film)), "{}", world.home.log());
-    assert!(world.proxy.sent() - before >= 8 * MIB, "the device has not sent it");
+    // Restart the server, which may still have the video cached in memory.
+    world.crash_and_restart_server();
+    let before = world.proxy.bytes_to_server();
+    assert!(eventually(|| is_served(&world, "shared/film", &film)), "{}", world.server_env.log());
+    assert!(world.proxy.bytes_to_server() - before >= 8 * MIB, "the device has not sent it");
     device.stop();
-    assert!(soon(|| !is_served(&world, "shared/film", &film)), "the server was to keep nothing");
-    world.home.assert_no_panic();
+    assert!(
+        eventually(|| !is_served(&world, "shared/film", &film)),
+        "the server should not have kept the content"
+    );
+    world.server_env.assert_no_panic();
 }

@@ -4,8 +4,8 @@
 #![cfg(target_os = "linux")]
 
 use crate::support;
-use crate::support::process::{Finished, run};
-use crate::support::remote::{MIB, World};
+use crate::support::process::{ProcessOutput, run};
+use crate::support::remote::{MIB, RemoteWorld};
 use larder_testkit::load::assert_within;
 use rustix::fs::getxattr;
 use serde_json::Value;
@@ -14,19 +14,19 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Returns a path under which `cat` runs with another name.
-fn called(world: &World, name: &str) -> PathBuf {
+/// Returns the path of a link to `cat` that makes it run under the process name `name`.
+fn cat_named(world: &RemoteWorld, name: &str) -> PathBuf {
     let path = world.device.path(name);
     let cat = fs::canonicalize("/usr/bin/cat").expect("the program exists");
     // A symlink is enough, because the process gets the name of the link. A copy could still be open for
     // writing in a child process of another test, and then it cannot be executed.
     let _ = fs::remove_file(&path);
-    std::os::unix::fs::symlink(cat, &path).expect("the link is made");
+    std::os::unix::fs::symlink(cat, &path).expect("the link is created");
     path
 }
 
-fn cat(world: &World, program: &str, file: &str) -> Finished {
-    let program = called(world, program);
+fn cat(world: &RemoteWorld, program: &str, file: &str) -> ProcessOutput {
+    let program = cat_named(world, program);
     let out = world.device.path("out");
     run(
         Command::new("sh").args(["-c", r#""$1" "$2" > "$3""#, "sh"]).args([
@@ -39,7 +39,7 @@ fn cat(world: &World, program: &str, file: &str) -> Finished {
 }
 
 /// Returns the causes of the fetches of `name`, as `status --why-fetched` lists them.
-fn causes(world: &World, name: &str) -> Vec<Value> {
+fn causes(world: &RemoteWorld, name: &str) -> Vec<Value> {
     let path = world.file(name).display().to_string();
     let shown = world.device.json(&["status", &path, "--why-fetched"], 30);
     shown.as_array().expect("there is a list").clone()
@@ -47,70 +47,70 @@ fn causes(world: &World, name: &str) -> Vec<Value> {
 
 #[test]
 fn indexers_read_cached_files_and_fail_fast_for_others() {
-    let Some(world) = World::new() else { return };
-    let far = world.random_bytes(8 * MIB);
-    let near = world.random_bytes(2 * MIB);
-    world.put("far", &far);
-    world.put("near", &near);
+    let Some(world) = RemoteWorld::new() else { return };
+    let uncached = world.random_bytes(8 * MIB);
+    let cached = world.random_bytes(2 * MIB);
+    world.put("far", &uncached);
+    world.put("near", &cached);
     let device = world.mount();
-    assert!(world.read("near").expect("the file is read") == near, "the file differs");
+    assert!(world.read("near").expect("the file is read") == cached, "the file differs");
     for name in ["updatedb", "tracker-miner-fs-3"] {
-        let before = world.proxy.moved();
-        let begun = Instant::now();
-        let refused = cat(&world, name, "far");
-        assert!(refused.code() == 1 && refused.stderr.contains("Permission denied"), "{name}: {refused}");
-        assert_within(begun.elapsed(), Duration::from_secs(2), "the refusal");
-        let moved = world.proxy.moved() - before;
+        let before = world.proxy.bytes_to_devices();
+        let started = Instant::now();
+        let rejected = cat(&world, name, "far");
+        assert!(rejected.code() == 1 && rejected.stderr.contains("Permission denied"), "{name}: {rejected}");
+        assert_within(started.elapsed(), Duration::from_secs(2), "the rejection");
+        let moved = world.proxy.bytes_to_devices() - before;
         assert!(moved < 64 << 10, "{moved} bytes for {name}");
         assert_eq!(fs::metadata(world.file("far")).expect("the file exists").len(), 8 * MIB);
         cat(&world, name, "near").ok();
-        assert!(fs::read(world.device.path("out")).expect("the file is read") == near);
+        assert!(fs::read(world.device.path("out")).expect("the file is read") == cached);
     }
     assert_eq!(causes(&world, "far").len(), 0);
-    // Another program causes a fetch. Afterwards the data is on the device, for indexers, too.
+    // Another program causes a fetch. The data is then on the device, so indexers can read it too.
     cat(&world, "reader", "far").ok();
-    assert!(fs::read(world.device.path("out")).expect("the file is read") == far);
+    assert!(fs::read(world.device.path("out")).expect("the file is read") == uncached);
     cat(&world, "updatedb", "far").ok();
-    let found = causes(&world, "far");
-    assert_eq!((found.len(), &found[0]["process"], &found[0]["why"]), (1, &"reader".into(), &"read".into()));
-    let bytes = found[0]["bytes"].as_u64().expect("there is a number");
-    assert!(
-        (8 * MIB..8 * MIB + (64 << 10)).contains(&bytes),
-        "{bytes} bytes, pages of the manifest among them"
+    let recorded_causes = causes(&world, "far");
+    assert_eq!(
+        (recorded_causes.len(), &recorded_causes[0]["process"], &recorded_causes[0]["why"]),
+        (1, &"reader".into(), &"read".into())
     );
-    assert!(found[0]["pid"].as_u64().is_some_and(|pid| pid > 1), "{found:?}");
-    world.end(device);
+    let bytes = recorded_causes[0]["bytes"].as_u64().expect("the value is a number");
+    assert!((8 * MIB..8 * MIB + (64 << 10)).contains(&bytes), "{bytes} bytes, including manifest pages");
+    assert!(recorded_causes[0]["pid"].as_u64().is_some_and(|pid| pid > 1), "{recorded_causes:?}");
+    world.shut_down(device);
 }
 
 #[test]
-fn the_list_of_indexers_can_be_configured() {
-    let Some(world) = World::with(&["--indexers", "sweeper,other"]) else { return };
+fn indexer_list_is_configurable() {
+    let Some(world) = RemoteWorld::with_mount_args(&["--indexers", "sweeper,other"]) else { return };
     world.put("far", &world.random_bytes(MIB));
     let device = world.mount();
-    let refused = cat(&world, "sweeper", "far");
-    assert_eq!(refused.code(), 1, "{refused}");
+    let rejected = cat(&world, "sweeper", "far");
+    assert_eq!(rejected.code(), 1, "{rejected}");
     cat(&world, "updatedb", "far").ok();
     assert_eq!(causes(&world, "")[0]["process"], "updatedb");
-    world.end(device);
+    world.shut_down(device);
 }
 
 #[test]
-fn files_say_whether_and_why_they_are_kept() {
-    let Some(world) = World::new() else { return };
+fn xattrs_show_whether_and_why_a_file_is_pinned() {
+    let Some(world) = RemoteWorld::new() else { return };
     world.send("MKCOL", "kept", &[]);
     world.put("kept/one", &world.random_bytes(MIB));
     world.put("other", b"x");
     let device = world.mount();
     world.device.json(&["pin", &world.file("kept").display().to_string()], 30);
-    let says = |file: &str, name: &str| {
+    let xattr = |file: &str, name: &str| {
         let mut value = vec![0; 256];
         let len = getxattr(world.file(file), name, &mut value[..]).expect(name);
         String::from_utf8_lossy(&value[..len]).into_owned()
     };
-    let both = |file: &str| (says(file, "user.larder.pinned"), says(file, "user.larder.why"));
-    assert_eq!(both("kept/one"), ("yes".into(), "rule 1: pin /kept".into()));
-    assert_eq!(both("other"), ("no".into(), "no rule: fetched when it is opened".into()));
-    let came = || causes(&world, "kept").first().is_some_and(|cause| cause["why"] == "pinned");
-    assert!(support::soon(came), "{:?}", causes(&world, "kept"));
-    world.end(device);
+    let pin_xattrs = |file: &str| (xattr(file, "user.larder.pinned"), xattr(file, "user.larder.why"));
+    assert_eq!(pin_xattrs("kept/one"), ("yes".into(), "rule 1: pin /kept".into()));
+    assert_eq!(pin_xattrs("other"), ("no".into(), "no rule: fetched on demand".into()));
+    let is_fetched = || causes(&world, "kept").first().is_some_and(|cause| cause["why"] == "pinned");
+    assert!(support::eventually(is_fetched), "{:?}", causes(&world, "kept"));
+    world.shut_down(device);
 }

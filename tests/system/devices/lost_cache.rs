@@ -1,13 +1,13 @@
-//! Tests the loss of a device's cache, and a full disk below it: reads never return wrong bytes, no call
-//! hangs, acknowledged changes that are not sent yet survive, and everything continues once it can.
+//! Tests a device whose cache is lost or whose disk is full: reads never return wrong bytes, no call hangs,
+//! acknowledged but unsent changes survive, and the device recovers as soon as it can.
 
 #![cfg(target_os = "linux")]
 
 use crate::support;
-use crate::support::disk::{LARGER_MIB, SmallDisk};
-use crate::support::remote::{IMPATIENT, MIB, World, names};
+use crate::support::disk::{GROWN_DISK_MIB, SmallDisk};
+use crate::support::eventually;
+use crate::support::remote::{MIB, RemoteWorld, SHORT_READ_DEADLINE, names};
 use crate::support::server::Server;
-use crate::support::soon;
 use crate::support::world::push;
 use larder_testkit::load::assert_within;
 use std::collections::BTreeMap;
@@ -17,51 +17,51 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Maximum time of a call on an idle machine. Reads wait for 5 s at most.
-const ANSWERED: Duration = Duration::from_secs(20);
+const MAX_CALL_TIME: Duration = Duration::from_secs(20);
 
 /// Contents by name.
 type Files = BTreeMap<String, Vec<u8>>;
 
 /// Uploads files to the server.
-fn put_files(world: &World, prefix: &str, count: u64, bytes: u64) -> Files {
+fn put_files(world: &RemoteWorld, prefix: &str, count: u64, bytes: u64) -> Files {
     let files = (0..count).map(|i| (format!("{prefix}{i:02}"), world.random_bytes(bytes)));
     files.inspect(|(name, body)| world.put(name, body)).collect()
 }
 
 #[track_caller]
-fn all_right(world: &World, files: &Files) {
+fn assert_contents(world: &RemoteWorld, files: &Files) {
     for (name, body) in files {
-        assert!(world.read_at_last(name) == *body, "{name} has other bytes");
+        assert!(world.read_with_retry(name) == *body, "{name} has the wrong content");
     }
 }
 
 /// Reads all files. Each read must return the right content, or an error in time.
 #[track_caller]
-fn no_wrong_byte(world: &World, files: &Files) {
+fn assert_no_corrupt_reads(world: &RemoteWorld, files: &Files) {
     for (name, body) in files {
-        let begun = Instant::now();
+        let started = Instant::now();
         match world.read(name) {
-            Ok(bytes) => assert!(bytes == *body, "{name} has other bytes"),
+            Ok(bytes) => assert!(bytes == *body, "{name} has the wrong content"),
             Err(error) => println!("{name}: {error}"),
         }
-        assert_within(begun.elapsed(), ANSWERED, name);
+        assert_within(started.elapsed(), MAX_CALL_TIME, name);
     }
 }
 
-fn at_server(world: &World, name: &str) -> Vec<u8> {
+fn read_from_server(world: &RemoteWorld, name: &str) -> Vec<u8> {
     world.server().client().ok("GET", &format!("/dav/home/{name}"), &[], b"").body
 }
 
 /// Writes a file with fsync.
-fn write(world: &World, name: &str, body: &[u8]) -> std::io::Result<()> {
+fn write(world: &RemoteWorld, name: &str, body: &[u8]) -> std::io::Result<()> {
     let mut file = File::create(world.file(name))?;
     file.write_all(body)?;
     file.sync_all()
 }
 
 /// Deletes one part of a device's data, or all of it if `part` is empty.
-fn lose(data: &Path, part: &str) {
-    let lost = |path: &Path| {
+fn delete_part(data: &Path, part: &str) {
+    let remove = |path: &Path| {
         if path.is_dir() {
             fs::remove_dir_all(path).expect("the folder is removed")
         } else {
@@ -71,143 +71,148 @@ fn lose(data: &Path, part: &str) {
     match part {
         "" => fs::read_dir(data)
             .expect("the folder is listed")
-            .for_each(|entry| lost(&entry.expect("the entry is readable").path())),
-        part => lost(&data.join(part)),
+            .for_each(|entry| remove(&entry.expect("the entry is readable").path())),
+        part => remove(&data.join(part)),
     }
 }
 
 /// The parts of a device's data; "" means all.
 const PARTS: [&str; 4] = ["index", "segments", "superblock", ""];
 
-/// Mounts again after a loss. An index without its segments is refused, because they may contain unsent
-/// changes. If the superblock is missing, too, the segments count as lost for good.
-fn mount_after(world: &World, lost: &str) -> Server {
+/// Mounts again after a loss. An index without its segments is rejected, because the segments may contain
+/// unsent changes. If the superblock is missing too, the segments are considered permanently lost.
+fn mount_after_loss(world: &RemoteWorld, lost: &str) -> Server {
     if lost == "segments" {
-        let refused = world
+        let rejected = world
             .device
             .mount_home(world.proxy.address())
             .err()
-            .expect("a mount without its segments is refused");
+            .expect("a mount without its segments is rejected");
         let log = world.device.log();
-        assert!(log.contains("put the missing segments back") && log.contains("not sent"), "{refused}{log}");
-        lose(&world.device.data(), "superblock");
+        assert!(
+            log.contains("put the missing segments back") && log.contains("unsent local changes"),
+            "{rejected}{log}"
+        );
+        delete_part(&world.device.data_dir(), "superblock");
     }
     world.mount()
 }
 
-/// Writes a file, and checks that it arrives at the server.
-fn goes_on(world: &World) {
+/// Writes a file, and checks that it reaches the server.
+fn assert_still_syncs(world: &RemoteWorld) {
     write(world, "after", b"after").expect("the file is written");
     push(&world.device);
-    assert_eq!(at_server(world, "after"), b"after");
+    assert_eq!(read_from_server(world, "after"), b"after");
 }
 
 #[test]
-fn a_cache_deleted_while_unmounted_is_fetched_again() {
+fn cache_deleted_while_unmounted_is_refetched() {
     for part in PARTS {
-        let Some(world) = World::new() else { return };
+        let Some(world) = RemoteWorld::new() else { return };
         let mut files = put_files(&world, "there", 3, 3 * MIB);
         let device = world.mount();
         write(&world, "made", b"here").expect("the file is written");
         files.insert("made".into(), b"here".to_vec());
-        all_right(&world, &files);
+        assert_contents(&world, &files);
         push(&world.device);
         device.stop();
-        lose(&world.device.data(), part);
-        let device = mount_after(&world, part);
+        delete_part(&world.device.data_dir(), part);
+        let device = mount_after_loss(&world, part);
         assert_eq!(
-            names(&world.device.mount()),
+            names(&world.device.mount_point()),
             files.keys().cloned().collect::<Vec<_>>(),
             "without {part:?}"
         );
-        all_right(&world, &files);
-        goes_on(&world);
-        world.end(device);
+        assert_contents(&world, &files);
+        assert_still_syncs(&world);
+        world.shut_down(device);
     }
 }
 
 #[test]
-fn a_device_without_its_segments_waits_for_them() {
-    let Some(world) = World::new() else { return };
+fn device_does_not_mount_until_its_segments_return() {
+    let Some(world) = RemoteWorld::new() else { return };
     let device = world.mount();
-    // A folder that was never listed needs the server.
-    assert!(names(&world.device.mount()).is_empty());
+    // List the folder now, because a folder that was never listed cannot be used offline.
+    assert!(names(&world.device.mount_point()).is_empty());
     world.proxy.redirect(None);
     let unsent: Files = (0..20).map(|i| (format!("unsent{i:02}"), world.random_bytes(1000))).collect();
     unsent.iter().for_each(|(name, body)| write(&world, name, body).expect("the file is synced"));
     device.stop();
-    // As if the file system of the segments were not mounted.
-    let there = world.device.data().join("segments");
-    let away = world.device.path("away");
-    fs::rename(&there, &away).expect("the file is moved");
-    fs::create_dir(&there).expect("the folder is created");
+    // Simulate that the file system holding the segments is not mounted.
+    let segments = world.device.data_dir().join("segments");
+    let moved = world.device.path("away");
+    fs::rename(&segments, &moved).expect("the file is moved");
+    fs::create_dir(&segments).expect("the folder is created");
     world.proxy.redirect(Some(world.server().address()));
     assert!(
         world.device.mount_home(world.proxy.address()).is_err(),
         "the device mounted without its segments"
     );
-    fs::remove_dir_all(&there).expect("the folder is removed");
-    fs::rename(&away, &there).expect("moved back");
+    fs::remove_dir_all(&segments).expect("the folder is removed");
+    fs::rename(&moved, &segments).expect("moved back");
     let device = world.mount();
-    all_right(&world, &unsent);
+    assert_contents(&world, &unsent);
     push(&world.device);
-    unsent.iter().for_each(|(name, body)| assert!(at_server(&world, name) == *body, "{name}"));
-    world.end(device);
+    unsent.iter().for_each(|(name, body)| assert!(read_from_server(&world, name) == *body, "{name}"));
+    world.shut_down(device);
 }
 
 #[test]
-fn a_cache_deleted_while_mounted_gives_no_wrong_byte() {
+fn cache_deleted_while_mounted_serves_no_corrupt_data() {
     for part in PARTS {
-        let Some(world) = World::impatient() else { return };
+        let Some(world) = RemoteWorld::with_short_read_deadline() else { return };
         let mut files = put_files(&world, "there", 4, 3 * MIB);
         let device = world.mount();
-        all_right(&world, &files.iter().take(2).map(|(n, b)| (n.clone(), b.clone())).collect());
+        assert_contents(&world, &files.iter().take(2).map(|(n, b)| (n.clone(), b.clone())).collect());
         write(&world, "made", b"here").expect("the file is written");
         files.insert("made".into(), b"here".to_vec());
         push(&world.device);
-        lose(&world.device.data(), part);
-        no_wrong_byte(&world, &files);
-        // What was acknowledged as durable must survive a kill; otherwise fsync must have failed.
+        delete_part(&world.device.data_dir(), part);
+        assert_no_corrupt_reads(&world, &files);
+        // If fsync succeeded, the data must survive a kill.
         world.proxy.redirect(None);
-        let begun = Instant::now();
+        let started = Instant::now();
         let during = world.random_bytes(MIB);
         let written = write(&world, "during", &during);
         println!("without {part:?}: {written:?}");
-        assert_within(begun.elapsed(), ANSWERED, "a write");
+        assert_within(started.elapsed(), MAX_CALL_TIME, "a write");
         device.kill();
         world.device.assert_no_panic();
         world.proxy.redirect(Some(world.server().address()));
-        let device = mount_after(&world, part);
-        all_right(&world, &files);
+        let device = mount_after_loss(&world, part);
+        assert_contents(&world, &files);
         if written.is_ok() {
             assert!(world.read("during").expect("the log is durable") == during, "without {part:?}");
         }
-        goes_on(&world);
-        world.end(device);
+        assert_still_syncs(&world);
+        world.shut_down(device);
     }
 }
 
 #[test]
-fn a_full_cache_disk_loses_nothing_and_recovers() {
-    if let Some(why) = support::lacking(true, &["mount", "umount"]) {
+fn full_cache_disk_loses_nothing_and_recovers() {
+    if let Some(why) = support::missing_requirement(true, &["mount", "umount"]) {
         return support::skip(&why);
     }
     if !support::is_root() {
         return support::skip("only root can mount a small disk");
     }
-    // Larger than the disk.
+    // The cache size is larger than the disk.
     let cache = ["--cache-size", "1GiB", "--cache-mib", "8"];
-    let Some(world) = World::with(&[&cache[..], &IMPATIENT].concat()) else { return };
-    let disk = SmallDisk::mount(world.device.data());
+    let Some(world) = RemoteWorld::with_mount_args(&[&cache[..], &SHORT_READ_DEADLINE].concat()) else {
+        return;
+    };
+    let disk = SmallDisk::mount(world.device.data_dir());
     let files = put_files(&world, "there", 30, 8 * MIB);
     let device = world.mount();
-    assert_eq!(names(&world.device.mount()).len(), files.len());
+    assert_eq!(names(&world.device.mount_point()).len(), files.len());
     // Files can be read even if there is no space to store them.
-    all_right(&world, &files);
-    // Offline changes stay until they are sent.
+    assert_contents(&world, &files);
+    // Changes made offline stay on the disk until they are sent, so they eventually fill it.
     world.proxy.redirect(None);
     let mut kept = Files::new();
-    let full = (0..LARGER_MIB).find_map(|i| {
+    let full = (0..GROWN_DISK_MIB).find_map(|i| {
         let name = format!("mine{i:03}");
         let body = world.random_bytes(2 * MIB);
         let error = write(&world, &name, &body).err();
@@ -220,110 +225,114 @@ fn a_full_cache_disk_loses_nothing_and_recovers() {
     assert_eq!(full.raw_os_error(), Some(libc::ENOSPC), "{full}\n{}", world.device.log());
     println!("{} files of 2 MiB fit", kept.len());
     assert!(!kept.is_empty(), "no new file fits");
-    all_right(&world, &kept);
+    assert_contents(&world, &kept);
     device.kill();
     let device = world.mount();
-    all_right(&world, &kept);
+    assert_contents(&world, &kept);
     world.proxy.redirect(Some(world.server().address()));
-    no_wrong_byte(&world, &files);
+    assert_no_corrupt_reads(&world, &files);
     let arrived = |name: &String, body: &Vec<u8>| {
-        let answer = world.server().client().send("GET", &format!("/dav/home/{name}"), &[], b"");
-        answer.is_ok_and(|answer| answer.body == *body)
+        let response = world.server().client().send("GET", &format!("/dav/home/{name}"), &[], b"");
+        response.is_ok_and(|response| response.body == *body)
     };
     let all_arrived = || kept.iter().all(|(name, body)| arrived(name, body));
-    assert!(soon(all_arrived), "{}", world.device.log());
+    assert!(eventually(all_arrived), "{}", world.device.log());
     // Sent data can be evicted, so there is free space again.
-    assert!(soon(|| write(&world, "after", &world.random_bytes(2 * MIB)).is_ok()), "{}", world.device.log());
+    assert!(
+        eventually(|| write(&world, "after", &world.random_bytes(2 * MIB)).is_ok()),
+        "{}",
+        world.device.log()
+    );
     disk.grow();
     let large = world.random_bytes(16 * MIB);
-    assert!(soon(|| write(&world, "large", &large).is_ok()), "{}", world.device.log());
+    assert!(eventually(|| write(&world, "large", &large).is_ok()), "{}", world.device.log());
     push(&world.device);
-    assert!(at_server(&world, "large") == large);
-    all_right(&world, &files);
-    world.end(device);
+    assert!(read_from_server(&world, "large") == large);
+    assert_contents(&world, &files);
+    world.shut_down(device);
 }
 
 #[test]
-fn a_file_that_did_not_fit_gets_the_space_of_deleted_ones() {
-    if let Some(why) = support::lacking(true, &["mount", "umount"]) {
+fn unstored_file_reuses_the_space_of_deleted_files() {
+    if let Some(why) = support::missing_requirement(true, &["mount", "umount"]) {
         return support::skip(&why);
     }
     if !support::is_root() {
         return support::skip("only root can mount a small disk");
     }
-    let Some(world) = World::new() else { return };
-    let _disk = SmallDisk::mount(world.device.data());
+    let Some(world) = RemoteWorld::new() else { return };
+    let _disk = SmallDisk::mount(world.device.data_dir());
     let device = world.mount();
-    assert!(names(&world.device.mount()).is_empty());
+    assert!(names(&world.device.mount_point()).is_empty());
     // Nothing can be evicted before it is sent.
     world.proxy.redirect(None);
     let name = |i: u64| format!("mine{i:03}");
-    let full = (0..LARGER_MIB).find(|i| write(&world, &name(*i), &world.random_bytes(2 * MIB)).is_err());
+    let full = (0..GROWN_DISK_MIB).find(|i| write(&world, &name(*i), &world.random_bytes(2 * MIB)).is_err());
     let full = full.expect("the disk never gets full");
     (0..full).for_each(|i| fs::remove_file(world.file(&name(i))).expect("the file is removed"));
     world.proxy.redirect(Some(world.server().address()));
     push(&world.device);
-    assert!(at_server(&world, &name(full)) == world.read(&name(full)).expect("the file is read"));
-    world.end(device);
+    assert!(read_from_server(&world, &name(full)) == world.read(&name(full)).expect("the file is read"));
+    world.shut_down(device);
 }
 
-/// Writes a new file while the device's disk is full. The file is created before: if there were no space for
-/// its name, no file could be stored or lost.
-fn write_without_room(world: &World, name: &str, body: &[u8]) -> std::io::Result<()> {
+/// Writes a new file while the device's disk is full. The file is created before the disk is filled, because
+/// otherwise there might be no space for its name, and thus no file to store or lose.
+fn write_on_full_disk(world: &RemoteWorld, name: &str, body: &[u8]) -> std::io::Result<()> {
     let mut file = File::create(world.file(name))?;
     file.sync_all()?;
-    let mut ballast = File::create(world.device.data().join("ballast")).expect("file was created");
-    for piece in [1 << 20, 4096, 1] {
-        while ballast.write_all(&vec![7; piece]).is_ok() {}
+    let mut ballast = File::create(world.device.data_dir().join("ballast")).expect("file was created");
+    for block_size in [1 << 20, 4096, 1] {
+        while ballast.write_all(&vec![7; block_size]).is_ok() {}
     }
     file.write_all(body)?;
     file.sync_all()
 }
 
 #[test]
-fn every_command_names_the_files_that_a_full_disk_refused() {
-    if let Some(why) = support::lacking(true, &["mount", "umount", "getfattr"]) {
+fn every_command_reports_files_rejected_by_a_full_disk() {
+    if let Some(why) = support::missing_requirement(true, &["mount", "umount", "getfattr"]) {
         return support::skip(&why);
     }
     if !support::is_root() {
         return support::skip("only root can mount a small disk");
     }
-    let Some(world) = World::new() else { return };
-    let _disk = SmallDisk::mount(world.device.data());
+    let Some(world) = RemoteWorld::new() else { return };
+    let _disk = SmallDisk::mount(world.device.data_dir());
     let device = world.mount();
     write(&world, "before", b"stored").expect("the file is written");
     push(&world.device);
     let path = |name: &str| world.file(name).display().to_string();
     let state = |name: &str| {
-        let asked = ["--only-values", "-n", "user.larder.state", &path(name)];
-        support::process::ok("getfattr", &asked, 20).stdout
+        let arguments = ["--only-values", "-n", "user.larder.state", &path(name)];
+        support::process::ok("getfattr", &arguments, 20).stdout
     };
-    let mount = world.device.mount().display().to_string();
-    let push_now = || world.device.run(&["admin", "push", &mount, "--wait", "--timeout", "20"], 60);
+    let mount = world.device.mount_point().display().to_string();
+    let push_now = || world.device.run(&["push", &mount, "--wait", "--timeout", "20"], 60);
     let body = world.random_bytes(16 * MIB);
-    let error = write_without_room(&world, "large", &body).expect_err("the disk is full");
+    let error = write_on_full_disk(&world, "large", &body).expect_err("the disk is full");
     assert_eq!(error.raw_os_error(), Some(libc::ENOSPC), "{error}");
     assert!(world.file("large").exists(), "the accepted part of the file is gone");
     // Every command reports the file, and none claims that everything is sent.
     assert_eq!(state("large"), "not stored");
-    let named = |text: &str| text.contains("/large") && text.contains("bytes free");
+    let names_the_file = |text: &str| text.contains("/large") && text.contains("bytes free");
     let pushed = push_now();
-    assert!(pushed.code() != 0 && named(&pushed.stderr), "{pushed}");
+    assert!(pushed.code() != 0 && names_the_file(&pushed.stderr), "{pushed}");
     let status = world.device.json(&["status"], 30)["not_stored"].to_string();
-    assert!(named(&status), "{status}");
+    assert!(names_the_file(&status), "{status}");
     assert_eq!(world.device.json(&["status", &path("large")], 30)["state"], "Not stored");
     let doctor = world.device.run(&["doctor"], 30);
-    assert!(doctor.code() == 1 && named(&doctor.stdout), "{doctor}");
+    assert!(doctor.code() == 1 && names_the_file(&doctor.stdout), "{doctor}");
     // Once there is space, the file is stored and sent automatically.
-    fs::remove_file(world.device.data().join("ballast")).expect("the file is removed");
-    assert!(soon(|| state("large") == "available"), "{}", world.device.log());
+    fs::remove_file(world.device.data_dir().join("ballast")).expect("the file is removed");
+    assert!(eventually(|| state("large") == "available"), "{}", world.device.log());
     push(&world.device);
-    assert!(at_server(&world, "large") == world.read("large").expect("the file is read"));
+    assert!(read_from_server(&world, "large") == world.read("large").expect("the file is read"));
     assert!(world.device.json(&["status"], 30)["not_stored"].is_null());
     // Unmounting reports what is lost.
-    write_without_room(&world, "lost", &world.random_bytes(16 * MIB)).expect_err("the disk is full");
-    let ended = world.device.run(&["umount", &mount], 60);
-    assert!(ended.code() != 0 && ended.stderr.contains("/lost"), "{ended}");
+    write_on_full_disk(&world, "lost", &world.random_bytes(16 * MIB)).expect_err("the disk is full");
+    let unmounted = world.device.run(&["umount", &mount], 60);
+    assert!(unmounted.code() != 0 && unmounted.stderr.contains("/lost"), "{unmounted}");
     device.kill();
     world.device.assert_no_panic();
 }

@@ -1,16 +1,16 @@
-//! Devices in one network fetch from one another, and only what they may.
+//! Tests that devices on the same network fetch from each other, and only data that they may read.
 
 mod office;
 
-use crate::support::http::{Answer, connect, connect_from, read_answer};
+use crate::support::http::{TestResponse, connect, connect_from, read_response};
 use crate::support::process;
 use crate::support::proxy::Proxy;
-use crate::support::server::Place;
+use crate::support::server::TestEnv;
 use crate::support::world::{Device, MIB, World};
-use crate::support::{soon, within};
+use crate::support::{eventually, within};
 use larder_core::{ChunkId, hex};
-use larder_gate::client::{TrustAnchor, tls_config};
-use larder_policy::peers::Summary;
+use larder_http::client::{TrustAnchor, tls_config};
+use larder_policy::peers::BloomFilter;
 use rustls::{ClientConnection, StreamOwned};
 use serde_json::Value;
 use std::fs;
@@ -20,28 +20,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Time limit of a command, in seconds.
-const LIMIT_S: u64 = 60;
+const TIMEOUT_SECS: u64 = 60;
 
 /// Returns what `larder status` says about peers.
-fn status(device: &Place) -> Value {
-    device.json(&["status"], LIMIT_S)["peers"].take()
+fn status(device: &TestEnv) -> Value {
+    device.json(&["status"], TIMEOUT_SECS)["peers"].take()
 }
 
 /// Returns `field` of each peer of a device, in bytes.
-fn moved(device: &Place, field: &str) -> Vec<usize> {
-    let bytes = |peer: &Value| peer[field].as_u64().expect("there is a number") as usize;
+fn peer_bytes(device: &TestEnv, field: &str) -> Vec<usize> {
+    let bytes = |peer: &Value| peer[field].as_u64().expect("the value is a number") as usize;
     status(device)["devices"].as_array().expect("there is a list").iter().map(bytes).collect()
 }
 
-fn from_server(device: &Place) -> usize {
-    status(device)["server_bytes"].as_u64().expect("there is a number") as usize
+fn server_bytes(device: &TestEnv) -> usize {
+    status(device)["server_bytes"].as_u64().expect("the value is a number") as usize
 }
 
-/// Waits until a device knows where this many peers listen.
+/// Waits until a device knows the addresses of `count` peers.
 #[track_caller]
-fn await_peers(device: &Place, count: usize) {
+fn wait_for_peers(device: &TestEnv, count: usize) {
     let knows = || status(device)["devices"].to_string().matches("\"address\":\"").count() == count;
-    assert!(soon(knows), "{}\n{}", status(device), device.log());
+    assert!(eventually(knows), "{}\n{}", status(device), device.log());
 }
 
 fn put(world: &World, name: &str, bytes: usize) -> Vec<u8> {
@@ -50,178 +50,182 @@ fn put(world: &World, name: &str, bytes: usize) -> Vec<u8> {
     content
 }
 
-fn order(device: &Device, words: &[&str]) {
-    device.place.run(words, LIMIT_S).ok();
+fn run_command(device: &Device, args: &[&str]) {
+    device.env.run(args, TIMEOUT_SECS).ok();
 }
 
 fn fetch(device: &Device, name: &str) {
-    order(device, &["fetch", &device.path(name).display().to_string()]);
+    run_command(device, &["fetch", &device.path(name).display().to_string()]);
 }
 
-/// A client of the listener of a device, with the pass of one of its peers.
-struct Listener {
+/// A client for a device's peer listener, using the peer token of one of that device's peers.
+struct PeerClient {
     address: SocketAddr,
     fingerprint: [u8; 32],
-    pass: String,
+    token: String,
 }
 
-impl Listener {
-    /// Returns the only peer of a device.
-    fn known_to(device: &Place) -> Self {
+impl PeerClient {
+    /// Returns a client for the only peer that `device` knows.
+    fn known_to(device: &TestEnv) -> Self {
         let read = || {
             let list: Value = serde_json::from_slice(&fs::read(device.path("data/peers.json")).ok()?).ok()?;
             let peer = &list["peers"][0];
             let port = peer["listener"]["addresses"][0].as_str()?.parse::<SocketAddr>().ok()?.port();
-            let fingerprint = hex::bytes(peer["listener"]["fingerprint"].as_str()?)?.try_into().ok()?;
-            let pass = peer["pass"].as_str()?.to_owned();
-            Some(Self { address: ([127, 0, 0, 1], port).into(), fingerprint, pass })
+            let fingerprint = hex::decode(peer["listener"]["fingerprint"].as_str()?)?.try_into().ok()?;
+            let token = peer["pass"].as_str()?.to_owned();
+            Some(Self { address: ([127, 0, 0, 1], port).into(), fingerprint, token })
         };
-        assert!(soon(|| read().is_some()), "the device stores no peer");
+        assert!(eventually(|| read().is_some()), "the device stores no peer");
         read().expect("the peer stays")
     }
 
-    fn ask(&self, line: &str, body: &[u8]) -> Answer {
+    fn request(&self, line: &str, body: &[u8]) -> TestResponse {
         let config = tls_config(vec![TrustAnchor::Fingerprint(self.fingerprint)]).expect("it is valid");
         let tls = ClientConnection::new(Arc::new(config), self.address.ip().into()).expect("it is valid");
         let mut stream = StreamOwned::new(tls, connect(self.address).expect("it listens").into_inner());
-        let fields = format!("Authorization: Bearer {}\r\nContent-Length: {}", self.pass, body.len());
+        let fields = format!("Authorization: Bearer {}\r\nContent-Length: {}", self.token, body.len());
         let head = format!("{line} HTTP/1.1\r\nHost: peer\r\n{fields}\r\n\r\n");
         stream.write_all(&[head.as_bytes(), body].concat()).expect("the request is sent");
-        read_answer(&mut BufReader::new(stream), false).expect("the device answers")
+        read_response(&mut BufReader::new(stream), false).expect("the device responds")
     }
 
-    /// Returns true if the device has a chunk in its summary.
-    fn mentions(&self, chunk: &[u8]) -> bool {
-        let summary = Summary::from_bytes(&self.ask("GET /summary/", b"").body);
-        summary.is_some_and(|summary| summary.may_have(&ChunkId::from_body(chunk)))
+    /// Returns true if the device's Bloom filter contains the chunk.
+    fn advertises(&self, chunk: &[u8]) -> bool {
+        let filter = BloomFilter::from_bytes(&self.request("GET /summary/", b"").body);
+        filter.is_some_and(|filter| filter.may_contain(&ChunkId::from_body(chunk)))
     }
 
-    fn gives(&self, chunk: &[u8]) -> bool {
-        self.ask("POST /chunks/1", &ChunkId::from_body(chunk).0).body.ends_with(chunk)
+    fn serves(&self, chunk: &[u8]) -> bool {
+        self.request("POST /chunks/1", &ChunkId::from_body(chunk).0).body.ends_with(chunk)
     }
 }
 
 #[test]
-fn a_device_gives_only_what_was_sent_and_only_to_peers() {
+fn device_serves_only_uploaded_data_and_only_to_peers() {
     let Some(world) = World::new() else { return };
-    let [giver, reader] = [(); 2].map(|()| world.device());
-    let peer = Listener::known_to(&reader.place);
+    let [seeder, reader] = [(); 2].map(|()| world.device());
+    let peer = PeerClient::known_to(&reader.env);
     let [public, secret, deleted] = [(); 3].map(|()| world.random_bytes(8000));
-    order(&giver, &["limit", "--metered"]);
-    giver.write("secret", &secret);
-    giver.write("deleted", &deleted);
-    fs::remove_file(giver.path("deleted")).expect("the file is deleted");
-    assert_eq!(peer.ask("GET /summary/", b"").status, 503, "the network is metered");
-    world.proxy.cut_requests_to(Some("/commits"));
-    order(&giver, &["limit", "--online"]);
+    run_command(&seeder, &["limit", "--metered"]);
+    seeder.write("secret", &secret);
+    seeder.write("deleted", &deleted);
+    fs::remove_file(seeder.path("deleted")).expect("the file is deleted");
+    assert_eq!(peer.request("GET /summary/", b"").status, 503, "the network is metered");
+    world.proxy.drop_requests_to(Some("/commits"));
+    run_command(&seeder, &["limit", "--online"]);
     world.server().client().ok("PUT", "/dav/home/public", &[], &public);
-    assert!(soon(|| fs::read(giver.path("public")).is_ok_and(|read| read == public)));
-    assert!(soon(|| peer.mentions(&public)) && peer.gives(&public));
+    assert!(eventually(|| fs::read(seeder.path("public")).is_ok_and(|read| read == public)));
+    assert!(eventually(|| peer.advertises(&public)) && peer.serves(&public));
     for unsent in [&secret, &deleted] {
-        assert!(!peer.mentions(unsent) && !peer.gives(unsent));
+        assert!(!peer.advertises(unsent) && !peer.serves(unsent));
     }
-    world.proxy.cut_requests_to(None);
-    giver.push();
-    assert!(soon(|| peer.mentions(&secret)) && peer.gives(&secret));
-    order(&giver, &["pause", "--up"]);
-    assert!(!peer.gives(&public));
-    order(&giver, &["resume", "--up"]);
+    world.proxy.drop_requests_to(None);
+    seeder.push();
+    assert!(eventually(|| peer.advertises(&secret)) && peer.serves(&secret));
+    run_command(&seeder, &["pause", "--up"]);
+    assert!(!peer.serves(&public));
+    run_command(&seeder, &["resume", "--up"]);
 
     let connect = || connect_from([127, 0, 0, 2].into(), peer.address).expect("the device listens");
     let _silent_strangers: Vec<_> = (0..250).map(|_| connect()).collect();
-    assert!(peer.gives(&public), "strangers have taken all places");
-    let stranger = Listener { pass: "0".repeat(64), ..peer };
-    let refused = stranger.ask("POST /chunks/1", &ChunkId::from_body(&public).0);
-    assert_eq!((refused.status, refused.body.len()), (403, 0));
-    world.end(vec![giver, reader]);
+    assert!(peer.serves(&public), "idle strangers used up all connection slots");
+    let stranger = PeerClient { token: "0".repeat(64), ..peer };
+    let rejected = stranger.request("POST /chunks/1", &ChunkId::from_body(&public).0);
+    assert_eq!((rejected.status, rejected.body.len()), (403, 0));
+    world.shut_down(vec![seeder, reader]);
 }
 
 #[test]
-fn a_project_gives_no_chunks_of_another() {
+fn peer_does_not_serve_chunks_from_another_project() {
     let Some(world) = World::new() else { return };
-    world.home.run(&["project", "add", "other", "--owner", "admin"], LIMIT_S).ok();
+    world.server_env.run(&["project", "add", "other", "--owner", "admin"], TIMEOUT_SECS).ok();
     let [ours, theirs] = [put(&world, "ours", 8000), world.random_bytes(8000)];
     world.server().client().ok("PUT", "/dav/other/theirs", &[], &theirs);
-    let giver = Place::new().mounted(300);
-    giver.log_in(world.proxy.address());
+    let seeder = TestEnv::new().with_mount(300);
+    seeder.log_in(world.proxy.address());
     // One machine mounts both projects.
-    let [dir, data] = ["all", "projects"].map(|name| giver.path(name));
-    let mut all = std::process::Command::new(crate::support::server::binary());
-    all.args(["mount", &format!("http://{}", world.proxy.address())]).arg(&dir).arg("--data").arg(data);
-    all.env("HOME", giver.path("home")).env_remove("XDG_CONFIG_HOME").env_remove("NOTIFY_SOCKET");
-    let mounts = process::start(&mut all);
-    assert!(soon(|| fs::read(dir.join("other/theirs")).is_ok() && fs::read(dir.join("home/ours")).is_ok()));
+    let [dir, data] = ["all", "projects"].map(|name| seeder.path(name));
+    let mut mount_all = std::process::Command::new(crate::support::server::binary());
+    mount_all.args(["mount", &format!("http://{}", world.proxy.address())]).arg(&dir).arg("--data").arg(data);
+    mount_all.env("HOME", seeder.path("home")).env_remove("XDG_CONFIG_HOME").env_remove("NOTIFY_SOCKET");
+    let mounts = process::start(&mut mount_all);
+    assert!(eventually(
+        || fs::read(dir.join("other/theirs")).is_ok() && fs::read(dir.join("home/ours")).is_ok()
+    ));
     let reader = world.device();
-    let peer = Listener::known_to(&reader.place);
-    let gives = [soon(|| peer.mentions(&ours)) && peer.gives(&ours), peer.gives(&theirs)];
-    let listed = fs::read_to_string(reader.place.path("data/peers.json")).expect("the list is stored");
+    let peer = PeerClient::known_to(&reader.env);
+    let serves = [eventually(|| peer.advertises(&ours)) && peer.serves(&ours), peer.serves(&theirs)];
+    let listed = fs::read_to_string(reader.env.path("data/peers.json")).expect("the manifest is stored");
     mounts.signal(libc::SIGTERM);
-    mounts.finish(LIMIT_S).ok();
-    assert_eq!((gives, listed.matches("fingerprint").count()), ([true, false], 1));
-    world.end(vec![reader]);
+    mounts.finish(TIMEOUT_SECS).ok();
+    assert_eq!((serves, listed.matches("fingerprint").count()), ([true, false], 1));
+    world.shut_down(vec![reader]);
 }
 
 #[test]
-fn a_peer_that_is_slow_or_dies_loses_its_parts() {
+fn fetch_falls_back_from_slow_or_dead_peers() {
     let Some(world) = World::new() else { return };
     let [first, second] = ["first", "second"].map(|name| put(&world, name, 12 * MIB));
-    let mut giver = world.device();
-    assert!(giver.read("first") == first && giver.read("second") == second);
-    order(&giver, &["limit", "--up", "64KiB/s"]);
+    let mut seeder = world.device();
+    assert!(seeder.read("first") == first && seeder.read("second") == second);
+    run_command(&seeder, &["limit", "--up", "64KiB/s"]);
     let reader = world.device();
-    await_peers(&reader.place, 1);
+    wait_for_peers(&reader.env, 1);
     assert!(reader.read("first") == first);
-    assert!(moved(&giver.place, "sent_bytes")[0] > 0, "the peer was not tried");
-    assert!(moved(&reader.place, "received_bytes")[0] < 3 * MIB, "the limit of the peer applies");
+    assert!(peer_bytes(&seeder.env, "sent_bytes")[0] > 0, "the peer was not tried");
+    assert!(peer_bytes(&reader.env, "received_bytes")[0] < 3 * MIB, "the peer's rate limit applies");
 
-    order(&giver, &["limit", "--up", "2MiB/s"]);
-    world.home.run(&["limit", "--down", "64KiB/s"], LIMIT_S).ok();
+    run_command(&seeder, &["limit", "--up", "2MiB/s"]);
+    world.server_env.run(&["limit", "--down", "64KiB/s"], TIMEOUT_SECS).ok();
     let late = world.device();
-    await_peers(&late.place, 2);
+    wait_for_peers(&late.env, 2);
     fetch(&late, "second");
-    assert!(soon(|| moved(&late.place, "received_bytes").iter().sum::<usize>() > MIB));
-    giver.dies();
-    world.home.run(&["limit", "--down", "off"], LIMIT_S).ok();
+    assert!(eventually(|| peer_bytes(&late.env, "received_bytes").iter().sum::<usize>() > MIB));
+    seeder.kill();
+    world.server_env.run(&["limit", "--down", "off"], TIMEOUT_SECS).ok();
     assert!(late.read("second") == second);
-    world.end(vec![reader, late]);
+    world.shut_down(vec![reader, late]);
 }
 
-/// Removes a user while a device of that user takes or gives 1 MiB/s. That device does not learn of it.
-fn revoke(is_giver: bool) {
+/// Removes a user while that user's device is receiving or serving 1 MiB/s. The device is cut off from the
+/// server, so it does not learn of the removal.
+fn check_revocation(guest_is_seeder: bool) {
     let Some(world) = World::new() else { return };
-    let film = put(&world, "film", 32 * MIB);
+    let video = put(&world, "film", 32 * MIB);
     let add = ["user", "add", "guest", "--role", "viewer", "--password-stdin"];
-    process::start(&mut world.home.command(&add)).feed(b"of the guest").finish(LIMIT_S).ok();
-    let line = Proxy::start(world.server().address());
-    let place = Place::new().mounted(300);
-    place.log_in_as(line.address(), ["guest", "of the guest"]);
-    let running = Some(place.mount_home(line.address()).expect("the guest mounts the project"));
-    let guest = Device { place, running };
+    process::start(&mut world.server_env.command(&add)).feed(b"of the guest").finish(TIMEOUT_SECS).ok();
+    let proxy = Proxy::start(world.server().address());
+    let env = TestEnv::new().with_mount(300);
+    env.log_in_as(proxy.address(), ["guest", "of the guest"]);
+    let process = Some(env.mount_home(proxy.address()).expect("the guest mounts the project"));
+    let guest = Device { env, process };
     let member = world.device();
-    let [giver, reader] = if is_giver { [&guest, &member] } else { [&member, &guest] };
-    assert!(giver.read("film") == film && reader.path("film").exists());
-    order(giver, &["limit", "--up", "1MiB/s"]);
-    [giver, reader].into_iter().for_each(|device| await_peers(&device.place, 1));
-    line.redirect(None);
-    world.proxy.cut_requests_to(Some("/chunks"));
+    let [seeder, reader] = if guest_is_seeder { [&guest, &member] } else { [&member, &guest] };
+    assert!(seeder.read("film") == video && reader.path("film").exists());
+    run_command(seeder, &["limit", "--up", "1MiB/s"]);
+    [seeder, reader].into_iter().for_each(|device| wait_for_peers(&device.env, 1));
+    proxy.redirect(None);
+    world.proxy.drop_requests_to(Some("/chunks"));
     fetch(reader, "film");
-    let so_far = || moved(&guest.place, if is_giver { "sent_bytes" } else { "received_bytes" })[0];
-    assert!(soon(|| so_far() > MIB), "{}\n{}", status(&reader.place), reader.place.log());
+    let transferred =
+        || peer_bytes(&guest.env, if guest_is_seeder { "sent_bytes" } else { "received_bytes" })[0];
+    assert!(eventually(|| transferred() > MIB), "{}\n{}", status(&reader.env), reader.env.log());
 
-    world.home.run(&["user", "remove", "guest"], LIMIT_S).ok();
-    let before = so_far();
-    assert!(soon(|| moved(&member.place, "sent_bytes").is_empty()));
-    let goes_on = within(Duration::from_secs(3), || so_far() > before + MIB);
-    assert!(!goes_on, "more has moved than in a second");
-    world.end(vec![member, guest]);
+    world.server_env.run(&["user", "remove", "guest"], TIMEOUT_SECS).ok();
+    let before = transferred();
+    assert!(eventually(|| peer_bytes(&member.env, "sent_bytes").is_empty()));
+    let continues = within(Duration::from_secs(3), || transferred() > before + MIB);
+    assert!(!continues, "the transfer continued for more than a second");
+    world.shut_down(vec![member, guest]);
 }
 
 #[test]
-fn a_revoked_peer_gets_nothing_after_a_second() {
-    revoke(false);
+fn revoked_peer_is_cut_off_within_a_second() {
+    check_revocation(false);
 }
 
 #[test]
-fn a_revoked_peer_is_not_asked_after_a_second() {
-    revoke(true);
+fn devices_stop_fetching_from_a_revoked_peer_within_a_second() {
+    check_revocation(true);
 }

@@ -1,11 +1,11 @@
-//! Tests the rules of a device: no client that authenticates as the device sees excluded files, immediately
-//! and wherever the rules were changed.
+//! Tests selective sync rules. Excluded files are hidden from every client that authenticates as the device,
+//! immediately and no matter where the rules were changed.
 
 #![cfg(target_os = "linux")]
 
 use crate::support;
 use crate::support::http::Client;
-use crate::support::remote::{MIB, World, errno, names};
+use crate::support::remote::{MIB, RemoteWorld, errno, names};
 use larder_testkit::load::assert_within;
 use rustix::io::Errno;
 use serde_json::Value;
@@ -14,21 +14,21 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Maximum time until a change of rules has an effect.
-const SEEN: Duration = Duration::from_secs(1);
+const PROPAGATION_LIMIT: Duration = Duration::from_secs(1);
 
-/// Runs `larder admin rules ARGUMENTS` for the mount, which must succeed. Returns its JSON output.
+/// Runs `larder rules ARGUMENTS` for the mount, which must succeed. Returns its JSON output.
 #[track_caller]
-fn rules(world: &World, arguments: &[&str]) -> Value {
-    let mount = world.device.mount().display().to_string();
-    world.device.json(&[&["admin", "rules", "--in", &mount], arguments].concat(), 30)
+fn rules(world: &RemoteWorld, arguments: &[&str]) -> Value {
+    let mount = world.device.mount_point().display().to_string();
+    world.device.json(&[&["rules", "--in", &mount], arguments].concat(), 30)
 }
 
 /// Returns a WebDAV client with the token of the device.
-fn webdav(world: &World) -> Client {
+fn webdav(world: &RemoteWorld) -> Client {
     Client::bearer(world.server().address(), &token(world))
 }
 
-fn token(world: &World) -> String {
+fn token(world: &RemoteWorld) -> String {
     let servers =
         fs::read_dir(world.device.path("home/.config/larder/servers")).expect("the device is logged in");
     let file =
@@ -39,16 +39,16 @@ fn token(world: &World) -> String {
 }
 
 fn status(client: &mut Client, method: &str, path: &str, body: &[u8]) -> u16 {
-    let answer = client.send(method, path, &[], body);
-    // The server closes a connection on which it refused a body.
-    answer.or_else(|_| client.send(method, path, &[], body)).expect("the server answers").status
+    let response = client.send(method, path, &[], body);
+    // The server closes the connection after rejecting a request body, so retry once.
+    response.or_else(|_| client.send(method, path, &[], body)).expect("the server responds").status
 }
 
 /// Returns the names in a folder, as `client` sees them.
-fn listed(client: &mut Client, folder: &str) -> Vec<String> {
+fn list_names(client: &mut Client, folder: &str) -> Vec<String> {
     let path = format!("/dav/home/{folder}");
-    let answer = client.ok("PROPFIND", &path, &[("Depth", "1")], b"");
-    let text = answer.text();
+    let response = client.ok("PROPFIND", &path, &[("Depth", "1")], b"");
+    let text = response.text();
     let hrefs = text.split("<D:href>").skip(1).filter_map(|rest| rest.split("</D:href>").next());
     let mut names: Vec<String> = hrefs
         .filter_map(|href| href.trim_end_matches('/').strip_prefix(&path))
@@ -59,12 +59,12 @@ fn listed(client: &mut Client, folder: &str) -> Vec<String> {
     names
 }
 
-/// Waits until `seen` returns true, and returns how long that took.
+/// Waits until `condition` returns true, and returns how long that took.
 #[track_caller]
-fn until(world: &World, seen: impl Fn() -> bool) -> Duration {
-    let begun = Instant::now();
-    assert!(support::soon(seen), "{}", world.device.log());
-    begun.elapsed()
+fn time_until(world: &RemoteWorld, condition: impl Fn() -> bool) -> Duration {
+    let started = Instant::now();
+    assert!(support::eventually(condition), "{}", world.device.log());
+    started.elapsed()
 }
 
 fn is_missing(path: &Path) -> bool {
@@ -73,7 +73,7 @@ fn is_missing(path: &Path) -> bool {
 
 #[test]
 fn an_excluded_folder_disappears_within_a_second() {
-    let Some(world) = World::new() else { return };
+    let Some(world) = RemoteWorld::new() else { return };
     for folder in ["Videos", "Photos"] {
         world.send("MKCOL", folder, &[]);
         world.put(&format!("{folder}/one.bin"), &world.random_bytes(MIB));
@@ -81,20 +81,25 @@ fn an_excluded_folder_disappears_within_a_second() {
     let device = world.mount();
     let mut client = webdav(&world);
     let film = world.file("Videos/one.bin");
-    assert_eq!(names(&world.device.mount()), ["Photos", "Videos"]);
+    assert_eq!(names(&world.device.mount_point()), ["Photos", "Videos"]);
     assert!(fs::metadata(&film).is_ok(), "the film is not visible");
-    assert_eq!(listed(&mut client, ""), ["Photos", "Videos"]);
+    assert_eq!(list_names(&mut client, ""), ["Photos", "Videos"]);
 
     // A change by the device itself has taken effect when the command returns.
-    let answer = rules(&world, &["add", "exclude", "Videos"]);
-    assert_eq!((&answer["version"], &answer["rules"][0]), (&1.into(), &"exclude Videos".into()), "{answer}");
-    assert_eq!((answer["by"].as_str(), answer["on"].is_string()), (Some("admin"), true), "{answer}");
-    let took = until(&world, || names(&world.device.mount()) == ["Photos"] && is_missing(&film));
-    assert_within(took, SEEN, "the change of rules");
-    assert_eq!(listed(&mut client, ""), ["Photos"]);
+    let response = rules(&world, &["add", "exclude", "Videos"]);
+    assert_eq!(
+        (&response["version"], &response["rules"][0]),
+        (&1.into(), &"exclude Videos".into()),
+        "{response}"
+    );
+    assert_eq!((response["by"].as_str(), response["on"].is_string()), (Some("admin"), true), "{response}");
+    let elapsed =
+        time_until(&world, || names(&world.device.mount_point()) == ["Photos"] && is_missing(&film));
+    assert_within(elapsed, PROPAGATION_LIMIT, "the rule change");
+    assert_eq!(list_names(&mut client, ""), ["Photos"]);
     // Many clients have a field for a password but none for a token.
     let mut basic = Client::new(world.server().address(), "any-name", &token(&world));
-    assert_eq!(listed(&mut basic, ""), ["Photos"]);
+    assert_eq!(list_names(&mut basic, ""), ["Photos"]);
     assert_eq!(status(&mut client, "GET", "/dav/home/Videos/one.bin", b""), 404);
     assert_eq!(
         status(&mut client, "PUT", "/dav/home/Videos/one.bin", b"x"),
@@ -111,23 +116,24 @@ fn an_excluded_folder_disappears_within_a_second() {
         errno(fs::rename(world.file("Photos"), world.file("Videos"))),
         Some(Errno::ACCESS.raw_os_error())
     );
-    let mut all = world.server().client();
-    assert_eq!(listed(&mut all, ""), ["Photos", "Videos"], "the rules apply to other clients");
+    let mut admin = world.server().client();
+    assert_eq!(list_names(&mut admin, ""), ["Photos", "Videos"], "the rules apply to other clients");
 
     // A change by the operator of the server reaches the device through the change feed.
-    let id = world.home.json(&["access", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
-    let at_home = |arguments: &[&str]| {
-        let data = world.home.data().display().to_string();
-        world.home.json(&[&["admin", "rules", "--data", &data, "--device", &id], arguments].concat(), 30)
+    let id =
+        world.server_env.json(&["access", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
+    let rules_on_server = |arguments: &[&str]| {
+        let data = world.server_env.data_dir().display().to_string();
+        world.server_env.json(&[&["rules", "--data", &data, "--device", &id], arguments].concat(), 30)
     };
-    assert_eq!(at_home(&["list"])["rules"][0], "exclude Videos");
-    at_home(&["add", "exclude", "*.bin"]);
-    let begun = Instant::now();
+    assert_eq!(rules_on_server(&["list"])["rules"][0], "exclude Videos");
+    rules_on_server(&["add", "exclude", "*.bin"]);
+    let started = Instant::now();
     let photo = world.file("Photos/one.bin");
-    until(&world, || is_missing(&photo) && names(&world.file("Photos")).is_empty());
-    println!("{took:?} after the device's own command, {:?} after the operator's", begun.elapsed());
-    assert_within(begun.elapsed(), SEEN, "the operator's change of rules");
-    assert_eq!(listed(&mut client, "Photos"), Vec::<String>::new());
+    time_until(&world, || is_missing(&photo) && names(&world.file("Photos")).is_empty());
+    println!("{elapsed:?} after the device's own command, {:?} after the operator's", started.elapsed());
+    assert_within(started.elapsed(), PROPAGATION_LIMIT, "the operator's rule change");
+    assert_eq!(list_names(&mut client, "Photos"), Vec::<String>::new());
     assert_eq!(errno(fs::remove_dir(world.file("Photos"))), Some(Errno::NOTEMPTY.raw_os_error()));
     assert_eq!(
         status(&mut client, "DELETE", "/dav/home/Photos", b""),
@@ -136,91 +142,93 @@ fn an_excluded_folder_disappears_within_a_second() {
     );
     assert_eq!(errno(fs::write(world.file("a.bin"), b"x")), Some(Errno::ACCESS.raw_os_error()));
 
-    // The folder comes back unchanged.
-    at_home(&["set", "/dev/null"]);
-    until(&world, || names(&world.device.mount()) == ["Photos", "Videos"] && fs::metadata(&film).is_ok());
-    world.end(device);
+    // Once the rules are cleared, the folder comes back unchanged.
+    rules_on_server(&["set", "/dev/null"]);
+    time_until(&world, || {
+        names(&world.device.mount_point()) == ["Photos", "Videos"] && fs::metadata(&film).is_ok()
+    });
+    world.shut_down(device);
 }
 
 #[test]
-fn rules_hold_without_the_server_and_after_a_restart() {
-    let Some(world) = World::new() else { return };
+fn rules_apply_offline_and_after_a_restart() {
+    let Some(world) = RemoteWorld::new() else { return };
     world.send("MKCOL", "Videos", &[]);
     world.put("note", b"x");
     let device = world.mount();
-    assert_eq!(names(&world.device.mount()), ["Videos", "note"]);
+    assert_eq!(names(&world.device.mount_point()), ["Videos", "note"]);
     rules(&world, &["add", "exclude Videos"]);
     world.proxy.redirect(None);
-    assert_eq!(names(&world.device.mount()), ["note"]);
+    assert_eq!(names(&world.device.mount_point()), ["note"]);
     assert_eq!(rules(&world, &[])["rules"][0], "exclude Videos");
-    let mount = world.device.mount().display().to_string();
-    let refused = world.device.run(&["admin", "rules", "--in", &mount, "remove", "1"], 60);
-    assert_eq!(refused.code(), 75, "{}", refused.stderr);
-    assert!(refused.stderr.contains("the server keeps the rules"), "{}", refused.stderr);
+    let mount = world.device.mount_point().display().to_string();
+    let rejected = world.device.run(&["rules", "--in", &mount, "remove", "1"], 60);
+    assert_eq!(rejected.code(), 75, "{}", rejected.stderr);
+    assert!(rejected.stderr.contains("the server, which stores the rules"), "{}", rejected.stderr);
     device.kill();
     let device = world.mount();
-    assert_eq!(names(&world.device.mount()), ["note"]);
+    assert_eq!(names(&world.device.mount_point()), ["note"]);
     world.proxy.redirect(Some(world.server().address()));
     rules(&world, &["remove", "1"]);
-    assert_eq!(names(&world.device.mount()), ["Videos", "note"]);
-    world.end(device);
+    assert_eq!(names(&world.device.mount_point()), ["Videos", "note"]);
+    world.shut_down(device);
 }
 
 #[test]
-fn invalid_rules_are_refused_with_the_mistake_marked() {
-    let Some(world) = World::new() else { return };
+fn invalid_rules_are_rejected_with_the_mistake_marked() {
+    let Some(world) = RemoteWorld::new() else { return };
     let device = world.mount();
-    let mount = world.device.mount().display().to_string();
-    let refused = world.device.run(&["admin", "rules", "--in", &mount, "add", "exclude", "a/[b"], 30);
-    assert_eq!(refused.code(), 2, "{}", refused.stderr);
-    assert!(refused.stderr.contains("\n  exclude a/[b\n            ^^\n"), "{}", refused.stderr);
-    assert!(refused.stderr.contains("at character 11 is not a valid pattern"), "{}", refused.stderr);
+    let mount = world.device.mount_point().display().to_string();
+    let rejected = world.device.run(&["rules", "--in", &mount, "add", "exclude", "a/[b"], 30);
+    assert_eq!(rejected.code(), 2, "{}", rejected.stderr);
+    assert!(rejected.stderr.contains("\n  exclude a/[b\n            ^^\n"), "{}", rejected.stderr);
+    assert!(rejected.stderr.contains("at character 11 is not a valid pattern"), "{}", rejected.stderr);
     let file = world.device.path("rules.txt");
     fs::write(&file, "pin Photos\nexlude Videos\n").expect("the file is written");
-    let refused =
-        world.device.run(&["admin", "rules", "--in", &mount, "set", &file.display().to_string()], 30);
-    assert_eq!(refused.code(), 2, "{}", refused.stderr);
-    assert!(refused.stderr.contains("line 2:"), "{}", refused.stderr);
-    assert!(refused.stderr.contains("\n  exlude Videos\n  ^^^^^^\n"), "{}", refused.stderr);
-    assert_eq!(rules(&world, &["list"])["version"], 0, "refused rules were stored");
-    world.end(device);
+    let rejected = world.device.run(&["rules", "--in", &mount, "set", &file.display().to_string()], 30);
+    assert_eq!(rejected.code(), 2, "{}", rejected.stderr);
+    assert!(rejected.stderr.contains("line 2:"), "{}", rejected.stderr);
+    assert!(rejected.stderr.contains("\n  exlude Videos\n  ^^^^^^\n"), "{}", rejected.stderr);
+    assert_eq!(rules(&world, &["list"])["version"], 0, "rejected rules were stored");
+    world.shut_down(device);
 }
 
 #[test]
 fn one_device_can_edit_the_rules_of_another() {
-    let Some(world) = World::new() else { return };
+    let Some(world) = RemoteWorld::new() else { return };
     world.send("MKCOL", "Videos", &[]);
     let device = world.mount();
-    assert_eq!(names(&world.device.mount()), ["Videos"]);
-    // The device uses its own id, as if it were another device, so the change arrives through the change
-    // feed.
-    let id = world.home.json(&["access", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
-    let answer = rules(&world, &["--device", &id, "add", "exclude", "Videos"]);
-    assert_eq!(answer["rules"][0], "exclude Videos", "{answer}");
-    let took = until(&world, || names(&world.device.mount()).is_empty());
-    assert_within(took, SEEN, "the change of rules");
-    let mount = world.device.mount().display().to_string();
-    let refused = world.device.run(&["admin", "rules", "--in", &mount, "--device", "0123456789abcdef"], 30);
-    assert!(refused.code() == 1 && refused.stderr.contains("there is no device"), "{refused}");
-    world.end(device);
+    assert_eq!(names(&world.device.mount_point()), ["Videos"]);
+    // The device passes its own id to `--device`, as if it were editing another device, so the change arrives
+    // through the change feed.
+    let id =
+        world.server_env.json(&["access", "list"], 30)[0]["id"].as_str().expect("there is an id").to_owned();
+    let response = rules(&world, &["--device", &id, "add", "exclude", "Videos"]);
+    assert_eq!(response["rules"][0], "exclude Videos", "{response}");
+    let elapsed = time_until(&world, || names(&world.device.mount_point()).is_empty());
+    assert_within(elapsed, PROPAGATION_LIMIT, "the rule change");
+    let mount = world.device.mount_point().display().to_string();
+    let rejected = world.device.run(&["rules", "--in", &mount, "--device", "0123456789abcdef"], 30);
+    assert!(rejected.code() == 1 && rejected.stderr.contains("there is no device"), "{rejected}");
+    world.shut_down(device);
 }
 
 #[test]
-fn excluding_a_file_ends_its_fetch() {
-    let Some(world) = World::new() else { return };
+fn excluding_a_file_cancels_its_fetch() {
+    let Some(world) = RemoteWorld::new() else { return };
     world.send("MKCOL", "Videos", &[]);
     world.put("Videos/film", &world.random_bytes(64 * MIB));
     let device = world.mount();
     let film = world.file("Videos/film").display().to_string();
     assert!(fs::metadata(&film).is_ok());
-    world.proxy.pause_at(Some(world.proxy.moved() + 8 * MIB));
+    world.proxy.pause_at(Some(world.proxy.bytes_to_devices() + 8 * MIB));
     world.device.json(&["fetch", &film], 30);
-    assert!(support::soon(|| world.proxy.is_paused()), "{}", world.device.log());
+    assert!(support::eventually(|| world.proxy.is_paused()), "{}", world.device.log());
     world.device.json(&["pause", &film], 30);
     world.proxy.pause_at(None);
     rules(&world, &["add", "exclude", "Videos"]);
-    let mount = world.device.mount().display().to_string();
+    let mount = world.device.mount_point().display().to_string();
     let fetches = || world.device.json(&["status", &mount], 30)["fetches"].clone();
-    assert!(support::soon(|| fetches()[0]["state"] == "cancelled"), "{}", fetches());
-    world.end(device);
+    assert!(support::eventually(|| fetches()[0]["state"] == "cancelled"), "{}", fetches());
+    world.shut_down(device);
 }

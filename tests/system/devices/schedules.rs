@@ -1,72 +1,73 @@
-//! Schedules of the finished program, over clocks that are set: tasks of a server, and folders of a device.
+//! Tests schedules end to end by manipulating the clock: server tasks, and folder syncs on a device.
 
-use crate::support::clock::Machine;
+use crate::support::clock::MachineClock;
 use crate::support::http::Client;
 use crate::support::process::signal;
-use crate::support::server::{LineProcess, Place};
-use crate::support::{lacking, skip, soon};
+use crate::support::server::{LineProcess, TestEnv};
+use crate::support::{eventually, missing_requirement, skip};
 use larder_drive::Clock;
 use larder_testkit::load::assert_fastest_within;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-const DAY_S: i64 = 86_400;
+const SECS_PER_DAY: i64 = 86_400;
 
-/// Returns a time of day that is eleven to twelve hours away, so that it does not come during the test.
+/// Returns a time of day that is eleven to twelve hours away, so that it is not reached during the test.
 fn far_time() -> String {
     let hour = (Clock::system().now().secs() / 3600 + 12) % 24;
     format!("{hour:02}:00")
 }
 
 /// Returns how many runs the audit log has.
-fn runs(place: &Place) -> i64 {
-    let log = place.json(&["admin", "audit"], 60);
+fn run_count(env: &TestEnv) -> i64 {
+    let log = env.json(&["admin", "audit"], 60);
     let events = log["events"].as_array().expect("there is a list");
     events.iter().filter(|event| event["event"] == "schedule-run").count() as i64
 }
 
 #[test]
-fn a_daily_task_runs_once_a_day_over_a_moved_clock() {
-    if let Some(why) = lacking(false, &["cc"]) {
-        return skip(&why);
+fn daily_task_runs_once_a_day_despite_clock_changes() {
+    if let Some(reason) = missing_requirement(false, &["cc"]) {
+        return skip(&reason);
     }
-    let (machine, place) = Machine::of(Place::new());
-    let mut server = place.start();
+    let (clock, env) = MachineClock::install(TestEnv::new());
+    let mut server = env.start();
     let at = far_time();
-    let made = place.json(&["admin", "schedule", "create", "--task", "gc", "--at", &at, "--zone", "UTC"], 60);
-    assert_eq!(made["next_runs"].as_array().map(Vec::len), Some(5), "{made}");
-    let list = || place.json(&["admin", "schedule", "list"], 60)[0].clone();
+    let schedule =
+        env.json(&["admin", "schedule", "create", "--task", "gc", "--at", &at, "--zone", "UTC"], 60);
+    assert_eq!(schedule["next_runs"].as_array().map(Vec::len), Some(5), "{schedule}");
+    let list = || env.json(&["admin", "schedule", "list"], 60)[0].clone();
     for day in 1..=3 {
-        machine.set(day * DAY_S);
-        assert!(soon(|| runs(&place) == day), "day {day}: {}", list());
+        clock.set(day * SECS_PER_DAY);
+        assert!(eventually(|| run_count(&env) == day), "day {day}: {}", list());
         assert_eq!(list()["last_result"]["success"], json!(true));
-        // Nothing is forgotten, and nothing is repeated.
+        // A restart neither forgets nor repeats a run.
         assert!(server.stop().success());
-        server = place.start();
+        server = env.start();
     }
-    machine.set(0);
-    let is_soon = || list()["next_run_at"].as_str() < made["next_runs"][2].as_str();
-    assert!(soon(is_soon), "the clock was set right: {}", list());
-    assert_eq!(runs(&place), 3);
+    clock.set(0);
+    let is_soon = || list()["next_run_at"].as_str() < schedule["next_runs"][2].as_str();
+    assert!(eventually(is_soon), "the clock was corrected: {}", list());
+    assert_eq!(run_count(&env), 3);
     assert!(server.stop().success());
-    place.assert_no_panic();
+    env.assert_no_panic();
 }
 
-/// Returns the content of a file at the server, or `None` if there is none.
+/// Returns the content of a file on the server, or `None` if the file does not exist.
 fn content(client: &mut Client, path: &str) -> Option<String> {
-    let answer = client.send("GET", path, &[], b"").expect("the server answers");
-    (answer.status == 200).then(|| answer.text())
+    let response = client.send("GET", path, &[], b"").expect("the server responds");
+    (response.status == 200).then(|| response.text())
 }
 
 #[test]
-fn a_device_synchronises_its_folders_on_schedule() {
-    if let Some(why) = lacking(false, &["cc"]) {
-        return skip(&why);
+fn a_device_syncs_its_folders_on_schedule() {
+    if let Some(reason) = missing_requirement(false, &["cc"]) {
+        return skip(&reason);
     }
-    let (machine, place) = Machine::of(Place::new());
-    let server = place.start();
+    let (clock, env) = MachineClock::install(TestEnv::new());
+    let server = env.start();
     let mut client = server.client();
-    let device = Place::new();
+    let device = TestEnv::new();
     device.log_in(server.address());
     for folder in ["nightly", "live"] {
         std::fs::create_dir(device.path(folder)).expect("the folder is created");
@@ -82,10 +83,10 @@ fn a_device_synchronises_its_folders_on_schedule() {
     let options = ["--zone", "UTC", "--resolve", "keep-newest"];
     create("nightly", &[&options[..], &["--at", &far_time()]].concat());
     run_due();
-    assert_eq!(content(&mut client, "/dav/home/nightly/letter"), None, "not before its time");
-    // It stays the same device, which has the schedule.
+    assert_eq!(content(&mut client, "/dav/home/nightly/letter"), None, "it ran too early");
+    // Logging in again keeps the device's identity, and with it the schedule.
     device.log_in(server.address());
-    machine.set(DAY_S);
+    clock.set(SECS_PER_DAY);
     run_due();
     assert_eq!(content(&mut client, "/dav/home/nightly/letter").as_deref(), Some("dear"));
     let listed = device.json(&["admin", "schedule", "list"], 60);
@@ -96,22 +97,22 @@ fn a_device_synchronises_its_folders_on_schedule() {
     create("live", &["--every", "change"]);
     let serving = LineProcess::start(&mut device.command(&["admin", "schedule", "serve"]));
     assert!(serving.line(60).starts_with("Ready"));
-    let is_there = |path: &str| content(&mut server.client(), path).is_some();
-    assert!(soon(|| is_there("/dav/home/live/letter")));
-    let synchronise = |name: &str| {
-        let begun = Instant::now();
+    let exists = |path: &str| content(&mut server.client(), path).is_some();
+    assert!(eventually(|| exists("/dav/home/live/letter")));
+    let sync = |name: &str| {
+        let started = Instant::now();
         std::fs::write(device.path("live").join(name), "text").expect("the file is written");
-        assert!(soon(|| is_there(&format!("/dav/home/live/{name}"))), "{name} is not synchronised");
-        begun.elapsed()
+        assert!(eventually(|| exists(&format!("/dav/home/live/{name}"))), "{name} was not synced");
+        started.elapsed()
     };
-    // The first run may still go on at the first attempt.
+    // The initial run may still be in progress during the first attempt.
     let mut attempts = 0;
     assert_fastest_within(Duration::from_secs(2), "a run after a change", || {
         attempts += 1;
-        synchronise(&format!("more-{attempts}"))
+        sync(&format!("more-{attempts}"))
     });
     signal(serving.id(), libc::SIGTERM);
-    assert!(serving.ended().success());
+    assert!(serving.exit_status().success());
     assert!(server.stop().success());
-    place.assert_no_panic();
+    env.assert_no_panic();
 }

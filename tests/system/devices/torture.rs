@@ -1,9 +1,9 @@
-//! Runs random operations on two devices, at the server and over WebDAV, and commits in git, while processes
-//! are killed, hang, are cut off or are slow. In the end all must show the same files, all changes must be
-//! sent, and every acknowledged content must be in the tree or in the history.
+//! Runs random operations on two devices, on the server and over WebDAV, along with git commits, while
+//! processes are killed, frozen, disconnected or throttled. In the end all machines must show the same files,
+//! all changes must be sent, and every acknowledged write must be in the tree or in the history.
 //!
-//! The first round has the seed `LARDER_TEST_SEED`, and each further round the next number. The same seed
-//! leads to the same choices, but not to the same timing.
+//! The first round uses the seed `LARDER_TEST_SEED`, and each further round increments it. The same seed
+//! gives the same choices, but not the same timing.
 
 #![cfg(target_os = "linux")]
 
@@ -16,65 +16,66 @@ pub mod views;
 pub mod world;
 
 use crate::support;
-use crate::support::{lacking, mount, skip, within};
+use crate::support::{missing_requirement, mount, skip, within};
 use author::Author;
 use dav::DavClient;
 use git::Repository;
 use larder_testkit::Random;
-use mounted::Program;
+use mounted::MountWriter;
 use record::{Id, content};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use views::{Held, Shown, differing, is_copy, shown_by};
+use views::{EntryState, StoredState, differences, is_conflict_copy, snapshot};
 use world::{Device, World};
 
 /// Default number of rounds, and their length in seconds.
 const ROUNDS: u64 = 1;
 const SECONDS: u64 = 10;
 /// Time limit of the checks after a round, in seconds.
-const CALM_S: u64 = 600;
+const CHECK_TIMEOUT_S: u64 = 600;
 /// Maximum time until all views agree and nothing is left to send, once the devices have sent their changes.
-const AGREED: Duration = Duration::from_secs(120);
-/// In one of this many rounds, only one device makes changes.
-const ALONE: u64 = 3;
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
+/// In one out of this many rounds, only one device makes changes.
+const SINGLE_WRITER_EVERY: u64 = 3;
 
-/// The faults that a round has found.
+/// The problems found in a round.
 type Findings = Vec<String>;
 
 /// Runs all writers while faults are injected.
-fn storm(
+fn run_writers_under_faults(
     world: &mut World,
     repository: &mut Repository,
     seed: u64,
     seconds: u64,
-    is_alone: bool,
+    is_single_writer: bool,
 ) -> Vec<Author> {
     let mut random = Random::new(seed ^ 0x7041);
-    let tops = [world.devices[0].top(), world.devices[1].top(), world.home.mount()];
-    let mut programs: Vec<Program> = ['A', 'B', 'S']
+    let roots =
+        [world.devices[0].mount_point(), world.devices[1].mount_point(), world.server_env.mount_point()];
+    let mut programs: Vec<MountWriter> = ['A', 'B', 'S']
         .into_iter()
-        .zip(&tops)
-        .take(if is_alone { 1 } else { 3 })
-        .map(|(letter, top)| Program::new(letter, random.next(), top))
+        .zip(&roots)
+        .take(if is_single_writer { 1 } else { 3 })
+        .map(|(label, root)| MountWriter::new(label, random.next(), root))
         .collect();
-    let mut client = (!is_alone).then(|| DavClient::new('W', random.next(), world.client()));
+    let mut client = (!is_single_writer).then(|| DavClient::new('W', random.next(), world.client()));
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for program in &mut programs {
-            scope.spawn(|| program.work(&stop));
+            scope.spawn(|| program.run(&stop));
         }
-        scope.spawn(|| repository.work(&stop));
+        scope.spawn(|| repository.run(&stop));
         if let Some(client) = &mut client {
-            scope.spawn(|| client.work(&stop));
+            scope.spawn(|| client.run(&stop));
         }
-        let wrong = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        let injected = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             world.inject_faults(Duration::from_secs(seconds));
         }));
         stop.store(true, Ordering::Relaxed);
-        if let Err(panic) = wrong {
+        if let Err(panic) = injected {
             std::panic::resume_unwind(panic);
         }
     });
@@ -83,107 +84,118 @@ fn storm(
 }
 
 /// Sends all changes, and waits until both devices show the same files and have nothing more to send.
-fn agree(world: &World, findings: &mut Findings) -> BTreeMap<PathBuf, Shown> {
-    for (device, letter) in world.devices.iter().zip(["A", "B"]) {
+fn converged(world: &World, findings: &mut Findings) -> BTreeMap<PathBuf, EntryState> {
+    for (device, label) in world.devices.iter().zip(["A", "B"]) {
         if let Err(why) = device.push() {
-            findings.push(format!("device {letter}: {why}"));
+            findings.push(format!("device {label}: {why}"));
         }
     }
-    let both = || world.devices.each_ref().map(|device| shown_by(&device.top()));
-    let agree = || matches!(both(), [Ok(one), Ok(two)] if one == two);
-    // What a device receives may lead to another change, such as a copy of a conflict.
-    let waiting = || world.devices.each_ref().map(Device::waiting);
-    if !within(AGREED, || agree() && waiting() == [0, 0]) {
-        let [one, two] = both().map(|shown| {
+    let snapshots = || world.devices.each_ref().map(|device| snapshot(&device.mount_point()));
+    let converged = || matches!(snapshots(), [Ok(one), Ok(two)] if one == two);
+    // Changes that a device receives may cause further changes, such as a conflict copy.
+    let waiting = || world.devices.each_ref().map(Device::unsent_changes);
+    if !within(CONVERGENCE_TIMEOUT, || converged() && waiting() == [0, 0]) {
+        let [one, two] = snapshots().map(|shown| {
             shown.unwrap_or_else(|error| {
                 findings.push(format!("a device cannot be read: {error}"));
                 BTreeMap::new()
             })
         });
-        let differing = differing(&one, &two);
+        let differing = differences(&one, &two);
         findings.push(format!(
             "{} paths differ between the devices, which have {:?} changes to send: {:#?}",
             differing.len(),
             waiting(),
-            first(&differing)
+            first_few(&differing)
         ));
     }
-    shown_by(&world.devices[0].top()).unwrap_or_default()
+    snapshot(&world.devices[0].mount_point()).unwrap_or_default()
 }
 
-fn first<T>(all: &[T]) -> &[T] {
+fn first_few<T>(all: &[T]) -> &[T] {
     &all[..all.len().min(12)]
 }
 
-/// Checks that a push changes no times, while nothing else changes.
-fn quiet_push(world: &World, findings: &mut Findings) {
+/// Checks that a push does not change any timestamps while the drive is otherwise idle.
+fn check_idle_push(world: &World, findings: &mut Findings) {
     let [one, two] = &world.devices;
-    let quiet = one.top().join("quiet");
-    let change = || -> std::io::Result<BTreeMap<PathBuf, Shown>> {
+    let quiet = one.mount_point().join("quiet");
+    let change = || -> std::io::Result<BTreeMap<PathBuf, EntryState>> {
         fs::create_dir_all(quiet.join("folder"))?;
         for (number, name) in [(1, "a"), (2, "folder/b")] {
             fs::write(quiet.join(name), content(Id { author: 'Q', number }, 1))?;
         }
         fs::rename(quiet.join("folder/b"), quiet.join("c"))?;
-        shown_by(&quiet)
+        snapshot(&quiet)
     };
     match change() {
-        Err(error) => findings.push(format!("cannot write in peace: {error}")),
+        Err(error) => findings.push(format!("cannot write while idle: {error}")),
         Ok(before) => {
             if let Err(why) = one.push() {
-                findings.push(format!("in peace: {why}"));
+                findings.push(format!("while idle: {why}"));
             }
-            for (top, whose) in
-                [(quiet.clone(), "its own device"), (two.top().join("quiet"), "the other device")]
+            for (root, viewer) in
+                [(quiet.clone(), "its own device"), (two.mount_point().join("quiet"), "the other device")]
             {
-                let shown = || shown_by(&top).unwrap_or_default();
-                if !within(AGREED, || shown() == before) {
-                    let differing = differing(&before, &shown());
-                    findings
-                        .push(format!("after a push, {whose} shows other files: {:#?}", first(&differing)));
+                let shown = || snapshot(&root).unwrap_or_default();
+                if !within(CONVERGENCE_TIMEOUT, || shown() == before) {
+                    let differing = differences(&before, &shown());
+                    findings.push(format!(
+                        "after a push, {viewer} shows different files: {:#?}",
+                        first_few(&differing)
+                    ));
                 }
             }
-            // A program that looks at the wrong moment would see times that change only briefly.
-            let differing = differing(&before, &shown_by(&quiet).unwrap_or_default());
+            // Check again, because a timestamp that changes only briefly would still be visible to
+            // applications.
+            let differing = differences(&before, &snapshot(&quiet).unwrap_or_default());
             if !differing.is_empty() {
-                findings.push(format!("after a push, its own device changes: {:#?}", first(&differing)));
+                findings.push(format!("after a push, its own device changes: {:#?}", first_few(&differing)));
             }
         }
     }
     if let Err(error) = fs::remove_dir_all(&quiet) {
-        findings.push(format!("cannot remove in peace: {error}"));
+        findings.push(format!("cannot remove while idle: {error}"));
     }
 }
 
 /// Checks that all acknowledged contents still exist.
-fn look_for(held: &Held, authors: &[Author], findings: &mut Findings) {
+fn check_nothing_lost(stored: &StoredState, authors: &[Author], findings: &mut Findings) {
     if authors.iter().all(|author| author.required.is_empty()) {
-        findings.push("no acknowledged content has to exist: the round shows nothing".to_owned());
+        findings.push("no acknowledged content is required to exist, so the round proves nothing".to_owned());
     }
     for author in authors {
         let lost: Vec<String> = author
             .required
             .iter()
-            .filter(|(id, written)| held.records.get(id).is_none_or(|records| *records < written.records))
+            .filter(|(id, written)| stored.records.get(id).is_none_or(|records| *records < written.records))
             .map(|(id, written)| {
-                let found = held.records.get(id).copied().unwrap_or_default();
+                let found = stored.records.get(id).copied().unwrap_or_default();
                 format!("{id}, {}: {found} of {} records", written.note, written.records)
             })
             .collect();
         if !lost.is_empty() {
-            findings.push(format!("{} contents are lost: {:#?}", lost.len(), first(&lost)));
+            findings.push(format!("{} contents are lost: {:#?}", lost.len(), first_few(&lost)));
         }
-        if !author.wrong.is_empty() {
-            findings.push(format!("{} wrong reads: {:#?}", author.wrong.len(), first(&author.wrong)));
+        if !author.corrupt_reads.is_empty() {
+            findings.push(format!(
+                "{} corrupt reads: {:#?}",
+                author.corrupt_reads.len(),
+                first_few(&author.corrupt_reads)
+            ));
         }
     }
-    if !held.wrong.is_empty() {
-        findings.push(format!("{} contents are wrong: {:#?}", held.wrong.len(), first(&held.wrong)));
+    if !stored.corrupt.is_empty() {
+        findings.push(format!(
+            "{} contents are corrupt: {:#?}",
+            stored.corrupt.len(),
+            first_few(&stored.corrupt)
+        ));
     }
 }
 
-fn report(world: &World, authors: &[Author], held: &Held) {
-    let sum = |of: fn(&Author) -> u64| authors.iter().map(of).sum::<u64>();
+fn report(world: &World, authors: &[Author], stored: &StoredState) {
+    let sum = |field: fn(&Author) -> u64| authors.iter().map(field).sum::<u64>();
     println!(
         "clock {:+} s, {} operations, {} contents acknowledged, {} required, {} faults, {} paths, \
          {} contents there",
@@ -192,75 +204,75 @@ fn report(world: &World, authors: &[Author], held: &Held) {
         sum(|author| author.acknowledged),
         sum(|author| author.required.len() as u64),
         world.faults.values().sum::<u64>(),
-        held.tree.len(),
-        held.records.len()
+        stored.tree.len(),
+        stored.records.len()
     );
     println!("  faults: {:?}", world.faults);
     authors.iter().for_each(|author| println!("  outcomes: {:?}", author.outcomes));
 }
 
-/// Copies all directories of a round to the folder that `LARDER_TORTURE_KEEP` names, for an analysis.
-fn keep(world: &World, seed: u64) {
+/// Copies all data directories and logs of a round to the folder in `LARDER_TORTURE_KEEP`, for debugging.
+fn save_artifacts(world: &World, seed: u64) {
     let Some(to) = support::setting("LARDER_TORTURE_KEEP") else { return };
     let folder = Path::new(&to).join(seed.to_string());
     fs::create_dir_all(&folder).expect("the folder is created");
-    let places = [(&world.home, "server"), (&world.devices[0].place, "A"), (&world.devices[1].place, "B")];
-    for (place, name) in places {
-        let [from, to] = [place.data(), folder.join(name)].map(|path| path.display().to_string());
-        support::process::ok("cp", &["-a", &from, &to], CALM_S);
-        fs::write(folder.join(format!("{name}.log")), place.log()).expect("the file is written");
+    let envs = [(&world.server_env, "server"), (&world.devices[0].env, "A"), (&world.devices[1].env, "B")];
+    for (env, name) in envs {
+        let [from, to] = [env.data_dir(), folder.join(name)].map(|path| path.display().to_string());
+        support::process::ok("cp", &["-a", &from, &to], CHECK_TIMEOUT_S);
+        fs::write(folder.join(format!("{name}.log")), env.log()).expect("the file is written");
     }
     println!("  kept in {}", folder.display());
 }
 
 fn round(seed: u64, seconds: u64) -> Findings {
-    let is_alone = seed.is_multiple_of(ALONE);
-    println!("round with seed {seed}, {seconds} s{}", if is_alone { " (alone)" } else { "" });
-    let mut world = World::new(seed, seconds + CALM_S);
-    world.restores = !is_alone;
-    let mut repository = Repository::new(&world.devices[0].top());
-    let authors = storm(&mut world, &mut repository, seed, seconds, is_alone);
+    let is_single_writer = seed.is_multiple_of(SINGLE_WRITER_EVERY);
+    println!("round with seed {seed}, {seconds} s{}", if is_single_writer { " (alone)" } else { "" });
+    let mut world = World::new(seed, seconds + CHECK_TIMEOUT_S);
+    world.allow_restores = !is_single_writer;
+    let mut repository = Repository::new(&world.devices[0].mount_point());
+    let authors = run_writers_under_faults(&mut world, &mut repository, seed, seconds, is_single_writer);
     let mut findings = Findings::new();
-    let mut shown = agree(&world, &mut findings);
+    let mut snapshot = converged(&world, &mut findings);
     if findings.is_empty() {
-        quiet_push(&world, &mut findings);
-        shown = agree(&world, &mut findings);
+        check_idle_push(&world, &mut findings);
+        snapshot = converged(&world, &mut findings);
     }
     for device in &world.devices {
-        findings.extend(repository.wrong_in(&device.top()));
+        findings.extend(repository.problems_in(&device.mount_point()));
     }
-    world.end();
-    for place in [&world.home, &world.devices[0].place, &world.devices[1].place] {
-        let scrubbed = place.run(&["admin", "scrub"], CALM_S);
+    world.shut_down();
+    for env in [&world.server_env, &world.devices[0].env, &world.devices[1].env] {
+        let scrubbed = env.run(&["admin", "scrub"], CHECK_TIMEOUT_S);
         if scrubbed.code() != 0 {
             findings.push(format!("{scrubbed}"));
         }
     }
-    let held = Held::by(&mount::drive_in(&world.home.data()));
-    let differing = differing(&shown, &held.tree);
+    let stored = StoredState::read(&mount::drive_in(&world.server_env.data_dir()));
+    let differing = differences(&snapshot, &stored.tree);
     if !differing.is_empty() {
         findings.push(format!(
             "{} paths differ from the server's: {:#?}",
             differing.len(),
-            first(&differing)
+            first_few(&differing)
         ));
     }
-    look_for(&held, &authors, &mut findings);
-    let copies: Vec<_> = shown.keys().filter(|path| is_copy(path)).collect();
-    if is_alone && !copies.is_empty() {
-        findings.push(format!("conflicts of one device with itself: {:#?}", first(&copies)));
+    check_nothing_lost(&stored, &authors, &mut findings);
+    let copies: Vec<_> = snapshot.keys().filter(|path| is_conflict_copy(path)).collect();
+    if is_single_writer && !copies.is_empty() {
+        findings.push(format!("a device conflicts with itself: {:#?}", first_few(&copies)));
     }
-    report(&world, &authors, &held);
-    println!("  {} copies of conflicts, {} commits in git", copies.len(), repository.commits());
+    report(&world, &authors, &stored);
+    println!("  {} conflict copies, {} git commits", copies.len(), repository.commits());
     if !findings.is_empty() {
-        keep(&world, seed);
+        save_artifacts(&world, seed);
     }
     findings
 }
 
 #[test]
 fn no_acknowledged_write_is_lost_under_faults() {
-    if let Some(why) = lacking(true, &["cc", "git"]) {
+    if let Some(why) = missing_requirement(true, &["cc", "git"]) {
         return skip(&why);
     }
     let rounds = support::scaled(ROUNDS);

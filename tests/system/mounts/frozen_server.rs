@@ -1,5 +1,5 @@
-//! Tests that a server that is stopped blocks no program outside of its mount: not `larder status`, not a
-//! listing elsewhere, not `umount -l`.
+//! Tests that a server frozen by SIGSTOP blocks nothing outside its mount, such as `larder status`, listings
+//! elsewhere or `umount -l`.
 
 #![cfg(target_os = "linux")]
 
@@ -7,9 +7,9 @@ mod changes;
 
 use crate::support;
 use crate::support::process::{self, signal};
-use crate::support::remote::{MIB, World, errno, names};
-use crate::support::server::{Place, Server};
-use crate::support::{lacking, skip};
+use crate::support::remote::{MIB, RemoteWorld, errno, names};
+use crate::support::server::{Server, TestEnv};
+use crate::support::{missing_requirement, skip};
 use larder_testkit::load::assert_within;
 use std::fs::{self, File};
 use std::io::Write;
@@ -20,52 +20,52 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Time limit of a mount in these tests, in seconds.
-const LIMIT_S: u64 = 280;
-/// Time limit of a command, in seconds; one that takes longer hangs.
-const RETURNS_S: u64 = 60;
+const MOUNT_TIMEOUT_SECS: u64 = 280;
+/// Command timeout, in seconds. A command that takes longer is considered hung.
+const COMMAND_TIMEOUT_SECS: u64 = 60;
 
 /// Runs a command that must return, whatever its result.
 #[track_caller]
-fn returns(program: &str, arguments: &[&str]) -> i32 {
-    let done = process::run(Command::new(program).args(arguments).current_dir("/"), RETURNS_S);
-    assert!(done.status.is_some(), "{program} hangs: {done}");
-    done.code()
+fn run_without_hanging(program: &str, arguments: &[&str]) -> i32 {
+    let output = process::run(Command::new(program).args(arguments).current_dir("/"), COMMAND_TIMEOUT_SECS);
+    assert!(output.status.is_some(), "{program} hangs: {output}");
+    output.code()
 }
 
-/// Stops a server, and waits until each of its threads has stopped. Until then, a thread might still accept a
-/// request, which would then wait for it.
-fn stop(server: i32) {
+/// Suspends a server with SIGSTOP, and waits until each of its threads has stopped. Until then, a thread
+/// might still accept a kernel request, which would then be stuck until the server resumes.
+fn freeze(server: i32) {
     signal(server, libc::SIGSTOP);
-    let threads = || fs::read_dir(format!("/proc/{server}/task")).expect("the server runs");
-    let runs = |thread: std::io::Result<fs::DirEntry>| {
+    let threads = || fs::read_dir(format!("/proc/{server}/task")).expect("the server is running");
+    let is_running = |thread: std::io::Result<fs::DirEntry>| {
         let stat = fs::read_to_string(thread.expect("the entry is readable").path().join("stat"))
             .unwrap_or_default();
         !stat.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('T'))
     };
-    let mut looks = 0;
-    while threads().any(runs) {
-        assert!(looks < RETURNS_S * 10, "does not stop");
-        looks += 1;
-        assert_eq!(returns("sleep", &["0.1"]), 0);
+    let mut polls = 0;
+    while threads().any(is_running) {
+        assert!(polls < COMMAND_TIMEOUT_SECS * 10, "the server did not stop");
+        polls += 1;
+        assert_eq!(run_without_hanging("sleep", &["0.1"]), 0);
     }
 }
 
-fn text(path: &Path) -> &str {
-    path.to_str().expect("a temporary folder has a plain name")
+fn path_str(path: &Path) -> &str {
+    path.to_str().expect("the temporary path is UTF-8")
 }
 
 #[test]
-fn a_stopped_server_is_named_and_can_resume() {
-    if let Some(why) = lacking(true, &["umount"]) {
-        return skip(&why);
+fn frozen_server_is_reported_and_can_resume() {
+    if let Some(reason) = missing_requirement(true, &["umount"]) {
+        return skip(&reason);
     }
-    let place = Place::new().mounted(LIMIT_S);
-    let server = place.start();
-    let file = place.mount().join("f");
+    let env = TestEnv::new().with_mount(MOUNT_TIMEOUT_SECS);
+    let server = env.start();
+    let file = env.mount_point().join("f");
     fs::write(&file, "before").expect("the file is written");
-    stop(server.id());
-    assert_eq!(returns("ls", &[text(&place.data())]), 0);
-    let status = place.run(&["status"], RETURNS_S);
+    freeze(server.id());
+    assert_eq!(run_without_hanging("ls", &[path_str(&env.data_dir())]), 0);
+    let status = env.run(&["status"], COMMAND_TIMEOUT_SECS);
     assert!(status.code() == 75 && status.stderr.contains("kill -CONT"), "{status}");
     signal(server.id(), libc::SIGCONT);
     assert_eq!(fs::read_to_string(&file).expect("the server resumed"), "before");
@@ -74,46 +74,47 @@ fn a_stopped_server_is_named_and_can_resume() {
 }
 
 #[test]
-fn a_stopped_server_can_be_unmounted() {
-    if let Some(why) = lacking(true, &["umount"]) {
-        return skip(&why);
+fn frozen_server_can_be_unmounted() {
+    if let Some(reason) = missing_requirement(true, &["umount"]) {
+        return skip(&reason);
     }
     if !support::is_root() {
         return skip("umount(8) needs root");
     }
-    let place = Place::new().mounted(LIMIT_S);
-    let server = place.start();
-    fs::write(place.mount().join("f"), "before").expect("the file is written");
-    stop(server.id());
-    assert_eq!(returns("umount", &["-l", text(&place.mount())]), 0);
-    assert!(!support::watchdog::is_mounted(&place.mount()));
-    returns("df", &[]);
+    let env = TestEnv::new().with_mount(MOUNT_TIMEOUT_SECS);
+    let server = env.start();
+    fs::write(env.mount_point().join("f"), "before").expect("the file is written");
+    freeze(server.id());
+    assert_eq!(run_without_hanging("umount", &["-l", path_str(&env.mount_point())]), 0);
+    assert!(!support::watchdog::is_mounted(&env.mount_point()));
+    run_without_hanging("df", &[]);
     signal(server.id(), libc::SIGCONT);
 }
 
 /// Returns the threads of a process that wait in the kernel and cannot be interrupted.
-fn stuck(process: i32) -> Vec<String> {
+fn stuck_threads(process: i32) -> Vec<String> {
     let threads = fs::read_dir(format!("/proc/{process}/task"));
     let threads = threads.into_iter().flatten().flatten().map(|thread| thread.path().display().to_string());
-    let named = |thread: String| fs::read_to_string(format!("{thread}/comm")).unwrap_or(thread);
-    threads.filter(|thread| state(thread) == Some('D')).map(named).collect()
+    let thread_name = |thread: String| fs::read_to_string(format!("{thread}/comm")).unwrap_or(thread);
+    threads.filter(|thread| thread_state(thread) == Some('D')).map(thread_name).collect()
 }
 
-/// Asserts that no thread of a process stays in this state. One that waits for the disk continues soon.
+/// Asserts that no thread of a process stays in uninterruptible sleep. A thread that is only waiting for the
+/// disk resumes soon.
 #[track_caller]
 fn assert_nothing_stuck(process: i32) {
-    assert!(support::soon(|| stuck(process).is_empty()), "{:?}", stuck(process));
+    assert!(support::eventually(|| stuck_threads(process).is_empty()), "{:?}", stuck_threads(process));
 }
 
 /// Returns the state of a thread, as in ps(1).
-fn state(thread: &str) -> Option<char> {
+fn thread_state(thread: &str) -> Option<char> {
     let stat = fs::read_to_string(format!("{thread}/stat")).ok()?;
     stat.rsplit(')').next()?.trim_start().chars().next()
 }
 
-/// Runs `work`, which has to wait for the server, on a thread of its own. Returns once it waits.
+/// Runs `work`, which must block on the server, in its own thread. Returns once the thread is blocked.
 #[track_caller]
-fn start_waiting<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+fn spawn_blocked<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     let (started, is_started) = std::sync::mpsc::channel();
     let worker = std::thread::spawn(move || {
         let thread = rustix::thread::gettid().as_raw_nonzero();
@@ -121,129 +122,142 @@ fn start_waiting<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
         work()
     });
     let thread = is_started.recv().expect("the thread starts");
-    assert!(support::soon(|| matches!(state(&thread), Some('S' | 'D'))), "it needs what is not there");
+    assert!(
+        support::eventually(|| matches!(thread_state(&thread), Some('S' | 'D'))),
+        "the thread did not block"
+    );
     worker
 }
 
-/// Reads a file, and repeats the read after each timeout, until it ends in another way. Returns once the read
-/// is waiting.
+/// Reads a file in a thread, retrying after each timeout until the read returns anything else. Returns once
+/// the read is blocked.
 #[track_caller]
-fn read_on(path: PathBuf) -> JoinHandle<()> {
+fn spawn_blocked_reader(path: PathBuf) -> JoinHandle<()> {
     let file = File::open(path).expect("the file opens");
-    start_waiting(move || while errno(file.read_at(&mut [0; 4096], 0)) == Some(libc::ETIMEDOUT) {})
+    spawn_blocked(move || while errno(file.read_at(&mut [0; 4096], 0)) == Some(libc::ETIMEDOUT) {})
 }
 
-/// Number of changes by the server, each of which adds a file or replaces a content.
+/// Number of changes on the server, each of which adds a file or replaces a file's content.
 const CHANGES: usize = 100;
-/// Maximum time until a device shows them on an idle machine.
-const SHOWN_WITHIN: Duration = Duration::from_secs(1);
+/// Maximum time until a device shows those changes, on an idle machine.
+const PROPAGATION_LIMIT: Duration = Duration::from_secs(1);
 /// Maximum time for a process to exit after SIGTERM on an idle machine.
-const ENDS_WITHIN: Duration = Duration::from_secs(5);
+const EXIT_LIMIT: Duration = Duration::from_secs(5);
 
-/// Asserts that a device ends in the promised time. It got SIGTERM at `asked`.
+/// Asserts that a device, which got SIGTERM at `signaled_at`, exits within the promised time.
 #[track_caller]
-fn assert_ends(device: &Server, asked: Instant) {
-    assert!(support::soon(|| !device.lives()), "{:?}", stuck(device.id()));
-    assert_within(asked.elapsed(), ENDS_WITHIN, "the end of the device");
+fn assert_exits_in_time(device: &Server, signaled_at: Instant) {
+    assert!(support::eventually(|| !device.is_alive()), "{:?}", stuck_threads(device.id()));
+    assert_within(signaled_at.elapsed(), EXIT_LIMIT, "the device's shutdown");
 }
 
 #[test]
 fn changes_appear_while_reads_wait() {
-    let Some(world) = World::with(&["--paused-reads", "wait"]) else { return };
-    let own = |number: usize| format!("f{number:03}");
-    (0..CHANGES).step_by(2).for_each(|number| world.put(&own(number), &world.random_bytes(300_000)));
+    let Some(world) = RemoteWorld::with_mount_args(&["--paused-reads", "wait"]) else { return };
+    let file_name = |number: usize| format!("f{number:03}");
+    (0..CHANGES).step_by(2).for_each(|number| world.put(&file_name(number), &world.random_bytes(300_000)));
     let device = world.mount();
-    assert_eq!(names(&world.device.mount()).len(), CHANGES / 2);
+    assert_eq!(names(&world.device.mount_point()).len(), CHANGES / 2);
     world.device.run(&["pause", "--all"], 30).ok();
     // Many reads wait, each with locked pages in the kernel, while other files are open for writing.
-    let waiting = (0..CHANGES).step_by(10).map(|number| world.file(&own(number)));
-    let writing = (2..CHANGES).step_by(20).map(|number| world.file(&own(number)));
+    let waiting = (0..CHANGES).step_by(10).map(|number| world.file(&file_name(number)));
+    let writing = (2..CHANGES).step_by(20).map(|number| world.file(&file_name(number)));
     let open = |path| std::fs::File::options().write(true).open(path).expect("the file opens");
     let writing: Vec<std::fs::File> = writing.map(open).collect();
-    let waiting: Vec<_> = waiting.map(read_on).collect();
+    let waiting: Vec<_> = waiting.map(spawn_blocked_reader).collect();
     let mut client = world.server().client();
     for number in 0..CHANGES {
-        client.ok("PUT", &format!("/dav/home/{}", own(number)), &[], &vec![7; 1000 + number]);
+        client.ok("PUT", &format!("/dav/home/{}", file_name(number)), &[], &vec![7; 1000 + number]);
     }
-    let size = |number: usize| std::fs::metadata(world.file(&own(number))).map_or(0, |file| file.len());
-    let show =
-        || names(&world.device.mount()).len() == CHANGES && (0..CHANGES).all(|n| size(n) == 1000 + n as u64);
+    let size = |number: usize| std::fs::metadata(world.file(&file_name(number))).map_or(0, |file| file.len());
+    let all_visible = || {
+        names(&world.device.mount_point()).len() == CHANGES
+            && (0..CHANGES).all(|n| size(n) == 1000 + n as u64)
+    };
     let changed = Instant::now();
-    assert!(support::soon(show), "{:?}", (0..CHANGES).map(size).collect::<Vec<_>>());
-    assert_within(changed.elapsed(), SHOWN_WITHIN, "showing the changes");
+    assert!(support::eventually(all_visible), "{:?}", (0..CHANGES).map(size).collect::<Vec<_>>());
+    assert_within(changed.elapsed(), PROPAGATION_LIMIT, "showing the changes");
     assert!(waiting.iter().all(|reader| !reader.is_finished()), "a reader did not wait");
     assert_nothing_stuck(device.id());
 
-    let asked = Instant::now();
+    let signaled_at = Instant::now();
     signal(device.id(), libc::SIGTERM);
     drop(writing);
-    assert_ends(&device, asked);
-    assert!(support::soon(|| waiting.iter().all(|reader| reader.is_finished())), "a reader hangs");
-    assert!(!support::watchdog::is_mounted(&world.device.mount()));
+    assert_exits_in_time(&device, signaled_at);
+    assert!(support::eventually(|| waiting.iter().all(|reader| reader.is_finished())), "a reader hangs");
+    assert!(!support::watchdog::is_mounted(&world.device.mount_point()));
 }
 
 #[test]
-fn a_device_ends_in_time_while_reads_wait() {
-    // The reads would wait much longer than the device may take.
-    let Some(world) = World::with(&["--reader-deadline", "100"]) else { return };
+fn device_exits_in_time_while_reads_are_blocked() {
+    // The read deadline is much longer than the device may take to exit.
+    let Some(world) = RemoteWorld::with_mount_args(&["--reader-deadline", "100"]) else { return };
     world.put("f", &world.random_bytes(MIB));
     world.put("g", b"small");
     let device = world.mount();
-    assert_eq!(names(&world.device.mount()), ["f", "g"]);
+    assert_eq!(names(&world.device.mount_point()), ["f", "g"]);
     assert_eq!(world.read("g").expect("the file is read"), b"small");
-    stop(world.server().id());
-    let readers: Vec<_> = (0..4).map(|_| read_on(world.file("f"))).collect();
+    freeze(world.server().id());
+    let readers: Vec<_> = (0..4).map(|_| spawn_blocked_reader(world.file("f"))).collect();
     fs::write(world.file("g"), "written here").expect("the file is written");
     assert_eq!(world.read("g").expect("the file is read"), b"written here");
     assert!(readers.iter().all(|reader| !reader.is_finished()));
     assert_nothing_stuck(device.id());
-    let asked = Instant::now();
+    let signaled_at = Instant::now();
     signal(device.id(), libc::SIGTERM);
-    assert_ends(&device, asked);
-    assert!(support::soon(|| readers.iter().all(|reader| reader.is_finished())), "a reader hangs");
-    assert!(!support::watchdog::is_mounted(&world.device.mount()));
+    assert_exits_in_time(&device, signaled_at);
+    assert!(support::eventually(|| readers.iter().all(|reader| reader.is_finished())), "a reader hangs");
+    assert!(!support::watchdog::is_mounted(&world.device.mount_point()));
     signal(world.server().id(), libc::SIGCONT);
 }
 
 #[test]
 fn a_device_killed_while_reads_wait_can_mount_again() {
-    let Some(world) = World::with(&["--paused-reads", "wait"]) else { return };
+    let Some(world) = RemoteWorld::with_mount_args(&["--paused-reads", "wait"]) else { return };
     world.put("f", &world.random_bytes(MIB));
     let device = world.mount();
-    assert_eq!(names(&world.device.mount()), ["f"]);
+    assert_eq!(names(&world.device.mount_point()), ["f"]);
     world.device.run(&["pause", "--all"], 30).ok();
-    let reader = read_on(world.file("f"));
+    let reader = spawn_blocked_reader(world.file("f"));
     let len = 2 * MIB;
     world.put("f", &world.random_bytes(len));
     let size = || std::fs::metadata(world.file("f")).expect("the file exists").len();
-    assert!(support::soon(|| size() == len), "it does not show");
+    assert!(support::eventually(|| size() == len), "the change is not visible");
     signal(device.id(), libc::SIGKILL);
-    let point = world.device.mount();
-    assert!(support::soon(|| reader.is_finished()), "it hangs");
-    assert!(support::watchdog::is_mounted(&point), "the folder below the mount is exposed");
+    let mount_point = world.device.mount_point();
+    assert!(support::eventually(|| reader.is_finished()), "the reader hangs");
+    assert!(support::watchdog::is_mounted(&mount_point), "the folder below the mount is exposed");
     drop(device);
     let device = world.mount();
-    assert_eq!(names(&point), ["f"]);
-    world.end(device);
+    assert_eq!(names(&mount_point), ["f"]);
+    world.shut_down(device);
 }
 
 /// An ext4 file system in a file on a tmpfs that is too small for it. Dropping it unmounts both.
 struct FailingDisk {
     host: PathBuf,
-    point: PathBuf,
+    mount_point: PathBuf,
 }
 
 impl FailingDisk {
-    fn mount(host: PathBuf, point: PathBuf) -> FailingDisk {
+    fn mount(host: PathBuf, mount_point: PathBuf) -> FailingDisk {
         let image = host.join("image");
-        [&host, &point]
+        [&host, &mount_point]
             .into_iter()
             .for_each(|folder| std::fs::create_dir_all(folder).expect("the mount point is created"));
-        process::ok("mount", &["-t", "tmpfs", "-o", "size=96m", "tmpfs", text(&host)], RETURNS_S);
-        let disk = FailingDisk { host, point };
+        process::ok(
+            "mount",
+            &["-t", "tmpfs", "-o", "size=96m", "tmpfs", path_str(&host)],
+            COMMAND_TIMEOUT_SECS,
+        );
+        let disk = FailingDisk { host, mount_point };
         std::fs::File::create(&image).and_then(|file| file.set_len(256 << 20)).expect("the image is created");
-        process::ok("mkfs.ext4", &["-q", "-F", text(&image)], RETURNS_S);
-        process::ok("mount", &["-o", "loop", text(&image), text(&disk.point)], RETURNS_S);
+        process::ok("mkfs.ext4", &["-q", "-F", path_str(&image)], COMMAND_TIMEOUT_SECS);
+        process::ok(
+            "mount",
+            &["-o", "loop", path_str(&image), path_str(&disk.mount_point)],
+            COMMAND_TIMEOUT_SECS,
+        );
         disk
     }
 
@@ -256,85 +270,85 @@ impl FailingDisk {
 
 impl Drop for FailingDisk {
     fn drop(&mut self) {
-        for point in [&self.point, &self.host] {
-            let _ = process::run(Command::new("umount").arg("-l").arg(point), RETURNS_S);
+        for mount_point in [&self.mount_point, &self.host] {
+            let _ = process::run(Command::new("umount").arg("-l").arg(mount_point), COMMAND_TIMEOUT_SECS);
         }
     }
 }
 
 #[test]
-fn a_failing_disk_blocks_no_program_and_is_reported() {
-    if let Some(why) = lacking(true, &["mkfs.ext4", "mount", "umount", "df", "ls"]) {
-        return skip(&why);
+fn failing_disk_is_reported_and_blocks_nothing() {
+    if let Some(reason) = missing_requirement(true, &["mkfs.ext4", "mount", "umount", "df", "ls"]) {
+        return skip(&reason);
     }
     if !support::is_root() {
         return skip("only root can mount a disk that fails");
     }
-    let place = Place::new().mounted(LIMIT_S);
-    let disk = FailingDisk::mount(place.path("host"), place.data());
-    let server = place.start();
-    fs::write(place.mount().join("before"), "kept").expect("the file is written");
+    let env = TestEnv::new().with_mount(MOUNT_TIMEOUT_SECS);
+    let disk = FailingDisk::mount(env.path("host"), env.data_dir());
+    let server = env.start();
+    fs::write(env.mount_point().join("before"), "kept").expect("the file is written");
     disk.fail();
     // The first writes may still fit into the kernel's memory. But fsync must not succeed once the disk has
     // failed.
-    let synced = |number: u32| {
-        let mut file = std::fs::File::create(place.mount().join(format!("f{number}")))?;
+    let write_and_sync = |number: u32| {
+        let mut file = std::fs::File::create(env.mount_point().join(format!("f{number}")))?;
         file.write_all(&[7; 100_000])?;
         file.sync_all()
     };
-    assert!((0..1000).any(|number| synced(number).is_err()), "the failed disk accepted every write");
-    assert!(synced(1000).is_err(), "durable on a disk that failed");
-    let put = server.client().send("PUT", "/dav/home/put", &[], b"x").expect("the server answers");
+    assert!((0..1000).any(|number| write_and_sync(number).is_err()), "the failed disk accepted every write");
+    assert!(write_and_sync(1000).is_err(), "fsync succeeded on a failed disk");
+    let put = server.client().send("PUT", "/dav/home/put", &[], b"x").expect("the server responds");
     assert!(matches!(put.status, 500..=599), "{} {}", put.status, put.text());
-    returns("df", &[text(&place.mount())]);
-    returns("df", &[]);
-    returns("ls", &["-l", text(&place.mount())]);
-    assert_eq!(returns("ls", &["/"]), 0);
-    assert_eq!(returns("umount", &["-l", text(&place.mount())]), 0);
+    run_without_hanging("df", &[path_str(&env.mount_point())]);
+    run_without_hanging("df", &[]);
+    run_without_hanging("ls", &["-l", path_str(&env.mount_point())]);
+    assert_eq!(run_without_hanging("ls", &["/"]), 0);
+    assert_eq!(run_without_hanging("umount", &["-l", path_str(&env.mount_point())]), 0);
     server.kill();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }
 
 #[test]
-fn half_written_files_do_not_delay_the_end_or_get_lost() {
-    let Some(world) = World::impatient() else { return };
+fn half_written_files_neither_delay_shutdown_nor_get_lost() {
+    let Some(world) = RemoteWorld::with_short_read_deadline() else { return };
     let old = world.random_bytes(4 * MIB);
-    let at = MIB as usize;
+    let offset = MIB as usize;
     ["changed", "longer"].iter().for_each(|name| world.put(name, &old));
     let device = world.mount();
-    assert_eq!(names(&world.device.mount()), ["changed", "longer"]);
+    assert_eq!(names(&world.device.mount_point()), ["changed", "longer"]);
     let open = |name| std::fs::File::options().write(true).open(world.file(name)).expect("the file opens");
     let changed = open("changed");
     let longer = open("longer");
-    stop(world.server().id());
-    // The data around these writes is only at the server.
+    freeze(world.server().id());
+    // The data around these writes is only on the server.
     changed.write_all_at(b"half-written", MIB).expect("bytes were accepted");
     longer.write_all_at(b"at the end", 5 * MIB).expect("bytes were accepted");
-    let asked = Instant::now();
+    let signaled_at = Instant::now();
     signal(device.id(), libc::SIGTERM);
-    assert_ends(&device, asked);
+    assert_exits_in_time(&device, signaled_at);
     let log = world.device.log();
     assert!(log.contains("changed (kept 1)"), "{log}");
     drop((changed, longer, device));
     signal(world.server().id(), libc::SIGCONT);
 
     let device = world.mount();
-    assert_eq!(names(&world.device.mount()), ["changed", "changed (kept 1)", "longer"]);
-    // A read fails if the machine pauses for longer than this mount waits for the server.
+    assert_eq!(names(&world.device.mount_point()), ["changed", "changed (kept 1)", "longer"]);
+    // Retry, because a read fails if the machine stalls for longer than the mount's read deadline.
     let read = |name| {
         let mut content = None;
-        support::soon(|| {
+        support::eventually(|| {
             content = world.read(name).ok();
             content.is_some()
         });
         content.expect("the file is read")
     };
-    assert!(read("longer") == [&old[..], &vec![0; at], b"at the end"].concat());
+    assert!(read("longer") == [&old[..], &vec![0; offset], b"at the end"].concat());
     assert!(read("changed") == old);
     let kept = read("changed (kept 1)");
     assert_eq!(kept.len(), old.len());
-    assert_eq!(&kept[at..at + 12], b"half-written");
+    assert_eq!(&kept[offset..offset + 12], b"half-written");
     // The chunk around the write is missing; all others are there.
-    assert!(kept[..16] == old[..16] && kept[3 * at..] == old[3 * at..]);
-    world.end(device);
+    assert!(kept[..16] == old[..16] && kept[3 * offset..] == old[3 * offset..]);
+    world.shut_down(device);
 }

@@ -1,50 +1,50 @@
-//! Tests a drive that is mounted at several places: they are one mount.
+//! Tests a drive that is mounted at several mount points, which all share one FUSE mount.
 
 #![cfg(target_os = "linux")]
 
-use super::below::Mounter;
-use crate::support::process::{self, Finished, signal};
-use crate::support::server::Place;
+use super::underlying_folder::Mounter;
+use crate::support::process::{self, ProcessOutput, signal};
+use crate::support::server::TestEnv;
 use crate::support::watchdog::{Watchdog, is_mounted};
-use crate::support::{is_root, lacking, skip};
+use crate::support::{is_root, missing_requirement, skip};
 use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::{FileExt, chown};
 use std::path::Path;
 
 /// Time limit of a mount in these tests, in seconds.
-const LIMIT_S: u64 = 120;
+const MOUNT_TIMEOUT_SECS: u64 = 120;
 /// A user who is not root.
 const NOBODY: u32 = 65_534;
 
 /// Returns why this test cannot run, or `None` if it can.
-fn no_second_place() -> Option<String> {
-    let privilege = (!is_root()).then(|| "only root can mount a drive at a second place".to_owned());
-    lacking(true, &["fusermount3", "setpriv"]).or(privilege)
+fn skip_reason() -> Option<String> {
+    let privilege = (!is_root()).then(|| "only root can mount a drive at a second mount point".to_owned());
+    missing_requirement(true, &["fusermount3", "setpriv"]).or(privilege)
 }
 
 /// Creates a second mount point.
-fn second(place: &Place) -> Watchdog {
-    let point = Watchdog::start(&place.path("second"), LIMIT_S);
+fn second_mount_point(env: &TestEnv) -> Watchdog {
+    let point = Watchdog::start(&env.path("second"), MOUNT_TIMEOUT_SECS);
     fs::create_dir(point.point()).expect("the folder is created");
     point
 }
 
-/// Mounts the drive of `place` at `dir`.
-fn mount(place: &Place, dir: &Path, options: &str) -> Finished {
-    let data = place.data().display().to_string();
-    place.run(&["mount", "--daemon", &data, &dir.display().to_string(), "-o", options], 60)
+/// Mounts the drive of `env` at `dir`.
+fn mount(env: &TestEnv, dir: &Path, options: &str) -> ProcessOutput {
+    let data = env.data_dir().display().to_string();
+    env.run(&["mount", "--daemon", &data, &dir.display().to_string(), "-o", options], 60)
 }
 
 #[test]
-fn programs_at_two_places_share_files_and_locks() {
-    if let Some(why) = no_second_place() {
-        return skip(&why);
+fn two_mount_points_share_files_and_locks() {
+    if let Some(reason) = skip_reason() {
+        return skip(&reason);
     }
-    let place = Place::new().mounted(LIMIT_S);
-    let other = second(&place);
-    let first = place.mount();
-    mount(&place, &first, "defaults").ok();
-    mount(&place, other.point(), "defaults").ok();
+    let env = TestEnv::new().with_mount(MOUNT_TIMEOUT_SECS);
+    let other = second_mount_point(&env);
+    let first = env.mount_point();
+    mount(&env, &first, "defaults").ok();
+    mount(&env, other.point(), "defaults").ok();
     fs::write(first.join("file"), "-".repeat(16)).expect("the file is written");
     let open = |dir: &Path| {
         File::options().read(true).write(true).open(dir.join("file")).expect("the file is opened")
@@ -58,66 +58,72 @@ fn programs_at_two_places_share_files_and_locks() {
     one.try_lock().expect("no one has the lock");
     assert!(matches!(two.try_lock(), Err(TryLockError::WouldBlock)), "both have the lock");
     drop(two);
-    place.run(&["umount", &first.display().to_string()], 60).ok();
+    env.run(&["umount", &first.display().to_string()], 60).ok();
     assert!(!is_mounted(&first) && is_mounted(other.point()));
     drop(one);
-    let text = fs::read_to_string(other.point().join("file")).expect("the other place stays");
+    let text = fs::read_to_string(other.point().join("file")).expect("the other mount point still works");
     assert_eq!(text, "ONE-----TWO-----");
-    place.run(&["umount", &other.point().display().to_string()], 60).ok();
-    File::open(place.data().join("lock")).expect("the file opens").try_lock().expect("the process has ended");
+    env.run(&["umount", &other.point().display().to_string()], 60).ok();
+    File::open(env.data_dir().join("lock"))
+        .expect("the file opens")
+        .try_lock()
+        .expect("the process has exited");
 }
 
 #[test]
-fn each_place_has_its_own_flags() {
-    if let Some(why) = no_second_place() {
-        return skip(&why);
+fn each_mount_point_has_its_own_flags() {
+    if let Some(reason) = skip_reason() {
+        return skip(&reason);
     }
-    let place = Place::new().mounted(LIMIT_S);
-    let other = second(&place);
-    let first = place.mount();
-    mount(&place, &first, "defaults").ok();
-    mount(&place, other.point(), "ro,noexec").ok();
-    // As `mount -a` does.
-    mount(&place, other.point(), "ro,noexec").ok();
-    let taken = mount(&place, other.point(), "rw");
-    assert!(taken.code() != 0 && taken.stderr.contains("already a mount point"), "{taken}");
-    fs::write(first.join("file"), "x").expect("the first place is writable");
-    let refused = fs::write(other.point().join("file"), "x").expect_err("the second is read-only");
-    assert_eq!(refused.raw_os_error(), Some(libc::EROFS));
-    place.run(&["umount", &first.display().to_string()], 60).ok();
-    let unlike = mount(&place, &first, "sync");
-    assert!(unlike.code() != 0 && unlike.stderr.contains("without sync"), "{unlike}");
+    let env = TestEnv::new().with_mount(MOUNT_TIMEOUT_SECS);
+    let other = second_mount_point(&env);
+    let first = env.mount_point();
+    mount(&env, &first, "defaults").ok();
+    mount(&env, other.point(), "ro,noexec").ok();
+    // Mounting again with the same options succeeds, which is what `mount -a` does.
+    mount(&env, other.point(), "ro,noexec").ok();
+    let already_mounted = mount(&env, other.point(), "rw");
+    assert!(
+        already_mounted.code() != 0 && already_mounted.stderr.contains("already a mount point"),
+        "{already_mounted}"
+    );
+    fs::write(first.join("file"), "x").expect("the first mount is writable");
+    let rejected = fs::write(other.point().join("file"), "x").expect_err("the second is read-only");
+    assert_eq!(rejected.raw_os_error(), Some(libc::EROFS));
+    env.run(&["umount", &first.display().to_string()], 60).ok();
+    let mismatched = mount(&env, &first, "sync");
+    assert!(mismatched.code() != 0 && mismatched.stderr.contains("without sync"), "{mismatched}");
     assert!(!is_mounted(&first));
-    place.run(&["umount", &other.point().display().to_string()], 60).ok();
-    mount(&place, &first, "ro").ok();
-    mount(&place, other.point(), "defaults").ok();
-    fs::write(other.point().join("file"), "x").expect("the second place is writable");
+    env.run(&["umount", &other.point().display().to_string()], 60).ok();
+    mount(&env, &first, "ro").ok();
+    mount(&env, other.point(), "defaults").ok();
+    fs::write(other.point().join("file"), "x").expect("the second mount is writable");
     fs::write(first.join("file"), "x").expect_err("the first is read-only");
     for dir in [&first, other.point()] {
-        place.run(&["umount", &dir.display().to_string()], 60).ok();
+        env.run(&["umount", &dir.display().to_string()], 60).ok();
     }
 }
 
 #[test]
-fn a_second_mount_of_a_user_names_the_first() {
-    if let Some(why) = no_second_place() {
-        return skip(&why);
+fn unprivileged_second_mount_suggests_a_symlink() {
+    if let Some(reason) = skip_reason() {
+        return skip(&reason);
     }
     let mounter = Mounter::new(NOBODY);
     let server = mounter.start();
-    let other = second(&mounter.place);
+    let other = second_mount_point(&mounter.env);
     chown(other.point(), Some(NOBODY), Some(NOBODY)).expect("owner was changed");
     let mount = |dir: &Path| {
         let mut command = mounter.command(&mounter.program);
-        command.arg("mount").arg(mounter.place.data()).arg(dir);
+        command.arg("mount").arg(mounter.env.data_dir()).arg(dir);
         process::run(&mut command, 60)
     };
-    mount(&mounter.place.mount()).ok();
-    let refused = mount(other.point());
-    let first = mounter.place.mount().display().to_string();
+    mount(&mounter.env.mount_point()).ok();
+    let rejected = mount(other.point());
+    let first = mounter.env.mount_point().display().to_string();
     let link = format!("ln -s {first} {}", other.point().display());
-    assert!(refused.code() != 0 && refused.stderr.contains(&link), "{refused}");
+    assert!(rejected.code() != 0 && rejected.stderr.contains(&link), "{rejected}");
     assert!(!is_mounted(other.point()));
     signal(server.id(), libc::SIGTERM);
-    assert!(server.ended().success());
+    assert!(server.exit_status().success());
 }

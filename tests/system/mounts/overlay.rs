@@ -1,14 +1,14 @@
-//! Tests that overlayfs, and so containers, can keep their changes in a mount.
+//! Tests that overlayfs, and therefore containers, can keep their upper layer in a mount.
 
 #![cfg(target_os = "linux")]
 
 use crate::support::mount::TestMount;
-use crate::support::{is_root, lacking, process, skip};
+use crate::support::{is_root, missing_requirement, process, skip};
 use std::fs;
 use std::process::Command;
 
-/// Makes changes of each kind in an overlay over the folder `$2`, with its upper layer in the mount `$1`. Has
-/// a mount namespace of its own.
+/// Makes every kind of change in an overlay over the folder `$2`, with the upper layer in the mount `$1`.
+/// Runs in its own mount namespace.
 const SCRIPT: &str = r#"
 set -eu
 mkdir "$1/upper" "$1/work" "$2/merged"
@@ -34,25 +34,25 @@ fn overlayfs_keeps_its_changes_in_a_mount() {
     if !is_root() {
         return skip("only root can mount an overlay");
     }
-    if let Some(why) = lacking(true, &["mount", "unshare"]) {
-        return skip(&why);
+    if let Some(reason) = missing_requirement(true, &["mount", "unshare"]) {
+        return skip(&reason);
     }
     if !fs::read_to_string("/proc/filesystems").expect("the file is read").contains("\toverlay\n") {
         return skip("the kernel has no overlayfs");
     }
-    let place = tempfile::tempdir().expect("the temporary folder is created");
-    let lower = place.path().join("lower");
+    let temp_dir = tempfile::tempdir().expect("the temporary folder is created");
+    let lower = temp_dir.path().join("lower");
     fs::create_dir_all(lower.join("folder")).expect("folder was created");
     for name in ["appended", "removed", "moved", "program", "folder/below"] {
         fs::write(lower.join(name), format!("{name}\n")).expect("the file is written");
     }
     let mut command = Command::new("unshare");
-    command.args(["--mount", "sh", "-c", SCRIPT, "sh"]).arg(mount.path("")).arg(place.path());
-    let done = process::run(&mut command, 60);
-    assert_eq!(done.code(), 0, "{}", done.stderr);
+    command.args(["--mount", "sh", "-c", SCRIPT, "sh"]).arg(mount.path("")).arg(temp_dir.path());
+    let output = process::run(&mut command, 60);
+    assert_eq!(output.code(), 0, "{}", output.stderr);
     let expected = ".:\nappended\nfolder\nnew-name\nprogram\n\nfolder:\nown\n\
                     appended\nmore\nmoved\nown\n4711\n";
-    assert_eq!(done.stdout, expected, "{}", done.stderr);
+    assert_eq!(output.stdout, expected, "{}", output.stderr);
     assert!(fs::read(lower.join("removed")).is_ok(), "the lower layer does not change");
     // The upper layer marks what was removed and moved away with whiteouts.
     for name in ["removed", "moved"] {

@@ -3,15 +3,15 @@
 
 #![cfg(target_os = "linux")]
 
-use crate::support::server::Place;
-use crate::support::{found, is_root, lacking, process, skip};
+use crate::support::server::TestEnv;
+use crate::support::{find_program, is_root, is_scaled_up, missing_requirement, process, skip};
 use std::collections::BTreeSet;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-/// Two users for the tests, and the time after which timestamps differ: a nanosecond here, a tick of 4 ms on
-/// ext4.
+/// Configures two test users, and a sleep long enough for timestamps to differ. Their resolution is a
+/// nanosecond here, and a 4 ms tick on ext4.
 const CONFIGURATION: &str = r#"
 [features]
 posix_fallocate = {}
@@ -26,8 +26,9 @@ entries = [["nobody", "nogroup"], ["daemon", "daemon"]]
 
 /// Gives the suite the maximum number of hard links. For FUSE file systems, glibc's pathconf(3) returns 127,
 /// which the suite reads as unknown. Source: posix/fpathconf.c and sysdeps/unix/sysv/linux/pathconf.c of
-/// glibc.
-const LINK_MAX: &str = r#"
+/// glibc. Only a scaled-up run does this, because making 65,000 links takes longer than all other cases.
+/// `posix::names` tests the same limit quickly.
+const LINK_MAX_SHIM: &str = r#"
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <unistd.h>
@@ -60,48 +61,49 @@ const SKIPPED: [&str; 15] = [
 /// Number of tests in the suite.
 const CASES: usize = 398;
 /// Time limit, in seconds. On an idle machine the suite takes 12 s.
-const LIMIT_S: u64 = 1000;
+const TIMEOUT_S: u64 = 1000;
 
 #[test]
 fn pjdfstest_passes_as_on_ext4() {
-    let Some(program) = found("pjdfstest") else { return skip("pjdfstest is not installed") };
+    let Some(program) = find_program("pjdfstest") else { return skip("pjdfstest is not installed") };
     if !is_root() {
         return skip("pjdfstest acts as several users, which only root can");
     }
-    if let Some(why) = lacking(true, &["cc"]) {
-        return skip(&why);
+    if let Some(reason) = missing_requirement(true, &["cc"]) {
+        return skip(&reason);
     }
-    let place = Place::new().mounted(LIMIT_S + 60);
-    let server = place.start();
-    let configuration = place.path("pjdfstest.toml");
+    let env = TestEnv::new().with_mount(TIMEOUT_S + 60);
+    let server = env.start();
+    let configuration = env.path("pjdfstest.toml");
     std::fs::write(&configuration, CONFIGURATION).expect("the file is written");
     // The other users need access to these folders.
-    for folder in [place.path(""), place.mount()] {
+    for folder in [env.path(""), env.mount_point()] {
         std::fs::set_permissions(folder, Permissions::from_mode(0o777)).expect("mode was changed");
     }
-    let source = place.path("link_max.c");
-    let library = place.path("link_max.so");
-    std::fs::write(&source, LINK_MAX).expect("the file is written");
-    let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status();
-    assert!(compiled.expect("the compiler runs").success());
     let mut command = Command::new(program);
-    command
-        .env("LD_PRELOAD", library)
-        .arg("-c")
-        .arg(configuration)
-        .arg("-p")
-        .arg(place.mount())
-        .current_dir(place.mount());
-    let done = process::run(&mut command, LIMIT_S);
-    let lines = || done.stdout.lines().filter_map(|line| line.rsplit_once(char::is_whitespace));
-    let ended = |how: &str| lines().filter(|line| line.1 == how).map(|line| line.0.trim()).collect();
-    let passed: BTreeSet<&str> = ended("ok");
-    let skipped: BTreeSet<&str> = ended("skipped");
+    let mut expected_skips = BTreeSet::from(SKIPPED);
+    if is_scaled_up() {
+        let source = env.path("link_max.c");
+        let library = env.path("link_max.so");
+        std::fs::write(&source, LINK_MAX_SHIM).expect("the file is written");
+        let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status();
+        assert!(compiled.expect("the compiler runs").success());
+        command.env("LD_PRELOAD", library);
+    } else {
+        expected_skips.insert("link::link_count_max");
+    }
+    command.arg("-c").arg(configuration).arg("-p").arg(env.mount_point()).current_dir(env.mount_point());
+    let output = process::run(&mut command, TIMEOUT_S);
+    let lines = || output.stdout.lines().filter_map(|line| line.rsplit_once(char::is_whitespace));
+    let with_outcome =
+        |outcome: &str| lines().filter(|line| line.1 == outcome).map(|line| line.0.trim()).collect();
+    let passed: BTreeSet<&str> = with_outcome("ok");
+    let skipped: BTreeSet<&str> = with_outcome("skipped");
     // Show only failures, with their reasons; hundreds of tests pass.
-    let failures: Vec<&str> = done.stdout.lines().filter(|line| !line.ends_with(" ok")).collect();
-    assert_eq!(done.code(), 0, "{}\n{}", failures.join("\n"), done.stderr);
-    assert_eq!(skipped, BTreeSet::from(SKIPPED));
-    assert_eq!(passed.len(), CASES - SKIPPED.len());
+    let failures: Vec<&str> = output.stdout.lines().filter(|line| !line.ends_with(" ok")).collect();
+    assert_eq!(output.code(), 0, "{}\n{}", failures.join("\n"), output.stderr);
+    assert_eq!(skipped, expected_skips);
+    assert_eq!(passed.len(), CASES - expected_skips.len());
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }

@@ -1,13 +1,13 @@
-//! Tests POSIX behaviour on a mount, call by call, where no third-party suite covers it.
+//! Tests POSIX behavior on a mount, call by call, where no third-party suite covers it.
 
 #![cfg(target_os = "linux")]
 
 mod acl;
 mod attributes;
-mod crowd;
-mod doors;
 mod files;
 mod folders;
+mod frontends;
+mod huge_folder;
 mod locks;
 mod names;
 mod replaced;
@@ -19,7 +19,7 @@ use rustix::io::Errno;
 
 /// Returns the errno of a failed call.
 fn errno<T: std::fmt::Debug>(result: std::io::Result<T>) -> i32 {
-    result.expect_err("the call fails").raw_os_error().expect("the error is the system's")
+    result.expect_err("the call fails").raw_os_error().expect("it is an OS error")
 }
 
 /// Runs a shell script as the user `nobody`, with `mount` as its working directory. Returns true if it

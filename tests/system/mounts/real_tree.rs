@@ -3,7 +3,7 @@
 
 use crate::support;
 use crate::support::process::{ok, run};
-use crate::support::server::{PASSWORD, Place, Server};
+use crate::support::server::{PASSWORD, Server, TestEnv};
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{BufRead, BufReader, Write};
@@ -13,33 +13,35 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 /// Maximum growth of the store after a change of one byte, in bytes.
-const ONE_BYTE_COST_MAX: u64 = 3 << 20;
+const MAX_ONE_BYTE_EDIT_COST: u64 = 3 << 20;
 /// Time limit of a program, in seconds.
-const LIMIT_S: u64 = 500;
+const TIMEOUT_SECS: u64 = 500;
 /// Number of concurrent downloads.
-const RCLONES: usize = 6;
+const RCLONE_PROCESSES: usize = 6;
 
 #[test]
 fn a_toolchain_survives_copies_edits_and_a_crash() {
-    if let Some(why) = support::lacking(true, &["rsync", "rclone", "git", "cp", "stdbuf", "rustc", "cargo"]) {
-        return support::skip(&why);
+    if let Some(reason) =
+        support::missing_requirement(true, &["rsync", "rclone", "git", "cp", "stdbuf", "rustc", "cargo"])
+    {
+        return support::skip(&reason);
     }
-    let place = Place::new().mounted(1500);
-    let source = place.path("source");
+    let env = TestEnv::new().with_mount(1500);
+    let source = env.path("source");
     support::copy_toolchain(&source);
     println!("{} files", files_below(&source).len());
-    let server = place.start();
-    let mount = place.mount();
+    let server = env.start();
+    let mount = env.mount_point();
 
     timed("cp -a into the mount", || copy(&source, &mount.join("toolchain")));
     timed("rsync -anc --delete", || assert_same(&source, &mount.join("toolchain")));
-    timed("rclone copy over WebDAV, and compare", || download(&server, &source, &place.path("download")));
-    timed("the same under another name", || second_copy_is_free(&place, &source));
+    timed("rclone copy over WebDAV, and compare", || download(&server, &source, &env.path("download")));
+    timed("second copy under another name", || check_second_copy_is_free(&env, &source));
     timed("git clone, git fsck", || clone_repository(&mount));
     timed("cargo build in the mount", || build_crate(&mount.join("crate")));
-    timed("one byte changed in the largest file", || one_byte_costs_little(&place));
-    timed("kill -9 in the middle of a copy, start again", || survives_death(&place, server, &source));
-    place.assert_no_panic();
+    timed("one byte changed in the largest file", || check_one_byte_edit_cost(&env));
+    timed("kill -9 in the middle of a copy, restart", || check_survives_kill(&env, server, &source));
+    env.assert_no_panic();
 }
 
 /// Prints how long a step took.
@@ -50,27 +52,27 @@ fn timed<T>(what: &str, step: impl FnOnce() -> T) -> T {
     result
 }
 
-fn text(path: &Path) -> &str {
+fn path_str(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
 }
 
 fn copy(source: &Path, target: &Path) {
-    ok("cp", &["-a", text(source), text(target)], LIMIT_S);
+    ok("cp", &["-a", path_str(source), path_str(target)], TIMEOUT_SECS);
 }
 
-/// Lists files that differ in content, mode, owner or time, or that exist on one side only. rsync prints them
-/// only with `-i`.
-fn differences(source: &Path, target: &Path, more: &[&str]) -> Vec<String> {
+/// Lists files that differ in content, mode, owner or time, or that exist on one side only. The flag `-i` is
+/// what makes rsync print them.
+fn differences(source: &Path, target: &Path, extra_args: &[&str]) -> Vec<String> {
     let folders = [format!("{}/", source.display()), format!("{}/", target.display())];
     let mut command = Command::new("rsync");
-    let done = run(command.args(["-ancHi"]).args(more).args(folders), LIMIT_S).ok();
-    done.stdout.lines().map(str::to_string).collect()
+    let output = run(command.args(["-ancHi"]).args(extra_args).args(folders), TIMEOUT_SECS).ok();
+    output.stdout.lines().map(str::to_string).collect()
 }
 
 #[track_caller]
 fn assert_same(source: &Path, target: &Path) {
-    let found = differences(source, target, &["--delete"]);
-    assert!(found.is_empty(), "{} differences:\n{}", found.len(), found[..found.len().min(40)].join("\n"));
+    let diffs = differences(source, target, &["--delete"]);
+    assert!(diffs.is_empty(), "{} differences:\n{}", diffs.len(), diffs[..diffs.len().min(40)].join("\n"));
 }
 
 /// Returns an rclone command that is configured for the server.
@@ -83,29 +85,32 @@ fn rclone(server: &Server, password: &str) -> Command {
     command
 }
 
-/// Returns the character that decides which rclone copies a file: the last one before the extension.
-fn letter(path: &Path) -> char {
+/// Returns the character that decides which rclone process copies a file: the last one before the extension.
+fn partition_char(path: &Path) -> char {
     let last = path.file_stem().and_then(|stem| stem.to_str()).and_then(|stem| stem.chars().last());
     last.filter(char::is_ascii_alphanumeric).unwrap_or('_')
 }
 
-/// Returns filter patterns for rclone that divide the files below `source`, so that each matches exactly one.
-fn shares(source: &Path) -> Vec<String> {
+/// Returns rclone filter patterns that partition the files below `source`, so that each file matches exactly
+/// one pattern.
+fn partition_filters(source: &Path) -> Vec<String> {
     let mut counts: BTreeMap<char, usize> = BTreeMap::new();
-    files_below(source).iter().for_each(|(_, path)| *counts.entry(letter(path)).or_default() += 1);
-    let mut letters: Vec<(char, usize)> = counts.into_iter().filter(|(letter, _)| *letter != '_').collect();
-    letters.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-    let mut shares = vec![(0, String::new()); RCLONES];
-    for (letter, count) in letters {
-        let least = shares.iter_mut().min_by_key(|share| share.0).expect("there is at least one share");
-        least.0 += count;
-        least.1.push(letter);
+    files_below(source).iter().for_each(|(_, path)| *counts.entry(partition_char(path)).or_default() += 1);
+    let mut characters: Vec<(char, usize)> =
+        counts.into_iter().filter(|(character, _)| *character != '_').collect();
+    characters.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    let mut shares = vec![(0, String::new()); RCLONE_PROCESSES];
+    for (character, count) in characters {
+        let smallest = shares.iter_mut().min_by_key(|share| share.0).expect("there is at least one share");
+        smallest.0 += count;
+        smallest.1.push(character);
     }
-    let named = |letters: &str| format!(r"{{{{(.*/)?([^/]*[{letters}]\.[^./]*|[^./]*[{letters}])}}}}");
+    let pattern_for =
+        |characters: &str| format!(r"{{{{(.*/)?([^/]*[{characters}]\.[^./]*|[^./]*[{characters}])}}}}");
     let mut patterns: Vec<String> =
-        shares.iter().map(|(_, letters)| format!("+ {}", named(letters))).collect();
+        shares.iter().map(|(_, characters)| format!("+ {}", pattern_for(characters))).collect();
     // The last pattern matches all other files.
-    patterns.push(format!("- {}", named("0-9A-Za-z")));
+    patterns.push(format!("- {}", pattern_for("0-9A-Za-z")));
     patterns
 }
 
@@ -114,7 +119,7 @@ fn shares(source: &Path) -> Vec<String> {
 fn download(server: &Server, source: &Path, target: &Path) {
     let password = ok("rclone", &["obscure", PASSWORD], 20).stdout.trim().to_string();
     std::thread::scope(|scope| {
-        for share in shares(source) {
+        for share in partition_filters(source) {
             let mut command = rclone(server, &password);
             command.args(["copy", ":webdav:toolchain"]).arg(target).args(["--filter", &share]);
             if share.starts_with('+') {
@@ -122,41 +127,41 @@ fn download(server: &Server, source: &Path, target: &Path) {
             } else {
                 command.arg("--create-empty-src-dirs");
             }
-            scope.spawn(move || run(&mut command, LIMIT_S).ok());
+            scope.spawn(move || run(&mut command, TIMEOUT_SECS).ok());
         }
     });
     let folders = [format!("{}/", source.display()), format!("{}/", target.display())];
     let mut command = Command::new("rsync");
     // A download does not preserve modes and owners.
-    let done = run(command.args(["-rnci", "--delete"]).args(folders), LIMIT_S).ok();
-    assert_eq!(done.stdout, "", "differences after the download");
+    let output = run(command.args(["-rnci", "--delete"]).args(folders), TIMEOUT_SECS).ok();
+    assert_eq!(output.stdout, "", "differences after the download");
     std::fs::remove_dir_all(target).expect("the copy was removed");
 }
 
-fn stored_bytes(place: &Place) -> u64 {
-    let stats = place.json(&["admin", "stats"], 60);
+fn stored_bytes(env: &TestEnv) -> u64 {
+    let stats = env.json(&["admin", "stats"], 60);
     stats["stored_bytes"].as_u64().unwrap_or_else(|| panic!("no stored_bytes in {stats}"))
 }
 
-fn second_copy_is_free(place: &Place, source: &Path) {
-    let before = stored_bytes(place);
-    copy(source, &place.mount().join("again"));
-    let grown = stored_bytes(place) - before;
-    println!("          {before} bytes stored, {grown} more for the second copy");
-    assert!(grown * 50 < before, "{grown} bytes more than {before}");
+fn check_second_copy_is_free(env: &TestEnv, source: &Path) {
+    let before = stored_bytes(env);
+    copy(source, &env.mount_point().join("again"));
+    let growth_bytes = stored_bytes(env) - before;
+    println!("          {before} bytes stored, {growth_bytes} more for the second copy");
+    assert!(growth_bytes * 50 < before, "{growth_bytes} bytes more than {before}");
 }
 
 fn clone_repository(mount: &Path) {
     let target = mount.join("repository");
-    ok("git", &["clone", "--quiet", env!("CARGO_MANIFEST_DIR"), text(&target)], LIMIT_S);
-    assert_repository_is_sound(mount);
+    ok("git", &["clone", "--quiet", env!("CARGO_MANIFEST_DIR"), path_str(&target)], TIMEOUT_SECS);
+    assert_repository_is_intact(mount);
 }
 
 #[track_caller]
-fn assert_repository_is_sound(mount: &Path) {
+fn assert_repository_is_intact(mount: &Path) {
     let target = mount.join("repository");
-    ok("git", &["-C", text(&target), "fsck", "--full", "--strict"], LIMIT_S);
-    assert_eq!(ok("git", &["-C", text(&target), "status", "--porcelain"], LIMIT_S).stdout, "");
+    ok("git", &["-C", path_str(&target), "fsck", "--full", "--strict"], TIMEOUT_SECS);
+    assert_eq!(ok("git", &["-C", path_str(&target), "status", "--porcelain"], TIMEOUT_SECS).stdout, "");
 }
 
 fn build_crate(folder: &Path) {
@@ -172,42 +177,43 @@ fn build_crate(folder: &Path) {
         for variable in ["CARGO_TARGET_DIR", "CARGO_MANIFEST_DIR", "RUSTFLAGS", "CARGO_ENCODED_RUSTFLAGS"] {
             command.env_remove(variable);
         }
-        run(command.args(["build", "--offline"]).current_dir(folder), LIMIT_S).ok()
+        run(command.args(["build", "--offline"]).current_dir(folder), TIMEOUT_SECS).ok()
     };
     build();
     let program = folder.join("target/debug/small");
-    assert_eq!(ok(text(&program), &[], 20).stdout, "42\n");
+    assert_eq!(ok(path_str(&program), &[], 20).stdout, "42\n");
     // Cargo compares times, so a second build must find everything up to date.
     let again = build().stderr;
     assert!(!again.contains("Compiling"), "built twice: {again}");
 }
 
-fn one_byte_costs_little(place: &Place) {
-    let (size, path) = files_below(&place.mount().join("again")).into_iter().max().expect("there is a file");
-    let before = stored_bytes(place);
+fn check_one_byte_edit_cost(env: &TestEnv) {
+    let (size, path) =
+        files_below(&env.mount_point().join("again")).into_iter().max().expect("there is a file");
+    let before = stored_bytes(env);
     let file = OpenOptions::new().read(true).write(true).open(&path).expect("the file opens");
     let mut byte = [0];
     file.read_exact_at(&mut byte, size / 2).expect("the file is read");
     file.write_all_at(&[!byte[0]], size / 2).expect("the file is written");
     file.sync_all().expect("the file is synced");
-    let grown = stored_bytes(place) - before;
-    println!("          {size} bytes long, {grown} bytes more stored");
-    assert!(grown < ONE_BYTE_COST_MAX, "{grown} bytes for one byte of {}", path.display());
+    let growth_bytes = stored_bytes(env) - before;
+    println!("          {size} bytes long, {growth_bytes} bytes more stored");
+    assert!(growth_bytes < MAX_ONE_BYTE_EDIT_COST, "{growth_bytes} bytes for one byte of {}", path.display());
 }
 
 /// Returns length and path of every file below `folder`.
 fn files_below(folder: &Path) -> Vec<(u64, PathBuf)> {
-    let mut found = Vec::new();
+    let mut files = Vec::new();
     let mut pending = vec![folder.to_path_buf()];
     while let Some(folder) = pending.pop() {
         for entry in std::fs::read_dir(&folder).expect("it is listed").map(|e| e.expect("it is readable")) {
             match entry.metadata().expect("the file exists") {
                 meta if meta.is_dir() => pending.push(entry.path()),
-                meta => found.push((meta.len(), entry.path())),
+                meta => files.push((meta.len(), entry.path())),
             }
         }
     }
-    found
+    files
 }
 
 /// Files that are open in the mount when the server is killed.
@@ -226,30 +232,30 @@ fn open_files(mount: &Path) -> OpenFiles {
     OpenFiles { _synced: synced, _unsynced: unsynced }
 }
 
-fn survives_death(place: &Place, server: Server, source: &Path) {
-    let mount = place.mount();
-    let files = files_below(source).len() / 2;
-    let closed = copy_until_death(source, &mount, server, files);
+fn check_survives_kill(env: &TestEnv, server: Server, source: &Path) {
+    let mount = env.mount_point();
+    let file_count = files_below(source).len() / 2;
+    let closed = copy_until_killed(source, &mount, server, file_count);
     let started = Instant::now();
-    let server = place.start();
-    println!("          started again in {:.1} s", started.elapsed().as_secs_f64());
+    let server = env.start();
+    println!("          restarted in {:.1} s", started.elapsed().as_secs_f64());
 
     assert_same(source, &mount.join("toolchain"));
-    assert_repository_is_sound(&mount);
+    assert_repository_is_intact(&mount);
     assert_eq!(std::fs::read(mount.join("synced")).expect("the file is read"), b"kept");
     assert!(!mount.join("unsynced").exists(), "a file that was never closed nor fsynced is visible");
-    let found = differences(source, &mount.join("third"), &[]);
-    let wrong = |line: &&String| line.as_bytes()[1] == b'f' && !line.starts_with(">f+++++++++ ");
-    assert_eq!(found.iter().find(wrong), None, "half-written");
+    let diffs = differences(source, &mount.join("third"), &[]);
+    let is_half_written = |line: &&String| line.as_bytes()[1] == b'f' && !line.starts_with(">f+++++++++ ");
+    assert_eq!(diffs.iter().find(is_half_written), None, "half-written");
     for path in &closed {
-        assert!(!found.iter().any(|line| line.ends_with(path)), "{path} was closed, but is missing");
+        assert!(!diffs.iter().any(|line| line.ends_with(path)), "{path} was closed, but is missing");
     }
     server.stop();
 }
 
-/// Kills the server once `files` files of a copy exist. Returns the files that had been closed, by path in
-/// the source.
-fn copy_until_death(source: &Path, mount: &Path, server: Server, files: usize) -> Vec<String> {
+/// Starts a copy into the mount, and kills the server once `file_count` files have been copied. Returns the
+/// files that had been closed by then, as paths relative to `source`.
+fn copy_until_killed(source: &Path, mount: &Path, server: Server, file_count: usize) -> Vec<String> {
     // cp prints a line before it copies a file, so all files before the last line are closed.
     let mut command = Command::new("stdbuf");
     command.args(["-oL", "cp", "-av"]).args([source, &mount.join("third")]);
@@ -261,9 +267,9 @@ fn copy_until_death(source: &Path, mount: &Path, server: Server, files: usize) -
     for line in
         BufReader::new(child.stdout.take().expect("the output is piped")).lines().map_while(Result::ok)
     {
-        if closed.len() == files && server.is_some() {
-            // Open the files only now: a child process closes the handles that it inherits, and close(2)
-            // publishes a file.
+        if closed.len() == file_count && server.is_some() {
+            // Open the files only now, after cp has started. A child process closes the handles that it
+            // inherits, and close(2) would commit the files.
             open = Some(open_files(mount));
             server = None;
         }
@@ -274,7 +280,7 @@ fn copy_until_death(source: &Path, mount: &Path, server: Server, files: usize) -
             closed.push(path.to_string());
         }
     }
-    assert!(server.is_none(), "the tree has fewer than {files} files");
+    assert!(server.is_none(), "the tree has fewer than {file_count} files");
     let _ = child.wait();
     drop(open);
     closed.pop();

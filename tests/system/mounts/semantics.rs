@@ -1,27 +1,27 @@
-//! Runs the examples of docs/semantics.md in mounts and, where the page says so, on a local disk with ext4.
+//! Runs the examples in docs/semantics.md in mounts and, where the page says so, on a local disk with ext4.
 
 #![cfg(target_os = "linux")]
 
-use crate::support::server::{PASSWORD, Place};
+use crate::support::server::{PASSWORD, TestEnv};
 use crate::support::world::World;
-use crate::support::{is_root, lacking, process, skip};
+use crate::support::{is_root, missing_requirement, process, skip};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 const PAGE: &str = include_str!("../../../docs/semantics.md");
 /// Time limit of the mounts, in seconds.
-const LIMIT_S: u64 = 300;
+const TIMEOUT_SECS: u64 = 300;
 
-/// A command of the page, and what it prints.
+/// A command from the page, and its expected output.
 struct Example {
-    /// Where it holds: the word after `console`, or "" for every place.
+    /// Where the example applies: the word after `console`, or "" for everywhere.
     scope: &'static str,
     command: String,
     output: String,
 }
 
-/// Returns the examples. A command begins with `$ `, and continues after `> `.
+/// Returns the examples on the page. A command begins with `$ `, and its continuation lines begin with `> `.
 fn examples() -> Vec<Example> {
     let mut examples: Vec<Example> = Vec::new();
     let mut scope = None;
@@ -48,15 +48,15 @@ fn examples() -> Vec<Example> {
 }
 
 /// A folder in which examples run.
-struct Scene<'a> {
+struct Target<'a> {
     name: &'a str,
     scopes: &'a [&'a str],
     folder: &'a Path,
     url: String,
 }
 
-impl Scene<'_> {
-    /// Returns the examples that print something else here.
+impl Target<'_> {
+    /// Returns the examples whose output in this folder differs from the page.
     fn differences(&self) -> Vec<String> {
         let folder = self.folder.join(self.name);
         fs::create_dir(&folder).expect("folder was created");
@@ -68,40 +68,41 @@ impl Scene<'_> {
             let is_same = output.trim() == example.output.trim();
             (!is_same).then(|| format!("{}: $ {}\n{output}", self.name, example.command))
         };
-        let here = |example: &&Example| self.scopes.contains(&example.scope);
-        examples().iter().filter(here).filter_map(differs).collect()
+        let applies = |example: &&Example| self.scopes.contains(&example.scope);
+        examples().iter().filter(applies).filter_map(differs).collect()
     }
 }
 
 #[test]
-fn examples_of_the_semantics_hold_in_every_place() {
+fn semantics_examples_hold_everywhere() {
     let programs = ["setpriv", "setfattr", "getfattr", "setfacl", "getfacl", "fallocate", "python3", "curl"];
-    if let Some(why) = lacking(true, &programs) {
-        return skip(&why);
+    if let Some(reason) = missing_requirement(true, &programs) {
+        return skip(&reason);
     }
     if !is_root() {
         return skip("only root can change owners");
     }
     assert!(examples().len() > 10, "the page has examples");
-    let world = World::at(Place::new().mounted(LIMIT_S));
-    let device = world.device_with(&["-o", "default_permissions"]);
+    let world = World::start_in(TestEnv::new().with_mount(TIMEOUT_SECS));
+    let device = world.device_with_args(&["-o", "default_permissions"]);
     let disk = tempfile::tempdir().expect("the temporary folder is created");
     let password = PASSWORD.replace(' ', "%20");
     let url = format!("http://admin:{password}@{}/dav/home", world.server().address());
-    let server = world.home.mount();
-    let remote = device.place.mount();
-    let mut scenes = vec![
-        Scene { name: "server", scopes: &["", "mounts", "webdav"], folder: &server, url },
-        Scene { name: "device", scopes: &["", "mounts"], folder: &remote, url: String::new() },
+    let server = world.server_env.mount_point();
+    let remote = device.env.mount_point();
+    let mut targets = vec![
+        Target { name: "server", scopes: &["", "mounts", "webdav"], folder: &server, url },
+        Target { name: "device", scopes: &["", "mounts"], folder: &remote, url: String::new() },
     ];
     let kind =
-        process::ok("stat", &["-f", "-c", "%T", disk.path().to_str().expect("the value is text")], 60).stdout;
+        process::ok("stat", &["-f", "-c", "%T", disk.path().to_str().expect("the value is UTF-8")], 60)
+            .stdout;
     if kind.trim() == "ext2/ext3" {
-        scenes.push(Scene { name: "disk", scopes: &[""], folder: disk.path(), url: String::new() });
+        targets.push(Target { name: "disk", scopes: &[""], folder: disk.path(), url: String::new() });
     }
-    let differences: Vec<String> = scenes.iter().flat_map(Scene::differences).collect();
+    let differences: Vec<String> = targets.iter().flat_map(Target::differences).collect();
     assert!(differences.is_empty(), "{}", differences.join("\n"));
-    // The server accepts all that was done on the device.
+    // The server accepts every change made on the device.
     device.push();
-    world.end(vec![device]);
+    world.shut_down(vec![device]);
 }

@@ -1,5 +1,5 @@
-//! Nothing may be written to the folder below a mount unnoticed: not while the mount's server is dead, and
-//! not when the drive is mounted over existing files.
+//! Tests that no file ends up in the folder underneath a mount unnoticed, either while the mount's server is
+//! dead or when the drive is mounted over existing files.
 
 #![cfg(target_os = "linux")]
 
@@ -7,9 +7,9 @@ use crate::support;
 use crate::support::disk::SmallDisk;
 use crate::support::mount::{can_mount, drive_in_memory};
 use crate::support::process::signal;
-use crate::support::server::{LineProcess, PASSWORD, Place};
+use crate::support::server::{LineProcess, PASSWORD, TestEnv};
 use crate::support::watchdog::{Watchdog, detach, is_mounted};
-use crate::support::{is_root, lacking, skip, within};
+use crate::support::{is_root, missing_requirement, skip, within};
 use larder_fuse::{FuseMount, FuseOptions};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -20,20 +20,21 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// Time limit of a mount in these tests, in seconds.
-const LIMIT_S: u64 = 280;
+const TIME_LIMIT_S: u64 = 280;
 /// Number of times that the server is killed.
-const DEATHS: u32 = 5;
+const KILLS: u32 = 5;
 /// Number of files that are written between two kills.
-const FILES: usize = 20;
-/// Maximum number of files that are written below a user's mount at a death of its server, while one mount
-/// replaces another: some milliseconds. If nothing were mounted while a server starts, there would be many
-/// more. A busy machine may also need longer, but hardly at each death.
-const BELOW_MAX: u64 = 10;
+const FILES_PER_KILL: usize = 20;
+/// Maximum number of files that land underneath a non-root mount when its server dies, during the few
+/// milliseconds in which one mount replaces another. There would be many more if nothing were mounted while
+/// the server restarts. A busy machine can exceed this limit, but is unlikely to do so after every kill, so
+/// only the best result counts.
+const MAX_HIDDEN_FILES: u64 = 10;
 /// A user who is not root, and so mounts through fusermount3.
 const NOBODY: u32 = 65_534;
 /// Creates files that contain their number, until the stop file exists. Prints the numbers of the files that
 /// dd has synced.
-const WRITER: &str = r#"
+const WRITER_SCRIPT: &str = r#"
 number=0
 while [ ! -e "$2" ]; do
     number=$((number + 1))
@@ -45,20 +46,20 @@ done
 
 /// A drive that is mounted by one user: root or another.
 pub struct Mounter {
-    pub place: Place,
+    pub env: TestEnv,
     pub program: PathBuf,
     user: u32,
 }
 
 impl Mounter {
     pub fn new(user: u32) -> Mounter {
-        let place = Place::new().mounted(LIMIT_S);
-        let program = place.program();
-        for folder in [place.path(""), place.path("home"), place.mount()] {
+        let env = TestEnv::new().with_mount(TIME_LIMIT_S);
+        let program = env.copy_binary();
+        for folder in [env.path(""), env.path("home"), env.mount_point()] {
             chown(&folder, Some(user), Some(user)).expect("owner was changed");
             fs::set_permissions(folder, fs::Permissions::from_mode(0o755)).expect("mode was changed");
         }
-        Mounter { place, program, user }
+        Mounter { env, program, user }
     }
 
     /// Returns a command that runs as the user.
@@ -66,18 +67,15 @@ impl Mounter {
         let id = self.user.to_string();
         let mut command = Command::new("setpriv");
         command.args(["--reuid", &id, "--regid", &id, "--clear-groups"]).arg(program);
-        command.env("HOME", self.place.path("home")).env("LARDER_ADMIN_PASSWORD", PASSWORD).current_dir("/");
+        command.env("HOME", self.env.path("home")).env("LARDER_ADMIN_PASSWORD", PASSWORD).current_dir("/");
         command
     }
 
     pub fn start(&self) -> LineProcess {
         let mut command = self.command(&self.program);
-        command.args(self.place.command(&["up"]).get_args()).arg(self.place.mount());
-        let log = fs::File::options()
-            .create(true)
-            .append(true)
-            .open(self.place.path("log"))
-            .expect("the log opens");
+        command.args(self.env.command(&["up"]).get_args()).arg(self.env.mount_point());
+        let log =
+            fs::File::options().create(true).append(true).open(self.env.path("log")).expect("the log opens");
         let server = LineProcess::start(command.args(["--listen", "127.0.0.1:0"]).stderr(log));
         while !server.line(60).starts_with("Ready") {}
         server
@@ -86,15 +84,15 @@ impl Mounter {
     /// Returns how many entries of the folder below the mount are hidden, as the server counts them.
     fn hidden(&self) -> u64 {
         let mut command = self.command(&self.program);
-        command.args(self.place.command(&["status", "--json"]).get_args());
+        command.args(self.env.command(&["status", "--json"]).get_args());
         let shown = support::process::run(&mut command, 60).ok().stdout;
         let shown: serde_json::Value = serde_json::from_str(&shown).expect("the text is valid JSON");
-        shown["hidden"][self.place.mount().display().to_string()].as_u64().unwrap_or(0)
+        shown["hidden"][self.env.mount_point().display().to_string()].as_u64().unwrap_or(0)
     }
 
-    fn write(&self) -> LineProcess {
+    fn start_writer(&self) -> LineProcess {
         let mut command = self.command(Path::new("sh"));
-        command.args(["-c", WRITER, "writer"]).arg(self.place.mount()).arg(self.place.path("stop"));
+        command.args(["-c", WRITER_SCRIPT, "writer"]).arg(self.env.mount_point()).arg(self.env.path("stop"));
         LineProcess::start(command.stderr(Stdio::null()))
     }
 }
@@ -107,83 +105,86 @@ fn names(folder: &Path) -> BTreeSet<OsString> {
 }
 
 /// Kills the server repeatedly while a program writes. `kill` gets the process id of the server.
-fn die_and_come_back(user: u32, kill: impl Fn(i32)) {
+fn kill_and_restart(user: u32, kill: impl Fn(i32)) {
     let mounter = Mounter::new(user);
-    let point = mounter.place.mount();
+    let mount_point = mounter.env.mount_point();
     let mut server = mounter.start();
-    let writer = mounter.write();
-    let mut safe: Vec<String> = Vec::new();
+    let writer = mounter.start_writer();
+    let mut synced: Vec<String> = Vec::new();
     let mut hidden = vec![0];
-    for death in 1..=DEATHS {
-        safe.extend((0..FILES).map(|_| writer.line(60)));
+    for round in 1..=KILLS {
+        synced.extend((0..FILES_PER_KILL).map(|_| writer.line(60)));
         kill(server.id());
         drop(server);
-        assert!(is_mounted(&point), "death {death}: the folder below the mount is exposed");
+        assert!(is_mounted(&mount_point), "kill {round}: the underlying folder is exposed");
         let touched =
-            mounter.command(Path::new("touch")).arg(point.join("dead")).output().expect("touch runs");
-        assert!(!touched.status.success(), "death {death}: a file was created in a dead mount");
+            mounter.command(Path::new("touch")).arg(mount_point.join("dead")).output().expect("touch runs");
+        assert!(!touched.status.success(), "kill {round}: a file was created in a dead mount");
         server = mounter.start();
         hidden.push(mounter.hidden());
     }
     let fewest =
         hidden.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).min().expect("the server died");
-    safe.extend((0..FILES).map(|_| writer.line(60)));
-    fs::write(mounter.place.path("stop"), "").expect("the file is written");
-    writer.ended();
+    synced.extend((0..FILES_PER_KILL).map(|_| writer.line(60)));
+    fs::write(mounter.env.path("stop"), "").expect("the file is written");
+    writer.exit_status();
     let hidden = mounter.hidden();
     signal(server.id(), libc::SIGTERM);
-    server.ended();
-    assert!(!is_mounted(&point), "dead mounts are left");
-    let below = names(&point);
-    assert_eq!(below.len() as u64, hidden, "the number of hidden files is wrong");
+    server.exit_status();
+    assert!(!is_mounted(&mount_point), "dead mounts are left");
+    let underneath = names(&mount_point);
+    assert_eq!(underneath.len() as u64, hidden, "the number of hidden files is wrong");
     match user {
-        0 => assert_eq!(below, BTreeSet::new(), "written below the mount"),
+        0 => assert_eq!(underneath, BTreeSet::new(), "written below the mount"),
         // Without root, a dead mount is detached just before the next one is made. Files that are written in
         // that moment are listed in the log.
         _ => {
-            assert!(fewest <= BELOW_MAX, "at least {fewest} files at each death: {below:?}");
-            let log = fs::read_to_string(mounter.place.path("log")).expect("the log is read");
-            let is_named = |name: &OsString| log.contains(&format!("{name:?}"));
-            assert!(below.iter().all(is_named), "{below:?} are hidden, and not in the log:\n{log}");
+            assert!(fewest <= MAX_HIDDEN_FILES, "at least {fewest} files after each kill: {underneath:?}");
+            let log = fs::read_to_string(mounter.env.path("log")).expect("the log is read");
+            let is_logged = |name: &OsString| log.contains(&format!("{name:?}"));
+            assert!(
+                underneath.iter().all(is_logged),
+                "{underneath:?} are hidden, and not in the log:\n{log}"
+            );
         }
     }
-    below.iter().for_each(|name| fs::remove_file(point.join(name)).expect("the file is removed"));
-    safe.retain(|number| !below.contains(&OsString::from(format!("file {number}"))));
+    underneath.iter().for_each(|name| fs::remove_file(mount_point.join(name)).expect("the file is removed"));
+    synced.retain(|number| !underneath.contains(&OsString::from(format!("file {number}"))));
     let server = mounter.start();
-    for number in safe {
-        // A server for one user gives no other user access, not even root.
-        let file = point.join(format!("file {number}"));
+    for number in synced {
+        // A single-user server denies access to all other users, even root.
+        let file = mount_point.join(format!("file {number}"));
         let read = mounter.command(Path::new("cat")).arg(&file).output().expect("cat runs");
         assert_eq!(String::from_utf8_lossy(&read.stdout), number, "{}", file.display());
     }
     signal(server.id(), libc::SIGTERM);
-    server.ended();
+    server.exit_status();
 }
 
-fn may_mount_as_others() -> bool {
-    let why = lacking(true, &["setpriv", "fusermount3", "dd", "cat", "touch"])
+fn can_mount_as_other_users() -> bool {
+    let reason = missing_requirement(true, &["setpriv", "fusermount3", "dd", "cat", "touch"])
         .or_else(|| (!is_root()).then(|| "only root can act as several users".into()));
-    why.map(|why| skip(&why)).is_none()
+    reason.map(|reason| skip(&reason)).is_none()
 }
 
 #[test]
-fn no_write_goes_below_roots_mount_when_its_server_dies() {
-    if may_mount_as_others() {
-        die_and_come_back(0, |server| signal(server, libc::SIGKILL));
+fn root_mount_never_exposes_the_underlying_folder_after_a_crash() {
+    if can_mount_as_other_users() {
+        kill_and_restart(0, |server| signal(server, libc::SIGKILL));
     }
 }
 
 #[test]
-fn no_write_goes_below_a_users_mount_when_its_server_dies() {
-    if may_mount_as_others() {
-        die_and_come_back(NOBODY, |server| signal(server, libc::SIGKILL));
+fn user_mount_barely_exposes_the_underlying_folder_after_a_crash() {
+    if can_mount_as_other_users() {
+        kill_and_restart(NOBODY, |server| signal(server, libc::SIGKILL));
     }
 }
 
 #[test]
-fn no_write_goes_below_roots_mount_when_all_its_processes_die() {
-    if may_mount_as_others() {
-        die_and_come_back(0, |server| {
+fn root_mount_hides_the_underlying_folder_when_all_processes_die() {
+    if can_mount_as_other_users() {
+        kill_and_restart(0, |server| {
             // Kill the supervisor first, so that only the kernel is left when the server dies.
             let children = format!("/proc/{server}/task/{server}/children");
             let children = fs::read_to_string(children).unwrap_or_default();
@@ -196,120 +197,124 @@ fn no_write_goes_below_roots_mount_when_all_its_processes_die() {
 }
 
 #[test]
-fn a_dead_mount_fails_until_it_is_unmounted() {
-    if let Some(why) = lacking(true, &["fusermount3", "df"]) {
-        return skip(&why);
+fn dead_mount_fails_until_it_is_unmounted() {
+    if let Some(reason) = missing_requirement(true, &["fusermount3", "df"]) {
+        return skip(&reason);
     }
-    let place = Place::new().mounted(LIMIT_S);
-    let point = place.mount();
-    let dir = place.mount().display().to_string();
-    let server = place.start();
-    fs::write(point.join("f"), "x").expect("the file is written");
+    let env = TestEnv::new().with_mount(TIME_LIMIT_S);
+    let mount_point = env.mount_point();
+    let dir = env.mount_point().display().to_string();
+    let server = env.start();
+    fs::write(mount_point.join("f"), "x").expect("the file is written");
     server.kill();
-    let refused = || fs::write(point.join("g"), "x").expect_err("no process serves the mount").raw_os_error();
-    assert!(within(Duration::from_secs(60), || refused() == Some(libc::ENOTCONN)), "{:?}", refused());
-    assert!(is_mounted(&point));
-    assert!(support::process::run(Command::new("df").arg(&point), 60).status.is_some(), "df hangs");
+    let rejected =
+        || fs::write(mount_point.join("g"), "x").expect_err("no process serves the mount").raw_os_error();
+    assert!(within(Duration::from_secs(60), || rejected() == Some(libc::ENOTCONN)), "{:?}", rejected());
+    assert!(is_mounted(&mount_point));
+    assert!(support::process::run(Command::new("df").arg(&mount_point), 60).status.is_some(), "df hangs");
     for command in ["doctor", "status"] {
-        let said = place.run(&[command], 60);
-        assert!(said.code() == 1 && said.stdout.contains(&format!("larder umount {dir}")), "{said}");
+        let output = env.run(&[command], 60);
+        assert!(output.code() == 1 && output.stdout.contains(&format!("larder umount {dir}")), "{output}");
     }
-    let state = place.run(&["status", "--json", "/"], 60);
+    let state = env.run(&["status", "--json", "/"], 60);
     assert!(state.code() == 1 && state.stdout.contains("\"dead_mounts\":["), "{state}");
     // A command that has the drive open does not delay the unmount.
-    let lock = fs::File::open(place.data().join("lock")).expect("the lock file opens");
+    let lock = fs::File::open(env.data_dir().join("lock")).expect("the lock file opens");
     lock.try_lock().expect("no process has the drive open");
-    place.run(&["umount", &dir], 60).ok();
-    assert!(!is_mounted(&point));
-    assert_eq!(names(&point), BTreeSet::new());
+    env.run(&["umount", &dir], 60).ok();
+    assert!(!is_mounted(&mount_point));
+    assert_eq!(names(&mount_point), BTreeSet::new());
 }
 
 #[test]
-fn a_restarted_server_replaces_its_dead_mount() {
-    if let Some(why) = lacking(true, &["fusermount3"]) {
-        return skip(&why);
+fn restarted_server_replaces_its_dead_mount() {
+    if let Some(reason) = missing_requirement(true, &["fusermount3"]) {
+        return skip(&reason);
     }
-    let place = Place::new().mounted(LIMIT_S);
-    let other = Watchdog::start(&place.path("other"), LIMIT_S);
+    let env = TestEnv::new().with_mount(TIME_LIMIT_S);
+    let other = Watchdog::start(&env.path("other"), TIME_LIMIT_S);
     fs::create_dir(other.point()).expect("the folder is created");
-    let data = place.data().display().to_string();
+    let data = env.data_dir().display().to_string();
     let dir = other.point().display().to_string();
-    let server = place.start();
-    place.run(&["mount", &data, &dir, "-o", "ro,noexec"], 60).ok();
-    fs::write(place.mount().join("f"), "x").expect("the file is written");
+    let server = env.start();
+    env.run(&["mount", &data, &dir, "-o", "ro,noexec"], 60).ok();
+    fs::write(env.mount_point().join("f"), "x").expect("the file is written");
     server.kill();
-    let server = place.start();
+    let server = env.start();
     assert_eq!(fs::read_to_string(other.point().join("f")).expect("mounted again"), "x");
-    let refused = fs::write(other.point().join("g"), "x").expect_err("the mount is read-only").raw_os_error();
-    assert_eq!(refused, Some(libc::EROFS));
+    let rejected =
+        fs::write(other.point().join("g"), "x").expect_err("the mount is read-only").raw_os_error();
+    assert_eq!(rejected, Some(libc::EROFS));
     assert!(server.stop().success());
-    assert!(!is_mounted(other.point()) && !is_mounted(&place.mount()), "dead mounts are left");
+    assert!(!is_mounted(other.point()) && !is_mounted(&env.mount_point()), "dead mounts are left");
 }
 
 #[test]
-fn a_mount_hides_files_only_with_the_nonempty_option() {
-    if let Some(why) = lacking(true, &["fusermount3"]) {
-        return skip(&why);
+fn mounting_over_files_requires_nonempty() {
+    if let Some(reason) = missing_requirement(true, &["fusermount3"]) {
+        return skip(&reason);
     }
-    let place = Place::new().mounted(LIMIT_S);
-    let point = place.mount();
-    let dir = place.mount().display().to_string();
-    let data = place.data().display().to_string();
-    fs::write(point.join("precious"), "x").expect("the file is written");
-    let refused = place.run(&["mount", &data, &dir, "--daemon"], 60);
-    let said = ["not empty", "1 entry (\"precious\")", "-o nonempty"];
-    assert!(refused.code() != 0 && said.iter().all(|word| refused.stderr.contains(word)), "{refused}");
-    assert!(!is_mounted(&point));
-    place.run(&["mount", &data, &dir, "--daemon", "-o", "nonempty"], 60).ok();
-    assert_eq!(names(&point), BTreeSet::new());
-    assert_eq!(place.json(&["status"], 60)["hidden"][&dir], 1);
-    let doctor = place.run(&["doctor"], 60);
+    let env = TestEnv::new().with_mount(TIME_LIMIT_S);
+    let mount_point = env.mount_point();
+    let dir = env.mount_point().display().to_string();
+    let data = env.data_dir().display().to_string();
+    fs::write(mount_point.join("precious"), "x").expect("the file is written");
+    let rejected = env.run(&["mount", &data, &dir, "--daemon"], 60);
+    let output = ["not empty", "1 entry (\"precious\")", "-o nonempty"];
+    assert!(rejected.code() != 0 && output.iter().all(|word| rejected.stderr.contains(word)), "{rejected}");
+    assert!(!is_mounted(&mount_point));
+    env.run(&["mount", &data, &dir, "--daemon", "-o", "nonempty"], 60).ok();
+    assert_eq!(names(&mount_point), BTreeSet::new());
+    assert_eq!(env.json(&["status"], 60)["hidden"][&dir], 1);
+    let doctor = env.run(&["doctor"], 60);
     assert!(doctor.code() == 1 && doctor.stdout.contains("hides 1 entry"), "{doctor}");
-    place.run(&["umount", &dir], 60).ok();
-    fs::remove_file(point.join("precious")).expect("the hidden file still exists");
-    place.run(&["mount", &data, &dir, "--daemon"], 60).ok();
-    let doctor = place.run(&["doctor"], 60);
+    env.run(&["umount", &dir], 60).ok();
+    fs::remove_file(mount_point.join("precious")).expect("the hidden file still exists");
+    env.run(&["mount", &data, &dir, "--daemon"], 60).ok();
+    let doctor = env.run(&["doctor"], 60);
     assert!(doctor.stdout.contains("hides no files"), "{doctor}");
-    place.run(&["umount", &dir], 60).ok();
+    env.run(&["umount", &dir], 60).ok();
 }
 
 #[test]
-fn a_detached_mount_that_ends_spares_the_next_one() {
+fn shutting_down_a_detached_mount_leaves_its_successor_alone() {
     if !can_mount() {
         return;
     }
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let point = folder.path().canonicalize().expect("the path exists");
-    let _watchdog = Watchdog::start(&point, LIMIT_S);
+    let mount_point = folder.path().canonicalize().expect("the path exists");
+    let _watchdog = Watchdog::start(&mount_point, TIME_LIMIT_S);
     let options = FuseOptions::new("larder-test");
-    let mount = || larder_fuse::spawn(&drive_in_memory(), &point, &options).expect("the drive is mounted");
+    let mount =
+        || larder_fuse::spawn(&drive_in_memory(), &mount_point, &options).expect("the drive is mounted");
     let detached = mount();
-    let in_use = fs::File::create(point.join("f")).expect("the file is created");
-    larder_fuse::unmount(&point).expect("the mount is detached");
+    let in_use = fs::File::create(mount_point.join("f")).expect("the file is created");
+    larder_fuse::unmount(&mount_point).expect("the mount is detached");
     let next = mount();
-    let ending = std::thread::spawn(|| FuseMount::unmount(detached));
-    let is_gone = within(Duration::from_secs(1), || !is_mounted(&point));
-    assert!(!is_gone, "programs write into the folder below");
+    let unmounting = std::thread::spawn(|| FuseMount::unmount(detached));
+    let is_gone = within(Duration::from_secs(1), || !is_mounted(&mount_point));
+    assert!(!is_gone, "applications would write into the underlying folder");
     drop(in_use);
-    ending.join().expect("no panic").expect("the file is committed");
-    assert!(is_mounted(&point));
+    unmounting.join().expect("no panic").expect("the file is committed");
+    assert!(is_mounted(&mount_point));
     next.unmount().expect("nothing was written");
 }
 
 #[test]
-fn a_mount_that_ends_spares_the_next_with_its_number() {
+fn shutdown_does_not_unmount_a_reused_device_number() {
     if !can_mount() {
         return;
     }
     if !is_root() {
         return skip("only root can mount a small disk");
     }
-    let place = Place::new().mounted(LIMIT_S);
-    let server = place.start();
+    let env = TestEnv::new().with_mount(TIME_LIMIT_S);
+    let server = env.start();
     signal(server.id(), libc::SIGSTOP);
-    detach(&place.mount());
-    // The kernel gives out the lowest free number, and other tests free some, too.
-    let others: Vec<PathBuf> = (0..8).map(|number| place.path(&format!("disk{number}"))).collect();
+    detach(&env.mount_point());
+    // The kernel assigns the lowest free device number. Mount several disks, because other tests free numbers
+    // too.
+    let others: Vec<PathBuf> = (0..8).map(|number| env.path(&format!("disk{number}"))).collect();
     let _disks: Vec<SmallDisk> = others.iter().cloned().map(SmallDisk::mount).collect();
     signal(server.id(), libc::SIGCONT);
     server.stop();

@@ -1,16 +1,16 @@
-//! Tests the first hour of new people: from a server to its files on the next machine.
+//! Tests a new user's first hour: from starting a server to seeing its files on a second machine.
 
 use crate::support::process::{self, on_terminal};
-use crate::support::server::{PASSWORD, Place, binary};
+use crate::support::server::{PASSWORD, TestEnv, binary};
 use crate::support::watchdog::Watchdog;
 use crate::support::world::{MIB, World};
-use crate::support::{lacking, skip, soon};
+use crate::support::{eventually, missing_requirement, skip};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-const LIMIT_S: u64 = 120;
+const TIMEOUT_SECS: u64 = 120;
 
-/// Starts the unit `larder@Shared` as systemd does.
+/// A fake `systemctl` that starts the unit `larder@Shared` as systemd would.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 case "$*" in
 "--user cat larder@.service") ;;
@@ -22,15 +22,15 @@ esac
 "#;
 
 /// Returns the command `larder …` of a user whose machine has systemd.
-fn at_home(place: &Place, arguments: &[&str]) -> Command {
-    let programs = place.path("bin");
-    std::fs::create_dir_all(&programs).expect("the folder is created");
-    let systemctl = programs.join("systemctl");
+fn user_command(env: &TestEnv, arguments: &[&str]) -> Command {
+    let bin_dir = env.path("bin");
+    std::fs::create_dir_all(&bin_dir).expect("the folder is created");
+    let systemctl = bin_dir.join("systemctl");
     std::fs::write(&systemctl, SYSTEMCTL).expect("the script is written");
     std::fs::set_permissions(&systemctl, PermissionsExt::from_mode(0o755)).expect("it can be executed");
     let mut command = Command::new(binary());
-    command.args(arguments).env("HOME", place.path("home")).env("LARDER", binary());
-    command.env("PATH", format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", programs.display()));
+    command.args(arguments).env("HOME", env.path("home")).env("LARDER", binary());
+    command.env("PATH", format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", bin_dir.display()));
     for variable in ["XDG_DATA_HOME", "XDG_CONFIG_HOME", "NOTIFY_SOCKET"] {
         command.env_remove(variable);
     }
@@ -39,75 +39,84 @@ fn at_home(place: &Place, arguments: &[&str]) -> Command {
 
 #[test]
 fn one_command_shows_the_files_of_a_server_on_a_new_machine() {
-    if let Some(why) = lacking(true, &["script", "fusermount3"]) {
-        return skip(&why);
+    if let Some(reason) = missing_requirement(true, &["script", "fusermount3"]) {
+        return skip(&reason);
     }
-    let place = Place::new().with(&["--tls-self-signed"]);
-    let server = place.start();
+    let env = TestEnv::new().with_args(&["--tls-self-signed"]);
+    let server = env.start();
     let address = server.address().to_string();
-    let device = Place::new();
+    let device = TestEnv::new();
     let shared = device.path("home/Shared");
     std::fs::create_dir_all(&shared).expect("the folder is created");
     let _watchdog = Watchdog::start(&shared, 300);
 
-    let alone = process::run(&mut at_home(&device, &["login", &address, "--user", "admin"]), LIMIT_S);
-    assert!(alone.code() == 1 && alone.stderr.contains("larder login --fingerprint sha256:"), "{alone}");
+    let non_interactive =
+        process::run(&mut user_command(&device, &["login", &address, "--user", "admin"]), TIMEOUT_SECS);
+    assert!(
+        non_interactive.code() == 1 && non_interactive.stderr.contains("larder login --fingerprint sha256:"),
+        "{non_interactive}"
+    );
 
-    let mount = at_home(&device, &["mount", &address]);
+    let mount = user_command(&device, &["mount", &address]);
     let answers = format!("y\nadmin\n{PASSWORD}\n");
-    let done = process::start(&mut on_terminal(&mount)).feed(answers.as_bytes()).finish(LIMIT_S).ok();
-    for said in ["sha256:", "Trust it?", "User name", "Mounted", "systemctl --user disable"] {
-        assert!(done.stdout.contains(said), "{said}: {done}");
+    let output = process::start(&mut on_terminal(&mount)).feed(answers.as_bytes()).finish(TIMEOUT_SECS).ok();
+    for expected in ["sha256:", "Trust this certificate?", "User name", "Mounted", "systemctl --user disable"]
+    {
+        assert!(output.stdout.contains(expected), "{expected}: {output}");
     }
     std::fs::write(shared.join("home/letter.txt"), "x").expect("the file is written");
-    assert!(soon(|| place.run(&["versions", "/letter.txt"], LIMIT_S).code() == 0), "{}", place.log());
+    assert!(eventually(|| env.run(&["versions", "/letter.txt"], TIMEOUT_SECS).code() == 0), "{}", env.log());
 
-    // Commands without a path also see the mounts of other tests.
+    // Pass a path, because commands without one also see the mounts of other tests.
     let shared = shared.display().to_string();
-    let state = process::run(&mut at_home(&device, &["status", &shared]), LIMIT_S).ok();
+    let state = process::run(&mut user_command(&device, &["status", &shared]), TIMEOUT_SECS).ok();
     assert!(state.stdout.contains(", connected") && state.stdout.contains("all sent"), "{state}");
-    process::run(&mut at_home(&device, &["umount", &shared]), LIMIT_S).ok();
+    process::run(&mut user_command(&device, &["umount", &shared]), TIMEOUT_SECS).ok();
     server.stop();
 }
 
 #[test]
-fn a_mount_with_swapped_arguments_makes_no_drive() {
-    let place = Place::new();
-    let [empty, photos] = ["empty", "photos"].map(|name| place.path(name).display().to_string());
+fn mount_with_swapped_arguments_creates_no_drive() {
+    let env = TestEnv::new();
+    let [empty, photos] = ["empty", "photos"].map(|name| env.path(name).display().to_string());
     [&empty, &photos].iter().for_each(|folder| std::fs::create_dir(folder).expect("it is created"));
-    std::fs::write(place.path("photos/beach.jpg"), "sand").expect("the file is written");
+    std::fs::write(env.path("photos/beach.jpg"), "sand").expect("the file is written");
     let url = "https://127.0.0.1:1/home";
-    let swapped = process::run(&mut at_home(&place, &["mount", &empty, url]), LIMIT_S);
+    let swapped = process::run(&mut user_command(&env, &["mount", &empty, url]), TIMEOUT_SECS);
     assert!(swapped.code() == 2 && swapped.stderr.contains(&format!("mount {url} {empty}`")), "{swapped}");
-    let ordinary = process::run(&mut at_home(&place, &["mount", &photos, &empty]), LIMIT_S);
+    let ordinary = process::run(&mut user_command(&env, &["mount", &photos, &empty]), TIMEOUT_SECS);
     assert!(ordinary.code() == 2 && ordinary.stderr.contains("an ordinary folder"), "{ordinary}");
     let names = [empty, photos].map(|folder| std::fs::read_dir(folder).expect("it is listed").count());
     assert_eq!(names, [0, 1]);
 }
 
 #[test]
-fn two_addresses_of_one_server_are_one_log_in() {
-    let place = Place::new().with(&["--tls-self-signed"]);
-    let server = place.start();
-    let device = Place::new();
+fn two_urls_of_one_server_share_a_login() {
+    let env = TestEnv::new().with_args(&["--tls-self-signed"]);
+    let server = env.start();
+    let device = TestEnv::new();
     let port = server.address().port();
-    let addresses = [format!("https://127.0.0.1:{port}"), format!("https://localhost:{port}")];
-    let asked = process::run(&mut at_home(&device, &["login", &addresses[0]]), LIMIT_S).stderr;
-    let fingerprint = &asked[asked.rfind("sha256:").expect("it is named")..][.."sha256:".len() + 64];
-    for address in &addresses {
-        let login = ["login", address, "--user", "admin", "--password-stdin", "--fingerprint", fingerprint];
-        process::start(&mut at_home(&device, &login)).feed(PASSWORD.as_bytes()).finish(LIMIT_S).ok();
+    let urls = [format!("https://127.0.0.1:{port}"), format!("https://localhost:{port}")];
+    let stderr = process::run(&mut user_command(&device, &["login", &urls[0]]), TIMEOUT_SECS).stderr;
+    let fingerprint =
+        &stderr[stderr.rfind("sha256:").expect("the fingerprint is printed")..][.."sha256:".len() + 64];
+    for url in &urls {
+        let login = ["login", url, "--user", "admin", "--password-stdin", "--fingerprint", fingerprint];
+        process::start(&mut user_command(&device, &login))
+            .feed(PASSWORD.as_bytes())
+            .finish(TIMEOUT_SECS)
+            .ok();
     }
     let notes = device.path("notes");
     std::fs::create_dir(&notes).expect("the folder is created");
-    process::run(at_home(&device, &["sync"]).arg(&notes).arg("home/notes"), LIMIT_S).ok();
+    process::run(user_command(&device, &["sync"]).arg(&notes).arg("home/notes"), TIMEOUT_SECS).ok();
     server.stop();
 }
 
 #[test]
-fn answers_have_the_numbers_that_people_expect() {
+fn commands_print_the_numbers_users_expect() {
     let Some(world) = World::new() else { return };
-    let stats = world.home.run(&["admin", "stats"], LIMIT_S).ok();
+    let stats = world.server_env.run(&["admin", "stats"], TIMEOUT_SECS).ok();
     assert!(!stats.stdout.lines().any(|line| line.starts_with("Files") && line.ends_with('1')), "{stats}");
     let mut client = world.server().client();
     for folder in ["trip", "films"] {
@@ -115,22 +124,22 @@ fn answers_have_the_numbers_that_people_expect() {
         client.ok("PUT", &format!("/dav/home/{folder}/one"), &[], &world.random_bytes(3 * MIB));
     }
     client.ok("DELETE", "/dav/home/trip", &[], b"");
-    let deleted = world.home.run(&["deleted"], LIMIT_S).ok();
+    let deleted = world.server_env.run(&["deleted"], TIMEOUT_SECS).ok();
     assert!(deleted.stdout.contains("trip") && !deleted.stdout.contains("0 B"), "{deleted}");
-    let users = world.home.run(&["user", "list"], LIMIT_S).ok();
+    let users = world.server_env.run(&["user", "list"], TIMEOUT_SECS).ok();
     assert!(!users.stdout.contains("0 B"), "{users}");
 
     let device = world.device();
-    let mount = device.place.mount().display().to_string();
-    device.place.run(&["limit", &mount, "--down", "1KiB/s"], LIMIT_S).ok();
-    let pinned = device.place.run(&["pin", &device.path("films").display().to_string()], LIMIT_S).ok();
+    let mount = device.env.mount_point().display().to_string();
+    device.env.run(&["limit", &mount, "--down", "1KiB/s"], TIMEOUT_SECS).ok();
+    let pinned = device.env.run(&["pin", &device.path("films").display().to_string()], TIMEOUT_SECS).ok();
     assert!(pinned.stdout.contains("MiB will be fetched"), "{pinned}");
-    // There is only one mount, and one project.
+    // With only one mount and one project, these commands need no arguments.
     for command in ["pause", "resume"] {
-        device.place.run(&[command], LIMIT_S).ok();
+        device.env.run(&[command], TIMEOUT_SECS).ok();
     }
     for command in [["share", "list"], ["invite", "create"], ["invite", "list"]] {
-        world.home.run(&command, LIMIT_S).ok();
+        world.server_env.run(&command, TIMEOUT_SECS).ok();
     }
-    world.end(vec![device]);
+    world.shut_down(vec![device]);
 }

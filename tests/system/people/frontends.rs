@@ -1,10 +1,10 @@
-//! The doors besides the REST API answer each kind of caller as listed here. `larder-api` has such a table
-//! for the endpoints of that API.
+//! Tests the authorization matrix of the frontends other than the REST API. `larder-server` has a similar
+//! table for the REST endpoints.
 
-use super::team::{add_project, add_user, visible};
+use super::team::{add_project, add_user, observable};
+use crate::support::eventually;
 use crate::support::http::{Client, JSON};
-use crate::support::server::{Place, Server};
-use crate::support::soon;
+use crate::support::server::{Server, TestEnv};
 use serde_json::{Value, json};
 use std::fs;
 use std::path::Path;
@@ -12,17 +12,19 @@ use std::time::Duration;
 
 const LOCK: &str =
     "<lockinfo xmlns='DAV:'><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>";
-/// How long one of the tokens can be used. It has to be made in this time.
-const LIFE: Duration = Duration::from_secs(15);
+/// Lifetime of the token that is meant to expire. It must be long enough that the token has not already
+/// expired when the server creates it.
+const TOKEN_LIFETIME: Duration = Duration::from_secs(15);
 
-/// The status that each caller gets. The callers are one without credentials, a viewer, an editor, the owner,
-/// an admin who is not a member, the owner of another project, and three tokens of the owner: one that has
-/// expired, one that was removed, and one that may only read.
+/// The expected status for each caller, in this order: anonymous, a viewer, an editor, the owner, an admin
+/// who is not a member, the owner of another project, and three of the owner's tokens (expired, revoked and
+/// read-only).
 type Row = [u16; 9];
 
-/// Requests for files of a project, whose address has its id: that alone opens nothing. `{new}` is free. COPY
-/// and MOVE go there.
-const FILES: [(&str, Row); 8] = [
+/// Requests for a project's files. The URLs contain the project id, which by itself grants no access.
+/// `{door}` stands for the URL prefix of the frontend. `{new}` is an unused name, and is also the destination
+/// of COPY and MOVE.
+const FILE_REQUESTS: [(&str, Row); 8] = [
     ("PROPFIND {door}/{project}/{file}", [401, 207, 207, 207, 404, 404, 401, 401, 207]),
     ("GET {door}/{project}/{file}", [401, 200, 200, 200, 404, 404, 401, 401, 200]),
     ("PUT {door}/{project}/{file}", [401, 403, 204, 204, 404, 404, 401, 401, 403]),
@@ -33,12 +35,12 @@ const FILES: [(&str, Row); 8] = [
     ("DELETE {door}/{project}/{file}", [401, 403, 204, 204, 404, 404, 401, 401, 403]),
 ];
 /// All other requests.
-const OTHERS: [(&str, Row); 28] = [
+const OTHER_REQUESTS: [(&str, Row); 28] = [
     ("PROPFIND /dav/", [401, 207, 207, 207, 207, 207, 401, 401, 207]),
-    // A project that the caller cannot see is another server.
+    // A destination in a project that the caller cannot see is treated as being on another server (502).
     ("COPY /dav/home/source", [401, 403, 201, 201, 502, 502, 401, 401, 403]),
     ("GET /remote.php/dav/files/olga/{project}/{file}", [401, 404, 404, 200, 404, 404, 401, 401, 200]),
-    // The body is missing.
+    // The owner gets a 400 because the request has no body.
     ("REPORT /remote.php/dav/files/olga", [401, 404, 404, 400, 404, 404, 401, 401, 400]),
     ("GET /ocs/v1.php/cloud/user", [401, 200, 200, 200, 200, 200, 401, 401, 200]),
     ("GET /ocs/v2.php/cloud/user", [401, 200, 200, 200, 200, 200, 401, 401, 200]),
@@ -54,7 +56,7 @@ const OTHERS: [(&str, Row); 28] = [
     ("POST /index.php/login/v2/poll", [404; 9]),
     ("GET /index.php/login/v2/flow/{ended}", [404; 9]),
     ("GET /", [200; 9]),
-    // The web app asks the API for all that it shows.
+    // The web app loads all its data from the API, so the page itself is public.
     ("GET /p/home", [200; 9]),
     ("GET /assets/none", [404; 9]),
     ("GET /icon.svg", [200; 9]),
@@ -64,32 +66,32 @@ const OTHERS: [(&str, Row); 28] = [
     ("GET /service-worker.js", [200; 9]),
     ("GET /healthz", [200; 9]),
     ("GET /favicon.ico", [204; 9]),
-    // Any program on this machine may see these.
+    // Any process on this machine may read the metrics.
     ("GET /metrics", [200; 9]),
 ];
-/// The code of all pages.
-const PAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/crates/larder-http/src");
-/// The addresses that only a server with an OpenID provider has: `openid.rs` tests them.
-const OF_PROVIDER: [&str; 2] = ["PROVIDER_LOG_IN", "RETURN"];
+/// The source directory that defines all pages.
+const SERVER_SOURCE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/crates/larder-server/src");
+/// Routes that exist only on a server with an OpenID provider. `openid.rs` tests them.
+const OPENID_ROUTES: [&str; 2] = ["PROVIDER_LOGIN_PATH", "CALLBACK_PATH"];
 
-/// A project with its links, and who asks for it.
-struct Doors {
+/// A project with its share links, and the callers that request it.
+struct Frontends {
     project: String,
     /// The secret of a share link to a file.
     link: String,
-    /// The secret of one that was removed.
+    /// The secret of a revoked share link.
     ended: String,
     owner: Client,
-    /// The callers of a [`Row`], each with the name in its addresses.
+    /// The callers of a [`Row`], each with the user name that goes into its URLs.
     callers: [(&'static str, Client); 9],
-    /// How many files were made.
-    files: usize,
+    /// The number of files created so far.
+    file_count: usize,
 }
 
-impl Doors {
-    fn new(place: &Place, server: &Server) -> Self {
+impl Frontends {
+    fn new(env: &TestEnv, server: &Server) -> Self {
         let address = server.address();
-        let [olga, vic, ed, otto] = ["olga", "vic", "ed", "otto"].map(|user| (user, add_user(place, user)));
+        let [olga, vic, ed, otto] = ["olga", "vic", "ed", "otto"].map(|user| (user, add_user(env, user)));
         let log_in = |(user, password): &(&str, String)| Client::new(address, user, password);
         let mut owner = log_in(&olga);
         let mut send = |line: &str, body: Value| {
@@ -98,12 +100,12 @@ impl Doors {
         };
         let mut token = |scopes: &str, expires: Option<String>| {
             let new = json!({ "name": "program", "scopes": scopes, "expires": expires });
-            let made = send("POST /api/tokens", new).json();
-            ["id", "token"].map(|field| made[field].as_str().expect("there is a text").to_owned())
+            let created = send("POST /api/tokens", new).json();
+            ["id", "token"].map(|field| created[field].as_str().expect("the value is a string").to_owned())
         };
         let [id, removed] = token("admin", None);
         let [_, reader] = token("read", None);
-        let [_, expired] = token("admin", Some((jiff::Timestamp::now() + LIFE).to_string()));
+        let [_, expired] = token("admin", Some((jiff::Timestamp::now() + TOKEN_LIFETIME).to_string()));
         send(&format!("DELETE /api/tokens/{id}"), json!({}));
 
         let mut owner = log_in(&olga);
@@ -116,12 +118,16 @@ impl Doors {
         let shares = format!("/api/projects/{project}/shares");
         let [link, ended] =
             [(); 2].map(|()| owner.ok("POST", &shares, &[JSON], br#"{"path":"shared"}"#).json());
-        let text = |field: &Value| field.as_str().expect("there is a text").to_owned();
+        let text = |field: &Value| field.as_str().expect("the value is a string").to_owned();
         owner.ok("DELETE", &format!("{shares}/{}", text(&ended["id"])), &[], b"");
 
         let bearer = |token: &str| Client::bearer(address, token);
-        let status = |mut client: Client| client.send("GET", "/api/me", &[], b"").map(|answer| answer.status);
-        assert!(soon(|| status(bearer(&expired)).is_ok_and(|status| status == 401)), "the token goes on");
+        let status =
+            |mut client: Client| client.send("GET", "/api/me", &[], b"").map(|response| response.status);
+        assert!(
+            eventually(|| status(bearer(&expired)).is_ok_and(|status| status == 401)),
+            "the token did not expire"
+        );
         let callers = [
             ("nobody", Client::anonymous(address)),
             ("vic", log_in(&vic)),
@@ -133,64 +139,73 @@ impl Doors {
             ("olga", bearer(&removed)),
             ("olga", bearer(&reader)),
         ];
-        Self { project, link: text(&link["token"]), ended: text(&ended["token"]), owner, callers, files: 0 }
+        Self {
+            project,
+            link: text(&link["token"]),
+            ended: text(&ended["token"]),
+            owner,
+            callers,
+            file_count: 0,
+        }
     }
 
-    /// Returns the status that each caller gets. Each has a file of its own. Whatever a caller does not find
-    /// has to look as if it had never existed.
+    /// Returns the status that each caller gets, using a separate file per caller. A response for something
+    /// hidden from the caller must be identical to the response for something that never existed.
     #[track_caller]
-    fn statuses(&mut self, door: &str, line: &str) -> Row {
-        let Self { project, link, ended, owner, callers, files } = self;
+    fn statuses(&mut self, frontend: &str, line: &str) -> Row {
+        let Self { project, link, ended, owner, callers, file_count } = self;
         let unknown = "A".repeat(ended.len());
         callers.each_mut().map(|(user, client)| {
-            *files += 1;
-            let file = format!("file-{files}");
+            *file_count += 1;
+            let file = format!("file-{file_count}");
             owner.ok("PUT", &format!("/dav/{project}/{file}"), &[], b"");
-            let mut ask = |project: &str, ended: &str| {
-                let filled = |text: &str| {
-                    let text = text.replace("{door}", door).replace("{user}", user);
+            let mut request = |project: &str, ended: &str| {
+                let expand = |text: &str| {
+                    let text = text.replace("{door}", frontend).replace("{user}", user);
                     let text = text.replace("{project}", project).replace("{file}", &file);
                     text.replace("{new}", &format!("{file}-new"))
                         .replace("{link}", link)
                         .replace("{ended}", ended)
                 };
-                let line = filled(line);
+                let line = expand(line);
                 let (method, path) = line.split_once(' ').expect("the line has a method and a path");
-                let to = filled("{door}/{project}/{new}");
+                let to = expand("{door}/{project}/{new}");
                 let (header, body) = match method {
                     "PROPFIND" => (("Depth", "0"), ""),
                     "LOCK" => (("Depth", "0"), LOCK),
                     _ => (("Destination", to.as_str()), ""),
                 };
-                visible(client.send(method, path, &[header], body.as_bytes()).expect("the server answers"))
+                observable(
+                    client.send(method, path, &[header], body.as_bytes()).expect("the server responds"),
+                )
             };
-            let answer = ask(project, ended);
-            if matches!(answer.0, 404 | 502) {
-                assert_eq!(answer, ask("nothing", &unknown), "{user} learns that it exists: {line}");
+            let response = request(project, ended);
+            if matches!(response.0, 404 | 502) {
+                assert_eq!(response, request("nothing", &unknown), "{user} learns that it exists: {line}");
             }
-            answer.0
+            response.0
         })
     }
 }
 
 /// Returns the routes in the code below `folder`.
 fn routes(folder: &Path) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut all_routes = Vec::new();
     for entry in fs::read_dir(folder).expect("the folder is listed").flatten() {
         let path = entry.path();
         if path.is_dir() {
-            found.extend(routes(&path));
+            all_routes.extend(routes(&path));
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             let code = fs::read_to_string(&path).expect("the file is read");
-            let of_file = code.split(".route(").skip(1).filter_map(|rest| rest.split(',').next());
-            found.extend(of_file.map(|route| route.trim_matches('"').to_owned()));
+            let file_routes = code.split(".route(").skip(1).filter_map(|rest| rest.split(',').next());
+            all_routes.extend(file_routes.map(|route| route.trim_matches('"').to_owned()));
         }
     }
-    found
+    all_routes
 }
 
-/// Returns true if a request about `path` takes `route`.
-fn takes(path: &str, route: &str) -> bool {
+/// Returns true if `path` matches `route`.
+fn matches_route(path: &str, route: &str) -> bool {
     let mut segments = path.split('/');
     for part in route.split('/') {
         if part.starts_with("{*") {
@@ -205,29 +220,29 @@ fn takes(path: &str, route: &str) -> bool {
 }
 
 #[test]
-fn each_page_is_listed() {
-    let routes = routes(Path::new(PAGES));
-    assert!(routes.len() > OF_PROVIDER.len(), "{routes:?}");
-    for route in routes.iter().filter(|route| !OF_PROVIDER.contains(&route.as_str())) {
-        let mut paths = OTHERS.iter().filter_map(|(line, _)| Some(line.split_once(' ')?.1));
-        assert!(paths.any(|path| takes(path, route)), "{route} is not listed");
+fn matrix_covers_every_route() {
+    let routes = routes(Path::new(SERVER_SOURCE_DIR));
+    assert!(routes.len() > OPENID_ROUTES.len(), "{routes:?}");
+    for route in routes.iter().filter(|route| !OPENID_ROUTES.contains(&route.as_str())) {
+        let mut paths = OTHER_REQUESTS.iter().filter_map(|(line, _)| Some(line.split_once(' ')?.1));
+        assert!(paths.any(|path| matches_route(path, route)), "{route} is not listed");
     }
 }
 
 #[test]
-fn each_door_answers_each_caller_as_listed() {
-    let place = Place::new();
-    let server = place.start();
+fn every_frontend_matches_the_authorization_matrix() {
+    let env = TestEnv::new();
+    let server = env.start();
     server.client().ok("PUT", "/dav/home/source", &[], b"of all");
-    let mut doors = Doors::new(&place, &server);
-    for door in ["/dav", "/remote.php/dav/files/{user}"] {
-        for (line, expected) in FILES {
-            assert_eq!(doors.statuses(door, line), expected, "{door}: {line}");
+    let mut frontends = Frontends::new(&env, &server);
+    for frontend in ["/dav", "/remote.php/dav/files/{user}"] {
+        for (line, expected) in FILE_REQUESTS {
+            assert_eq!(frontends.statuses(frontend, line), expected, "{frontend}: {line}");
         }
     }
-    for (line, expected) in OTHERS {
-        assert_eq!(doors.statuses("/dav", line), expected, "{line}");
+    for (line, expected) in OTHER_REQUESTS {
+        assert_eq!(frontends.statuses("/dav", line), expected, "{line}");
     }
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }

@@ -1,109 +1,113 @@
-//! Invitations from the command line to the page on which strangers sign up.
+//! Tests invitations, from the command line to the sign-up page.
 
-use crate::support::http::{Answer, Client};
-use crate::support::server::Place;
+use crate::support::http::{Client, TestResponse};
+use crate::support::server::TestEnv;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 
 /// The time limit of a command, in seconds.
-const LIMIT_S: u64 = 60;
+const TIMEOUT_SECS: u64 = 60;
 const FORM: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
 
-/// Sends a request without credentials unless `headers` has some, as a browser does.
-fn browse(address: SocketAddr, line: &str, headers: &[(&str, &str)], body: &str) -> Answer {
+/// Sends a request as a browser would, with no credentials other than those in `headers`.
+fn browse(address: SocketAddr, line: &str, headers: &[(&str, &str)], body: &str) -> TestResponse {
     let (method, path) = line.split_once(' ').expect("the line has a method and a path");
-    Client::anonymous(address).send(method, path, headers, body.as_bytes()).expect("the server answers")
+    Client::anonymous(address).send(method, path, headers, body.as_bytes()).expect("the server responds")
 }
 
 /// Invites people to the new project `photos`, and returns the link.
 #[track_caller]
-fn invited(place: &Place, options: &[&str]) -> String {
-    place.json(&["project", "add", "photos"], LIMIT_S);
-    let created = place.json(&[&["invite", "create", "photos"], options].concat(), LIMIT_S);
+fn create_invite(env: &TestEnv, options: &[&str]) -> String {
+    env.json(&["project", "add", "photos"], TIMEOUT_SECS);
+    let created = env.json(&[&["invite", "create", "photos"], options].concat(), TIMEOUT_SECS);
     created["link"].as_str().expect("there is a link").to_owned()
 }
 
 /// Returns what `GET /dav/` shows to a user.
-fn files(address: SocketAddr, user: &str, password: &str) -> String {
+fn list_dav_root(address: SocketAddr, user: &str, password: &str) -> String {
     Client::new(address, user, password).ok("GET", "/dav/", &[], b"").text()
 }
 
 #[test]
-fn strangers_sign_up_on_the_page_of_an_invitation() {
-    let place = Place::new().with(&["--log", "debug"]);
-    let server = place.start();
+fn new_users_sign_up_on_the_invitation_page() {
+    let env = TestEnv::new().with_args(&["--log", "debug"]);
+    let server = env.start();
     let address = server.address();
-    let own = format!("http://{address}");
-    let link = invited(&place, &["--role", "viewer", "--uses", "2"]);
-    let page = link.strip_prefix(&own).expect("the link is to this server");
+    let origin = format!("http://{address}");
+    let link = create_invite(&env, &["--role", "viewer", "--uses", "2"]);
+    let page = link.strip_prefix(&origin).expect("the link points to this server");
     let [get, post] = ["GET", "POST"].map(|method| format!("{method} {page}"));
-    let shown = browse(address, &get, &[], "");
-    assert_eq!(shown.status, 200, "{}", shown.text());
-    assert!(shown.text().contains("photos") && shown.text().contains("<form"), "{}", shown.text());
+    let response = browse(address, &get, &[], "");
+    assert_eq!(response.status, 200, "{}", response.text());
+    assert!(response.text().contains("photos") && response.text().contains("<form"), "{}", response.text());
     for (name, value) in [
         ("content-security-policy", "default-src 'none'"),
         ("content-security-policy", "form-action 'self'"),
         ("referrer-policy", "same-origin"),
         ("cache-control", "no-store"),
     ] {
-        assert!(shown.header(name).is_some_and(|found| found.contains(value)), "{name}: {value}");
+        assert!(response.header(name).is_some_and(|found| found.contains(value)), "{name}: {value}");
     }
 
     let account = "name=fay&password=long+enough%21";
     let foreign = ("Origin", "http://evil.example");
     assert_eq!(browse(address, &post, &[FORM, foreign], account).status, 403);
-    let taken = browse(address, &post, &[FORM, ("Origin", &own)], "name=admin&password=long+enough");
+    let taken = browse(address, &post, &[FORM, ("Origin", &origin)], "name=admin&password=long+enough");
     assert_eq!(taken.status, 409);
     assert!(taken.text().contains("is taken") && taken.text().contains("<form"), "{}", taken.text());
-    let joined = browse(address, &post, &[FORM, ("Origin", &own)], account);
+    let joined = browse(address, &post, &[FORM, ("Origin", &origin)], account);
     assert_eq!((joined.status, joined.header("location")), (303, Some("../p/photos?welcome")));
     let session = joined.header("set-cookie").and_then(|cookie| cookie.split(';').next());
     let session = ("Cookie", session.expect("the new user is logged in"));
     assert!(browse(address, "GET /api/me", &[session], "").text().contains("\"fay\""));
-    let seen = files(address, "fay", "long enough!");
-    assert!(seen.contains("photos") && !seen.contains("home/"), "{seen}");
+    let listing = list_dav_root(address, "fay", "long enough!");
+    assert!(listing.contains("photos") && !listing.contains("home/"), "{listing}");
 
-    let added = place.json(&["user", "add", "ben"], LIMIT_S);
+    let added = env.json(&["user", "add", "ben"], TIMEOUT_SECS);
     let password = added["password"].as_str().expect("there is a password");
-    let wrong = browse(address, &post, &[FORM, ("Origin", &own)], "user=ben&password=wrong");
+    let wrong = browse(address, &post, &[FORM, ("Origin", &origin)], "user=ben&password=wrong");
     assert!(wrong.status == 403 && wrong.text().contains("is wrong"), "{}", wrong.text());
     let credentials = format!("user=ben&password={password}");
-    assert_eq!(browse(address, &post, &[FORM, ("Origin", &own)], &credentials).status, 303);
-    assert!(files(address, "ben", password).contains("photos"));
+    assert_eq!(browse(address, &post, &[FORM, ("Origin", &origin)], &credentials).status, 303);
+    assert!(list_dav_root(address, "ben", password).contains("photos"));
 
     assert_eq!(browse(address, &get, &[], "").status, 404, "it is used up");
     server.stop();
-    place.assert_no_panic();
-    let secret = page.rsplit('/').next().expect("the address is not empty");
-    assert!(!place.log().contains(secret), "the log contains a secret");
+    env.assert_no_panic();
+    let secret = page.rsplit('/').next().expect("the URL is not empty");
+    assert!(!env.log().contains(secret), "the log contains a secret");
 }
 
 #[test]
-fn a_device_joins_by_the_link_of_an_invitation() {
-    let place = Place::new();
-    let server = place.start();
-    let link = invited(&place, &[]);
-    let added = place.json(&["user", "add", "anna"], LIMIT_S);
+fn device_joins_through_an_invitation_link() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let link = create_invite(&env, &[]);
+    let added = env.json(&["user", "add", "anna"], TIMEOUT_SECS);
     let password = added["password"].as_str().expect("there is a password");
-    let device = Place::new();
-    let refused = device.run(&["invite", "accept", &link], LIMIT_S);
-    assert!(refused.code() == 1 && refused.stderr.contains("larder login"), "{refused}");
+    let device = TestEnv::new();
+    let rejected = device.run(&["invite", "accept", &link], TIMEOUT_SECS);
+    assert!(rejected.code() == 1 && rejected.stderr.contains("larder login"), "{rejected}");
     device.log_in_as(server.address(), ["anna", password]);
-    let joined = device.json(&["invite", "accept", &link], LIMIT_S);
+    let joined = device.json(&["invite", "accept", &link], TIMEOUT_SECS);
     assert_eq!((&joined["user"], &joined["role"]), (&json!("anna"), &json!("editor")));
-    assert_eq!(device.json(&["invite", "accept", &link], LIMIT_S), joined, "a repetition changes nothing");
+    assert_eq!(
+        device.json(&["invite", "accept", &link], TIMEOUT_SECS),
+        joined,
+        "accepting again changes nothing"
+    );
 
-    // It was for one user. Another one can be taken back.
-    let open = || place.json(&["invite", "list", "photos"], LIMIT_S);
-    assert_eq!(open(), json!([]));
-    let created = place.json(&["invite", "create", "photos", "--expires", "2h"], LIMIT_S);
+    // The invitation was for one user, so it is used up. Create another one and revoke it.
+    let pending_invites = || env.json(&["invite", "list", "photos"], TIMEOUT_SECS);
+    assert_eq!(pending_invites(), json!([]));
+    let created = env.json(&["invite", "create", "photos", "--expires", "2h"], TIMEOUT_SECS);
     let id = created["id"].as_str().expect("there is an id");
-    assert_eq!((&open()[0]["id"], &open()[0]["link"]), (&created["id"], &Value::Null));
-    place.json(&["invite", "revoke", "photos", id], LIMIT_S);
-    assert_eq!(open(), json!([]));
+    assert_eq!((&pending_invites()[0]["id"], &pending_invites()[0]["link"]), (&created["id"], &Value::Null));
+    env.json(&["invite", "revoke", "photos", id], TIMEOUT_SECS);
+    assert_eq!(pending_invites(), json!([]));
     let link = created["link"].as_str().expect("there is a link");
-    let refused = device.run(&["invite", "accept", link], LIMIT_S);
-    assert!(refused.code() == 1 && refused.stderr.contains("no longer valid"), "{refused}");
+    let rejected = device.run(&["invite", "accept", link], TIMEOUT_SECS);
+    assert!(rejected.code() == 1 && rejected.stderr.contains("no longer valid"), "{rejected}");
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }

@@ -1,7 +1,7 @@
-//! The main job of a team: people are invited to a project, and use the same files over every door, while the
-//! server is killed and one of them loses a device.
+//! Tests the main use case for a team: users are invited to a project and work on the same files through
+//! every frontend, while the server is killed and one user's device is revoked.
 
-use super::revoked::{LOST_WITHIN, Running, UPLOAD, same_device};
+use super::revoked::{InFlightRequest, REVOCATION_TIMEOUT, UPLOAD_HEADERS, device_client};
 use super::team::mount;
 use crate::server::nextcloud::sync_command;
 use crate::server::shares::{curl, share};
@@ -9,10 +9,10 @@ use crate::support::http::{Client, JSON, base64};
 use crate::support::process;
 use crate::support::proxy::Proxy;
 use crate::support::remote::errno;
-use crate::support::server::{Place, Server};
+use crate::support::server::{Server, TestEnv};
 use crate::support::upload::{CHUNK_BYTES, Upload};
 use crate::support::websocket::HANDSHAKE;
-use crate::support::{copy_toolchain, is_scaled_up, lacking, scaled, skip, soon, within};
+use crate::support::{copy_toolchain, eventually, is_scaled_up, missing_requirement, scaled, skip, within};
 use larder_testkit::Random;
 use serde_json::json;
 use std::fs::{self, File};
@@ -21,45 +21,45 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-const PROGRAMS: [&str; 8] =
+const REQUIRED_TOOLS: [&str; 8] =
     ["fusermount3", "rustc", "rsync", "diff", "nextcloudcmd", "rclone", "curl", "unzip"];
 /// Names and passwords.
 const EDITOR: [&str; 2] = ["ed", "an editor's password"];
 const VIEWER: [&str; 2] = ["vic", "a viewer's password"];
 
-/// Returns the time limit of a program, in seconds; ample for all of them. A client that sends one request
-/// after the other needs many minutes for the 52,000 files of the whole toolchain.
-fn limit_s() -> u64 {
+/// Returns a generous timeout for any external command, in seconds. A client that sends one request at a time
+/// needs many minutes for the 52,000 files of the whole toolchain.
+fn timeout_secs() -> u64 {
     if is_scaled_up() { 3600 } else { 300 }
 }
 
 /// A server with the project `tools`, which the editor has mounted on a device.
 struct World {
-    home: Place,
+    server_env: TestEnv,
     server: Server,
-    /// Between the server and the device, so that the server may get another address.
+    /// Sits between the server and the device, so that the server's address can change.
     proxy: Proxy,
-    device: Place,
+    device: TestEnv,
     mounted: Server,
 }
 
 impl World {
     fn new() -> World {
-        let home = Place::new();
-        let server = home.start();
+        let server_env = TestEnv::new();
+        let server = server_env.start();
         server.client().ok("POST", "/api/projects", &[JSON], br#"{"name":"tools"}"#);
         for (role, [name, password]) in [("editor", EDITOR), ("viewer", VIEWER)] {
-            let invited = home.json(&["invite", "create", "tools", "--role", role], limit_s());
+            let invited = server_env.json(&["invite", "create", "tools", "--role", role], timeout_secs());
             let accept =
                 format!("/api/invites/{}/accept", invited["token"].as_str().expect("there is a secret"));
             let account = json!({ "name": name, "password": password }).to_string();
             Client::anonymous(server.address()).ok("POST", &accept, &[JSON], account.as_bytes());
         }
         let proxy = Proxy::start(server.address());
-        let device = Place::new().mounted(4 * limit_s());
+        let device = TestEnv::new().with_mount(4 * timeout_secs());
         device.log_in_as(proxy.address(), EDITOR);
         let mounted = mount(&device, proxy.address(), "tools");
-        World { home, server, proxy, device, mounted }
+        World { server_env, server, proxy, device, mounted }
     }
 
     fn client(&self, [name, password]: [&str; 2]) -> Client {
@@ -68,23 +68,23 @@ impl World {
 
     /// Returns a path in the mount of the editor.
     fn file(&self, name: &str) -> PathBuf {
-        self.device.mount().join(name)
+        self.device.mount_point().join(name)
     }
 
     /// Waits until the mount has a file with this content.
     #[track_caller]
-    fn check_mount(&self, name: &str, content: &[u8]) {
-        let is_there = || fs::read(self.file(name)).is_ok_and(|found| found == content);
-        assert!(soon(is_there), "{name} is not in the mount\n{}", self.device.log());
+    fn wait_for_file_in_mount(&self, name: &str, content: &[u8]) {
+        let has_arrived = || fs::read(self.file(name)).is_ok_and(|found| found == content);
+        assert!(eventually(has_arrived), "{name} is not in the mount\n{}", self.device.log());
     }
 
-    /// The editor copies the tree `source` into the mount, and writes a file over each door. All doors have
-    /// all files.
-    fn write_over_each_door(&self, source: &Path) {
+    /// The editor copies the tree `source` into the mount, and writes a file through each frontend. Every
+    /// frontend must show all files.
+    fn write_through_each_frontend(&self, source: &Path) {
         run(Command::new("cp").arg("-r").arg(source).arg(self.file("toolchain")));
         fs::write(self.file("mount"), "mount").expect("the mount is writable");
         self.device
-            .run(&["admin", "push", &self.device.mount().display().to_string(), "--wait"], limit_s())
+            .run(&["push", &self.device.mount_point().display().to_string(), "--wait"], timeout_secs())
             .ok();
         let mut editor = self.client(EDITOR);
         editor.ok("PUT", "/dav/tools/webdav", &[], b"webdav");
@@ -97,16 +97,16 @@ impl World {
             for folder in ["/dav/tools", "/api/projects/tools/files", "/remote.php/dav/files/ed/tools"] {
                 assert_eq!(editor.ok("GET", &format!("{folder}/{name}"), &[], b"").text(), name, "{folder}");
             }
-            self.check_mount(name, name.as_bytes());
+            self.wait_for_file_in_mount(name, name.as_bytes());
         }
     }
 
-    /// Each door refuses changes by the viewer.
-    fn refuse_viewer(&self) {
+    /// Checks that every frontend rejects changes by the viewer.
+    fn check_viewer_cannot_write(&self) {
         let mut viewer = self.client(VIEWER);
         let change = r#"{"deltas":[{"op":"delete","path":"mount"}]}"#;
         let upload = r#"{"project":"tools","file_name":"mount","total_size":4}"#;
-        // The last one names the file `mount`.
+        // The tus metadata is the file name `mount` in Base64.
         let tus =
             [("Tus-Resumable", "1.0.0"), ("Upload-Length", "4"), ("Upload-Metadata", "filename bW91bnQ=")];
         for (line, headers, body) in [
@@ -117,13 +117,13 @@ impl World {
             ("POST /api/tus?project=tools", &tus, ""),
         ] {
             let (method, path) = line.split_once(' ').expect("the line has a method and a path");
-            let refused = viewer.send(method, path, headers, body.as_bytes()).expect("the server answers");
-            assert_eq!(refused.status, 403, "{line}: {}", refused.text());
+            let rejected = viewer.send(method, path, headers, body.as_bytes()).expect("the server responds");
+            assert_eq!(rejected.status, 403, "{line}: {}", rejected.text());
         }
-        let device = Place::new().mounted(limit_s());
+        let device = TestEnv::new().with_mount(timeout_secs());
         device.log_in_as(self.server.address(), VIEWER);
         let mounted = mount(&device, self.server.address(), "tools");
-        let file = device.mount().join("mount");
+        let file = device.mount_point().join("mount");
         assert_eq!(errno(fs::write(&file, "mine")), Some(libc::EROFS));
         assert_eq!(fs::read(&file).expect("the file is readable"), b"mount");
         mounted.stop();
@@ -131,34 +131,35 @@ impl World {
         assert_eq!(viewer.ok("GET", "/dav/tools/mount", &[], b"").text(), "mount");
     }
 
-    /// Two clients synchronise the project both ways, while a program on the device reads its largest file.
-    fn synchronise(&self, source: &Path, large: &[u8]) {
-        let mut open = File::open(self.file("large")).expect("the file is in the mount");
-        let mut read = vec![0; large.len() / 2];
-        open.read_exact(&mut read).expect("the first half is read");
+    /// Two clients sync the project in both directions, while an application on the device reads the largest
+    /// file.
+    fn sync(&self, source: &Path, large: &[u8]) {
+        let mut open_file = File::open(self.file("large")).expect("the file is in the mount");
+        let mut bytes_read = vec![0; large.len() / 2];
+        open_file.read_exact(&mut bytes_read).expect("the first half is read");
 
-        let synced = self.home.path("synced");
+        let synced = self.server_env.path("synced");
         fs::create_dir(&synced).expect("the folder is created");
-        let sync = || run(&mut sync_command("nextcloudcmd", &self.home, self.server.address(), EDITOR));
+        let sync = || run(&mut sync_command("nextcloudcmd", &self.server_env, self.server.address(), EDITOR));
         sync();
         assert_same(source, &synced.join("tools/toolchain"));
         fs::write(synced.join("tools/nextcloudcmd"), "nextcloudcmd").expect("the file is written");
         sync();
-        self.check_mount("nextcloudcmd", b"nextcloudcmd");
+        self.wait_for_file_in_mount("nextcloudcmd", b"nextcloudcmd");
 
-        let copy = self.home.path("copy");
+        let copy = self.server_env.path("copy");
         run(self.rclone().arg("copy").arg(":webdav:toolchain").arg(&copy));
         assert_same(source, &copy);
         fs::write(copy.join("rclone"), "rclone").expect("the file is written");
         run(self.rclone().arg("copy").arg(copy.join("rclone")).arg(":webdav:"));
-        self.check_mount("rclone", b"rclone");
+        self.wait_for_file_in_mount("rclone", b"rclone");
 
-        open.read_to_end(&mut read).expect("the second half is read");
-        assert!(read == large, "the open file has other content");
+        open_file.read_to_end(&mut bytes_read).expect("the second half is read");
+        assert!(bytes_read == large, "the open file has the wrong content");
     }
 
     fn rclone(&self) -> Command {
-        let password = process::ok("rclone", &["obscure", EDITOR[1]], limit_s()).stdout;
+        let password = process::ok("rclone", &["obscure", EDITOR[1]], timeout_secs()).stdout;
         let mut command = Command::new("rclone");
         command.args(["--config", "/dev/null"]).env("RCLONE_WEBDAV_VENDOR", "other");
         command.env("RCLONE_WEBDAV_URL", format!("http://{}/dav/tools", self.server.address()));
@@ -168,47 +169,52 @@ impl World {
 
     /// People without an account download a folder as an archive, if they have the password.
     fn share_folder(&self) {
-        let (created, link) = share(&self.home, &["tools/toolchain", "--password"]);
+        let (created, link) = share(&self.server_env, &["tools/toolchain", "--password"]);
         let password = created["generated_password"].as_str().expect("there is a password");
         let link = format!("{link}/?zip");
-        let archive = self.home.path("toolchain.zip").display().to_string();
+        let archive = self.server_env.path("toolchain.zip").display().to_string();
         let download = |login: &str| curl(&self.server, &link, &["-u", login, "-o", &archive]).stdout;
         assert_eq!(download(":a wrong password"), "401");
         assert_eq!(download(&format!(":{password}")), "200");
-        process::ok("unzip", &["-t", &archive], limit_s());
+        process::ok("unzip", &["-t", &archive], timeout_secs());
     }
 
     /// The editor removes the device, which loses access everywhere.
     fn revoke_device(&self) {
         let mut editor = self.client(EDITOR);
         editor.ok("PUT", "/dav/tools/unread", &[], &vec![7; CHUNK_BYTES]);
-        assert!(soon(|| self.file("unread").exists()), "{}", self.device.log());
+        assert!(eventually(|| self.file("unread").exists()), "{}", self.device.log());
         let address = self.server.address();
-        let mut device = same_device(&self.device, address);
-        let running = [("GET /api/projects/tools/ws", HANDSHAKE), ("PUT /dav/tools/new", UPLOAD)]
-            .map(|(line, fields)| Running::start(&device, line, fields));
+        let mut device = device_client(&self.device, address);
+        let running = [("GET /api/projects/tools/ws", HANDSHAKE), ("PUT /dav/tools/new", UPLOAD_HEADERS)]
+            .map(|(line, fields)| InFlightRequest::start(&device, line, fields));
 
         let tokens = editor.ok("GET", "/api/tokens", &[], b"").json();
-        // A client may have made an app password for itself.
+        // Look for the device's token specifically, because a client may have created an app password for
+        // itself.
         let mut tokens = tokens["items"].as_array().expect("there is a list").iter();
         let token = tokens.find(|token| token["kind"] == "device").expect("the device is listed");
         let id = token["id"].as_str().expect("there is an id");
         editor.ok("DELETE", &format!("/api/tokens/{id}"), &[], b"");
-        let removed = Instant::now();
+        let removed_at = Instant::now();
         let is_denied = || errno(fs::read(self.file("unread"))) == Some(libc::EACCES);
-        assert!(within(LOST_WITHIN, is_denied), "{}", self.device.log());
+        assert!(within(REVOCATION_TIMEOUT, is_denied), "{}", self.device.log());
         for request in running {
-            request.ends_after(removed);
+            request.closed_after(removed_at);
         }
         for path in ["/dav/tools/mount", "/api/projects/tools", "/api/v1/projects/tools"] {
-            assert_eq!(device.send("GET", path, &[], b"").expect("the server answers").status, 401, "{path}");
+            assert_eq!(
+                device.send("GET", path, &[], b"").expect("the server responds").status,
+                401,
+                "{path}"
+            );
         }
     }
 }
 
 #[track_caller]
 fn run(command: &mut Command) {
-    process::run(command, limit_s()).ok();
+    process::run(command, timeout_secs()).ok();
 }
 
 /// Panics unless both folders have the same files.
@@ -218,27 +224,27 @@ fn assert_same(one: &Path, other: &Path) {
 }
 
 #[test]
-fn a_team_uses_the_same_files_over_every_door() {
-    if let Some(why) = lacking(true, &PROGRAMS) {
-        return skip(&why);
+fn team_shares_files_across_every_frontend() {
+    if let Some(reason) = missing_requirement(true, &REQUIRED_TOOLS) {
+        return skip(&reason);
     }
     let mut world = World::new();
-    let source = world.home.path("source");
+    let source = world.server_env.path("source");
     copy_toolchain(&source);
-    world.write_over_each_door(&source);
-    world.refuse_viewer();
+    world.write_through_each_frontend(&source);
+    world.check_viewer_cannot_write();
 
     let large = Random::seeded().bytes(scaled(16).min(1024) as usize * CHUNK_BYTES);
     let upload = Upload::start(&world.server, EDITOR, ["tools", "large"], &large);
-    world.server = upload.survive(&world.home, world.server);
+    world.server = upload.finish_despite_crashes(&world.server_env, world.server);
     world.proxy.redirect(Some(world.server.address()));
-    world.check_mount("large", &large);
+    world.wait_for_file_in_mount("large", &large);
 
-    world.synchronise(&source, &large);
+    world.sync(&source, &large);
     world.share_folder();
     world.revoke_device();
     world.mounted.stop();
     world.server.stop();
     world.device.assert_no_panic();
-    world.home.assert_no_panic();
+    world.server_env.assert_no_panic();
 }

@@ -1,12 +1,12 @@
-//! Kills the finished server with SIGKILL at random points under a mixed load. Acknowledged changes must
-//! survive, and half-written files must never appear.
+//! Kills the server with SIGKILL at random points under a mixed load. Acknowledged changes must survive, and
+//! half-written files must never appear.
 //!
-//! Each worker owns a folder and knows its possible states: the state after the last acknowledged operation,
-//! and the states that the running operation may have produced.
+//! Each worker owns a folder and tracks its possible states: the state after the last acknowledged operation,
+//! and the states that the in-flight operation may have produced.
 
 use crate::support;
 use crate::support::process;
-use crate::support::server::{Place, Server};
+use crate::support::server::{Server, TestEnv};
 use crate::workers::dav::DavWorker;
 use crate::workers::folder::Worker;
 use crate::workers::mount::MountWorker;
@@ -18,95 +18,100 @@ use std::time::{Duration, Instant};
 /// Number of rounds at scale 1.
 const ROUNDS: u64 = 25;
 /// Maximum time under load before a kill, in milliseconds.
-const LOAD_MS: u64 = 250;
-/// Maximum time before a kill during the start of a server, in milliseconds.
-const START_MS: u64 = 40;
+const MAX_LOAD_MS: u64 = 250;
+/// Maximum delay before killing a server that is still starting, in milliseconds.
+const MAX_STARTUP_KILL_MS: u64 = 40;
 
 #[test]
-fn acknowledged_writes_survive_kill_and_files_are_never_half() {
-    if let Some(why) = support::lacking(true, &["umount"]) {
-        return support::skip(&why);
+fn kill_loses_no_acknowledged_write_and_leaves_no_partial_file() {
+    if let Some(reason) = support::missing_requirement(true, &["umount"]) {
+        return support::skip(&reason);
     }
     let mut random = Random::seeded();
     let rounds = support::scaled(ROUNDS);
-    let place = Place::new().mounted(300 + rounds * 10);
+    let env = TestEnv::new().with_mount(300 + rounds * 10);
     let mut workers: Vec<Box<dyn Worker>> = Vec::new();
     for number in 0..2 {
         workers.push(Box::new(DavWorker::new(&format!("dav{number}"), random.next())));
-        workers.push(Box::new(MountWorker::new(&format!("mount{number}"), random.next(), &place.mount())));
+        workers.push(Box::new(MountWorker::new(
+            &format!("mount{number}"),
+            random.next(),
+            &env.mount_point(),
+        )));
     }
     let mut operations = 0;
-    let mut restart_worst = Duration::ZERO;
+    let mut slowest_restart = Duration::ZERO;
     for round in 0..rounds {
         if random.below(5) == 0 {
-            place.start_and_kill(Duration::from_millis(random.below(START_MS)));
+            env.start_and_kill(Duration::from_millis(random.below(MAX_STARTUP_KILL_MS)));
         }
         let started = Instant::now();
-        let server = place.start();
-        restart_worst = restart_worst.max(started.elapsed());
+        let server = env.start();
+        slowest_restart = slowest_restart.max(started.elapsed());
         for worker in &mut workers {
-            if let Err(what) = worker.verify(&server, &place, round) {
-                panic!("round {round}: {what}\n{}", place.log());
+            if let Err(error) = worker.verify(&server, &env, round) {
+                panic!("round {round}: {error}\n{}", env.log());
             }
         }
-        operations += load_until_death(&place, server, &mut workers, &mut random);
+        operations += run_load_and_kill(&env, server, &mut workers, &mut random);
     }
-    println!("{operations} operations in {rounds} rounds; slowest start {restart_worst:?}");
-    let server = place.start();
+    println!("{operations} operations in {rounds} rounds; slowest start {slowest_restart:?}");
+    let server = env.start();
     for worker in &mut workers {
-        worker.verify(&server, &place, rounds).unwrap_or_else(|what| panic!("at the end: {what}"));
+        worker.verify(&server, &env, rounds).unwrap_or_else(|error| panic!("at the end: {error}"));
     }
-    place.run(&["admin", "scrub"], 120).ok();
+    env.run(&["admin", "scrub"], 120).ok();
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }
 
 /// Runs all workers until the server is killed. Returns how many operations were acknowledged.
-fn load_until_death(
-    place: &Place,
+fn run_load_and_kill(
+    env: &TestEnv,
     server: Server,
     workers: &mut [Box<dyn Worker>],
     random: &mut Random,
 ) -> usize {
     let address = server.address();
-    let life = Duration::from_millis(5 + random.below(LOAD_MS));
-    let collection = (random.below(3) == 0).then(|| process::start(&mut place.command(&["admin", "gc"])));
+    let lifetime = Duration::from_millis(5 + random.below(MAX_LOAD_MS));
+    let gc = (random.below(3) == 0).then(|| process::start(&mut env.command(&["admin", "gc"])));
     let operations = std::thread::scope(|scope| {
-        let (ended, any_ended) = mpsc::channel();
+        let (exited, any_exited) = mpsc::channel();
         let running: Vec<_> = workers
             .iter_mut()
             .map(|worker| {
-                let ended = ended.clone();
+                let exited = exited.clone();
                 scope.spawn(move || {
-                    let done = worker.work(address);
-                    // Fails if the receiver has been dropped, after the server was killed.
-                    let _ = ended.send(());
-                    done
+                    let operation_count = worker.work(address);
+                    // This fails if the receiver has already been dropped, which happens after the server is
+                    // killed.
+                    let _ = exited.send(());
+                    operation_count
                 })
             })
             .collect();
-        // Workers end when the server is gone. One that ends earlier has found a fault, and panics.
-        let early = any_ended.recv_timeout(life);
+        // Workers exit when the server is gone. A worker that exits earlier has found a bug, and panics.
+        let early_exit = any_exited.recv_timeout(lifetime);
         server.kill();
-        assert!(early.is_err(), "a worker stopped while the server lived:\n{}", place.log());
+        assert!(early_exit.is_err(), "a worker stopped while the server was running:\n{}", env.log());
         running.into_iter().map(|worker| worker.join().expect("the worker did not panic")).sum()
     });
-    if let Some(collection) = collection {
-        collection.finish(30);
+    if let Some(gc) = gc {
+        gc.finish(30);
     }
     operations
 }
 
 #[test]
-fn second_server_on_a_data_directory_is_refused() {
-    let place = Place::new();
-    let server = place.start();
+fn second_server_on_a_data_directory_is_rejected() {
+    let env = TestEnv::new();
+    let server = env.start();
     let mut second = Command::new(support::server::binary());
-    second.args(["up", "--no-mount", "--listen", "127.0.0.1:0", "--data"]).arg(place.data());
-    let refused = process::run(second.env("HOME", place.path("home")), 60);
-    assert_eq!(refused.code(), 1, "{refused}");
-    let line = refused.stderr.lines().next().unwrap_or_default();
-    assert!(line.contains(&format!("runs already, as process {}: http://", server.id())), "{refused}");
+    second.args(["up", "--no-mount", "--listen", "127.0.0.1:0", "--data"]).arg(env.data_dir());
+    let rejected = process::run(second.env("HOME", env.path("home")), 60);
+    assert_eq!(rejected.code(), 1, "{rejected}");
+    let line = rejected.stderr.lines().next().unwrap_or_default();
+    assert!(line.contains(&format!("is already running (process {}): http://", server.id())), "{rejected}");
     assert!(server.client().ok("GET", "/healthz", &[], b"").is_success());
     server.stop();
 }

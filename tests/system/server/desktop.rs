@@ -1,14 +1,14 @@
-//! Tests what is installed for a desktop session: the user unit of a server's project, and the emblems for
-//! GNOME Files. Also tests that a dead mount does not prevent the next one.
+//! Tests desktop integration: the systemd user unit that mounts a server's project, and the emblems for GNOME
+//! Files. Also tests that a dead mount does not block the next one.
 
 #![cfg(target_os = "linux")]
 
 use crate::support;
 use crate::support::process::{run, signal};
-use crate::support::remote::{MIB, World, errno, names};
+use crate::support::remote::{MIB, RemoteWorld, errno, names};
 use crate::support::server::{LineProcess, binary};
 use crate::support::watchdog::Watchdog;
-use crate::support::{lacking, skip, soon};
+use crate::support::{eventually, missing_requirement, skip};
 use rustix::fs::statfs;
 use rustix::io::Errno;
 use std::fs;
@@ -17,14 +17,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// Time limit of a test, in seconds.
-const LIMIT_S: u64 = 120;
+/// Timeout for a test, in seconds.
+const TIMEOUT_SECS: u64 = 120;
 
-fn shipped(path: &str) -> PathBuf {
+fn repo_path(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
-/// Returns a PATH in which the program under test is the first `larder`.
+/// Returns a PATH in which the binary under test is the first `larder`.
 fn path_with_larder() -> String {
     let folder = Path::new(binary()).parent().expect("the path has a parent").display().to_string();
     format!("{folder}:{}", support::setting("PATH").unwrap_or_default())
@@ -37,49 +37,56 @@ fn is_mounted(dir: &Path) -> bool {
 
 #[test]
 fn a_new_mount_covers_or_removes_a_dead_one() {
-    let Some(world) = World::new() else { return };
+    let Some(world) = RemoteWorld::new() else { return };
     world.put("file", b"content");
-    let dir = world.device.mount();
-    let dies = || {
+    let dir = world.device.mount_point();
+    let mount_and_kill = || {
         let device = world.mount();
         assert_eq!(world.read("file").expect("the file is read"), b"content");
         signal(device.id(), libc::SIGKILL);
-        // The kernel may answer for a missing name from its cache for an hour. It always passes statfs(2) on.
-        assert!(soon(|| statfs(&dir).is_err_and(|error| error == Errno::NOTCONN)), "it is not dead");
+        // The kernel may cache negative lookups for an hour, but it always forwards statfs(2).
+        assert!(
+            eventually(|| statfs(&dir).is_err_and(|error| error == Errno::NOTCONN)),
+            "the mount is still alive"
+        );
         drop(device);
     };
-    dies();
-    // A new mount at the same path covers it.
+    mount_and_kill();
+    // A new mount at the same path covers the dead mount.
     let device = world.mount();
     assert_eq!(names(&dir), ["file"]);
     device.stop();
-    dies();
-    // A mount of the same project at another path removes it.
+    mount_and_kill();
+    // Mounting the same project at another path removes the dead mount.
     let elsewhere = world.device.path("elsewhere");
     fs::create_dir(&elsewhere).expect("the folder is created");
-    let _watchdog = Watchdog::start(&elsewhere, LIMIT_S);
+    let _watchdog = Watchdog::start(&elsewhere, TIMEOUT_SECS);
     let url = format!("http://{}/home", world.proxy.address());
     let mount = ["mount", &url, elsewhere.to_str().expect("the path is UTF-8")];
     let device = LineProcess::start(&mut world.device.command(&mount));
-    assert!(soon(|| fs::read(elsewhere.join("file")).is_ok_and(|bytes| bytes == b"content")));
-    let refused = errno(fs::write(dir.join("new"), "x"));
-    assert_eq!(refused, Some(Errno::NOTCONN.raw_os_error()), "a write reached the folder below a dead mount");
+    assert!(eventually(|| fs::read(elsewhere.join("file")).is_ok_and(|bytes| bytes == b"content")));
+    let rejected = errno(fs::write(dir.join("new"), "x"));
+    assert_eq!(
+        rejected,
+        Some(Errno::NOTCONN.raw_os_error()),
+        "a write reached the folder below a dead mount"
+    );
     world.device.run(&["umount", dir.to_str().expect("the path is UTF-8")], 30).ok();
     assert!(!is_mounted(&dir), "the dead mount is still there");
     assert!(names(&dir).is_empty());
     signal(device.id(), libc::SIGTERM);
-    assert!(device.ended().success());
-    dies();
-    // `larder umount` removes it without a new mount.
+    assert!(device.exit_status().success());
+    mount_and_kill();
+    // `larder umount` removes a dead mount without requiring a new one.
     world.device.run(&["umount", dir.to_str().expect("the path is UTF-8")], 30).ok();
     assert!(!is_mounted(&dir));
     let device = world.mount();
-    world.end(device);
+    world.shut_down(device);
 }
 
 #[test]
-fn the_unit_of_a_project_mounts_it() {
-    let Some(world) = World::new() else { return };
+fn systemd_unit_mounts_a_project() {
+    let Some(world) = RemoteWorld::new() else { return };
     world.put("file", b"content");
     let home = world.device.path("home");
     let folder = home.join("Shared");
@@ -88,8 +95,8 @@ fn the_unit_of_a_project_mounts_it() {
     fs::write(&settings, format!("LARDER_PROJECT=http://{}/home\n", world.proxy.address()))
         .expect("the file is written");
     let notifications = UnixDatagram::bind(world.device.path("notify")).expect("the socket is created");
-    notifications.set_read_timeout(Some(Duration::from_secs(LIMIT_S))).expect("timeout was set");
-    let unit = fs::read_to_string(shipped("systemd/larder@.service")).expect("the unit is read");
+    notifications.set_read_timeout(Some(Duration::from_secs(TIMEOUT_SECS))).expect("timeout was set");
+    let unit = fs::read_to_string(repo_path("systemd/larder@.service")).expect("the unit is read");
     let line = |key: &str| {
         let line = unit.lines().find_map(|line| line.strip_prefix(&format!("{key}=")));
         let line = line.expect("the unit has this key").trim_start_matches('-');
@@ -113,21 +120,21 @@ fn the_unit_of_a_project_mounts_it() {
         command
     };
     run(&mut command(words(line("ExecStartPre"))), 30).ok();
-    let _watchdog = Watchdog::start(&folder, LIMIT_S);
+    let _watchdog = Watchdog::start(&folder, TIMEOUT_SECS);
     let service = LineProcess::start(&mut command(words(line("ExecStart"))));
     let mut message = [0; 4096];
     let len = notifications.recv(&mut message).expect("the service sent its status in time");
     assert!(message[..len].starts_with(b"READY=1"), "{}", String::from_utf8_lossy(&message[..len]));
     assert_eq!(fs::read(folder.join("file")).expect("the file is read"), b"content");
     signal(service.id(), libc::SIGTERM);
-    assert!(service.ended().success());
+    assert!(service.exit_status().success());
     assert!(!is_mounted(&folder));
     let device = world.mount();
-    world.end(device);
+    world.shut_down(device);
 }
 
-/// Replaces the parts of GNOME that the extension uses.
-const GNOME: &str = "
+/// Stubs for the GNOME APIs that the extension uses.
+const GNOME_STUBS: &str = "
 class GObject:
     class GObject:
         pass
@@ -148,7 +155,7 @@ class Nautilus:
 ";
 
 /// Passes files to the extension as Nautilus does.
-const SHOWN: &str = "
+const NAUTILUS_DRIVER: &str = "
 import json, os, sys, time
 import larder_nautilus
 
@@ -184,15 +191,15 @@ print('updated', flush=True)
 
 #[test]
 fn gnome_files_shows_emblems() {
-    if let Some(why) = lacking(false, &["python3"]) {
-        return skip(&why);
+    if let Some(reason) = missing_requirement(false, &["python3"]) {
+        return skip(&reason);
     }
-    let Some(world) = World::new() else { return };
+    let Some(world) = RemoteWorld::new() else { return };
     world.put("big", &world.random_bytes(16 * MIB));
     world.put("pinned", b"stays");
     world.put("read", b"content");
     let device = world.mount();
-    assert_eq!(names(&world.device.mount()), ["big", "pinned", "read"]);
+    assert_eq!(names(&world.device.mount_point()), ["big", "pinned", "read"]);
     world.device.run(&["pin", &world.file("pinned").display().to_string()], 30).ok();
     world.read("pinned").expect("the file is read");
     world.read("read").expect("the file is read");
@@ -200,28 +207,28 @@ fn gnome_files_shows_emblems() {
     fs::write(world.file("new"), b"waits").expect("the file is written");
     fs::create_dir(world.file("folder")).expect("folder was created");
 
-    let place = world.device.path("python");
-    let repository = place.join("gi/repository");
+    let python_dir = world.device.path("python");
+    let repository = python_dir.join("gi/repository");
     fs::create_dir_all(&repository).expect("the folders are created");
-    fs::write(place.join("gi/__init__.py"), "").expect("the file is written");
-    fs::write(repository.join("__init__.py"), GNOME).expect("the file is written");
-    fs::copy(shipped("desktop/larder_nautilus.py"), place.join("larder_nautilus.py"))
+    fs::write(python_dir.join("gi/__init__.py"), "").expect("the file is written");
+    fs::write(repository.join("__init__.py"), GNOME_STUBS).expect("the file is written");
+    fs::copy(repo_path("packaging/desktop/larder_nautilus.py"), python_dir.join("larder_nautilus.py"))
         .expect("the file is copied");
-    fs::write(place.join("shown.py"), SHOWN).expect("the file is written");
+    fs::write(python_dir.join("shown.py"), NAUTILUS_DRIVER).expect("the file is written");
     let outside = world.device.path("outside");
     fs::write(&outside, b"not ours").expect("the file is written");
     let mut command = Command::new("python3");
     command
         .arg("-B")
-        .arg(place.join("shown.py"))
-        .env("PYTHONPATH", &place)
+        .arg(python_dir.join("shown.py"))
+        .env("PYTHONPATH", &python_dir)
         .env("HOME", world.device.path("home"));
     command.env("PATH", path_with_larder()).env_remove("LARDER_DATA");
     command.args(["big", "read", "pinned", "new", "folder"].map(|name| world.file(name))).arg(&outside);
     let python = LineProcess::start(&mut command);
-    let said: serde_json::Value =
-        serde_json::from_str(&python.line(LIMIT_S)).expect("the text is valid JSON");
-    let shown = serde_json::json!([
+    let actual: serde_json::Value =
+        serde_json::from_str(&python.line(TIMEOUT_SECS)).expect("the text is valid JSON");
+    let expected = serde_json::json!([
         [["emblem-web"], "Online-only"],
         [["emblem-default"], "Available on this device"],
         [["emblem-favorite"], "Always keep on this device"],
@@ -229,15 +236,16 @@ fn gnome_files_shows_emblems() {
         [[], null],
         [[], null],
     ]);
-    assert_eq!(said, shown);
+    assert_eq!(actual, expected);
     world.proxy.redirect(Some(world.server().address()));
-    // The extension subscribes to events at an unknown time, so change the file until it reacts.
-    let updated = std::thread::spawn(move || python.line(LIMIT_S));
+    // The test cannot tell when the extension has subscribed to events, so it keeps changing the file until
+    // the extension reacts.
+    let updated = std::thread::spawn(move || python.line(TIMEOUT_SECS));
     let changed = || {
         world.put("big", b"other");
         updated.is_finished()
     };
-    assert!(soon(changed), "the emblem was not updated");
+    assert!(eventually(changed), "the emblem was not updated");
     assert_eq!(updated.join().expect("no panic"), "updated");
-    world.end(device);
+    world.shut_down(device);
 }

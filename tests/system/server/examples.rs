@@ -1,4 +1,4 @@
-//! Runs every program in examples/, and checks that it does what its first line says.
+//! Runs every example in `examples/` and checks that it does what its doc comment says.
 
 use crate::support;
 use crate::support::process::{ok, run};
@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Maximum time for an example to exit, or to print the URL that it serves.
-const LIMIT_S: u64 = 60;
+const TIMEOUT_SECS: u64 = 60;
 
 /// Returns the path of an example from the same build.
-fn program(name: &str) -> PathBuf {
+fn example_path(name: &str) -> PathBuf {
     let built = Path::new(env!("CARGO_BIN_EXE_larder")).with_file_name("examples").join(name);
     assert!(built.exists(), "{} is not built: cargo build --examples", built.display());
     built
@@ -32,59 +32,59 @@ fn every_example_has_a_test() {
 }
 
 #[test]
-fn store_and_read_stores_the_second_file_for_little() {
-    let done = run(&mut Command::new(program("store_and_read")), LIMIT_S).ok();
+fn store_and_read_deduplicates_the_second_file() {
+    let output = run(&mut Command::new(example_path("store_and_read")), TIMEOUT_SECS).ok();
     let new_bytes = |line: &str| -> u64 {
         let text = line.split_once(": ").expect("the line has a colon").1;
-        text.split(' ').next().expect("there is a number").parse().expect("the text is a number")
+        text.split(' ').next().expect("the value is a number").parse().expect("the text is a number")
     };
-    let lines: Vec<u64> = done.stdout.lines().map(new_bytes).collect();
-    assert!(lines.len() == 2 && lines[1] * 4 < lines[0], "{done}");
+    let lines: Vec<u64> = output.stdout.lines().map(new_bytes).collect();
+    assert!(lines.len() == 2 && lines[1] * 4 < lines[0], "{output}");
 }
 
 #[test]
 fn chunk_a_file_shows_that_few_chunks_change() {
-    let done = run(&mut Command::new(program("chunk_a_file")), LIMIT_S).ok();
-    let last = done.stdout.lines().last().expect("there is a last line");
+    let output = run(&mut Command::new(example_path("chunk_a_file")), TIMEOUT_SECS).ok();
+    let last = output.stdout.lines().last().expect("there is a last line");
     let mut numbers = last.split(' ').filter_map(|word| word.parse::<usize>().ok());
-    let changed = numbers.next().expect("there is a number");
-    let all = numbers.next().expect("there is a number");
-    assert!((1..=3).contains(&changed) && all > 8, "{done}");
+    let changed = numbers.next().expect("the value is a number");
+    let total = numbers.next().expect("the value is a number");
+    assert!((1..=3).contains(&changed) && total > 8, "{output}");
 }
 
 #[test]
-fn versions_brings_the_first_back() {
-    let done = run(&mut Command::new(program("versions")), LIMIT_S).ok();
-    assert_eq!(done.stdout, "version 1: 5 bytes\nversion 2: 6 bytes\nrestored: first\n");
+fn versions_restores_the_first_version() {
+    let output = run(&mut Command::new(example_path("versions")), TIMEOUT_SECS).ok();
+    assert_eq!(output.stdout, "version 1: 5 bytes\nversion 2: 6 bytes\nrestored: first\n");
 }
 
 #[test]
-fn throttle_ends_well() {
-    run(&mut Command::new(program("throttle")), LIMIT_S).ok();
+fn throttle_succeeds() {
+    run(&mut Command::new(example_path("throttle")), TIMEOUT_SECS).ok();
 }
 
 #[test]
 fn serve_webdav_serves() {
-    if let Some(why) = support::lacking(false, &["curl"]) {
-        return support::skip(&why);
+    if let Some(reason) = support::missing_requirement(false, &["curl"]) {
+        return support::skip(&reason);
     }
-    let server = support::server::LineProcess::start(&mut Command::new(program("serve_webdav")));
-    let url = server.line(LIMIT_S);
+    let server = support::server::LineProcess::start(&mut Command::new(example_path("serve_webdav")));
+    let url = server.line(TIMEOUT_SECS);
     let file = format!("{url}hello");
-    let limit = LIMIT_S.to_string();
-    ok("curl", &["-fsS", "-m", &limit, "-T", "Cargo.toml", &file], LIMIT_S);
-    let got = ok("curl", &["-fsS", "-m", &limit, &file], LIMIT_S);
+    let limit = TIMEOUT_SECS.to_string();
+    ok("curl", &["-fsS", "-m", &limit, "-T", "Cargo.toml", &file], TIMEOUT_SECS);
+    let got = ok("curl", &["-fsS", "-m", &limit, &file], TIMEOUT_SECS);
     assert_eq!(got.stdout, std::fs::read_to_string("Cargo.toml").expect("the manifest is read"));
 }
 
 #[test]
 fn mount_drive_mounts() {
-    if let Some(why) = support::lacking(true, &[]) {
-        return support::skip(&why);
+    if let Some(reason) = support::missing_requirement(true, &[]) {
+        return support::skip(&reason);
     }
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let _watchdog = support::watchdog::Watchdog::start(folder.path(), LIMIT_S);
-    let mut command = Command::new(program("mount_drive"));
-    let done = run(command.env("TMPDIR", folder.path()), LIMIT_S).ok();
-    assert!(done.stdout.contains("hello from a mount"), "{done}");
+    let _watchdog = support::watchdog::Watchdog::start(folder.path(), TIMEOUT_SECS);
+    let mut command = Command::new(example_path("mount_drive"));
+    let output = run(command.env("TMPDIR", folder.path()), TIMEOUT_SECS).ok();
+    assert!(output.stdout.contains("hello from a mount"), "{output}");
 }

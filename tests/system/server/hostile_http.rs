@@ -1,22 +1,23 @@
-//! Tests malformed requests, byte by byte, against the finished program: the client gets an error and a
-//! closed connection in time, and there is never a panic, a hang, or two answers to one message.
+//! Sends malformed raw requests to the built binary. The client must promptly get an error and a closed
+//! connection, and the server must never panic, hang or send two responses to one request.
 
 pub mod raw;
 pub mod slow;
 pub mod target;
 
 use crate::support;
-use larder_testkit::{Random, changed};
-use raw::{Leaves, fields, talk};
+use larder_testkit::{Random, mutate};
+use raw::{Disconnect, send_raw, valid_headers_for};
 use std::time::Duration;
-use target::{KEPT, PROMPT_S, Target, shorten};
+use target::{CANARY_PATH, RESPONSE_TIMEOUT_SECS, Target, shorten};
 
 #[test]
-fn garbage_is_refused_and_the_connection_closed() {
+fn garbage_is_rejected_and_the_connection_closed() {
     let target = Target::new();
-    let ok = fields(target.address());
-    let get = format!("GET {KEPT} HTTP/1.1\r\n");
-    let whole = |more: &str| format!("{get}{ok}{more}\r\n\r\n").into_bytes();
+    let valid_headers = valid_headers_for(target.address());
+    let get = format!("GET {CANARY_PATH} HTTP/1.1\r\n");
+    let request_with =
+        |extra_headers: &str| format!("{get}{valid_headers}{extra_headers}\r\n\r\n").into_bytes();
     let random = Random::seeded().bytes(4096);
     let cases: Vec<(&str, Vec<u8>)> = vec![
         ("random bytes", random),
@@ -24,43 +25,52 @@ fn garbage_is_refused_and_the_connection_closed() {
             "TLS on a plain port",
             b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03aaaaaaaaaaaaaaaaaaaa\r\n\r\n".to_vec(),
         ),
-        ("unknown version", format!("GET {KEPT} HTTP/9.9\r\n{ok}\r\n").into_bytes()),
-        ("no version", format!("GET {KEPT}\r\n{ok}\r\n").into_bytes()),
-        ("long request line", format!("GET /{} HTTP/1.1\r\n{ok}\r\n", "a".repeat(200_000)).into_bytes()),
-        ("long field", whole(&format!("X: {}", "a".repeat(1 << 20)))),
-        ("many fields", whole(&(0..10_000).map(|n| format!("X{n}: 1")).collect::<Vec<_>>().join("\r\n"))),
-        ("field without a colon", whole("nonsense")),
-        ("space before the colon", whole("X : 1")),
-        ("folded field", whole("X: 1\r\n 2")),
-        ("NUL in a field", whole("X: a\0b")),
-        ("control byte in a name", whole("X\x01: 1")),
+        ("unknown version", format!("GET {CANARY_PATH} HTTP/9.9\r\n{valid_headers}\r\n").into_bytes()),
+        ("no version", format!("GET {CANARY_PATH}\r\n{valid_headers}\r\n").into_bytes()),
+        (
+            "long request line",
+            format!("GET /{} HTTP/1.1\r\n{valid_headers}\r\n", "a".repeat(200_000)).into_bytes(),
+        ),
+        ("long field", request_with(&format!("X: {}", "a".repeat(1 << 20)))),
+        (
+            "many fields",
+            request_with(&(0..10_000).map(|n| format!("X{n}: 1")).collect::<Vec<_>>().join("\r\n")),
+        ),
+        ("field without a colon", request_with("nonsense")),
+        ("space before the colon", request_with("X : 1")),
+        ("folded field", request_with("X: 1\r\n 2")),
+        ("NUL in a field", request_with("X: a\0b")),
+        ("control byte in a name", request_with("X\x01: 1")),
         ("no Host", get.clone().into_bytes().into_iter().chain(*b"\r\n").collect()),
-        ("two Hosts", whole("Host: elsewhere")),
-        ("control bytes in the path", format!("GET /dav/home/\x01\x7f HTTP/1.1\r\n{ok}\r\n").into_bytes()),
+        ("two Hosts", request_with("Host: elsewhere")),
+        (
+            "control bytes in the path",
+            format!("GET /dav/home/\x01\x7f HTTP/1.1\r\n{valid_headers}\r\n").into_bytes(),
+        ),
     ];
-    for (what, bytes) in cases {
-        let reply = talk(target.address(), &bytes, Leaves::Never, PROMPT_S);
-        assert!((400..500).contains(&reply.status()) && reply.closed, "{what}: {reply:?}");
+    for (case_name, bytes) in cases {
+        let reply = send_raw(target.address(), &bytes, Disconnect::Never, RESPONSE_TIMEOUT_SECS);
+        assert!((400..500).contains(&reply.status()) && reply.closed, "{case_name}: {reply:?}");
     }
-    // Data that is not HTTP/1, or that ends before the message does, needs no answer.
+    // Input that is truncated or is not HTTP/1 does not require a response.
     for bytes in [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], b"G", b"GET / HTTP/1.1\r\n", b"\r\n\r\n\r\n", b""]
     {
-        let reply = talk(target.address(), bytes, Leaves::Soon, PROMPT_S);
+        let reply = send_raw(target.address(), bytes, Disconnect::Soon, RESPONSE_TIMEOUT_SECS);
         assert!(reply.closed, "{bytes:?}: {reply:?}");
     }
-    target.expect_unharmed();
+    target.assert_unharmed();
 }
 
 #[test]
-fn garbage_in_fields_is_refused() {
+fn garbage_in_fields_is_rejected() {
     let target = Target::new();
     let long = "(<a:b>)".repeat(8000);
     let deep = "(".repeat(50_000);
-    let ifs =
+    let if_headers =
         ["(<<[", "(<", "<", "(", "([", "(Not", "<a> <b>", "()", "(<urn:x>", "([\"a)", "x", &long, &deep];
-    for value in ifs {
-        target.refuses(&format!("PUT {KEPT}"), &format!("If: {value}\r\n"), b"new");
-        target.refuses(&format!("DELETE {KEPT}"), &format!("If: {value}\r\n"), b"");
+    for value in if_headers {
+        target.assert_rejects(&format!("PUT {CANARY_PATH}"), &format!("If: {value}\r\n"), b"new");
+        target.assert_rejects(&format!("DELETE {CANARY_PATH}"), &format!("If: {value}\r\n"), b"");
     }
     let bad = [
         "",
@@ -72,33 +82,34 @@ fn garbage_in_fields_is_refused() {
         "/elsewhere",
         "\u{fffd}",
         "/dav/home/a?\u{1}b",
-        // Unencoded, these characters end the path, and the rest would name another file.
+        // If these characters are not percent-encoded, they end the path, and the part before them would name
+        // a different file.
         "/dav/home/other#1",
         "/dav/home/other?1",
         "/dav/home/#other",
     ];
     for value in bad {
         for method in ["MOVE", "COPY"] {
-            let more = format!("Destination: {value}\r\n");
-            let reply = target.request(&format!("{method} {KEPT}"), &more, b"");
+            let extra_headers = format!("Destination: {value}\r\n");
+            let reply = target.request(&format!("{method} {CANARY_PATH}"), &extra_headers, b"");
             // 502 is for a destination on another server. Source: RFC 4918 § 9.9.4.
-            let refused = (400..500).contains(&reply.status()) || reply.status() == 502;
-            assert!(refused && reply.closed, "{method} to {value:?}: {reply:?}");
+            let rejected = (400..500).contains(&reply.status()) || reply.status() == 502;
+            assert!(rejected && reply.closed, "{method} to {value:?}: {reply:?}");
         }
     }
-    target.refuses(&format!("MOVE {KEPT}"), "", b"");
-    for more in ["Depth: 2\r\n", "Depth: -1\r\n", "Depth: infinity, 0\r\n"] {
-        target.refuses("PROPFIND /dav/home/", more, b"");
+    target.assert_rejects(&format!("MOVE {CANARY_PATH}"), "", b"");
+    for extra_headers in ["Depth: 2\r\n", "Depth: -1\r\n", "Depth: infinity, 0\r\n"] {
+        target.assert_rejects("PROPFIND /dav/home/", extra_headers, b"");
     }
-    target.refuses(&format!("UNLOCK {KEPT}"), "Lock-Token: <<>\r\n", b"");
-    target.refuses(&format!("PUT {KEPT}"), "Content-Range: bytes 5-2/x\r\n", b"new");
-    target.refuses(
-        &format!("PUT {KEPT}"),
+    target.assert_rejects(&format!("UNLOCK {CANARY_PATH}"), "Lock-Token: <<>\r\n", b"");
+    target.assert_rejects(&format!("PUT {CANARY_PATH}"), "Content-Range: bytes 5-2/x\r\n", b"new");
+    target.assert_rejects(
+        &format!("PUT {CANARY_PATH}"),
         "Content-Range: bytes 18446744073709551615-18446744073709551617/*\r\n",
         b"new",
     );
-    target.refuses(&format!("PUT {KEPT}"), "If-Match: \"no such\"\r\n", b"new");
-    target.expect_unharmed();
+    target.assert_rejects(&format!("PUT {CANARY_PATH}"), "If-Match: \"no such\"\r\n", b"new");
+    target.assert_unharmed();
 }
 
 #[test]
@@ -117,23 +128,24 @@ fn invalid_credentials_get_401() {
     ];
     for value in bad {
         let host = target.address();
-        let head = format!("DELETE {KEPT} HTTP/1.1\r\nHost: {host}\r\nAuthorization: {value}\r\n\r\n");
-        let reply = talk(target.address(), head.as_bytes(), Leaves::Answered, PROMPT_S);
+        let head = format!("DELETE {CANARY_PATH} HTTP/1.1\r\nHost: {host}\r\nAuthorization: {value}\r\n\r\n");
+        let reply =
+            send_raw(target.address(), head.as_bytes(), Disconnect::AfterResponse, RESPONSE_TIMEOUT_SECS);
         assert_eq!((reply.status(), reply.closed), (401, true), "{}", shorten(value));
     }
-    let head = format!("DELETE {KEPT} HTTP/1.1\r\nHost: {}\r\n\r\n", target.address());
-    let reply = talk(target.address(), head.as_bytes(), Leaves::Answered, PROMPT_S);
+    let head = format!("DELETE {CANARY_PATH} HTTP/1.1\r\nHost: {}\r\n\r\n", target.address());
+    let reply = send_raw(target.address(), head.as_bytes(), Disconnect::AfterResponse, RESPONSE_TIMEOUT_SECS);
     assert_eq!(reply.status(), 401);
-    assert!(reply.answers[0].header("www-authenticate").is_some_and(|value| value.starts_with("Basic ")));
-    target.expect_unharmed();
+    assert!(reply.responses[0].header("www-authenticate").is_some_and(|value| value.starts_with("Basic ")));
+    target.assert_unharmed();
 }
 
 #[test]
-fn ambiguous_framing_gets_one_refusal_and_no_effect() {
+fn ambiguous_framing_gets_one_rejection_and_no_effect() {
     let target = Target::new();
-    let ok = fields(target.address());
-    let hidden = format!("DELETE {KEPT} HTTP/1.1\r\n{ok}\r\n");
-    let chunked = format!("0\r\n\r\n{hidden}");
+    let valid_headers = valid_headers_for(target.address());
+    let smuggled = format!("DELETE {CANARY_PATH} HTTP/1.1\r\n{valid_headers}\r\n");
+    let chunked = format!("0\r\n\r\n{smuggled}");
     let length = chunked.len();
     let framings = [
         format!("Content-Length: {length}\r\nTransfer-Encoding: chunked\r\n"),
@@ -154,8 +166,8 @@ fn ambiguous_framing_gets_one_refusal_and_no_effect() {
         format!(" Content-Length: {length}\r\nTransfer-Encoding: chunked\r\n"),
     ];
     for framing in framings {
-        let bytes = format!("PUT /dav/home/never HTTP/1.1\r\n{ok}{framing}\r\n{chunked}");
-        let reply = talk(target.address(), bytes.as_bytes(), Leaves::Never, PROMPT_S);
+        let bytes = format!("PUT /dav/home/never HTTP/1.1\r\n{valid_headers}{framing}\r\n{chunked}");
+        let reply = send_raw(target.address(), bytes.as_bytes(), Disconnect::Never, RESPONSE_TIMEOUT_SECS);
         assert!((400..500).contains(&reply.status()) && reply.closed, "{framing}: {reply:?}");
     }
     for chunks in [
@@ -166,27 +178,29 @@ fn ambiguous_framing_gets_one_refusal_and_no_effect() {
         "5\r\nhelloX",
         "5\nhello\n0\n\n\n\n",
     ] {
-        let head = format!("PUT /dav/home/never HTTP/1.1\r\n{ok}Transfer-Encoding: chunked\r\n\r\n{chunks}");
-        let reply = talk(target.address(), head.as_bytes(), Leaves::Soon, PROMPT_S);
+        let head = format!(
+            "PUT /dav/home/never HTTP/1.1\r\n{valid_headers}Transfer-Encoding: chunked\r\n\r\n{chunks}"
+        );
+        let reply = send_raw(target.address(), head.as_bytes(), Disconnect::Soon, RESPONSE_TIMEOUT_SECS);
         assert!(!(200..300).contains(&reply.status()) && reply.closed, "{chunks:?}: {reply:?}");
     }
-    target.expect_unharmed();
+    target.assert_unharmed();
 }
 
 #[test]
-fn short_body_changes_nothing() {
+fn truncated_body_changes_nothing() {
     let target = Target::new();
-    let ok = fields(target.address());
+    let valid_headers = valid_headers_for(target.address());
     for framing in ["Content-Length: 100\r\n\r\nhalf", "Transfer-Encoding: chunked\r\n\r\n64\r\nhalf"] {
-        let bytes = format!("PUT {KEPT} HTTP/1.1\r\n{ok}{framing}");
-        let reply = talk(target.address(), bytes.as_bytes(), Leaves::Soon, PROMPT_S);
+        let bytes = format!("PUT {CANARY_PATH} HTTP/1.1\r\n{valid_headers}{framing}");
+        let reply = send_raw(target.address(), bytes.as_bytes(), Disconnect::Soon, RESPONSE_TIMEOUT_SECS);
         assert!(!(200..300).contains(&reply.status()) && reply.closed, "{reply:?}");
     }
-    target.expect_unharmed();
+    target.assert_unharmed();
 }
 
 #[test]
-fn xml_bombs_and_external_entities_are_refused() {
+fn xml_bombs_and_external_entities_are_rejected() {
     let target = Target::new();
     let mut laughs = String::from("<?xml version=\"1.0\"?><!DOCTYPE l [<!ENTITY a0 \"ha\">");
     for level in 1..12 {
@@ -200,7 +214,7 @@ fn xml_bombs_and_external_entities_are_refused() {
     let deep = format!("<propfind xmlns=\"DAV:\">{}", "<a>".repeat(100_000));
     let wide = format!("<propfind xmlns=\"DAV:\"><prop>{}</prop></propfind>", "<a/>".repeat(200_000));
     let bindings: String = (0..6000).map(|n| format!(" xmlns:a{n}=\"u\"")).collect();
-    let heirs =
+    let inherited_namespaces =
         format!("<propfind xmlns=\"DAV:\"{bindings}><prop>{}</prop></propfind>", "<b/>".repeat(19_000));
     let fields: String = (0..20_000).map(|n| format!(" a{n}=\"1\"")).collect();
     let attributes = format!("<propfind xmlns=\"DAV:\"{fields}><allprop/></propfind>");
@@ -216,7 +230,7 @@ fn xml_bombs_and_external_entities_are_refused() {
         parameter.as_bytes(),
         deep.as_bytes(),
         wide.as_bytes(),
-        heirs.as_bytes(),
+        inherited_namespaces.as_bytes(),
         huge.as_bytes(),
         unclosed.as_bytes(),
         foreign.as_bytes(),
@@ -225,34 +239,35 @@ fn xml_bombs_and_external_entities_are_refused() {
     ];
     for body in bodies {
         for method in ["PROPFIND", "PROPPATCH", "LOCK"] {
-            let reply = target.refuses(&format!("{method} {KEPT}"), "Depth: 0\r\n", body);
-            assert!(!reply.answers[0].text().contains("root:"), "a file of the server leaks");
-            assert!(reply.took < Duration::from_secs(30), "{method} took {:?}", reply.took);
+            let reply = target.assert_rejects(&format!("{method} {CANARY_PATH}"), "Depth: 0\r\n", body);
+            assert!(!reply.responses[0].text().contains("root:"), "a server file was leaked");
+            assert!(reply.elapsed < Duration::from_secs(30), "{method} took {:?}", reply.elapsed);
         }
     }
-    let reply = target.request(&format!("PROPFIND {KEPT}"), "Depth: 0\r\n", attributes.as_bytes());
-    assert!(reply.took < Duration::from_secs(30) && reply.status() != 500, "{reply:?}");
-    target.expect_unharmed();
+    let reply = target.request(&format!("PROPFIND {CANARY_PATH}"), "Depth: 0\r\n", attributes.as_bytes());
+    assert!(reply.elapsed < Duration::from_secs(30) && reply.status() != 500, "{reply:?}");
+    target.assert_unharmed();
 }
 
 #[test]
-fn ten_thousand_ranges_are_refused() {
+fn ten_thousand_ranges_are_rejected() {
     let target = Target::new();
     let many = vec!["0-0"; 10_000].join(",");
     let overlapping = vec!["0-"; 10_000].join(",");
     let backwards = vec!["9-0"; 10_000].join(",");
     for ranges in [many, overlapping, backwards] {
-        let reply = target.refuses(&format!("GET {KEPT}"), &format!("Range: bytes={ranges}\r\n"), b"");
-        assert!(reply.answers[0].body.len() < 10_000, "a short request, a long answer");
+        let reply =
+            target.assert_rejects(&format!("GET {CANARY_PATH}"), &format!("Range: bytes={ranges}\r\n"), b"");
+        assert!(reply.responses[0].body.len() < 10_000, "a short request got a long response");
     }
     for ranges in ["bytes=18446744073709551615-", "bytes=99-", "bytes=-0"] {
-        target.refuses(&format!("GET {KEPT}"), &format!("Range: {ranges}\r\n"), b"");
+        target.assert_rejects(&format!("GET {CANARY_PATH}"), &format!("Range: {ranges}\r\n"), b"");
     }
-    target.expect_unharmed();
+    target.assert_unharmed();
 }
 
 #[test]
-fn paths_out_of_the_drive_are_refused() {
+fn path_traversal_is_rejected() {
     let target = Target::new();
     let long_name = "a".repeat(256);
     let long_path = "a/".repeat(20_000);
@@ -279,48 +294,63 @@ fn paths_out_of_the_drive_are_refused() {
     ];
     for path in paths {
         for method in ["GET", "PUT", "MKCOL", "DELETE"] {
-            // `..` within the drive may be resolved, but the result does not exist.
-            let reply = target.refuses(&format!("{method} /dav/home/{path}"), "", b"");
-            assert!(!reply.answers[0].text().contains("root:"), "{path} leaks");
+            // `..` may be resolved within the drive, but the resulting path does not exist.
+            let reply = target.assert_rejects(&format!("{method} /dav/home/{path}"), "", b"");
+            assert!(!reply.responses[0].text().contains("root:"), "{path} leaks");
         }
-        target.refuses(&format!("COPY {KEPT}"), &format!("Destination: /dav/home/{path}\r\n"), b"");
+        target.assert_rejects(
+            &format!("COPY {CANARY_PATH}"),
+            &format!("Destination: /dav/home/{path}\r\n"),
+            b"",
+        );
     }
     for line in
         ["GET *", "GET kept", "PUT http://", "CONNECT example.org:80", "GET /dav/home/kept%", "TRACE /"]
     {
-        target.refuses(line, "", b"");
+        target.assert_rejects(line, "", b"");
     }
-    target.expect_unharmed();
+    target.assert_unharmed();
 }
 
 #[test]
 fn mutated_requests_never_hang_or_panic() {
     let target = Target::new();
     let mut random = Random::seeded();
-    let ok = fields(target.address());
+    let valid_headers = valid_headers_for(target.address());
     let multi = "<propfind xmlns=\"DAV:\"><prop><getetag/></prop></propfind>";
     let seeds = [
-        format!("GET {KEPT} HTTP/1.1\r\n{ok}Range: bytes=0-1,3-\r\nIf-None-Match: \"x\"\r\n\r\n"),
-        format!("PROPFIND {KEPT} HTTP/1.1\r\n{ok}Depth: 0\r\nContent-Length: {}\r\n\r\n{multi}", multi.len()),
-        format!("OPTIONS {KEPT} HTTP/1.1\r\n{ok}If: </x> (<urn:a> [\"e\"]) (Not <DAV:no-lock>)\r\n\r\n"),
         format!(
-            "HEAD {KEPT} HTTP/1.1\r\n{ok}Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX: y\r\n\r\n"
+            "GET {CANARY_PATH} HTTP/1.1\r\n{valid_headers}Range: bytes=0-1,3-\r\nIf-None-Match: \
+             \"x\"\r\n\r\n"
         ),
         format!(
-            "MOVE /remote.php/dav/uploads/admin/17/.file HTTP/1.1\r\n{ok}OC-Total-Length: 5\r\n\
+            "PROPFIND {CANARY_PATH} HTTP/1.1\r\n{valid_headers}Depth: 0\r\nContent-Length: \
+             {}\r\n\r\n{multi}",
+            multi.len()
+        ),
+        format!(
+            "OPTIONS {CANARY_PATH} HTTP/1.1\r\n{valid_headers}If: </x> (<urn:a> [\"e\"]) (Not \
+             <DAV:no-lock>)\r\n\r\n"
+        ),
+        format!(
+            "HEAD {CANARY_PATH} HTTP/1.1\r\n{valid_headers}Transfer-Encoding: \
+             chunked\r\n\r\n3\r\nabc\r\n0\r\nX: y\r\n\r\n"
+        ),
+        format!(
+            "MOVE /remote.php/dav/uploads/admin/17/.file HTTP/1.1\r\n{valid_headers}OC-Total-Length: 5\r\n\
              Destination: /remote.php/dav/files/admin/home/new%20file\r\nOC-Checksum: SHA1:00\r\n\r\n"
         ),
         format!("GET /api/me HTTP/1.1\r\nHost: {}\r\nCookie: a=\"b\"; larder=AA\r\n\r\n", target.address()),
     ];
     for round in 0..support::scaled(2000) {
-        let (first, rest) = random.one_of(&seeds).as_bytes().split_at(1);
-        let other = random.one_of(&seeds).as_bytes();
-        // The first byte stays, so that no request turns into one that changes something.
-        let bytes = [first, &changed(&mut random, rest, other)].concat();
-        let reply = talk(target.address(), &bytes, Leaves::Soon, PROMPT_S);
+        let (first, rest) = random.choose(&seeds).as_bytes().split_at(1);
+        let other = random.choose(&seeds).as_bytes();
+        // Keep the first byte, so that mutation cannot turn a request into one that modifies data.
+        let bytes = [first, &mutate(&mut random, rest, other)].concat();
+        let reply = send_raw(target.address(), &bytes, Disconnect::Soon, RESPONSE_TIMEOUT_SECS);
         assert!(reply.closed, "round {round} hangs: {:?}", String::from_utf8_lossy(&bytes));
-        let failed = reply.answers.iter().any(|answer| answer.status == 500);
+        let failed = reply.responses.iter().any(|response| response.status == 500);
         assert!(!failed, "round {round}: {:?} {reply:?}", String::from_utf8_lossy(&bytes));
     }
-    target.expect_unharmed();
+    target.assert_unharmed();
 }

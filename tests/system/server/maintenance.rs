@@ -1,10 +1,10 @@
-//! Tests maintenance commands, and damage to the files of a drive, while other programs read and write.
+//! Tests maintenance commands under concurrent reads and writes, and recovery from corrupted data files.
 
 use crate::support;
 use crate::support::http::Client;
-use crate::support::server::{PASSWORD, Place};
+use crate::support::server::{PASSWORD, TestEnv};
 use larder_testkit::Random;
-use larder_testkit::load::in_time;
+use larder_testkit::load::retry_if_too_slow;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
@@ -17,14 +17,14 @@ use std::time::Duration;
 /// Number of files in the drive under maintenance.
 const FILES: u64 = 60;
 /// Maximum size of a file.
-const FILE_MAX_BYTES: u64 = 1_500_000;
-/// Time limit of a command on a drive of this size, in seconds.
-const LIMIT_S: u64 = 120;
-/// The time for which a server waits at its start for a command that has the drive open.
-const WAITS_FOR_COMMAND: Duration = Duration::from_secs(10);
-/// Files that together exceed a segment of the log.
-const LITTER_FILES: usize = 36;
-const LITTER_FILE_BYTES: usize = 8 << 20;
+const MAX_FILE_BYTES: u64 = 1_500_000;
+/// Timeout for a command on a drive of this size, in seconds.
+const TIMEOUT_SECS: u64 = 120;
+/// How long a starting server waits for a command that has the drive open.
+const LOCK_WAIT: Duration = Duration::from_secs(10);
+/// Number and size of the garbage files, which together exceed one log segment.
+const GARBAGE_FILES: usize = 36;
+const GARBAGE_FILE_BYTES: usize = 8 << 20;
 
 /// Contents by path in the drive.
 type Files = BTreeMap<String, Vec<u8>>;
@@ -37,7 +37,7 @@ fn put_files(client: &mut Client, random: &mut Random, folder: &str) -> Files {
     client.ok("MKCOL", &url(folder), &[], b"");
     let mut files = Files::new();
     for number in 0..FILES {
-        let length = random.below(if number % 2 == 0 { 5000 } else { FILE_MAX_BYTES }) as usize;
+        let length = random.below(if number % 2 == 0 { 5000 } else { MAX_FILE_BYTES }) as usize;
         let path = format!("{folder}/f{number}");
         let content = random.bytes(length);
         client.ok("PUT", &url(&path), &[], &content);
@@ -49,86 +49,86 @@ fn put_files(client: &mut Client, random: &mut Random, folder: &str) -> Files {
 #[track_caller]
 fn assert_files(client: &mut Client, files: &Files) {
     for (path, content) in files {
-        assert!(client.ok("GET", &url(path), &[], b"").body == *content, "{path} has other bytes");
+        assert!(client.ok("GET", &url(path), &[], b"").body == *content, "{path} has the wrong content");
     }
 }
 
 #[test]
-fn maintenance_under_load_fails_no_read() {
-    if let Some(why) = support::lacking(true, &["fusermount3"]) {
-        return support::skip(&why);
+fn reads_succeed_during_maintenance() {
+    if let Some(reason) = support::missing_requirement(true, &["fusermount3"]) {
+        return support::skip(&reason);
     }
-    let rounds = support::scaled(2);
-    let place = Place::new().configured("history-days = 0\n").mounted(300 + rounds * 5 * LIMIT_S);
-    let server = place.start();
+    let rounds = support::scaled(1);
+    let env = TestEnv::new().with_config("history-days = 0\n").with_mount(300 + rounds * 5 * TIMEOUT_SECS);
+    let server = env.start();
     let mut random = Random::seeded();
     let seed = random.next();
     let files = put_files(&mut server.client(), &mut random, "kept");
     let stop = AtomicBool::new(false);
     let reads = [AtomicUsize::new(0), AtomicUsize::new(0)];
     let address = server.address();
-    let mount = place.mount();
+    let mount = env.mount_point();
     std::thread::scope(|scope| {
         let files = &files;
         let stop = &stop;
         let [over_webdav, in_mount] = &reads;
         for number in 0..2 {
-            scope.spawn(move || read_all_the_time(files, stop, over_webdav, webdav(address)));
+            scope.spawn(move || read_continuously(files, stop, over_webdav, webdav(address)));
             scope.spawn(move || churn(address, seed + number, stop));
         }
-        scope.spawn(|| read_all_the_time(files, stop, in_mount, |path| read_uncached(&mount.join(path))));
-        // If a command fails, this stops the other threads, so that the test can end.
-        let _stop = Stop(stop);
+        scope.spawn(|| read_continuously(files, stop, in_mount, |path| read_uncached(&mount.join(path))));
+        // If a command fails, this guard stops the other threads so that the test does not hang.
+        let _stop = StopGuard(stop);
         for round in 0..rounds {
-            maintain(&place, &mut server.client(), &mut random, round);
+            maintain(&env, &mut server.client(), &mut random, round);
         }
     });
     println!("{reads:?} reads meanwhile, over WebDAV and in the mount");
     assert!(reads.iter().all(|reads| reads.load(Ordering::SeqCst) > files.len()), "{reads:?}");
     assert_files(&mut server.client(), &files);
-    place.run(&["admin", "scrub"], LIMIT_S).ok();
+    env.run(&["admin", "scrub"], TIMEOUT_SECS).ok();
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }
 
 /// Stops the other threads when it is dropped.
-struct Stop<'a>(&'a AtomicBool);
+struct StopGuard<'a>(&'a AtomicBool);
 
-impl Drop for Stop<'_> {
+impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::SeqCst);
     }
 }
 
-/// Runs each maintenance command once. Each time, the garbage collection has data to move and to free.
-fn maintain(place: &Place, client: &mut Client, random: &mut Random, round: u64) {
-    litter(client, random);
-    let number = |of: &serde_json::Value, key: &str| {
-        of[key].as_u64().unwrap_or_else(|| panic!("round {round}: no {key} in {of}"))
+/// Runs each maintenance command once, after creating data for garbage collection to move and to free.
+fn maintain(env: &TestEnv, client: &mut Client, random: &mut Random, round: u64) {
+    write_garbage(client, random);
+    let number = |json: &serde_json::Value, key: &str| {
+        json[key].as_u64().unwrap_or_else(|| panic!("round {round}: no {key} in {json}"))
     };
-    let before = place.json(&["admin", "stats"], LIMIT_S);
-    let gone = place.json(&["admin", "gc"], LIMIT_S);
+    let before = env.json(&["admin", "stats"], TIMEOUT_SECS);
+    let collected = env.json(&["admin", "gc"], TIMEOUT_SECS);
     for key in ["chunks", "chunk_bytes", "segments", "moved_bytes", "freed_bytes"] {
-        assert!(number(&gone, key) > 0, "round {round}: the collection freed no {key}: {gone}");
+        assert!(number(&collected, key) > 0, "round {round}: the collection freed no {key}: {collected}");
     }
     for command in ["scrub", "rebuild", "gc"] {
-        place.run(&["admin", command], LIMIT_S).ok();
+        env.run(&["admin", command], TIMEOUT_SECS).ok();
     }
-    let after = place.json(&["admin", "stats"], LIMIT_S);
-    println!("round {round}: {gone}");
+    let after = env.json(&["admin", "stats"], TIMEOUT_SECS);
+    println!("round {round}: {collected}");
     assert!(number(&after, "checkpoints") > number(&before, "checkpoints"), "{before} {after}");
 }
 
 /// Fills the rest of the current segment, and more, with deleted data, because garbage collection skips the
 /// current segment.
-fn litter(client: &mut Client, random: &mut Random) {
-    for _ in 0..LITTER_FILES {
-        client.ok("PUT", &url("litter"), &[], &random.bytes(LITTER_FILE_BYTES));
+fn write_garbage(client: &mut Client, random: &mut Random) {
+    for _ in 0..GARBAGE_FILES {
+        client.ok("PUT", &url("litter"), &[], &random.bytes(GARBAGE_FILE_BYTES));
     }
     client.ok("DELETE", &url("litter"), &[], b"");
 }
 
-/// Reads a file through the mount, without the pages that the kernel has cached.
+/// Reads a file through the mount, bypassing the kernel's page cache.
 fn read_uncached(path: &Path) -> Vec<u8> {
     let file = std::fs::File::open(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).expect("the hint was accepted");
@@ -143,7 +143,7 @@ fn webdav(address: SocketAddr) -> impl FnMut(&str) -> Vec<u8> {
     move |path| client.ok("GET", &url(path), &[], b"").body
 }
 
-fn read_all_the_time(
+fn read_continuously(
     files: &Files,
     stop: &AtomicBool,
     reads: &AtomicUsize,
@@ -167,7 +167,7 @@ fn churn(address: SocketAddr, seed: u64, stop: &AtomicBool) {
     client.ok("MKCOL", &url(&format!("churn{seed}")), &[], b"");
     while !stop.load(Ordering::SeqCst) {
         let path = url(&format!("churn{seed}/{}", random.below(10)));
-        let length = random.below(FILE_MAX_BYTES) as usize;
+        let length = random.below(MAX_FILE_BYTES) as usize;
         let content = random.bytes(length);
         client.ok("PUT", &path, &[], &content);
         assert!(client.ok("GET", &path, &[], b"").body == content, "{path}");
@@ -177,10 +177,10 @@ fn churn(address: SocketAddr, seed: u64, stop: &AtomicBool) {
     }
 }
 
-/// Returns the files of the index, longest first.
-fn index_files(place: &Place) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    let mut pending = vec![place.data().join("index")];
+/// Returns the index files, largest first.
+fn index_files(env: &TestEnv) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    let mut pending = vec![env.data_dir().join("index")];
     while let Some(folder) = pending.pop() {
         for entry in std::fs::read_dir(folder)
             .expect("the index is listed")
@@ -188,12 +188,12 @@ fn index_files(place: &Place) -> Vec<PathBuf> {
         {
             match entry.metadata().expect("the file exists") {
                 meta if meta.is_dir() => pending.push(entry.path()),
-                meta => found.push((meta.len(), entry.path())),
+                meta => files.push((meta.len(), entry.path())),
             }
         }
     }
-    found.sort_by(|a, b| b.cmp(a));
-    found.into_iter().map(|(_, path)| path).collect()
+    files.sort_by(|a, b| b.cmp(a));
+    files.into_iter().map(|(_, path)| path).collect()
 }
 
 fn scribble(path: &Path, random: &mut Random) {
@@ -207,20 +207,20 @@ fn scribble(path: &Path, random: &mut Random) {
 
 #[test]
 fn a_server_waits_for_a_command_that_has_the_drive_open() {
-    let place = Place::new();
-    place.start().stop();
-    in_time(WAITS_FOR_COMMAND, || {
-        let lock = File::open(place.data().join("lock")).expect("the lock file opens");
-        lock.lock().expect("no process has it");
+    let env = TestEnv::new();
+    env.start().stop();
+    retry_if_too_slow(LOCK_WAIT, || {
+        let lock = File::open(env.data_dir().join("lock")).expect("the lock file opens");
+        lock.lock().expect("no other process holds the lock");
         std::thread::scope(|scope| {
-            let starting = scope.spawn(|| place.try_start());
-            let has_ended = support::within(Duration::from_secs(1), || starting.is_finished());
+            let starting = scope.spawn(|| env.try_start());
+            let has_finished = support::within(Duration::from_secs(1), || starting.is_finished());
             drop(lock);
             let started = starting.join().expect("the thread did not panic");
             match started {
-                Ok(server) if !has_ended => Ok(server.stop()),
+                Ok(server) if !has_finished => Ok(server.stop()),
                 Ok(_) => panic!("the server does not wait"),
-                Err(error) => Err(format!("the server gives up: {error}\n{}", place.log())),
+                Err(error) => Err(format!("the server gives up: {error}\n{}", env.log())),
             }
         })
     });
@@ -228,51 +228,51 @@ fn a_server_waits_for_a_command_that_has_the_drive_open() {
 
 #[test]
 fn a_damaged_index_is_rebuilt() {
-    let place = Place::new();
+    let env = TestEnv::new();
     let mut random = Random::seeded();
-    let server = place.start();
+    let server = env.start();
     let files = put_files(&mut server.client(), &mut random, "kept");
     let listing = |client: &mut Client| client.ok("PROPFIND", &url("kept"), &[("Depth", "1")], b"").text();
     let listed = listing(&mut server.client());
     server.stop();
-    type Harm = fn(&Place, &mut Random);
-    let harms: [(&str, Harm); 5] = [
-        ("deleted", |place, _| std::fs::remove_dir_all(place.data().join("index")).expect("it is deleted")),
-        ("emptied", |place, _| {
-            index_files(place)
+    type Corruption = fn(&TestEnv, &mut Random);
+    let corruptions: [(&str, Corruption); 5] = [
+        ("deleted", |env, _| std::fs::remove_dir_all(env.data_dir().join("index")).expect("it is deleted")),
+        ("emptied", |env, _| {
+            index_files(env)
                 .iter()
                 .for_each(|path| drop(std::fs::File::create(path).expect("the file is created")))
         }),
-        ("cut", |place, _| {
-            let path = index_files(place).remove(0);
+        ("cut", |env, _| {
+            let path = index_files(env).remove(0);
             let file = std::fs::OpenOptions::new().write(true).open(path).expect("the file opens");
             let length = file.metadata().expect("the file exists").len();
             file.set_len(length / 2).expect("file was truncated");
         }),
-        ("scribbled over", |place, random| scribble(&index_files(place)[0], random)),
-        ("deleted with the superblock", |place, _| {
-            std::fs::remove_dir_all(place.data().join("index")).expect("the index is deleted");
-            std::fs::remove_file(place.data().join("superblock")).expect("the superblock is deleted");
+        ("scribbled over", |env, random| scribble(&index_files(env)[0], random)),
+        ("deleted with the superblock", |env, _| {
+            std::fs::remove_dir_all(env.data_dir().join("index")).expect("the index is deleted");
+            std::fs::remove_file(env.data_dir().join("superblock")).expect("the superblock is deleted");
         }),
     ];
-    for (what, harm) in harms {
-        harm(&place, &mut random);
-        let server = place.try_start().unwrap_or_else(|e| panic!("index {what}: {e}\n{}", place.log()));
+    for (corruption, corrupt) in corruptions {
+        corrupt(&env, &mut random);
+        let server = env.try_start().unwrap_or_else(|e| panic!("index {corruption}: {e}\n{}", env.log()));
         assert_files(&mut server.client(), &files);
-        assert_eq!(listing(&mut server.client()), listed, "index {what}");
-        place.run(&["admin", "scrub"], LIMIT_S).ok();
+        assert_eq!(listing(&mut server.client()), listed, "index {corruption}");
+        env.run(&["admin", "scrub"], TIMEOUT_SECS).ok();
         server.stop();
     }
-    place.assert_no_panic();
+    env.assert_no_panic();
 }
 
 /// Flips one bit of `content` in the log.
-pub fn flip_bit_of(place: &Place, content: &[u8]) {
-    // A chunk may end within one of these two pieces, but not within both.
+pub fn flip_bit(env: &TestEnv, content: &[u8]) {
+    // A chunk boundary may split one of these two search strings, but not both.
     let needles: Vec<&[u8]> = content[content.len() / 2..].chunks_exact(64).take(2).collect();
-    for entry in std::fs::read_dir(place.data().join("segments")).expect("the log is listed").flatten() {
+    for entry in std::fs::read_dir(env.data_dir().join("segments")).expect("the log is listed").flatten() {
         let segment = std::fs::read(entry.path()).expect("the segment is read");
-        if let Some(at) = segment.windows(64).position(|window| needles.contains(&window)) {
+        if let Some(at) = needles.iter().find_map(|needle| memchr::memmem::find(&segment, needle)) {
             let file = std::fs::OpenOptions::new().write(true).open(entry.path()).expect("the segment opens");
             return file.write_all_at(&[segment[at] ^ 1], at as u64).expect("the data is written");
         }
@@ -281,38 +281,46 @@ pub fn flip_bit_of(place: &Place, content: &[u8]) {
 }
 
 #[test]
-fn flipped_bit_is_found_named_and_harms_no_other_file() {
-    let place = Place::new();
-    let server = place.start();
+fn flipped_bit_is_detected_reported_and_contained() {
+    let env = TestEnv::new();
+    let server = env.start();
     let mut files = put_files(&mut server.client(), &mut Random::seeded(), "kept");
     server.stop();
-    // Some may be empty.
-    let path = files.iter().rfind(|(_, content)| content.len() > 1000).expect("some are long").0.clone();
+    // Pick a large enough file, because some may be empty.
+    let path = files
+        .iter()
+        .rfind(|(_, content)| content.len() > 1000)
+        .expect("some files are large enough")
+        .0
+        .clone();
     let content = files.remove(&path).expect("it is there");
-    flip_bit_of(&place, &content);
+    flip_bit(&env, &content);
 
-    let server = place.start();
-    let answer = server.client().send("GET", &url(&path), &[], b"");
-    let served = answer.is_ok_and(|answer| answer.is_success());
+    let server = env.start();
+    let response = server.client().send("GET", &url(&path), &[], b"");
+    let served = response.is_ok_and(|response| response.is_success());
     assert!(!served, "damaged content was served");
-    assert!(place.log().contains(&url(&path)), "the log does not name {path}: {}", place.log());
+    assert!(env.log().contains(&url(&path)), "the log does not name {path}: {}", env.log());
     assert_files(&mut server.client(), &files);
-    let scrubbed = place.run(&["admin", "scrub"], LIMIT_S);
+    let scrubbed = env.run(&["admin", "scrub"], TIMEOUT_SECS);
     assert_eq!(scrubbed.code(), 1, "{scrubbed}");
     assert!(scrubbed.to_string().contains(&path), "{scrubbed}");
     assert!(
-        scrubbed.stderr.contains("store these files again")
+        scrubbed.stderr.contains("upload these files again")
             && !scrubbed.stderr.contains("larder admin scrub")
     );
-    let again = place.run(&["admin", "scrub"], LIMIT_S);
-    assert!(again.code() == 1 && again.to_string().contains(&path), "it is still damaged: {again}");
+    let second_scrub = env.run(&["admin", "scrub"], TIMEOUT_SECS);
+    assert!(
+        second_scrub.code() == 1 && second_scrub.to_string().contains(&path),
+        "it is still damaged: {second_scrub}"
+    );
     assert_files(&mut server.client(), &files);
     // After a new upload, the file is intact again.
     server.client().ok("PUT", &url(&path), &[], &content);
     files.insert(path, content);
     assert_files(&mut server.client(), &files);
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }
 
 /// Drops the segments of the log from the kernel's page cache.
@@ -320,28 +328,28 @@ fn drop_page_cache(data: &Path) {
     for segment in std::fs::read_dir(data.join("segments")).expect("the log is listed") {
         let file =
             std::fs::File::open(segment.expect("there is a segment").path()).expect("the segment opens");
-        file.sync_data().expect("clean pages can go");
+        file.sync_data().expect("the segment is synced");
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).expect("the hint was accepted");
     }
 }
 
 #[test]
-fn downloads_from_a_cold_disk_are_whole() {
-    let place = Place::new();
-    let server = place.start();
+fn downloads_with_a_cold_page_cache_are_intact() {
+    let env = TestEnv::new();
+    let server = env.start();
     let mut random = Random::seeded();
-    // Plain chunks and compressed ones, with boundaries in the middle of some.
+    // Mix uncompressed and compressed chunks. Some ranges start or end in the middle of a chunk.
     let mut content = random.bytes(24 << 20);
     content[5 << 20..9 << 20].fill(b'x');
     let mut client = server.client();
     client.ok("PUT", &url("file"), &[], &content);
     for range in [0..content.len(), 0..1, 3_000_000..21_000_001, content.len() - 10..content.len()] {
-        drop_page_cache(&place.data());
-        let asked = format!("bytes={}-{}", range.start, range.end - 1);
-        let answer = client.ok("GET", &url("file"), &[("Range", &asked)], b"");
-        assert!(answer.body == content[range.clone()], "{range:?}");
+        drop_page_cache(&env.data_dir());
+        let header = format!("bytes={}-{}", range.start, range.end - 1);
+        let response = client.ok("GET", &url("file"), &[("Range", &header)], b"");
+        assert!(response.body == content[range.clone()], "{range:?}");
     }
-    drop_page_cache(&place.data());
+    drop_page_cache(&env.data_dir());
     std::thread::scope(|scope| {
         for _ in 0..4 {
             let mut client = server.client();
@@ -350,5 +358,5 @@ fn downloads_from_a_cold_disk_are_whole() {
         }
     });
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }

@@ -1,26 +1,26 @@
-//! Opens data directories that an earlier build wrote, to catch accidental changes of the stored formats.
-//! `old_data/make` creates them, and shows what they contain.
+//! Opens data directories written by an earlier build, to catch accidental changes to the on-disk formats.
+//! The script `old_data/make` creates these fixtures and shows what they contain.
 
 use crate::support;
 use crate::support::process::ok;
-use crate::support::server::Place;
+use crate::support::server::TestEnv;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 
-/// The server's address when they were made.
+/// The server's address when the fixtures were created.
 const ADDRESS: &str = "127.0.0.1:49180";
-/// Time limit of a command and of all mounts of a place, in seconds.
-const LIMIT_S: u64 = 300;
+/// Timeout in seconds for a command, and for all mounts of a `TestEnv`.
+const TIMEOUT_SECS: u64 = 300;
 
-/// Unpacks the archive into a new place. `data` becomes its data directory.
-pub fn unpack(place: Place, data: &str) -> Place {
+/// Unpacks the fixtures into a new `TestEnv`, and makes the fixture `fixture` its data directory.
+pub fn unpack(env: TestEnv, fixture: &str) -> TestEnv {
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/server/old_data/drives.tar.gz");
-    let folder = place.path("").display().to_string();
-    ok("tar", &["-xzf", archive, "--xattrs", "-C", &folder], LIMIT_S);
-    fs::rename(place.path(data), place.data()).expect("the directory is renamed");
-    // The history must not end before the test sees it.
-    place.configured("history-days = 36500\n")
+    let folder = env.path("").display().to_string();
+    ok("tar", &["-xzf", archive, "--xattrs", "-C", &folder], TIMEOUT_SECS);
+    fs::rename(env.path(fixture), env.data_dir()).expect("the directory is renamed");
+    // The history must not expire before the test sees it.
+    env.with_config("history-days = 36500\n")
 }
 
 /// Compares names, kinds, contents, modes, times, links and extended attributes.
@@ -28,35 +28,35 @@ pub fn unpack(place: Place, data: &str) -> Place {
 fn assert_same(one: &Path, other: &Path) {
     let [one, other] = [one, other].map(|path| format!("{}/", path.display()));
     let arguments = ["-rlptHXc", "--specials", "--delete", "--dry-run", "--itemize-changes", &one, &other];
-    let differences = ok("rsync", &arguments, LIMIT_S).stdout;
+    let differences = ok("rsync", &arguments, TIMEOUT_SECS).stdout;
     assert!(differences.is_empty(), "{differences}");
 }
 
 #[test]
-fn drives_of_earlier_versions_are_whole() {
-    if let Some(why) = support::lacking(true, &["fusermount3", "rsync"]) {
-        return support::skip(&why);
+fn drives_from_earlier_versions_are_intact() {
+    if let Some(reason) = support::missing_requirement(true, &["fusermount3", "rsync"]) {
+        return support::skip(&reason);
     }
-    for data in ["plain", "encrypted"] {
-        let place = unpack(Place::new().mounted(LIMIT_S), data);
-        let key = place.path("key").display().to_string();
-        let place = if data == "encrypted" { place.with(&["--encryption-key", &key]) } else { place };
-        let server = place.start();
-        assert_same(&place.path("expected"), &place.mount());
+    for fixture in ["plain", "encrypted"] {
+        let env = unpack(TestEnv::new().with_mount(TIMEOUT_SECS), fixture);
+        let key = env.path("key").display().to_string();
+        let env = if fixture == "encrypted" { env.with_args(&["--encryption-key", &key]) } else { env };
+        let server = env.start();
+        assert_same(&env.path("expected"), &env.mount_point());
         for command in ["scrub", "rebuild", "gc"] {
-            place.run(&["admin", command], LIMIT_S).ok();
-            assert_same(&place.path("expected"), &place.mount());
+            env.run(&["admin", command], TIMEOUT_SECS).ok();
+            assert_same(&env.path("expected"), &env.mount_point());
         }
-        if data == "plain" {
-            place.run(&["restore", "/versions.txt", "--version", "1"], LIMIT_S).ok();
-            place.run(&["restore", "/deleted"], LIMIT_S).ok();
+        if fixture == "plain" {
+            env.run(&["restore", "/versions.txt", "--version", "1"], TIMEOUT_SECS).ok();
+            env.run(&["restore", "/deleted"], TIMEOUT_SECS).ok();
             for (file, text) in [("versions.txt", "one\n"), ("deleted/file.txt", "deleted with its folder\n")]
             {
-                assert_eq!(fs::read_to_string(place.mount().join(file)).expect(file), text);
+                assert_eq!(fs::read_to_string(env.mount_point().join(file)).expect(file), text);
             }
         }
         server.stop();
-        place.assert_no_panic();
+        env.assert_no_panic();
     }
 }
 
@@ -67,32 +67,32 @@ fn replace_address(file: &Path, address: SocketAddr) {
 }
 
 #[test]
-fn devices_of_earlier_versions_send_what_they_kept() {
-    if let Some(why) = support::lacking(true, &["fusermount3", "rsync"]) {
-        return support::skip(&why);
+fn devices_from_earlier_versions_push_pending_changes() {
+    if let Some(reason) = support::missing_requirement(true, &["fusermount3", "rsync"]) {
+        return support::skip(&reason);
     }
-    let home = unpack(Place::new().mounted(LIMIT_S), "plain");
-    let device = unpack(Place::new().mounted(LIMIT_S), "device");
-    let server = home.start();
+    let server_env = unpack(TestEnv::new().with_mount(TIMEOUT_SECS), "plain");
+    let device = unpack(TestEnv::new().with_mount(TIMEOUT_SECS), "device");
+    let server = server_env.start();
     let address = server.address();
-    // The device's token is in a file that is named after the address.
+    // The device's token file is named after the server's address.
     let servers = device.path("device-home/.config/larder/servers");
-    let token = |port: u16| servers.join(format!("http-127.0.0.1_3A{port}.json"));
-    fs::rename(token(49180), token(address.port())).expect("the file is renamed");
-    replace_address(&token(address.port()), address);
-    replace_address(&device.data().join("origin.json"), address);
+    let token_file = |port: u16| servers.join(format!("http-127.0.0.1_3A{port}.json"));
+    fs::rename(token_file(49180), token_file(address.port())).expect("the file is renamed");
+    replace_address(&token_file(address.port()), address);
+    replace_address(&device.data_dir().join("origin.json"), address);
     fs::remove_dir(device.path("home")).expect("the home is empty");
     fs::rename(device.path("device-home"), device.path("home")).expect("the file is renamed");
 
-    let mounted = device.mount_home(address).unwrap_or_else(|why| panic!("{why}\n{}", device.log()));
-    device.run(&["admin", "push", &device.mount().display().to_string(), "--wait"], LIMIT_S).ok();
+    let mounted = device.mount_home(address).unwrap_or_else(|reason| panic!("{reason}\n{}", device.log()));
+    device.run(&["push", &device.mount_point().display().to_string(), "--wait"], TIMEOUT_SECS).ok();
     for (file, text) in [("unsent.txt", "written offline\n"), ("unsent/versions.txt", "three\n")] {
-        assert_eq!(fs::read_to_string(home.mount().join(file)).expect(file), text);
+        assert_eq!(fs::read_to_string(server_env.mount_point().join(file)).expect(file), text);
     }
-    assert_same(&home.mount(), &device.mount());
-    device.run(&["admin", "scrub"], LIMIT_S).ok();
+    assert_same(&server_env.mount_point(), &device.mount_point());
+    device.run(&["admin", "scrub"], TIMEOUT_SECS).ok();
     mounted.stop();
     server.stop();
     device.assert_no_panic();
-    home.assert_no_panic();
+    server_env.assert_no_panic();
 }

@@ -1,50 +1,51 @@
-//! Tests the files that are installed with the program: the systemd units, the helper for mount(8) and fstab,
-//! the Debian package, and the container recipe.
+//! Tests the files that ship with the binary: the systemd units, the helper for mount(8) and fstab, the
+//! Debian package and the container recipe.
 
+mod adopt_drive;
 mod clean_root;
 mod container;
 mod deb;
 mod service;
-mod tried_drive;
 
 use crate::support;
-use crate::support::process::{Finished, run, signal, start};
-use crate::support::server::{LineProcess, Place, binary};
+use crate::support::process::{ProcessOutput, run, signal, start};
+use crate::support::server::{LineProcess, TestEnv, binary};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// Time limit of a mount with a few files and an unmount, in seconds.
-const LIMIT_S: u64 = 300;
+/// Timeout in seconds for mounting, using a few files and unmounting.
+const TIMEOUT_SECS: u64 = 300;
 
-/// Maximum exposure of the service according to systemd-analyze, in tenths of a point, out of ten points.
-const EXPOSURE_MAX: u32 = 40;
+/// Maximum exposure score that systemd-analyze may give the service, in tenths of a point on its ten-point
+/// scale.
+const MAX_EXPOSURE: u32 = 40;
 
-fn shipped(name: &str) -> PathBuf {
+fn systemd_file(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("systemd").join(name)
 }
 
-/// Copies a unit, and replaces the installed program by the one under test.
+/// Copies a unit, replacing the installed binary with the binary under test.
 fn copy_unit(name: &str, to: &Path) {
-    let text = std::fs::read_to_string(shipped(name)).expect("the unit is read");
+    let text = std::fs::read_to_string(systemd_file(name)).expect("the unit is read");
     std::fs::create_dir_all(to.parent().expect("the path has a parent")).expect("the folder is created");
     std::fs::write(to, text.replace("ExecStart=larder", &format!("ExecStart={}", binary())))
         .expect("the copy is written");
 }
 
-fn verify(arguments: &[&str], unit: &Path) -> Finished {
+fn verify(arguments: &[&str], unit: &Path) -> ProcessOutput {
     let runtime = unit.parent().expect("the path has a parent");
     let mut command = Command::new("systemd-analyze");
-    // Units of a user are verified like by the user's service manager, which has its own runtime directory.
+    // Verifying user units emulates the user's service manager, which needs its own runtime directory.
     command.env("XDG_RUNTIME_DIR", runtime).env("SYSTEMD_LOG_LEVEL", "warning");
-    run(command.args(arguments).args(["--man=no", "verify"]).arg(unit), LIMIT_S)
+    run(command.args(arguments).args(["--man=no", "verify"]).arg(unit), TIMEOUT_SECS)
 }
 
 #[test]
 fn units_pass_systemd_analyze() {
-    if let Some(why) = support::lacking(false, &["systemd-analyze"]) {
-        return support::skip(&why);
+    if let Some(reason) = support::missing_requirement(false, &["systemd-analyze"]) {
+        return support::skip(&reason);
     }
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let system = folder.path().join("larder.service");
@@ -55,20 +56,20 @@ fn units_pass_systemd_analyze() {
     copy_unit("larder@.service", &project);
     let schedules = folder.path().join("larder-schedules.service");
     copy_unit("larder-schedules.service", &schedules);
-    let of_user: &[&str] = &["--user"];
-    let units = [(&[][..], &system), (of_user, &user), (of_user, &project), (of_user, &schedules)];
+    let user_flag: &[&str] = &["--user"];
+    let units = [(&[][..], &system), (user_flag, &user), (user_flag, &project), (user_flag, &schedules)];
     for (arguments, unit) in units {
-        let done = verify(arguments, unit);
-        assert!(done.code() == 0 && !done.stderr.contains("larder"), "{done}");
+        let output = verify(arguments, unit);
+        assert!(output.code() == 0 && !output.stderr.contains("larder"), "{output}");
     }
     copy_unit("no-mount.conf", &folder.path().join("larder.service.d/no-mount.conf"));
-    let done = verify(&[], &system);
-    assert!(done.code() == 0 && !done.stderr.contains("larder"), "{done}");
+    let output = verify(&[], &system);
+    assert!(output.code() == 0 && !output.stderr.contains("larder"), "{output}");
 }
 
 #[test]
-fn the_service_has_no_privilege() {
-    let text = std::fs::read_to_string(shipped("larder.service")).expect("the unit is read");
+fn service_is_unprivileged() {
+    let text = std::fs::read_to_string(systemd_file("larder.service")).expect("the unit is read");
     let settings: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
     for setting in ["User=larder", "CapabilityBoundingSet=", "NoNewPrivileges=yes"] {
         assert!(settings.contains(&setting), "{setting}");
@@ -76,32 +77,35 @@ fn the_service_has_no_privilege() {
     assert!(
         settings.iter().all(|line| !line.starts_with("AmbientCapabilities=") && !line.contains("@mount"))
     );
-    let users = std::fs::read_to_string(shipped("sysusers.conf")).expect("the file is read");
+    let users = std::fs::read_to_string(systemd_file("sysusers.conf")).expect("the file is read");
     assert!(users.lines().any(|line| line.starts_with("u larder ")));
-    if let Some(why) = support::lacking(false, &["systemd-analyze"]) {
-        return support::skip(&why);
+    if let Some(reason) = support::missing_requirement(false, &["systemd-analyze"]) {
+        return support::skip(&reason);
     }
     let mut command = Command::new("systemd-analyze");
-    let threshold = format!("--threshold={EXPOSURE_MAX}");
-    run(command.args(["security", "--offline=true", &threshold]).arg(shipped("larder.service")), LIMIT_S)
-        .ok();
+    let threshold = format!("--threshold={MAX_EXPOSURE}");
+    run(
+        command.args(["security", "--offline=true", &threshold]).arg(systemd_file("larder.service")),
+        TIMEOUT_SECS,
+    )
+    .ok();
 }
 
 #[test]
 fn units_can_read_the_boot_id() {
     for unit in ["larder.service", "larder-mount@.service", "larder@.service", "no-mount.conf"] {
-        let text = std::fs::read_to_string(shipped(unit)).expect("the unit is read");
-        // ProcSubset hides /proc/sys, and so the boot id. Without that, each start after a kill is as slow as
-        // after a power cut.
+        let text = std::fs::read_to_string(systemd_file(unit)).expect("the unit is read");
+        // ProcSubset hides /proc/sys, including the boot id. Without the boot id, every start after a kill is
+        // as slow as after a power loss.
         assert!(!text.contains("ProcSubset="), "{unit}");
     }
 }
 
 /// Runs a script as root in a mount namespace that differs from this machine only in that `mount.larder` and
-/// `larder` are installed. mount(8) looks for helpers only in /sbin.
+/// `larder` are installed. The namespace is needed because mount(8) looks for helpers only in /sbin.
 fn with_helper_installed(script: &str) {
-    if let Some(why) = support::lacking(true, &["unshare", "mount", "umount", "findmnt"]) {
-        return support::skip(&why);
+    if let Some(reason) = support::missing_requirement(true, &["unshare", "mount", "umount", "findmnt"]) {
+        return support::skip(&reason);
     }
     if !support::is_root() {
         return support::skip("only root can create a mount namespace");
@@ -110,10 +114,11 @@ fn with_helper_installed(script: &str) {
     let installed = folder.path().join("sbin");
     std::fs::create_dir(&installed).expect("the folder is created");
     for name in ["mount.larder", "mount.fuse.larder"] {
-        std::fs::copy(shipped("mount.larder"), installed.join(name)).expect("the file is copied");
+        std::fs::copy(systemd_file("mount.larder"), installed.join(name)).expect("the file is copied");
     }
-    std::os::unix::fs::symlink(binary(), installed.join("larder")).expect("the link is made");
-    // The watchdog runs in the namespace, because only there it sees the mount. umount -f aborts that.
+    std::os::unix::fs::symlink(binary(), installed.join("larder")).expect("the link is created");
+    // The watchdog runs inside the namespace, because the mount is visible only there. `umount -f` aborts the
+    // mount.
     let prelude = "set -eux; cd $PLACE; mount --bind sbin /usr/sbin; mkdir data mnt home
         refused() { if \"$@\"; then exit 1; fi; }
         watch() { s=0; while [ $s -lt 100 ]; do kill -0 $$ || exit 0; sleep 1; s=$((s + 1)); done
@@ -124,12 +129,14 @@ fn with_helper_installed(script: &str) {
         trap end EXIT\n";
     let mut command = Command::new("unshare");
     command.args(["--mount", "--propagation", "private", "sh", "-c"]).arg(format!("{prelude}{script}"));
-    let home = folder.path().join("home");
+    let home_dir = folder.path().join("home");
     // mount(8) passes no HOME to its helpers.
-    command.env("XDG_CONFIG_HOME", home.join(".config")).env("XDG_DATA_HOME", home.join(".local/share"));
-    command.env("PLACE", folder.path()).env("HOME", home);
+    command
+        .env("XDG_CONFIG_HOME", home_dir.join(".config"))
+        .env("XDG_DATA_HOME", home_dir.join(".local/share"));
+    command.env("PLACE", folder.path()).env("HOME", home_dir);
     command.env_remove("LARDER_DATA").env_remove("LARDER_CONFIG");
-    run(&mut command, LIMIT_S).ok();
+    run(&mut command, TIMEOUT_SECS).ok();
 }
 
 #[test]
@@ -155,7 +162,7 @@ fn fstab_line_mounts_and_unmounts() {
 }
 
 #[test]
-fn helper_mounts_read_only_and_refuses_unknown_options() {
+fn helper_mounts_read_only_and_rejects_unknown_options() {
     with_helper_installed(
         r#"
         mount -t larder "$PLACE/data" mnt -o ro
@@ -244,13 +251,13 @@ fn fstab_lines_mount_a_server_or_one_of_its_projects() {
     );
 }
 
-/// Receives the notifications of a service, in place of systemd.
+/// Stands in for systemd by receiving a service's notifications.
 struct Notifications(UnixDatagram);
 
 impl Notifications {
-    fn listen(place: &Place) -> Notifications {
-        let socket = UnixDatagram::bind(place.path("notify")).expect("the socket is created");
-        socket.set_read_timeout(Some(Duration::from_secs(LIMIT_S))).expect("timeout was set");
+    fn listen(env: &TestEnv) -> Notifications {
+        let socket = UnixDatagram::bind(env.path("notify")).expect("the socket is created");
+        socket.set_read_timeout(Some(Duration::from_secs(TIMEOUT_SECS))).expect("timeout was set");
         Notifications(socket)
     }
 
@@ -262,7 +269,7 @@ impl Notifications {
         String::from_utf8_lossy(&bytes[..length]).into_owned()
     }
 
-    /// Returns true if there is a notification, and drops it.
+    /// Consumes a pending notification, and returns true if there was one.
     fn has_notification(&self) -> bool {
         self.0.set_nonblocking(true).expect("socket mode was changed");
         let has_any = self.0.recv(&mut [0; 4096]).is_ok();
@@ -270,12 +277,13 @@ impl Notifications {
         has_any
     }
 
-    /// Waits for the notification `word`. Panics if any other arrives first, except for watchdog messages.
+    /// Waits for the notification `expected`. Panics if any other arrives first, except for watchdog
+    /// messages.
     #[track_caller]
-    fn until(&self, word: &str) {
+    fn wait_for(&self, expected: &str) {
         loop {
             match self.next() {
-                other if other == word => return,
+                other if other == expected => return,
                 other => assert_eq!(other, "WATCHDOG=1"),
             }
         }
@@ -283,19 +291,19 @@ impl Notifications {
 }
 
 /// Returns the command `larder …` with the environment that systemd sets.
-fn service(place: &Place, arguments: &[&str]) -> Command {
-    let mut command = place.command(arguments);
-    command.env("NOTIFY_SOCKET", place.path("notify")).env("WATCHDOG_USEC", "200000");
+fn service(env: &TestEnv, arguments: &[&str]) -> Command {
+    let mut command = env.command(arguments);
+    command.env("NOTIFY_SOCKET", env.path("notify")).env("WATCHDOG_USEC", "200000");
     command.env_remove("WATCHDOG_PID").env_remove("LARDER_ADMIN_PASSWORD");
     command
 }
 
 #[test]
 fn systemd_gets_the_status_but_no_password() {
-    let place = Place::new();
-    let notifications = Notifications::listen(&place);
-    let server = LineProcess::start(&mut service(&place, &["up", "--no-mount", "--listen", "127.0.0.1:0"]));
-    let [_, user] = [(); 2].map(|()| server.line(LIMIT_S));
+    let env = TestEnv::new();
+    let notifications = Notifications::listen(&env);
+    let server = LineProcess::start(&mut service(&env, &["up", "--no-mount", "--listen", "127.0.0.1:0"]));
+    let [_, user] = [(); 2].map(|()| server.line(TIMEOUT_SECS));
     let password = user
         .split("password ")
         .nth(1)
@@ -308,37 +316,37 @@ fn systemd_gets_the_status_but_no_password() {
         assert_eq!(notifications.next(), "WATCHDOG=1");
     }
     signal(server.id(), libc::SIGTERM);
-    notifications.until("STOPPING=1");
+    notifications.wait_for("STOPPING=1");
 }
 
 #[test]
-fn a_mount_service_ends_with_the_mount_in_the_server() {
-    if let Some(why) = support::lacking(true, &["fusermount3"]) {
-        return support::skip(&why);
+fn mount_service_exits_when_the_server_unmounts() {
+    if let Some(reason) = support::missing_requirement(true, &["fusermount3"]) {
+        return support::skip(&reason);
     }
-    let place = Place::new();
-    let server = place.start();
-    let point = place.path("point");
-    std::fs::create_dir(&point).expect("the mount point is created");
-    let _watchdog = support::watchdog::Watchdog::start(&point, LIMIT_S);
-    let notifications = Notifications::listen(&place);
-    let data = place.data().display().to_string();
-    let dir = point.display().to_string();
+    let env = TestEnv::new();
+    let server = env.start();
+    let mount_point = env.path("point");
+    std::fs::create_dir(&mount_point).expect("the mount point is created");
+    let _watchdog = support::watchdog::Watchdog::start(&mount_point, TIMEOUT_SECS);
+    let notifications = Notifications::listen(&env);
+    let data = env.data_dir().display().to_string();
+    let dir = mount_point.display().to_string();
     let is_mounted =
         || std::fs::read_to_string("/proc/self/mounts").expect("the mount table is read").contains(&dir);
     for by_signal in [true, false] {
-        let service = start(&mut service(&place, &["mount", &data, &dir]));
+        let service = start(&mut service(&env, &["mount", &data, &dir]));
         let ready = notifications.next();
         assert!(ready.starts_with("READY=1\nSTATUS=mounted at "), "{ready}");
         assert_eq!(notifications.next(), "WATCHDOG=1");
         assert!(is_mounted());
         if by_signal {
             service.signal(libc::SIGTERM);
-            notifications.until("STOPPING=1");
+            notifications.wait_for("STOPPING=1");
         } else {
-            place.run(&["umount", &dir], LIMIT_S).ok();
+            env.run(&["umount", &dir], TIMEOUT_SECS).ok();
         }
-        service.finish(LIMIT_S).ok();
+        service.finish(TIMEOUT_SECS).ok();
         assert!(!is_mounted());
         while notifications.has_notification() {}
     }
@@ -346,30 +354,30 @@ fn a_mount_service_ends_with_the_mount_in_the_server() {
 }
 
 #[test]
-fn a_service_for_all_projects_is_one_for_systemd() {
-    if let Some(why) = support::lacking(true, &["fusermount3"]) {
-        return support::skip(&why);
+fn all_projects_mount_is_a_single_systemd_service() {
+    if let Some(reason) = support::missing_requirement(true, &["fusermount3"]) {
+        return support::skip(&reason);
     }
-    let home = Place::new();
-    let server = home.start();
-    let place = Place::new().mounted(LIMIT_S);
-    place.log_in(server.address());
-    let notifications = Notifications::listen(&place);
+    let server_env = TestEnv::new();
+    let server = server_env.start();
+    let env = TestEnv::new().with_mount(TIMEOUT_SECS);
+    env.log_in(server.address());
+    let notifications = Notifications::listen(&env);
     let url = format!("http://{}/", server.address());
-    let service = start(&mut service(&place, &["mount", &url, &place.mount().display().to_string()]));
+    let service = start(&mut service(&env, &["mount", &url, &env.mount_point().display().to_string()]));
     let ready = notifications.next();
     assert!(ready.starts_with("READY=1\nSTATUS=mounted at "), "{ready}");
     assert_eq!(notifications.next(), "WATCHDOG=1");
-    assert!(support::watchdog::is_mounted(&place.mount().join("home")));
+    assert!(support::watchdog::is_mounted(&env.mount_point().join("home")));
     service.signal(libc::SIGTERM);
-    notifications.until("STOPPING=1");
-    service.finish(LIMIT_S).ok();
-    assert!(!support::watchdog::is_mounted(&place.mount().join("home")));
+    notifications.wait_for("STOPPING=1");
+    service.finish(TIMEOUT_SECS).ok();
+    assert!(!support::watchdog::is_mounted(&env.mount_point().join("home")));
     assert!(server.stop().success());
 }
 
 #[test]
-fn mount_joins_the_server_that_has_the_drive() {
+fn mount_helper_uses_the_running_server() {
     with_helper_installed(
         r#"
         LARDER_ADMIN_PASSWORD=long-secret larder up --no-mount --daemon --data "$PLACE/data" \

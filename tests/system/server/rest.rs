@@ -1,51 +1,51 @@
-//! The REST API of a running server: for programs, and for commands on the same and on other machines.
+//! Tests the REST API of a running server, as used by applications and by local and remote CLI commands.
 
-mod documents;
+mod legacy_specs;
 
 use crate::support::http::{Client, JSON};
 use crate::support::process;
-use crate::support::server::{PASSWORD, Place, binary};
+use crate::support::server::{PASSWORD, TestEnv, binary};
 use serde_json::{Value, json};
 use std::process::Command;
 
-/// The page of the guide that lists the events of the audit log.
+/// The guide page that lists the audit log events.
 const GUIDE: &str = include_str!("../../../docs/guide/access.md");
 
-/// Runs a command that may ask for the password of `admin`, and returns its JSON.
+/// Runs a command that may prompt for the `admin` password, and parses its JSON output.
 #[track_caller]
-fn answer(command: &mut Command) -> Value {
-    let done = process::start(command).feed(PASSWORD.as_bytes()).finish(60).ok();
-    serde_json::from_str(&done.stdout).unwrap_or_else(|e| panic!("invalid JSON ({e}): {done}"))
+fn run_json(command: &mut Command) -> Value {
+    let output = process::start(command).feed(PASSWORD.as_bytes()).finish(60).ok();
+    serde_json::from_str(&output.stdout).unwrap_or_else(|e| panic!("invalid JSON ({e}): {output}"))
 }
 
 #[test]
 fn a_command_does_the_same_locally_and_remotely() {
-    let place = Place::new();
-    let server = place.start();
-    place.log_in(server.address());
+    let env = TestEnv::new();
+    let server = env.start();
+    env.log_in(server.address());
     let url = format!("http://{}", server.address());
-    let here = |arguments: &[&str]| place.json(arguments, 60);
-    let remote = |arguments: &[&str]| place.command(&[arguments, &["--json", "--server", &url]].concat());
-    let there = |arguments: &[&str]| answer(&mut remote(arguments));
+    let run_local = |arguments: &[&str]| env.json(arguments, 60);
+    let remote = |arguments: &[&str]| env.command(&[arguments, &["--json", "--server", &url]].concat());
+    let run_remote = |arguments: &[&str]| run_json(&mut remote(arguments));
 
-    here(&["user", "add", "ann"]);
-    let added = [here(&["project", "add", "photos"]), there(&["project", "add", "films"])];
+    run_local(&["user", "add", "ann"]);
+    let added = [run_local(&["project", "add", "photos"]), run_remote(&["project", "add", "films"])];
     for field in ["role", "payer", "quota", "members"] {
         assert_eq!(added[0][field], added[1][field], "{field}");
     }
-    here(&["project", "member", "add", "photos", "ann", "--role", "viewer"]);
-    there(&["project", "member", "add", "films", "ann", "--role", "viewer"]);
-    there(&["project", "member", "change", "films", "ann", "--role", "editor"]);
-    here(&["project", "change", "photos", "--quota", "10GiB", "--name", "pictures"]);
-    there(&["project", "remove", "films"]);
-    here(&["project", "restore", "films"]);
-    there(&["user", "change", "ann", "--quota", "20GiB"]);
+    run_local(&["project", "member", "add", "photos", "ann", "--role", "viewer"]);
+    run_remote(&["project", "member", "add", "films", "ann", "--role", "viewer"]);
+    run_remote(&["project", "member", "change", "films", "ann", "--role", "editor"]);
+    run_local(&["project", "change", "photos", "--quota", "10GiB", "--name", "pictures"]);
+    run_remote(&["project", "remove", "films"]);
+    run_local(&["project", "restore", "films"]);
+    run_remote(&["user", "change", "ann", "--quota", "20GiB"]);
 
-    let pictures = here(&["project", "member", "list", "pictures"]);
+    let pictures = run_local(&["project", "member", "list", "pictures"]);
     assert_eq!((&pictures[1]["user"], &pictures[1]["role"]), (&json!("ann"), &json!("viewer")));
     let mut client = Client::new(server.address(), "admin", PASSWORD);
     client.ok("PUT", "/dav/home/%C3%9Cbung.txt", &[], b"1");
-    assert_eq!(here(&["search", "UBU"])["files"][0]["path"], "\u{dc}bung.txt");
+    assert_eq!(run_local(&["search", "UBU"])["files"][0]["path"], "\u{dc}bung.txt");
     for arguments in [
         &["user", "list"][..],
         &["project", "list"],
@@ -54,9 +54,9 @@ fn a_command_does_the_same_locally_and_remotely() {
         &["search", "ubu", "home"],
         &["admin", "audit"],
     ] {
-        assert_eq!(here(arguments), there(arguments), "{arguments:?}");
+        assert_eq!(run_local(arguments), run_remote(arguments), "{arguments:?}");
     }
-    let log = here(&["admin", "audit"]);
+    let log = run_local(&["admin", "audit"]);
     let events = log["events"].as_array().expect("there is a list");
     for event in events {
         let name = event["event"].as_str().expect("there is a name");
@@ -64,53 +64,53 @@ fn a_command_does_the_same_locally_and_remotely() {
     }
     let added: Vec<_> = events.iter().filter(|event| event["event"] == "project-added").collect();
     let names = added.iter().map(|event| event["project_name"].as_str().expect("there is a name"));
-    assert_eq!(names.collect::<Vec<_>>(), ["films", "pictures"], "the present names, the newest first");
+    assert_eq!(names.collect::<Vec<_>>(), ["films", "pictures"], "current names, newest first");
 
-    // A refusal is the same, too, apart from the name of the server.
-    let refused = ["project", "remove", "home", "--json"];
-    let there = process::start(&mut remote(&refused[..3])).feed(PASSWORD.as_bytes()).finish(60);
-    for done in [place.run(&refused, 60), there] {
-        assert_eq!(done.code(), 1, "{done}");
-        let error: Value = serde_json::from_str(&done.stderr).expect("the text is valid JSON");
-        assert_eq!(error["kind"], "denied", "{done}");
+    // Errors are identical too, apart from the server's name.
+    let rejected = ["project", "remove", "home", "--json"];
+    let run_remote = process::start(&mut remote(&rejected[..3])).feed(PASSWORD.as_bytes()).finish(60);
+    for output in [env.run(&rejected, 60), run_remote] {
+        assert_eq!(output.code(), 1, "{output}");
+        let error: Value = serde_json::from_str(&output.stderr).expect("the text is valid JSON");
+        assert_eq!(error["kind"], "denied", "{output}");
         assert!(
             error["what"].as_str().is_some_and(|what| what.ends_with("`home` cannot be deleted")),
-            "{done}"
+            "{output}"
         );
     }
 
-    let elsewhere = answer(&mut without_drive(&place, &["project", "list", "--json"]));
-    assert_eq!(elsewhere, here(&["project", "list"]));
+    let listed_without_drive = run_json(&mut without_drive(&env, &["project", "list", "--json"]));
+    assert_eq!(listed_without_drive, run_local(&["project", "list"]));
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }
 
 #[test]
-fn an_admin_names_a_project_as_its_members_do() {
-    let place = Place::new();
-    let server = place.start();
-    place.log_in(server.address());
+fn admin_addresses_projects_by_name_like_members() {
+    let env = TestEnv::new();
+    let server = env.start();
+    env.log_in(server.address());
     let url = format!("http://{}", server.address());
-    let here = |arguments: &[&str]| place.json(arguments, 60);
-    let there =
-        |arguments: &[&str]| answer(&mut place.command(&[arguments, &["--json", "--server", &url]].concat()));
-    here(&["user", "add", "ann"]);
-    here(&["project", "add", "letters", "--owner", "ann", "--keep-days", "5"]);
-    let changed = there(&["project", "change", "letters", "--keep-days", "home"]);
+    let run_local = |arguments: &[&str]| env.json(arguments, 60);
+    let run_remote =
+        |arguments: &[&str]| run_json(&mut env.command(&[arguments, &["--json", "--server", &url]].concat()));
+    run_local(&["user", "add", "ann"]);
+    run_local(&["project", "add", "letters", "--owner", "ann", "--keep-days", "5"]);
+    let changed = run_remote(&["project", "change", "letters", "--keep-days", "home"]);
     assert_eq!(changed["history_days"], Value::Null);
-    let about = ["admin", "audit", "--project", "letters"];
-    assert_eq!(here(&about), there(&about));
-    let events = here(&about)["events"].clone();
-    assert_eq!(there(&["project", "add", "team", "--quota", "5KiB"])["quota"], 5120);
+    let audit_args = ["admin", "audit", "--project", "letters"];
+    assert_eq!(run_local(&audit_args), run_remote(&audit_args));
+    let events = run_local(&audit_args)["events"].clone();
+    assert_eq!(run_remote(&["project", "add", "team", "--quota", "5KiB"])["quota"], 5120);
     assert_eq!([&events[0]["event"], &events[1]["event"]], ["project-changed", "project-added"]);
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }
 
-/// Returns the command `larder …` for a machine with the log-ins of `place`, but without its drive.
-fn without_drive(place: &Place, arguments: &[&str]) -> Command {
+/// Builds a `larder` command for a machine that has the logins of `env` but not its drive.
+fn without_drive(env: &TestEnv, arguments: &[&str]) -> Command {
     let mut command = Command::new(binary());
-    command.args(arguments).env("HOME", place.path("home"));
+    command.args(arguments).env("HOME", env.path("home"));
     for variable in ["LARDER_DATA", "XDG_DATA_HOME", "XDG_CONFIG_HOME"] {
         command.env_remove(variable);
     }
@@ -118,62 +118,62 @@ fn without_drive(place: &Place, arguments: &[&str]) -> Command {
 }
 
 #[test]
-fn a_machine_without_a_drive_manages_its_last_log_in() {
-    let places = [Place::new(), Place::new()];
-    let servers = places.each_ref().map(Place::start);
-    for (place, project) in places.iter().zip(["one", "two"]) {
-        place.json(&["project", "add", project], 60);
+fn machine_without_a_drive_uses_its_latest_login() {
+    let envs = [TestEnv::new(), TestEnv::new()];
+    let servers = envs.each_ref().map(TestEnv::start);
+    for (env, project) in envs.iter().zip(["one", "two"]) {
+        env.json(&["project", "add", project], 60);
     }
-    let device = Place::new();
-    // Whatever the order of the addresses.
+    let device = TestEnv::new();
+    // The most recent login wins, regardless of how the addresses sort.
     for last in [0, 1, 0] {
         device.log_in(servers[last].address());
-        let listed = answer(&mut without_drive(&device, &["project", "list", "--json"]));
-        assert_eq!(listed, places[last].json(&["project", "list"], 60));
+        let listed = run_json(&mut without_drive(&device, &["project", "list", "--json"]));
+        assert_eq!(listed, envs[last].json(&["project", "list"], 60));
     }
     let listed = process::run(&mut without_drive(&device, &["project", "list"]), 60).ok();
     assert!(listed.stderr.contains(&format!("http://{}", servers[0].address())), "{listed}");
-    for (place, server) in places.iter().zip(servers) {
+    for (env, server) in envs.iter().zip(servers) {
         server.stop();
-        place.assert_no_panic();
+        env.assert_no_panic();
     }
 }
 
 #[test]
-fn programs_use_the_api_with_an_app_password() {
-    let place = Place::new();
-    let server = place.start();
-    let created = place.json(&["access", "create", "script"], 60);
+fn app_passwords_work_with_the_api() {
+    let env = TestEnv::new();
+    let server = env.start();
+    let created = env.json(&["access", "create", "script"], 60);
     let token = created["token"].as_str().expect("there is a token");
     let clients = [Client::new(server.address(), "admin", token), Client::bearer(server.address(), token)];
     for mut client in clients {
         let me = client.ok("GET", "/api/me", &[], b"").json();
         assert_eq!((&me["user"], &me["scopes"]), (&json!("admin"), &json!("read")));
-        let refused =
-            client.send("POST", "/api/projects", &[JSON], b"{\"name\":\"x\"}").expect("the server answers");
-        assert_eq!(refused.status, 403);
+        let rejected =
+            client.send("POST", "/api/projects", &[JSON], b"{\"name\":\"x\"}").expect("the server responds");
+        assert_eq!(rejected.status, 403);
         let docs = client.ok("GET", "/api/docs", &[], b"");
         assert!(docs.header("content-security-policy").is_some_and(|policy| policy.contains("'none'")));
     }
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }
 
-/// Returns an answer without what differs between two things that the same command has made: ids, secrets,
-/// times, and in whose name a command on the server's machine acts. What is null stays so.
-fn comparable(mut made: Value) -> Value {
+/// Blanks the fields that differ between two runs of the same command: ids, secrets, timestamps, and the user
+/// that a local command acts as. Null fields stay null.
+fn comparable(mut created: Value) -> Value {
     for field in ["id", "token", "link", "generated_password", "by", "made", "expires"] {
-        if let Some(value) = made.get_mut(field) {
-            // Of a link, the last part but one says what it is for.
+        if let Some(value) = created.get_mut(field) {
+            // For a link, keep the second-to-last path segment, which identifies the kind of link.
             let part = value.as_str().map(|text| text.rsplit('/').nth(1).unwrap_or_default().to_owned());
             *value = json!(part);
         }
     }
-    made
+    created
 }
 
-/// Returns a list without the last use of each entry, which a command at a server changes.
-fn without_uses(mut list: Value) -> Value {
+/// Removes `last_used` from each entry, because running a remote command updates it.
+fn without_last_used(mut list: Value) -> Value {
     for entry in list.as_array_mut().expect("there is a list") {
         entry.as_object_mut().expect("there is an object").remove("last_used");
     }
@@ -181,34 +181,34 @@ fn without_uses(mut list: Value) -> Value {
 }
 
 #[test]
-fn access_is_given_and_ended_alike_locally_and_remotely() {
-    let place = Place::new();
-    let server = place.start();
-    place.log_in(server.address());
+fn granting_and_revoking_access_works_locally_and_remotely() {
+    let env = TestEnv::new();
+    let server = env.start();
+    env.log_in(server.address());
     let mut owner = server.client();
     owner.ok("PUT", "/dav/home/letter", &[], b"dear");
     let devices = [(); 2].map(|()| owner.ok("POST", "/api/devices", &[JSON], br#"{"name":"old"}"#).json());
     let url = format!("http://{}", server.address());
-    let here = |arguments: &[&str]| place.json(arguments, 60);
-    let there =
-        |arguments: &[&str]| answer(&mut place.command(&[arguments, &["--json", "--server", &url]].concat()));
-    let same_list = |list: &[&str]| {
-        let lists = [here(list), there(list)].map(without_uses);
+    let run_local = |arguments: &[&str]| env.json(arguments, 60);
+    let run_remote =
+        |arguments: &[&str]| run_json(&mut env.command(&[arguments, &["--json", "--server", &url]].concat()));
+    let assert_same_list = |list: &[&str]| {
+        let lists = [run_local(list), run_remote(list)].map(without_last_used);
         assert_eq!(lists[0], lists[1], "{list:?}");
         lists[0].to_string()
     };
-    // Each way ends what the other one has made.
+    // The remote command removes what the local command created, and vice versa.
     let remove = |ids: [&str; 2], command: &[&str], list: &[&str]| {
-        let listed = same_list(list);
+        let listed = assert_same_list(list);
         assert!(ids.iter().all(|id| listed.contains(id)), "{listed}");
-        let removed = [there(&[command, &ids[..1]].concat()), here(&[command, &ids[1..]].concat())];
+        let removed = [run_remote(&[command, &ids[..1]].concat()), run_local(&[command, &ids[1..]].concat())];
         assert_eq!(removed, ids.map(|id| json!({ "id": id })), "{command:?}");
-        let listed = same_list(list);
+        let listed = assert_same_list(list);
         assert!(!ids.iter().any(|id| listed.contains(id)), "{listed}");
     };
-    let id = |made: &Value| made["id"].as_str().expect("there is an id").to_owned();
+    let id = |created: &Value| created["id"].as_str().expect("there is an id").to_owned();
 
-    for (create, end, list) in [
+    for (create, revoke, list) in [
         (
             &["access", "create", "x", "--scope", "write", "--project", "home", "--expires", "90d"][..],
             &["access", "remove"][..],
@@ -225,21 +225,23 @@ fn access_is_given_and_ended_alike_locally_and_remotely() {
             &["share", "list", "home"],
         ),
     ] {
-        let made = [here(create), there(create)];
-        let ids = made.each_ref().map(id);
-        remove(ids.each_ref().map(String::as_str), end, list);
-        let [first, second] = made.map(comparable);
+        let created = [run_local(create), run_remote(create)];
+        let ids = created.each_ref().map(id);
+        remove(ids.each_ref().map(String::as_str), revoke, list);
+        let [first, second] = created.map(comparable);
         assert_eq!(first, second, "{create:?}");
     }
 
     let ids = devices.each_ref().map(id);
     let [first, second] = ids.each_ref().map(String::as_str);
-    let renamed =
-        [here(&["access", "rename", first, "laptop"]), there(&["access", "rename", second, "laptop"])];
+    let renamed = [
+        run_local(&["access", "rename", first, "laptop"]),
+        run_remote(&["access", "rename", second, "laptop"]),
+    ];
     let renamed = renamed.map(comparable);
     assert_eq!(renamed[0], renamed[1]);
     assert_eq!(renamed[0]["name"], "laptop");
     remove([first, second], &["access", "remove"], &["access", "list"]);
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }

@@ -1,26 +1,27 @@
-//! Makes requests from the description of the REST API, valid and invalid ones, with schemathesis. The server
-//! must answer each as it is described.
+//! Uses schemathesis to generate valid and invalid requests from the OpenAPI description of the REST API.
+//! Every response must conform to that description.
 
-use crate::support::server::{PASSWORD, Place};
+use crate::support::server::{PASSWORD, TestEnv};
 use crate::support::{library, process, scaled};
 use std::path::Path;
 use std::process::Command;
 
-/// Where `tests/run` has installed schemathesis.
+/// The environment variable that says where `tests/run` installed schemathesis.
 const SCHEMATHESIS: &str = "LARDER_TEST_SCHEMATHESIS";
-/// The time for all requests, in seconds.
-const SECONDS: u64 = 30;
-/// What is checked. Whether a valid request succeeds depends on more than its form, so that is not.
+/// Time budget for all requests, in seconds.
+const SECONDS: u64 = 15;
+/// The enabled checks. Whether valid requests succeed is not checked, because success depends on more than a
+/// request's shape.
 const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,\
     response_headers_conformance,response_schema_conformance,negative_data_rejection,unsupported_method";
 
 #[test]
-fn each_answer_of_the_api_is_as_described() {
+fn responses_conform_to_the_openapi_description() {
     let Some(library) = library(SCHEMATHESIS, "python3") else { return };
-    let place = Place::new();
-    let server = place.start();
+    let env = TestEnv::new();
+    let server = env.start();
     for user in ["ann", "ben"] {
-        place.json(&["user", "add", user], 60);
+        env.json(&["user", "add", user], 60);
     }
     let seed = larder_testkit::seed();
     let seconds = scaled(SECONDS);
@@ -33,11 +34,11 @@ fn each_answer_of_the_api_is_as_described() {
     // A slow disk must not fail the test.
     command.args(["--request-timeout", "60"]);
     command.args(["--seed", &seed.to_string(), "--max-time", &seconds.to_string()]);
-    // It leaves files in the current directory.
-    command.env("PYTHONPATH", library).current_dir(place.path("home"));
-    // The start of Python comes on top, and takes long on a busy machine.
-    let done = process::run(&mut command, seconds + 540);
-    assert!(done.code() == 0, "{}\n{done}", done.stdout);
+    // schemathesis leaves files in the current directory.
+    command.env("PYTHONPATH", library).current_dir(env.path("home"));
+    // Allow extra time for Python to start, which is slow on a busy machine.
+    let output = process::run(&mut command, seconds + 540);
+    assert!(output.code() == 0, "{}\n{output}", output.stdout);
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }

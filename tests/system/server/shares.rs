@@ -1,9 +1,9 @@
-//! Share links of a running server, as strangers use them: with curl and unzip.
+//! Tests share links on a running server the way anonymous visitors use them, with curl and unzip.
 
 use crate::support::http::{Client, JSON};
-use crate::support::process::{self, Finished};
-use crate::support::server::{Place, Server};
-use crate::support::{lacking, skip, soon};
+use crate::support::process::{self, ProcessOutput};
+use crate::support::server::{Server, TestEnv};
+use crate::support::{eventually, missing_requirement, skip};
 use serde_json::{Value, json};
 use std::fs::{self, File, OpenOptions};
 use std::io::{Seek, SeekFrom, Write};
@@ -12,18 +12,18 @@ use std::time::{Duration, Instant};
 
 const PROGRAMS: [&str; 2] = ["curl", "unzip"];
 
-/// Makes a share link. Returns the answer, and the path of the link.
+/// Creates a share link. Returns the command's JSON output and the link's URL path.
 #[track_caller]
-pub fn share(place: &Place, arguments: &[&str]) -> (Value, String) {
-    let created = place.json(&[&["share", "create"], arguments].concat(), 60);
+pub fn share(env: &TestEnv, arguments: &[&str]) -> (Value, String) {
+    let created = env.json(&[&["share", "create"], arguments].concat(), 60);
     let link = created["link"].as_str().expect("there is a link");
     let (_, secret) = link.split_once("/s/").unwrap_or_else(|| panic!("no secret in {link}"));
     let path = format!("/s/{secret}");
     (created, path)
 }
 
-/// Runs curl for a path of the server. It prints the status last.
-pub fn curl(server: &Server, path: &str, arguments: &[&str]) -> Finished {
+/// Runs curl against a path on the server. The output ends with the status code.
+pub fn curl(server: &Server, path: &str, arguments: &[&str]) -> ProcessOutput {
     let url = format!("http://{}{path}", server.address());
     process::ok("curl", &[&["-sS", "-w", "%{http_code}"], arguments, &[url.as_str()]].concat(), 300)
 }
@@ -34,7 +34,7 @@ fn status(server: &Server, path: &str, arguments: &[&str]) -> String {
 }
 
 fn text(path: &Path) -> &str {
-    path.to_str().expect("a temporary folder has a plain name")
+    path.to_str().expect("the temporary path is UTF-8")
 }
 
 fn put(client: &mut Client, path: &str, content: &[u8]) {
@@ -42,12 +42,12 @@ fn put(client: &mut Client, path: &str, content: &[u8]) {
 }
 
 #[test]
-fn a_shared_folder_is_downloaded_across_a_crash() {
-    if let Some(why) = lacking(false, &PROGRAMS) {
-        return skip(&why);
+fn shared_folder_download_resumes_after_a_crash() {
+    if let Some(reason) = missing_requirement(false, &PROGRAMS) {
+        return skip(&reason);
     }
-    let place = Place::new();
-    let server = place.start();
+    let env = TestEnv::new();
+    let server = env.start();
     let mut owner = server.client();
     for folder in ["photos", "photos/2026", "photos/empty"] {
         owner.ok("MKCOL", &format!("/dav/home/{folder}/"), &[], b"");
@@ -56,14 +56,14 @@ fn a_shared_folder_is_downloaded_across_a_crash() {
     put(&mut owner, "/dav/home/photos/2026/large", &large);
     put(&mut owner, "/dav/home/photos/%C3%BC.txt", "grün".as_bytes());
     put(&mut owner, "/dav/home/outside", b"hidden");
-    let (created, link) = share(&place, &["home/photos", "--password", "--expires", "7d"]);
+    let (created, link) = share(&env, &["home/photos", "--password", "--expires", "7d"]);
     let login = format!(":{}", created["generated_password"].as_str().expect("there is a password"));
     let archive = format!("{link}/?zip");
 
-    // Neither a browser nor a program gets anything without the password.
+    // Without the password, neither a browser nor a script gets anything.
     assert_eq!(status(&server, &link, &[]), "403");
     assert_eq!(status(&server, &archive, &["-u", ":wrong password"]), "401");
-    let jar = place.path("cookies");
+    let jar = env.path("cookies");
     let form = format!("password={}", &login[1..]);
     let browser = ["-L", "-b", text(&jar), "-c", text(&jar), "--data-urlencode", &form];
     let page = curl(&server, &link, &browser).stdout;
@@ -71,76 +71,76 @@ fn a_shared_folder_is_downloaded_across_a_crash() {
     assert_eq!(status(&server, &archive, &["-b", text(&jar)]), "200", "the cookie is enough");
     assert!(curl(&server, &link, &browser).stdout.ends_with("200"), "the form can be sent again");
 
-    let whole = place.path("whole.zip");
-    curl(&server, &archive, &["-f", "-u", &login, "-o", text(&whole)]);
-    process::ok("unzip", &["-t", text(&whole)], 60);
-    let folder = place.path("unpacked");
-    process::ok("unzip", &["-q", text(&whole), "-d", text(&folder)], 60);
+    let full_archive = env.path("whole.zip");
+    curl(&server, &archive, &["-f", "-u", &login, "-o", text(&full_archive)]);
+    process::ok("unzip", &["-t", text(&full_archive)], 60);
+    let folder = env.path("unpacked");
+    process::ok("unzip", &["-q", text(&full_archive), "-d", text(&folder)], 60);
     assert!(fs::read(folder.join("2026/large")).expect("the file is read") == large);
     assert!(folder.join("empty").is_dir() && !folder.join("outside").exists());
 
-    // A new server has no checksum of what the client has already.
-    let part = place.path("part.zip");
-    let bytes = fs::read(&whole).expect("the archive is read");
+    // After a restart, the server has no cached checksums for the part that the client already has.
+    let part = env.path("part.zip");
+    let bytes = fs::read(&full_archive).expect("the archive is read");
     fs::write(&part, &bytes[..bytes.len() / 2]).expect("a part is written");
     server.kill();
-    let server = place.start();
+    let server = env.start();
     curl(&server, &archive, &["-f", "-u", &login, "-C", "-", "-o", text(&part)]);
     assert!(fs::read(&part).expect("the archive is read") == bytes, "the resumed archive differs");
 
     let id = created["id"].as_str().expect("there is an id");
-    place.json(&["share", "revoke", "home", id], 60);
-    let gone = curl(&server, &link, &["-u", &login]).stdout;
-    assert!(gone.ends_with("404"), "{gone}");
+    env.json(&["share", "revoke", "home", id], 60);
+    let revoked_page = curl(&server, &link, &["-u", &login]).stdout;
+    assert!(revoked_page.ends_with("404"), "{revoked_page}");
     let unknown = format!("/s/{}", "A".repeat(43));
     for other in [unknown.as_str(), "/s/short", "/s/"] {
-        assert_eq!(curl(&server, other, &[]).stdout, gone, "{other} reveals that there was a link");
+        assert_eq!(curl(&server, other, &[]).stdout, revoked_page, "{other} reveals that there was a link");
     }
-    assert!(!place.log().contains(&link[3..]), "the log contains the secret of a link");
+    assert!(!env.log().contains(&link[3..]), "the log contains the secret of a link");
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }
 
 #[test]
-fn a_right_password_of_a_link_is_hashed_once() {
-    if let Some(why) = lacking(false, &PROGRAMS[..1]) {
-        return skip(&why);
+fn correct_link_password_is_hashed_only_once() {
+    if let Some(reason) = missing_requirement(false, &PROGRAMS[..1]) {
+        return skip(&reason);
     }
-    let place = Place::new();
-    let server = place.start();
+    let env = TestEnv::new();
+    let server = env.start();
     server.client().ok("MKCOL", "/dav/home/photos/", &[], b"");
-    let (created, link) = share(&place, &["home/photos", "--password"]);
-    let right = created["generated_password"].as_str().expect("there is a password");
+    let (created, link) = share(&env, &["home/photos", "--password"]);
+    let correct_password = created["generated_password"].as_str().expect("there is a password");
     let send =
         |password: &str| status(&server, &link, &["--data-urlencode", &format!("password={password}")]);
-    assert_eq!(send(right), "303");
+    assert_eq!(send(correct_password), "303");
     assert!((0..30).any(|_| send("a wrong one") == "429"), "guesses are not limited");
-    assert_eq!(send(right), "303", "it needs no further attempt");
+    assert_eq!(send(correct_password), "303", "a known password needs no further attempt");
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }
 
 #[test]
-fn a_drop_folder_takes_files_and_shows_none() {
-    if let Some(why) = lacking(false, &PROGRAMS[..1]) {
-        return skip(&why);
+fn upload_link_accepts_files_without_listing_them() {
+    if let Some(reason) = missing_requirement(false, &PROGRAMS[..1]) {
+        return skip(&reason);
     }
-    let place = Place::new();
-    let server = place.start();
+    let env = TestEnv::new();
+    let server = env.start();
     let mut owner = server.client();
     owner.ok("MKCOL", "/dav/home/inbox/", &[], b"");
     put(&mut owner, "/dav/home/inbox/a.txt", b"first");
-    let (_, link) = share(&place, &["home/inbox", "--upload"]);
-    let file = place.path("a.txt");
+    let (_, link) = share(&env, &["home/inbox", "--upload"]);
+    let file = env.path("a.txt");
     fs::write(&file, "second").expect("a file is written");
     let sent = curl(&server, &format!("{link}/"), &["-T", text(&file)]).stdout;
     assert_eq!(sent, "a (2).txt\n201");
 
-    let large = place.path("b.bin");
+    let large = env.path("b.bin");
     fs::write(&large, vec![7; 5_000_000]).expect("a file is written");
     let [small, large] = [&file, &large].map(|file| format!("file=@{}", text(file)));
     let page = curl(&server, &link, &["-L", "-F", &small, "-F", &large]).stdout;
-    assert!(page.contains("Files that were added: 2") && page.ends_with("200"), "{page}");
+    assert!(page.contains("Files added: 2") && page.ends_with("200"), "{page}");
     let mut read = |name: &str| owner.ok("GET", &format!("/dav/home/inbox/{name}"), &[], b"");
     assert_eq!(read("a.txt").text(), "first");
     assert_eq!(read("a%20(3).txt").text(), "second");
@@ -154,119 +154,132 @@ fn a_drop_folder_takes_files_and_shows_none() {
     for (method, expected) in [("DELETE", "405"), ("PROPFIND", "401")] {
         assert_eq!(status(&server, &format!("{link}/a.txt"), &["-X", method]), expected, "{method}");
     }
-    let (_, link) = share(&place, &["home/inbox", "--upload", "--files", "1"]);
+    let (_, link) = share(&env, &["home/inbox", "--upload", "--files", "1"]);
     let add = || status(&server, &format!("{link}/"), &["-T", text(&file)]);
     assert_eq!([add(), add()], ["201", "403"]);
     let page = curl(&server, &link, &[]).stdout;
-    assert!(page.contains("takes no more files") && page.ends_with("403"), "{page}");
+    assert!(page.contains("accepts no more files") && page.ends_with("403"), "{page}");
 
-    place.json(&["project", "change", "home", "--quota", "1KiB"], 60);
-    let (_, link) = share(&place, &["home/inbox", "--upload"]);
-    let refused = curl(&server, &format!("{link}/"), &["-T", text(&file)]).stdout;
-    assert_eq!(refused, "there is no room for this file\n507", "strangers learn no sizes");
+    env.json(&["project", "change", "home", "--quota", "1KiB"], 60);
+    let (_, link) = share(&env, &["home/inbox", "--upload"]);
+    let rejected = curl(&server, &format!("{link}/"), &["-T", text(&file)]).stdout;
+    assert_eq!(rejected, "there is not enough space for this file\n507", "visitors must not learn any sizes");
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }
 
 #[test]
-fn a_limited_link_counts_each_download_once() {
-    if let Some(why) = lacking(false, &PROGRAMS[..1]) {
-        return skip(&why);
+fn limited_link_counts_each_download_once() {
+    if let Some(reason) = missing_requirement(false, &PROGRAMS[..1]) {
+        return skip(&reason);
     }
-    let place = Place::new();
-    let server = place.start();
+    let env = TestEnv::new();
+    let server = env.start();
     let mut owner = server.client();
     owner.ok("MKCOL", "/dav/home/d/", &[], b"");
     put(&mut owner, "/dav/home/d/one", b"content of one");
     put(&mut owner, "/dav/home/d/two", b"content of two");
-    let (_, link) = share(&place, &["home/d", "--downloads", "1"]);
+    let (_, link) = share(&env, &["home/d", "--downloads", "1"]);
     let one = format!("{link}/one");
     assert_eq!(status(&server, &link, &[]), "200", "pages do not count");
-    assert_eq!(status(&server, &one, &["-I"]), "200", "nor do questions");
+    assert_eq!(status(&server, &one, &["-I"]), "200", "HEAD requests do not count");
     assert_eq!(status(&server, &one, &["-r", "0-5", "--interface", "127.0.0.3"]), "206", "a preview");
     assert_eq!(status(&server, &one, &["-r", "0-5"]), "206");
-    assert_eq!(curl(&server, &one, &["-r", "6-"]).stdout, "t of one206", "the download goes on");
+    assert_eq!(curl(&server, &one, &["-r", "6-"]).stdout, "t of one206", "the download resumes");
     assert_eq!(status(&server, &one, &["--interface", "127.0.0.2"]), "404", "another client");
     assert_eq!(status(&server, &format!("{link}/two"), &[]), "404", "another file");
     assert_eq!(status(&server, &link, &[]), "404");
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }
 
 #[test]
 fn unzip_accepts_an_archive_beyond_four_gibibytes() {
-    if let Some(why) = lacking(true, &["curl", "unzip", "python3"]) {
-        return skip(&why);
+    if let Some(reason) = missing_requirement(true, &["curl", "unzip", "python3"]) {
+        return skip(&reason);
     }
-    let place = Place::new().mounted(600);
-    let server = place.start();
-    fs::create_dir(place.mount().join("d")).expect("a folder is made");
-    let hole = File::create(place.mount().join("d/hole")).expect("a file is made");
+    let env = TestEnv::new().with_mount(600);
+    let server = env.start();
+    fs::create_dir(env.mount_point().join("d")).expect("a folder is created");
+    let hole = File::create(env.mount_point().join("d/hole")).expect("a file is made");
     hole.set_len((1 << 32) + 5).expect("the file has one long hole");
     drop(hole);
-    fs::write(place.mount().join("d/last"), "last").expect("a file is written");
-    let (_, link) = share(&place, &["home/d"]);
+    fs::write(env.mount_point().join("d/last"), "last").expect("a file is written");
+    let (_, link) = share(&env, &["home/d"]);
     let path = format!("{link}/?zip");
     let head = server.client().ok("HEAD", &path, &[], b"");
     let len: u64 =
         head.header("content-length").expect("there is a length").parse().expect("the text is a number");
 
-    // Everything between the first and the last record is zeros, which need no space on the disk.
-    let archive = place.path("large.zip");
+    // Everything between the first and last records is zeros, so a sparse file avoids using disk space.
+    let archive = env.path("large.zip");
     let mut file = OpenOptions::new().create_new(true).write(true).open(&archive).expect("a file is made");
     file.set_len(len).expect("the file has one long hole");
     for start in [0, len - 400] {
         let range = format!("{start}-{}", (start + 399).min(len - 1));
-        let part = place.path("part");
+        let part = env.path("part");
         curl(&server, &path, &["-f", "-r", &range, "-o", text(&part)]);
         file.seek(SeekFrom::Start(start)).expect("the position is valid");
         file.write_all(&fs::read(&part).expect("the part is read")).expect("the part is written");
     }
     drop(file);
-    // This file is beyond 4 GiB. unzip reads byte by byte, so it would need minutes for the long one.
+    // `last` is stored beyond the 4 GiB offset. Test only this file, because unzip reads byte by byte and
+    // would take minutes for the large one.
     process::ok("unzip", &["-t", text(&archive), "last"], 60);
-    // Python reads both, and compares their checksums.
+    // Python reads both files and verifies their checksums.
     let tested = process::ok("python3", &["-m", "zipfile", "-t", text(&archive)], 300).stdout;
     assert_eq!(tested, "Done testing\n");
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }
 
 #[test]
-fn a_parcel_is_gone_after_its_download() {
-    let place = Place::new();
-    let server = place.start();
+fn parcel_is_deleted_after_its_download() {
+    let env = TestEnv::new();
+    let server = env.start();
     let mut owner = server.client();
     let content: Vec<u8> = (0..2_000_000_u32).flat_map(u32::to_le_bytes).collect();
     let mut parcel = |name: &str, expires: Option<String>| {
         put(&mut owner, &format!("/dav/home/{name}"), &content);
         let new = json!({ "path": name, "parcel": true, "expires": expires }).to_string();
-        let made = owner.ok("POST", "/api/projects/home/shares", &[JSON], new.as_bytes()).json();
-        format!("/s/{}/{name}", made["token"].as_str().expect("there is a secret"))
+        let created = owner.ok("POST", "/api/projects/home/shares", &[JSON], new.as_bytes()).json();
+        format!("/s/{}/{name}", created["token"].as_str().expect("there is a secret"))
     };
     let mut guest = Client::anonymous(server.address());
     let mut observer = server.client();
     let mut is_gone = |name: &str| {
-        let file = observer.send("HEAD", &format!("/dav/home/{name}"), &[], b"").expect("the server answers");
+        let file =
+            observer.send("HEAD", &format!("/dav/home/{name}"), &[], b"").expect("the server responds");
         let deleted = observer.ok("GET", "/api/projects/home/trash", &[], b"").json();
         file.status == 404 && deleted["items"] == json!([])
     };
-    // A busy machine can only make it slower, so one of several parcels has to keep the time.
+    // A busy machine can only make deletion slower, so it is enough for one of several parcels to meet the
+    // deadline.
     let is_in_time = (0..20).any(|_| {
         let link = parcel("film", None);
-        // A download that breaks can go on, in any order.
+        // An interrupted download can be resumed, with the ranges in any order.
         let end = guest.ok("GET", &link, &[("Range", "bytes=1000000-")], b"").body;
         let beginning = guest.ok("GET", &link, &[("Range", "bytes=0-999999")], b"").body;
         let fetched_at = Instant::now();
-        assert!(soon(|| is_gone("film")), "the file stays");
+        assert!(eventually(|| is_gone("film")), "the file was not deleted");
         let time = fetched_at.elapsed();
         assert!([beginning, end].concat() == content);
-        assert_eq!(guest.send("GET", &link, &[], b"").expect("the server answers").status, 404);
+        assert_eq!(guest.send("GET", &link, &[], b"").expect("the server responds").status, 404);
         time < Duration::from_secs(1)
     });
-    assert!(is_in_time, "each file stays for a second or more");
+    assert!(is_in_time, "every file took a second or more to be deleted");
     parcel("forgotten", Some((jiff::Timestamp::now() + Duration::from_secs(3)).to_string()));
-    assert!(soon(|| is_gone("forgotten")), "the file of an expired parcel stays");
+    assert!(eventually(|| is_gone("forgotten")), "the file of an expired parcel was not deleted");
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
+}
+
+#[test]
+fn links_expire_by_default() {
+    let env = TestEnv::new();
+    let server = env.start();
+    server.client().ok("PUT", "/dav/home/letter", &[], b"text");
+    assert!(share(&env, &["home/letter"]).0["expires"].is_string());
+    assert!(share(&env, &["home/letter", "--expires", "never"]).0["expires"].is_null());
+    server.stop();
 }

@@ -1,42 +1,43 @@
-//! Small pictures of files, for pages and for clients of Nextcloud.
+//! Tests thumbnails for web pages and for Nextcloud clients.
 
 use crate::support::http::Client;
-use crate::support::server::Place;
-use crate::support::{lacking, process, skip};
+use crate::support::server::TestEnv;
+use crate::support::{missing_requirement, process, skip};
 
-/// A white picture of one pixel. Source: GIF89a.
-const PICTURE: &[u8] = b"GIF89a\x01\0\x01\0\x80\0\0\xff\xff\xff\0\0\0,\0\0\0\0\x01\0\x01\0\0\x02\x02D\x01\0;";
-/// An empty page. Readers find its objects without a list of them. Source: ISO 32000-1 § 7.5.
-const DOCUMENT: &str = "%PDF-1.4\n1 0 obj <</Type/Catalog/Pages 2 0 R>> endobj\n\
+/// A 1×1 white image. Source: GIF89a.
+const GIF: &[u8] = b"GIF89a\x01\0\x01\0\x80\0\0\xff\xff\xff\0\0\0,\0\0\0\0\x01\0\x01\0\0\x02\x02D\x01\0;";
+/// A PDF with one blank page. Readers find its objects without a cross-reference table. Source: ISO 32000-1
+/// § 7.5.
+const PDF: &str = "%PDF-1.4\n1 0 obj <</Type/Catalog/Pages 2 0 R>> endobj\n\
     2 0 obj <</Type/Pages/Kids[3 0 R]/Count 1>> endobj\n\
     3 0 obj <</Type/Page/Parent 2 0 R/MediaBox[0 0 200 300]>> endobj\ntrailer <</Root 1 0 R>>\n%%EOF\n";
-/// Time limit of ffmpeg, in seconds.
-const LIMIT_S: u64 = 60;
-/// With it, a JPEG begins.
-const JPEG: &[u8] = b"\xff\xd8\xff";
+/// Timeout for ffmpeg, in seconds.
+const TIMEOUT_S: u64 = 60;
+/// The JPEG magic number.
+const JPEG_MAGIC: &[u8] = b"\xff\xd8\xff";
 
 #[test]
-fn thumbnails_are_small_pictures_that_browsers_keep() {
-    let place = Place::new();
-    let server = place.start();
+fn thumbnails_are_cacheable_jpegs() {
+    let env = TestEnv::new();
+    let server = env.start();
     let mut client = server.client();
-    for (name, content) in [("a%20b.gif", PICTURE), ("half.gif", &PICTURE[..20]), ("a.txt", b"text")] {
+    for (name, content) in [("a%20b.gif", GIF), ("half.gif", &GIF[..20]), ("a.txt", b"text")] {
         client.ok("PUT", &format!("/dav/home/{name}"), &[], content);
     }
-    let mut get = |path: &str| client.send("GET", path, &[], b"").expect("the server answers");
+    let mut get = |path: &str| client.send("GET", path, &[], b"").expect("the server responds");
     let file = get("/dav/home/a%20b.gif");
-    let made = get("/api/projects/home/files/a%20b.gif?thumb=256&v=1");
-    assert_eq!((made.status, made.header("content-type")), (200, Some("image/jpeg")));
-    assert!(made.body.starts_with(JPEG), "{:?}", made.body);
-    assert_eq!(made.header("etag"), file.header("etag"), "the tag is that of the content");
-    assert!(made.header("cache-control").is_some_and(|value| value.contains("immutable")));
+    let thumbnail = get("/api/projects/home/files/a%20b.gif?thumb=256&v=1");
+    assert_eq!((thumbnail.status, thumbnail.header("content-type")), (200, Some("image/jpeg")));
+    assert!(thumbnail.body.starts_with(JPEG_MAGIC), "{:?}", thumbnail.body);
+    assert_eq!(thumbnail.header("etag"), file.header("etag"), "the thumbnail has the file's ETag");
+    assert!(thumbnail.header("cache-control").is_some_and(|value| value.contains("immutable")));
     let stored = get("/dav/home/a%20b.gif?thumb=256");
-    assert_eq!((stored.header("cache-control"), &stored.body), (Some("no-cache"), &made.body));
+    assert_eq!((stored.header("cache-control"), &stored.body), (Some("no-cache"), &thumbnail.body));
 
     for (path, status) in [
         ("/api/projects/home/files/a.txt?thumb=64", 204),
         ("/api/projects/home/files/half.gif?thumb=64", 204),
-        // The second time, no process tries it.
+        // The second request does not start another decoder process.
         ("/api/projects/home/files/half.gif?thumb=64", 204),
         ("/api/projects/home/files/a%20b.gif?thumb=65", 400),
         ("/api/projects/home/files/missing.gif?thumb=64", 404),
@@ -46,14 +47,15 @@ fn thumbnails_are_small_pictures_that_browsers_keep() {
 }
 
 #[test]
-fn installed_programs_make_pictures_of_other_formats() {
-    if let Some(why) = lacking(false, &["ffmpeg", "heif-enc", "heif-thumbnailer", "pdftoppm"]) {
-        return skip(&why);
+fn external_tools_create_thumbnails_for_other_formats() {
+    if let Some(reason) = missing_requirement(false, &["ffmpeg", "heif-enc", "heif-thumbnailer", "pdftoppm"])
+    {
+        return skip(&reason);
     }
-    let place = Place::new();
-    let server = place.start();
+    let env = TestEnv::new();
+    let server = env.start();
     let mut client = server.client();
-    let path = |name: &str| place.path(name).display().to_string();
+    let path = |name: &str| env.path(name).display().to_string();
     let picture = "-f lavfi -i testsrc2=size=320x180:rate=5:duration=1";
     let cover = format!("-f lavfi -i sine=duration=1 -i {} -map 0 -map 1 -c:v copy", path("a.png"));
     let cover = format!("{cover} -disposition:v attached_pic");
@@ -66,29 +68,29 @@ fn installed_programs_make_pictures_of_other_formats() {
         ("bare.mp3", "-f lavfi -i sine=duration=1".to_owned()),
     ] {
         let line = format!("-v error {source} {}", path(name));
-        process::ok("ffmpeg", &line.split(' ').collect::<Vec<_>>(), LIMIT_S);
+        process::ok("ffmpeg", &line.split(' ').collect::<Vec<_>>(), TIMEOUT_S);
     }
-    process::ok("heif-enc", &[&path("a.png"), "-o", &path("a.heic")], LIMIT_S);
-    std::fs::write(path("a.pdf"), DOCUMENT).expect("the file is written");
+    process::ok("heif-enc", &[&path("a.png"), "-o", &path("a.heic")], TIMEOUT_S);
+    std::fs::write(path("a.pdf"), PDF).expect("the file is written");
     for name in ["a.mp4", "a.avif", "a.heic", "a.mp3", "a.flac", "a.pdf", "bare.mp3"] {
         let content = std::fs::read(path(name)).expect("the file was written");
         client.ok("PUT", &format!("/dav/home/{name}"), &[], &content);
-        let made = client.ok("GET", &format!("/dav/home/{name}?thumb=64"), &[], b"");
-        assert_eq!(made.body.starts_with(JPEG), name != "bare.mp3", "{name}");
+        let thumbnail = client.ok("GET", &format!("/dav/home/{name}?thumb=64"), &[], b"");
+        assert_eq!(thumbnail.body.starts_with(JPEG_MAGIC), name != "bare.mp3", "{name}");
     }
 }
 
 #[test]
-fn clients_of_nextcloud_get_previews() {
-    let place = Place::new();
-    let server = place.start();
+fn nextcloud_clients_get_previews() {
+    let env = TestEnv::new();
+    let server = env.start();
     let mut client = server.client();
-    client.ok("PUT", "/dav/home/a%20b.gif", &[], PICTURE);
+    client.ok("PUT", "/dav/home/a%20b.gif", &[], GIF);
     client.ok("PUT", "/dav/home/a.txt", &[], b"text");
     let id = |client: &mut Client, name: &str| {
         let file = client.ok("GET", &format!("/remote.php/dav/files/admin/home/{name}"), &[], b"");
         let text = file.header("oc-fileid").expect("there is an id").to_owned();
-        text.split(|letter: char| !letter.is_ascii_digit()).next().unwrap_or_default().to_owned()
+        text.split(|character: char| !character.is_ascii_digit()).next().unwrap_or_default().to_owned()
     };
     let picture = id(&mut client, "a%20b.gif");
     let text = id(&mut client, "a.txt");
@@ -100,8 +102,8 @@ fn clients_of_nextcloud_get_previews() {
         (format!("/index.php/core/preview?fileId={text}&x=256&y=256"), 404),
         ("/index.php/core/preview?fileId=99999999&x=256&y=256".to_owned(), 404),
     ] {
-        let answer = client.send("GET", &path, &[], b"").expect("the server answers");
-        assert_eq!(answer.status, status, "{path}: {}", answer.text());
-        assert_eq!(answer.body.starts_with(JPEG), status == 200, "{path}");
+        let response = client.send("GET", &path, &[], b"").expect("the server responds");
+        assert_eq!(response.status, status, "{path}: {}", response.text());
+        assert_eq!(response.body.starts_with(JPEG_MAGIC), status == 200, "{path}");
     }
 }

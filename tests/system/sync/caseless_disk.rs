@@ -1,14 +1,14 @@
-//! A disk that ignores case. It keeps names as they were created, and finds them in any ASCII case.
+//! A case-insensitive, case-preserving file system. Only ASCII case is folded.
 //!
-//! The kernel takes two spellings of a name for the same file, so rename(2) from one to the other does
-//! nothing, as on other such disks. Source: vfs_rename in Linux. Like FAT, this one has no extended
-//! attributes and no holes, drops dots at the end of a name, and refuses names such as `a:b`.
+//! The kernel treats two spellings of a name as the same file, so rename(2) from one to the other does
+//! nothing, as on other such file systems. Source: vfs_rename in Linux. Like FAT, this file system has no
+//! extended attributes and no holes, strips trailing dots from names, and rejects names such as `a:b`.
 //!
-//! A folder without any permission counts as damaged, and cannot be listed.
+//! A folder without any permission bits simulates a damaged folder, and cannot be listed.
 
 use super::fat_names;
 use super::writes::Writes;
-use crate::support::mount::LIMIT_S;
+use crate::support::mount::TIME_LIMIT_S;
 use crate::support::watchdog::Watchdog;
 use fuser::{
     BackgroundSession, BsdFileFlags, Config, FileAttr, FileHandle, Filesystem, Generation, INodeNo,
@@ -27,15 +27,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// How long the kernel may use an answer. It does not know which names are the same.
+/// How long the kernel may cache a reply. Zero, because the kernel does not know which names are equivalent.
 const TTL: Duration = Duration::ZERO;
 
 /// A mounted disk. Dropping it unmounts it.
 pub struct CaselessDisk {
-    /// What programs have written.
+    /// A record of the writes to this disk.
     pub writes: Arc<Mutex<Writes>>,
     _session: BackgroundSession,
-    /// Dropped last. This process could not end while it waits for its own disk.
+    /// Dropped last. Without the watchdog, this process could not exit while it is blocked on its own file
+    /// system.
     _watchdog: Watchdog,
 }
 
@@ -43,109 +44,111 @@ impl CaselessDisk {
     /// Mounts an empty disk at `point`. It keeps its files in `backing`, a new folder.
     pub fn mount(backing: &Path, point: &Path) -> Self {
         std::fs::create_dir(backing).expect("the folder is created");
-        let top = File::open(backing).expect("the folder opens");
-        let watchdog = Watchdog::start(point, LIMIT_S);
+        let root = File::open(backing).expect("the folder opens");
+        let watchdog = Watchdog::start(point, TIME_LIMIT_S);
         let writes = Arc::default();
-        let disk = Caseless { items: Mutex::new(Items(vec![top])), writes: Arc::clone(&writes) };
+        let disk = CaselessFs { items: Mutex::new(Items(vec![root])), writes: Arc::clone(&writes) };
         let session = Session::new(disk, point, &Config::default());
         Self { writes, _session: session.and_then(Session::spawn).expect("it mounts"), _watchdog: watchdog }
     }
 }
 
-/// All items that were found, the top first, opened as places only. The number of an item is its position,
-/// counted from 1. It stays the same after a rename, and is never used again.
+/// All items looked up so far, root first, opened with `O_PATH`. An item's inode number is its 1-based index,
+/// which survives renames and is never reused.
 struct Items(Vec<File>);
 
 impl Items {
-    fn at(&self, number: INodeNo) -> &File {
+    fn get(&self, number: INodeNo) -> &File {
         &self.0[number.0 as usize - 1]
     }
 
-    /// Returns a path that leads to the item, whatever it is called now.
+    /// Returns a path to the item that works regardless of its current name.
     fn path(&self, number: INodeNo) -> String {
-        format!("/proc/self/fd/{}", self.at(number).as_raw_fd())
+        format!("/proc/self/fd/{}", self.get(number).as_raw_fd())
     }
 
     fn attributes(&self, number: INodeNo) -> Result<FileAttr> {
-        Ok(FileAttr { ino: number, ..FileAttr::try_from(&self.at(number).metadata()?)? })
+        Ok(FileAttr { ino: number, ..FileAttr::try_from(&self.get(number).metadata()?)? })
     }
 
     fn names(&self, folder: INodeNo) -> Result<Vec<OsString>> {
         std::fs::read_dir(self.path(folder))?.map(|entry| entry.map(|entry| entry.file_name())).collect()
     }
 
-    /// Returns `name` as it was created in `folder`, or as it is if the folder does not have it.
+    /// Returns the spelling with which `name` was created in `folder`, or the name as it would be stored if
+    /// no such entry exists.
     fn created_name(&self, folder: INodeNo, name: &OsStr) -> Result<OsString> {
-        let name = fat_names::stored(name);
+        let name = fat_names::stored_name(name);
         let created = self.names(folder)?.into_iter().find(|created| created.eq_ignore_ascii_case(name));
         Ok(created.unwrap_or_else(|| name.to_owned()))
     }
 
-    /// Returns what `name` leads to.
-    fn find(&mut self, folder: INodeNo, name: &OsStr) -> Result<FileAttr> {
+    /// Looks up `name` in `folder`.
+    fn lookup(&mut self, folder: INodeNo, name: &OsStr) -> Result<FileAttr> {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let name = self.created_name(folder, name)?;
-        let found = File::from(fs::openat(self.at(folder), &name, flags, Mode::empty())?);
-        let id = identity(&found)?;
-        let known = self.0.iter().position(|item| identity(item).is_ok_and(|other| other == id));
-        let position = known.unwrap_or_else(|| {
-            self.0.push(found);
+        let file = File::from(fs::openat(self.get(folder), &name, flags, Mode::empty())?);
+        let id = identity(&file)?;
+        let existing_index = self.0.iter().position(|item| identity(item).is_ok_and(|other| other == id));
+        let position = existing_index.unwrap_or_else(|| {
+            self.0.push(file);
             self.0.len() - 1
         });
         self.attributes(INodeNo(position as u64 + 1))
     }
 
-    /// Returns the entries of a folder in the order of their numbers, which removals do not change.
+    /// Returns the entries of a folder, sorted by inode number, so that removing an entry does not change the
+    /// order of the others.
     fn entries(&mut self, folder: INodeNo) -> Result<Vec<(FileAttr, OsString)>> {
         if self.attributes(folder)?.perm == 0 {
             return Err(Errno::IO.into());
         }
         let mut entries = Vec::new();
         for name in self.names(folder)? {
-            entries.push((self.find(folder, &name)?, name));
+            entries.push((self.lookup(folder, &name)?, name));
         }
-        entries.sort_by_key(|(found, _)| found.ino);
+        entries.sort_by_key(|(attr, _)| attr.ino);
         Ok(entries)
     }
 }
 
-/// Returns what identifies an item among those in the backing folder.
+/// Returns the device and inode numbers of an item in the backing folder.
 fn identity(item: &File) -> Result<[u64; 2]> {
-    let found = item.metadata()?;
-    Ok([found.dev(), found.ino()])
+    let metadata = item.metadata()?;
+    Ok([metadata.dev(), metadata.ino()])
 }
 
-/// The file system. What it leaves out, the kernel does in another way, or refuses.
-struct Caseless {
+/// The FUSE file system. The kernel emulates or rejects the operations that it does not implement.
+struct CaselessFs {
     items: Mutex<Items>,
     writes: Arc<Mutex<Writes>>,
 }
 
-impl Caseless {
-    /// Makes an item with `make`, which gets the folder and the name.
-    fn make(
+impl CaselessFs {
+    /// Creates an item by calling the given closure with the folder and the name.
+    fn create_with(
         &self,
         folder: INodeNo,
         name: &OsStr,
-        make: impl FnOnce(&File, &OsStr) -> rustix::io::Result<()>,
+        create_with: impl FnOnce(&File, &OsStr) -> rustix::io::Result<()>,
     ) -> Result<FileAttr> {
         fat_names::check(name)?;
         let mut items = self.items.lock();
         let name = items.created_name(folder, name)?;
-        make(items.at(folder), &name)?;
-        items.find(folder, &name)
+        create_with(items.get(folder), &name)?;
+        items.lookup(folder, &name)
     }
 
     fn remove(&self, folder: INodeNo, name: &OsStr, flags: AtFlags) -> Result<()> {
         let items = self.items.lock();
         let name = items.created_name(folder, name)?;
-        Ok(fs::unlinkat(items.at(folder), &name, flags)?)
+        Ok(fs::unlinkat(items.get(folder), &name, flags)?)
     }
 }
 
-impl Filesystem for Caseless {
+impl Filesystem for CaselessFs {
     fn lookup(&self, _: &Request, folder: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        send_entry(reply, self.items.lock().find(folder, name));
+        send_entry(reply, self.items.lock().lookup(folder, name));
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
@@ -162,7 +165,7 @@ impl Filesystem for Caseless {
         reply: ReplyStatx,
     ) {
         match self.items.lock().attributes(ino) {
-            Ok(found) => reply.statx(&TTL, &StatxAttr { btime: Some(found.crtime), ..found.into() }),
+            Ok(attr) => reply.statx(&TTL, &StatxAttr { btime: Some(attr.crtime), ..attr.into() }),
             Err(e) => reply.error(e.into()),
         }
     }
@@ -203,7 +206,7 @@ impl Filesystem for Caseless {
     }
 
     fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
-        let target = fs::readlinkat(self.items.lock().at(ino), c"", Vec::new());
+        let target = fs::readlinkat(self.items.lock().get(ino), c"", Vec::new());
         send_bytes(reply, target.map(CString::into_bytes).map_err(Error::from));
     }
 
@@ -220,7 +223,10 @@ impl Filesystem for Caseless {
     ) {
         let kind = FileType::from_raw_mode(mode);
         let mode = Mode::from_raw_mode(mode);
-        send_entry(reply, self.make(folder, name, |folder, name| fs::mknodat(folder, name, kind, mode, 0)));
+        send_entry(
+            reply,
+            self.create_with(folder, name, |folder, name| fs::mknodat(folder, name, kind, mode, 0)),
+        );
     }
 
     fn mkdir(
@@ -234,26 +240,27 @@ impl Filesystem for Caseless {
         reply: ReplyEntry,
     ) {
         let mode = Mode::from_raw_mode(mode);
-        send_entry(reply, self.make(folder, name, |folder, name| fs::mkdirat(folder, name, mode)));
+        send_entry(reply, self.create_with(folder, name, |folder, name| fs::mkdirat(folder, name, mode)));
     }
 
     fn symlink(&self, _: &Request, folder: INodeNo, name: &OsStr, to: &Path, _: Owner, reply: ReplyEntry) {
-        send_entry(reply, self.make(folder, name, |folder, name| fs::symlinkat(to, folder, name)));
+        send_entry(reply, self.create_with(folder, name, |folder, name| fs::symlinkat(to, folder, name)));
     }
 
     fn link(&self, _: &Request, ino: INodeNo, folder: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let path = self.items.lock().path(ino);
         let follow = AtFlags::SYMLINK_FOLLOW;
-        let made = self.make(folder, name, |folder, name| fs::linkat(CWD, &path, folder, name, follow));
-        send_entry(reply, made);
+        let result =
+            self.create_with(folder, name, |folder, name| fs::linkat(CWD, &path, folder, name, follow));
+        send_entry(reply, result);
     }
 
     fn unlink(&self, _: &Request, folder: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        send_end(reply, self.remove(folder, name, AtFlags::empty()));
+        send_empty(reply, self.remove(folder, name, AtFlags::empty()));
     }
 
     fn rmdir(&self, _: &Request, folder: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        send_end(reply, self.remove(folder, name, AtFlags::REMOVEDIR));
+        send_empty(reply, self.remove(folder, name, AtFlags::REMOVEDIR));
     }
 
     fn rename(
@@ -270,15 +277,15 @@ impl Filesystem for Caseless {
         let mut items = self.items.lock();
         let mut rename = || -> Result<()> {
             fat_names::check(new_name)?;
-            let moved = items.find(from, name)?.ino;
+            let moved = items.lookup(from, name)?.ino;
             let name = items.created_name(from, name)?;
             let new_name = items.created_name(to, new_name)?;
             let flags = fs::RenameFlags::from_bits_retain(flags.bits());
-            fs::renameat_with(items.at(from), &name, items.at(to), &new_name, flags)?;
-            self.writes.lock().note_name(moved.0, to.0);
+            fs::renameat_with(items.get(from), &name, items.get(to), &new_name, flags)?;
+            self.writes.lock().record_rename(moved.0, to.0);
             Ok(())
         };
-        send_end(reply, rename());
+        send_empty(reply, rename());
     }
 
     fn read(
@@ -317,7 +324,7 @@ impl Filesystem for Caseless {
         let file = OpenOptions::new().write(true).open(self.items.lock().path(ino));
         match file.and_then(|file| file.write_all_at(data, offset)) {
             Ok(()) => {
-                self.writes.lock().note_content(ino.0);
+                self.writes.lock().record_write(ino.0);
                 reply.written(data.len() as u32);
             }
             Err(e) => reply.error(e.into()),
@@ -325,20 +332,20 @@ impl Filesystem for Caseless {
     }
 
     fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.writes.lock().note_durable(ino.0);
+        self.writes.lock().record_fsync(ino.0);
         reply.ok();
     }
 
     fn fsyncdir(&self, _: &Request, folder: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.writes.lock().note_durable(folder.0);
+        self.writes.lock().record_fsync(folder.0);
         reply.ok();
     }
 
     fn readdir(&self, _: &Request, folder: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectory) {
         match self.items.lock().entries(folder) {
             Ok(entries) => {
-                for (found, name) in entries.iter().filter(|(found, _)| found.ino.0 > offset) {
-                    if reply.add(found.ino, found.ino.0, found.kind, name) {
+                for (attr, name) in entries.iter().filter(|(attr, _)| attr.ino.0 > offset) {
+                    if reply.add(attr.ino, attr.ino.0, attr.kind, name) {
                         break;
                     }
                 }
@@ -349,7 +356,7 @@ impl Filesystem for Caseless {
     }
 
     fn statfs(&self, _: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        match fs::fstatvfs(self.items.lock().at(ino)) {
+        match fs::fstatvfs(self.items.lock().get(ino)) {
             Ok(disk) => {
                 let [block, unit] = [disk.f_bsize as u32, disk.f_frsize as u32];
                 let [blocks, free, available] = [disk.f_blocks, disk.f_bfree, disk.f_bavail];
@@ -360,16 +367,16 @@ impl Filesystem for Caseless {
     }
 }
 
-fn send_entry(reply: ReplyEntry, found: Result<FileAttr>) {
-    match found {
-        Ok(found) => reply.entry(&TTL, &found, Generation(0)),
+fn send_entry(reply: ReplyEntry, attr: Result<FileAttr>) {
+    match attr {
+        Ok(attr) => reply.entry(&TTL, &attr, Generation(0)),
         Err(e) => reply.error(e.into()),
     }
 }
 
-fn send_attributes(reply: ReplyAttr, found: Result<FileAttr>) {
-    match found {
-        Ok(found) => reply.attr(&TTL, &found),
+fn send_attributes(reply: ReplyAttr, attr: Result<FileAttr>) {
+    match attr {
+        Ok(attr) => reply.attr(&TTL, &attr),
         Err(e) => reply.error(e.into()),
     }
 }
@@ -381,8 +388,8 @@ fn send_bytes(reply: ReplyData, bytes: Result<Vec<u8>>) {
     }
 }
 
-fn send_end(reply: ReplyEmpty, done: Result<()>) {
-    match done {
+fn send_empty(reply: ReplyEmpty, result: Result<()>) {
+    match result {
         Ok(()) => reply.ok(),
         Err(e) => reply.error(e.into()),
     }

@@ -1,28 +1,29 @@
-//! A file that arrives is durable before it gets its name, and its name before the run ends. Otherwise, a
-//! power cut would leave an empty file that the next run sends to the server.
+//! Tests that a received file is durable before it is renamed into place, and that the rename is durable
+//! before the run finishes. Otherwise a power failure could leave an empty file, which the next run would
+//! send to the server.
 
 use super::caseless_disk::CaselessDisk;
-use super::writes::{TOP, Writes};
+use super::writes::{ROOT_INODE, Writes};
 use super::{DAV, Device};
 use crate::support::mount::can_mount;
-use crate::support::server::Place;
+use crate::support::server::TestEnv;
 
-/// Files that arrive together. For more than 16, a run makes the whole file system durable at once, which a
-/// file system in user space does not notice.
+/// Number of files that arrive together. With more than 16, a run syncs the whole file system at once, which
+/// a FUSE file system cannot observe.
 const FILES: usize = 5;
 
 #[test]
-fn files_are_durable_before_they_get_their_names() {
+fn files_are_synced_to_disk_before_the_rename() {
     if !can_mount() {
         return;
     }
-    let place = Place::new();
-    let server = place.start();
+    let env = TestEnv::new();
+    let server = env.start();
     let mut client = server.client();
     let device = Device::new(server.address());
-    let disk = CaselessDisk::mount(&device.place.path("disk"), &device.path(""));
+    let disk = CaselessDisk::mount(&device.env.path("disk"), &device.path(""));
     device.sync(&[]);
-    // New files, and then those that replace others.
+    // First new files, then files that replace existing ones.
     for text in ["new", "changed"] {
         for number in 0..FILES {
             client.ok("PUT", &format!("{DAV}/{number}"), &[], text.as_bytes());
@@ -30,8 +31,8 @@ fn files_are_durable_before_they_get_their_names() {
         *disk.writes.lock() = Writes::default();
         device.sync(&[]);
         let writes = disk.writes.lock();
-        assert!(writes.named >= FILES && writes.early.is_empty(), "{text}: {writes:?}");
-        assert!(!writes.pending.contains(&TOP), "{text}: a power cut could take the names back");
+        assert!(writes.renamed >= FILES && writes.renamed_before_fsync.is_empty(), "{text}: {writes:?}");
+        assert!(!writes.pending.contains(&ROOT_INODE), "{text}: a power failure could undo the renames");
         drop(writes);
         assert_eq!(device.read("0"), text);
     }

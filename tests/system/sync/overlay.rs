@@ -1,13 +1,14 @@
-//! `larder sync` on an overlay file system, such as that of a container, and above other disks.
+//! Tests `larder sync` on an overlay file system, as in a container, and on a folder that contains other
+//! mounts.
 
-use super::{DAV, Device, LIMIT_S, limited_by};
+use super::{DAV, Device, TIMEOUT_SECS, wrap_command};
 use crate::support::disk::text;
-use crate::support::server::Place;
-use crate::support::{is_root, lacking, process, skip};
+use crate::support::server::TestEnv;
+use crate::support::{is_root, missing_requirement, process, skip};
 use std::fs;
 
-/// Mounts an overlay over the folder `$2`, with layers on two disks in `$1`, and runs the other arguments.
-/// Has a mount namespace of its own.
+/// Mounts an overlay on the folder `$2`, with layers on two file systems in `$1`, and runs the remaining
+/// arguments. Runs in its own mount namespace.
 const SCRIPT: &str = r#"
 set -eu
 layers=$1 folder=$2
@@ -21,42 +22,42 @@ exec "$@"
 "#;
 
 #[test]
-fn files_of_an_overlay_are_synchronised() {
+fn files_of_an_overlay_are_synced() {
     if !is_root() {
         return skip("only root can mount an overlay");
     }
-    if let Some(why) = lacking(true, &["mount", "unshare"]) {
-        return skip(&why);
+    if let Some(reason) = missing_requirement(true, &["mount", "unshare"]) {
+        return skip(&reason);
     }
     if !fs::read_to_string("/proc/filesystems").expect("the file is read").contains("\toverlay\n") {
         return skip("the kernel has no overlayfs");
     }
-    let place = Place::new();
-    let server = place.start();
+    let env = TestEnv::new();
+    let server = env.start();
     let device = Device::new(server.address());
-    let [layers, folder] = [device.place.path("layers"), device.path("")];
+    let [layers, folder] = [device.env.path("layers"), device.path("")];
     let options = ["--mount", "sh", "-c", SCRIPT, "sh", text(&layers), text(&folder)];
-    process::run(&mut limited_by("unshare", &options, &device.command(&[])), LIMIT_S).ok();
+    process::run(&mut wrap_command("unshare", &options, &device.command(&[])), TIMEOUT_SECS).ok();
     for (name, content) in [("services", "lower\n"), ("new", "upper\n")] {
         assert_eq!(server.client().ok("GET", &format!("{DAV}/{name}"), &[], b"").text(), content);
     }
 }
 
 #[test]
-fn a_disk_that_is_left_out_is_named_and_ends_a_run_with_1() {
+fn skipped_nested_mount_is_reported_with_exit_code_1() {
     if !is_root() {
         return skip("only root can mount a disk");
     }
-    let place = Place::new();
-    let server = place.start();
+    let env = TestEnv::new();
+    let server = env.start();
     let device = Device::new(server.address());
     let disk = device.path("disk");
     fs::create_dir(&disk).expect("the folder is created");
     let script = r#"mount -t tmpfs none "$0" && touch "$0/file" && exec "$@""#;
     let options = ["--mount", "sh", "-c", script, text(&disk)];
-    let run = || process::run(&mut limited_by("unshare", &options, &device.command(&[])), LIMIT_S);
-    let done = run();
-    assert!(done.code() == 1 && done.stdout.contains("Left out: disk: something is mounted"), "{done}");
+    let run = || process::run(&mut wrap_command("unshare", &options, &device.command(&[])), TIMEOUT_SECS);
+    let output = run();
+    assert!(output.code() == 1 && output.stdout.contains("Skipped: disk is a mount point"), "{output}");
     device.write(".larderignore", "/disk\n");
     run().ok();
 }

@@ -1,30 +1,30 @@
-//! Files and folders have the same permissions and times on all devices of a server.
+//! Tests that files and folders have the same permissions and timestamps on all devices of a server.
 
 use super::Device;
-use crate::support::server::Place;
+use crate::support::server::TestEnv;
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Returns what is synchronised on a device, by path.
+/// Returns the metadata of all synced items on a device, by path.
 fn items(device: &Device) -> BTreeMap<PathBuf, Metadata> {
-    let top = device.path("");
+    let root = device.path("");
     let mut items = BTreeMap::new();
-    let mut folders = vec![top.clone()];
+    let mut folders = vec![root.clone()];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).expect("the folder is listed") {
             let path = entry.expect("the entry is readable").path();
-            let name = path.strip_prefix(&top).expect("the path is below the top").to_owned();
+            let name = path.strip_prefix(&root).expect("the path is below the root").to_owned();
             if name.to_string_lossy().starts_with(".larder-") {
                 continue;
             }
-            let found = path.symlink_metadata().expect("the file exists");
-            if found.is_dir() {
+            let metadata = path.symlink_metadata().expect("the file exists");
+            if metadata.is_dir() {
                 folders.push(path);
             }
-            items.insert(name, found);
+            items.insert(name, metadata);
         }
     }
     items
@@ -32,20 +32,21 @@ fn items(device: &Device) -> BTreeMap<PathBuf, Metadata> {
 
 /// Returns the permissions and the times of all files and folders of a device, by path.
 pub(super) fn attributes(device: &Device) -> BTreeMap<PathBuf, (u32, SystemTime)> {
-    let of = |found: Metadata| (found.mode(), found.modified().expect("the time is readable"));
-    items(device).into_iter().map(|(path, found)| (path, of(found))).collect()
+    let mode_and_mtime =
+        |metadata: Metadata| (metadata.mode(), metadata.modified().expect("the time is readable"));
+    items(device).into_iter().map(|(path, metadata)| (path, mode_and_mtime(metadata))).collect()
 }
 
 /// Returns the times of all folders of a device, by path.
 fn folder_times(device: &Device) -> BTreeMap<PathBuf, SystemTime> {
-    let folders = items(device).into_iter().filter(|(_, found)| found.is_dir());
-    folders.map(|(path, found)| (path, found.modified().expect("the time is readable"))).collect()
+    let folders = items(device).into_iter().filter(|(_, metadata)| metadata.is_dir());
+    folders.map(|(path, metadata)| (path, metadata.modified().expect("the time is readable"))).collect()
 }
 
 #[test]
 fn folders_have_the_same_times_on_all_devices() {
-    let place = Place::new();
-    let server = place.start();
+    let env = TestEnv::new();
+    let server = env.start();
     let devices = [(); 2].map(|()| Device::new(server.address()));
     let [one, other] = &devices;
     fs::create_dir_all(one.path("in/deeper")).expect("the folders are created");
@@ -71,5 +72,5 @@ fn folders_have_the_same_times_on_all_devices() {
         assert_eq!(device.run(&[]).ok().stdout, "Nothing to do\n");
     }
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }

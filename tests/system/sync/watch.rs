@@ -1,69 +1,69 @@
-//! `larder sync --watch` on devices of one server.
+//! Tests `larder sync --watch` on devices of one server.
 
-use super::{DAV, Device, LIMIT_S};
+use super::{DAV, Device, TIMEOUT_SECS};
+use crate::support::eventually;
 use crate::support::proxy::Proxy;
-use crate::support::server::{LineProcess, Place, Server};
-use crate::support::soon;
+use crate::support::server::{LineProcess, Server, TestEnv};
 use larder_testkit::load::assert_fastest_within;
 use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-/// Within these times, a change is at the server, and on another device.
-const SENT_WITHIN: Duration = Duration::from_secs(2);
-const RECEIVED_WITHIN: Duration = Duration::from_secs(4);
+/// Maximum times for a change to reach the server, and to reach another device.
+const SEND_LIMIT: Duration = Duration::from_secs(2);
+const RECEIVE_LIMIT: Duration = Duration::from_secs(4);
 
-/// Starts to watch the folder of a device, and waits until the first run has ended.
+/// Starts watching the folder of a device, and waits until the first run has finished.
 fn watch(device: &Device) -> LineProcess {
     let running = LineProcess::start(&mut device.command(&["--watch"]));
-    // It says what the run did.
-    running.line(LIMIT_S);
+    // Wait for the summary of the first run.
+    running.line(TIMEOUT_SECS);
     running
 }
 
 #[test]
 fn watched_folders_get_each_others_changes() {
-    let place = Place::new();
-    let server = place.start();
+    let env = TestEnv::new();
+    let server = env.start();
     let proxy = Proxy::start(server.address());
     let [one, other] = [(); 2].map(|()| Device::new(proxy.address()));
     let _running = [&one, &other].map(watch);
 
     let files = Cell::new(0);
-    let time_until = |is_there: &dyn Fn(&str) -> bool| {
+    let time_until = |has_arrived: &dyn Fn(&str) -> bool| {
         files.set(files.get() + 1);
         let name = format!("new-{}", files.get());
-        let begun = Instant::now();
+        let started = Instant::now();
         one.write(&name, "1");
-        assert!(soon(|| is_there(&name)), "a new file does not arrive");
-        begun.elapsed()
+        assert!(eventually(|| has_arrived(&name)), "a new file does not arrive");
+        started.elapsed()
     };
     let is_sent = |name: &str| {
-        let answer = server.client().send("HEAD", &format!("{DAV}/{name}"), &[], b"");
-        answer.is_ok_and(|answer| answer.is_success())
+        let response = server.client().send("HEAD", &format!("{DAV}/{name}"), &[], b"");
+        response.is_ok_and(|response| response.is_success())
     };
-    assert_fastest_within(SENT_WITHIN, "sending a change", || time_until(&is_sent));
+    assert_fastest_within(SEND_LIMIT, "sending a change", || time_until(&is_sent));
     let is_received = |name: &str| other.path(name).exists();
-    assert_fastest_within(RECEIVED_WITHIN, "a change on its way to another device", || {
+    assert_fastest_within(RECEIVE_LIMIT, "propagating a change to another device", || {
         time_until(&is_received)
     });
     one.write("a", "1");
-    assert!(soon(|| other.path("a").exists()), "a new file does not arrive");
+    assert!(eventually(|| other.path("a").exists()), "a new file does not arrive");
     fs::rename(other.path("a"), other.path("b")).expect("the file is renamed");
-    assert!(soon(|| one.path("b").exists() && !one.path("a").exists()), "a rename does not arrive");
+    assert!(eventually(|| one.path("b").exists() && !one.path("a").exists()), "a rename does not arrive");
 
     proxy.redirect(None);
     one.write("b", "changed");
     proxy.redirect(Some(server.address()));
     let has_change = || fs::read_to_string(other.path("b")).is_ok_and(|text| text == "changed");
-    assert!(soon(has_change), "a change does not arrive after the server was away");
+    assert!(eventually(has_change), "a change did not arrive after the server came back");
 }
 
 #[test]
-fn a_file_that_is_being_written_does_not_arrive_half() {
-    let place = Place::new();
-    let server = place.start();
+fn partially_written_file_is_not_synced() {
+    let env = TestEnv::new();
+    let server = env.start();
     let [one, other] = [(); 2].map(|()| Device::new(server.address()));
     let _running = [&one, &other].map(watch);
 
@@ -72,60 +72,61 @@ fn a_file_that_is_being_written_does_not_arrive_half() {
     // The writer pauses until later files have arrived.
     for name in ["complete", "later"] {
         one.write(name, "1");
-        assert!(soon(|| other.path(name).exists()), "a file that is being written delays others");
+        assert!(eventually(|| other.path(name).exists()), "a file that is being written delays others");
     }
-    assert!(!other.path("growing").exists(), "half of it has arrived");
+    assert!(!other.path("growing").exists(), "a partial file arrived");
     growing.write_all(b" and half").expect("the data is written");
     drop(growing);
-    let is_whole = || fs::read(other.path("growing")).is_ok_and(|found| found == b"half and half");
-    assert!(soon(is_whole), "it never arrives");
+    let is_complete = || fs::read(other.path("growing")).is_ok_and(|found| found == b"half and half");
+    assert!(eventually(is_complete), "it never arrives");
 }
 
 /// Writes a file, and waits until the server has it.
 fn assert_sent(device: &Device, server: &Server, name: &str) {
     device.write(name, name);
-    let found = || server.client().send("GET", &format!("{DAV}/{name}"), &[], b"");
-    assert!(soon(|| found().is_ok_and(|answer| answer.status == 200)), "{name} does not arrive");
+    let get = || server.client().send("GET", &format!("{DAV}/{name}"), &[], b"");
+    assert!(eventually(|| get().is_ok_and(|response| response.status == 200)), "{name} does not arrive");
 }
 
 #[test]
-fn a_watch_outlasts_a_folder_that_is_built_again() {
-    let place = Place::new();
-    let server = place.start();
+fn watch_survives_a_folder_being_rebuilt() {
+    let env = TestEnv::new();
+    let server = env.start();
     let device = Device::new(server.address());
-    let built = || {
+    let build = || {
         fs::create_dir(device.path("built")).expect("the folder is created");
         (0..60).for_each(|number| device.write(&format!("built/{number}"), "1"));
     };
-    built();
+    build();
     let running = watch(&device);
     assert_sent(&device, &server, "source");
-    // All files go at once. A run that saw only the first few deletions would pass them on.
-    fs::rename(device.path("built"), device.place.path("cleaned")).expect("the folder is moved out");
-    while !running.line(LIMIT_S).contains("files would be deleted") {}
+    // Remove all files atomically. A run that saw only the first few deletions would propagate them.
+    fs::rename(device.path("built"), device.env.path("cleaned")).expect("the folder is moved out");
+    while !running.line(TIMEOUT_SECS).contains("files would be deleted") {}
     server.client().ok("GET", &format!("{DAV}/built/7"), &[], b"");
     assert_sent(&device, &server, "meanwhile");
-    built();
+    build();
     assert_sent(&device, &server, "afterwards");
 }
 
 #[test]
-fn a_watch_outlasts_a_disk_that_is_away() {
-    let place = Place::new();
-    let server = place.start();
+fn watch_survives_a_disconnected_disk() {
+    let env = TestEnv::new();
+    let server = env.start();
     let device = Device::new(server.address());
-    let errors = device.place.path("errors");
+    let errors = device.env.path("errors");
     let log = File::create(&errors).expect("the file is created");
     let running = LineProcess::start(device.command(&["--watch"]).stderr(log));
-    running.line(LIMIT_S);
+    running.line(TIMEOUT_SECS);
     assert_sent(&device, &server, "a");
-    let mark = device.path(".larder-sync");
-    let text = fs::read(&mark).expect("the file is read");
-    fs::remove_file(&mark).expect("the file is removed");
+    let marker = device.path(".larder-sync");
+    let text = fs::read(&marker).expect("the file is read");
+    fs::remove_file(&marker).expect("the file is removed");
     fs::remove_file(device.path("a")).expect("the file is removed");
-    let is_noticed = || fs::read_to_string(&errors).is_ok_and(|text| text.contains("has lost its mark"));
-    assert!(soon(is_noticed), "the run does not say why it refuses");
+    let is_noticed =
+        || fs::read_to_string(&errors).is_ok_and(|text| text.contains("has lost its marker file"));
+    assert!(eventually(is_noticed), "the run does not say why it stopped");
     server.client().ok("GET", &format!("{DAV}/a"), &[], b"");
-    fs::write(&mark, text).expect("the file is written");
+    fs::write(&marker, text).expect("the file is written");
     assert_sent(&device, &server, "b");
 }

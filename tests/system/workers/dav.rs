@@ -1,26 +1,26 @@
 //! A worker that changes files over WebDAV.
 
-use super::folder::{Files, Folder, Worker};
-use crate::support::http::{Answer, Client};
-use crate::support::server::{PASSWORD, Place, Server};
+use super::folder::{Files, FolderModel, Worker};
+use crate::support::http::{Client, TestResponse};
+use crate::support::server::{PASSWORD, Server, TestEnv};
 use larder_testkit::Random;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// Number of file names in a folder.
-const NAMES: u64 = 12;
+const NAME_COUNT: u64 = 12;
 
 /// Uploads, moves, copies and deletes files.
 pub struct DavWorker {
-    folder: Folder,
+    folder: FolderModel,
     random: Random,
-    made: bool,
+    is_created: bool,
 }
 
 impl DavWorker {
     /// Creates a worker for the folder `name`.
     pub fn new(name: &str, seed: u64) -> DavWorker {
-        DavWorker { folder: Folder::new(name), random: Random::new(seed), made: false }
+        DavWorker { folder: FolderModel::new(name), random: Random::new(seed), is_created: false }
     }
 
     fn url(&self, name: &str) -> String {
@@ -29,36 +29,36 @@ impl DavWorker {
 
     /// Runs one operation. Returns `None` once the server is gone.
     fn step(&mut self, client: &mut Client) -> Option<()> {
-        let pick = |random: &mut Random| format!("f{}", random.below(NAMES));
+        let pick = |random: &mut Random| format!("f{}", random.below(NAME_COUNT));
         let name = pick(&mut self.random);
         let other = pick(&mut self.random);
         let url = self.url(&name);
         let destination = self.url(&other);
-        let exists = self.folder.files().get(&name).cloned();
-        let answer = match (self.random.below(10), exists) {
+        let existing_content = self.folder.files().get(&name).cloned();
+        let response = match (self.random.below(10), existing_content) {
             (0, Some(_)) => {
-                self.folder.may(|files| drop(files.remove(&name)));
+                self.folder.begin_change(|files| drop(files.remove(&name)));
                 client.send("DELETE", &url, &[], b"")
             }
             (1, Some(content)) if name != other => {
-                self.folder.may(|files| {
+                self.folder.begin_change(|files| {
                     files.remove(&name);
                     files.insert(other, content);
                 });
                 client.send("MOVE", &url, &[("Destination", &destination)], b"")
             }
             (2, Some(content)) if name != other => {
-                self.folder.may(|files| drop(files.insert(other, content)));
+                self.folder.begin_change(|files| drop(files.insert(other, content)));
                 client.send("COPY", &url, &[("Destination", &destination)], b"")
             }
             _ => {
                 let content = Arc::new(new_content(&mut self.random));
-                self.folder.may(|files| drop(files.insert(name, content.clone())));
+                self.folder.begin_change(|files| drop(files.insert(name, content.clone())));
                 client.send("PUT", &url, &[], &content)
             }
         };
-        accepted(&url, answer)?;
-        self.folder.settled();
+        expect_success(&url, response)?;
+        self.folder.acknowledge_all();
         Some(())
     }
 }
@@ -70,33 +70,33 @@ pub fn new_content(random: &mut Random) -> Vec<u8> {
     random.bytes(length)
 }
 
-/// Returns `None` if the connection broke. Panics if the request was refused.
-fn accepted(url: &str, answer: std::io::Result<Answer>) -> Option<()> {
-    let answer = answer.ok()?;
-    assert!(answer.is_success(), "{url}: {} {}", answer.status, answer.text());
+/// Returns `None` if the connection broke. Panics if the request was rejected.
+fn expect_success(url: &str, response: std::io::Result<TestResponse>) -> Option<()> {
+    let response = response.ok()?;
+    assert!(response.is_success(), "{url}: {} {}", response.status, response.text());
     Some(())
 }
 
 impl Worker for DavWorker {
     fn work(&mut self, address: SocketAddr) -> usize {
         let mut client = Client::new(address, "admin", PASSWORD);
-        if !self.made {
-            let Ok(answer) = client.send("MKCOL", &self.url(""), &[], b"") else { return 0 };
-            assert!(answer.is_success() || answer.status == 405, "MKCOL: {}", answer.status);
-            self.made = true;
+        if !self.is_created {
+            let Ok(response) = client.send("MKCOL", &self.url(""), &[], b"") else { return 0 };
+            assert!(response.is_success() || response.status == 405, "MKCOL: {}", response.status);
+            self.is_created = true;
         }
         std::iter::from_fn(|| self.step(&mut client)).count()
     }
 
-    fn verify(&mut self, server: &Server, place: &Place, round: u64) -> Result<(), String> {
-        if !self.made {
+    fn verify(&mut self, server: &Server, env: &TestEnv, round: u64) -> Result<(), String> {
+        if !self.is_created {
             return Ok(());
         }
-        let found = match round % 2 {
-            0 => over_dav(server, &self.folder.name),
-            _ => super::mount::over_mount(&place.mount().join(&self.folder.name)),
+        let actual = match round % 2 {
+            0 => read_over_dav(server, &self.folder.name),
+            _ => super::mount::read_through_mount(&env.mount_point().join(&self.folder.name)),
         };
-        self.folder.accept(found?)
+        self.folder.accept(actual?)
     }
 }
 
@@ -104,11 +104,16 @@ impl Worker for DavWorker {
 ///
 /// # Errors
 /// The response, if a request fails.
-pub fn over_dav(server: &Server, folder: &str) -> Result<Files, String> {
+pub fn read_over_dav(server: &Server, folder: &str) -> Result<Files, String> {
     let mut client = server.client();
     let mut send = |method: &str, path: &str, headers: &[(&str, &str)]| {
-        let answer = client.send(method, path, headers, b"").map_err(|e| format!("{method} {path}: {e}"))?;
-        if answer.is_success() { Ok(answer) } else { Err(format!("{method} {path}: {}", answer.status)) }
+        let response =
+            client.send(method, path, headers, b"").map_err(|e| format!("{method} {path}: {e}"))?;
+        if response.is_success() {
+            Ok(response)
+        } else {
+            Err(format!("{method} {path}: {}", response.status))
+        }
     };
     let prefix = format!("/dav/home/{folder}/");
     let listing = send("PROPFIND", &prefix, &[("Depth", "1")])?.text();

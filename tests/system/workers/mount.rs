@@ -1,8 +1,8 @@
 //! A worker that changes files through the mount.
 
 use super::dav::new_content;
-use super::folder::{Files, Folder, Worker};
-use crate::support::server::{Place, Server};
+use super::folder::{Files, FolderModel, Worker};
+use crate::support::server::{Server, TestEnv};
 use larder_testkit::Random;
 use std::fs::{File, OpenOptions};
 use std::io::{Result, Write};
@@ -13,19 +13,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Number of file names in a folder.
-const NAMES: u64 = 12;
+const NAME_COUNT: u64 = 12;
 
 /// Writes, appends, changes, renames and deletes files.
 pub struct MountWorker {
-    folder: Folder,
+    folder: FolderModel,
     random: Random,
     mount: PathBuf,
-    /// Path of its folder during one life of the server.
+    /// Path of the worker's folder. It is valid only until the server restarts.
     path: PathBuf,
-    made: bool,
+    is_created: bool,
 }
 
-/// Closes a file and returns errors, which dropping it would hide.
+/// Closes a file and returns any error from close(2), which dropping the file would hide.
 fn close(file: File) -> Result<()> {
     // SAFETY: the descriptor was ours alone and is not used again.
     match unsafe { libc::close(file.into_raw_fd()) } {
@@ -38,34 +38,34 @@ impl MountWorker {
     /// Creates a worker for the folder `name` of the mount.
     pub fn new(name: &str, seed: u64, mount: &Path) -> MountWorker {
         MountWorker {
-            folder: Folder::new(name),
+            folder: FolderModel::new(name),
             random: Random::new(seed),
             mount: mount.to_path_buf(),
             path: PathBuf::new(),
-            made: false,
+            is_created: false,
         }
     }
 
-    /// Opens the top folder of the mount, so that all paths start from there: once a dead mount is removed,
-    /// its path leads to the folder below, where no guarantee holds. Returns `None` if the mount is already
-    /// gone.
-    fn reach(&self) -> Option<File> {
-        let top = File::open(&self.mount).ok()?;
-        let below = self.mount.parent().expect("the mount point has a parent").metadata().ok()?;
-        (top.metadata().ok()?.dev() != below.dev()).then_some(top)
+    /// Opens the root of the mount, so that all paths can go through this descriptor. Once a dead mount is
+    /// detached, the ordinary path leads to the underlying folder, where no guarantees hold. Returns `None`
+    /// if the mount is already gone.
+    fn open_root(&self) -> Option<File> {
+        let root = File::open(&self.mount).ok()?;
+        let parent = self.mount.parent().expect("the mount point has a parent").metadata().ok()?;
+        (root.metadata().ok()?.dev() != parent.dev()).then_some(root)
     }
 
     fn step(&mut self) -> Result<()> {
-        let name = format!("m{}", self.random.below(NAMES));
+        let name = format!("m{}", self.random.below(NAME_COUNT));
         let path = self.path.join(&name);
         match (self.random.below(10), self.folder.files().get(&name).cloned()) {
             (0, Some(_)) => {
-                self.folder.may(|files| drop(files.remove(&name)));
+                self.folder.begin_change(|files| drop(files.remove(&name)));
                 std::fs::remove_file(path)?;
             }
             (1, Some(content)) => {
-                let other = format!("m{}", NAMES + self.random.below(4));
-                self.folder.may(|files| {
+                let other = format!("m{}", NAME_COUNT + self.random.below(4));
+                self.folder.begin_change(|files| {
                     files.remove(&name);
                     files.insert(other.clone(), content);
                 });
@@ -76,34 +76,34 @@ impl MountWorker {
             (6 | 7, _) => self.write_and_sync(&name)?,
             _ => {
                 let content = Arc::new(new_content(&mut self.random));
-                self.folder.may(|files| drop(files.insert(name, content.clone())));
+                self.folder.begin_change(|files| drop(files.insert(name, content.clone())));
                 let mut file = File::create(path)?;
-                content.chunks(50_000).try_for_each(|piece| file.write_all(piece))?;
+                content.chunks(50_000).try_for_each(|block| file.write_all(block))?;
                 close(file)?;
             }
         }
-        self.folder.settled();
+        self.folder.acknowledge_all();
         Ok(())
     }
 
     fn append(&mut self, name: &str, content: &[u8]) -> Result<()> {
-        let more = new_content(&mut self.random);
-        let whole = Arc::new([content, &more].concat());
-        self.folder.may(|files| drop(files.insert(name.to_string(), whole)));
+        let appended = new_content(&mut self.random);
+        let full_content = Arc::new([content, &appended].concat());
+        self.folder.begin_change(|files| drop(files.insert(name.to_string(), full_content)));
         let mut file = OpenOptions::new().append(true).open(self.path.join(name))?;
-        file.write_all(&more)?;
+        file.write_all(&appended)?;
         close(file)
     }
 
     fn change_in_place(&mut self, name: &str, content: &[u8]) -> Result<()> {
         let mut changed = content.to_vec();
-        let at = self.random.below(content.len() as u64) as usize;
-        let length = (content.len() - at).min(5000);
-        changed[at..at + length].copy_from_slice(&self.random.bytes(length));
-        let piece = changed[at..at + length].to_vec();
-        self.folder.may(|files| drop(files.insert(name.to_string(), Arc::new(changed))));
+        let offset = self.random.below(content.len() as u64) as usize;
+        let length = (content.len() - offset).min(5000);
+        changed[offset..offset + length].copy_from_slice(&self.random.bytes(length));
+        let block = changed[offset..offset + length].to_vec();
+        self.folder.begin_change(|files| drop(files.insert(name.to_string(), Arc::new(changed))));
         let file = OpenOptions::new().write(true).open(self.path.join(name))?;
-        file.write_all_at(&piece, at as u64)?;
+        file.write_all_at(&block, offset as u64)?;
         close(file)
     }
 
@@ -112,13 +112,13 @@ impl MountWorker {
     fn write_and_sync(&mut self, name: &str) -> Result<()> {
         let first = Arc::new(new_content(&mut self.random));
         let second = new_content(&mut self.random);
-        self.folder.may(|files| drop(files.insert(name.to_string(), first.clone())));
+        self.folder.begin_change(|files| drop(files.insert(name.to_string(), first.clone())));
         let mut file = File::create(self.path.join(name))?;
         file.write_all(&first)?;
         file.sync_all()?;
-        self.folder.settled();
-        let whole = Arc::new([&first[..], &second].concat());
-        self.folder.may(|files| drop(files.insert(name.to_string(), whole)));
+        self.folder.acknowledge_all();
+        let full_content = Arc::new([&first[..], &second].concat());
+        self.folder.begin_change(|files| drop(files.insert(name.to_string(), full_content)));
         file.write_all(&second)?;
         close(file)
     }
@@ -126,34 +126,34 @@ impl MountWorker {
 
 impl Worker for MountWorker {
     fn work(&mut self, _: SocketAddr) -> usize {
-        let Some(top) = self.reach() else { return 0 };
-        self.path = PathBuf::from(format!("/proc/self/fd/{}", top.as_raw_fd())).join(&self.folder.name);
-        if !self.made
+        let Some(root) = self.open_root() else { return 0 };
+        self.path = PathBuf::from(format!("/proc/self/fd/{}", root.as_raw_fd())).join(&self.folder.name);
+        if !self.is_created
             && std::fs::create_dir(&self.path).is_err_and(|e| e.kind() != std::io::ErrorKind::AlreadyExists)
         {
             return 0;
         }
-        self.made = true;
-        let gone = [libc::ENOTCONN, libc::ECONNABORTED, libc::EIO];
+        self.is_created = true;
+        let dead_mount_errors = [libc::ENOTCONN, libc::ECONNABORTED, libc::EIO];
         let mut count = 0;
         loop {
             match self.step() {
                 Ok(()) => count += 1,
-                Err(e) if gone.contains(&e.raw_os_error().unwrap_or_default()) => return count,
+                Err(e) if dead_mount_errors.contains(&e.raw_os_error().unwrap_or_default()) => return count,
                 Err(e) => panic!("{}: {e}", self.path.display()),
             }
         }
     }
 
-    fn verify(&mut self, server: &Server, _: &Place, round: u64) -> std::result::Result<(), String> {
-        if !self.made {
+    fn verify(&mut self, server: &Server, _: &TestEnv, round: u64) -> std::result::Result<(), String> {
+        if !self.is_created {
             return Ok(());
         }
-        let found = match round % 2 {
-            0 => over_mount(&self.mount.join(&self.folder.name)),
-            _ => super::dav::over_dav(server, &self.folder.name),
+        let actual = match round % 2 {
+            0 => read_through_mount(&self.mount.join(&self.folder.name)),
+            _ => super::dav::read_over_dav(server, &self.folder.name),
         };
-        self.folder.accept(found?)
+        self.folder.accept(actual?)
     }
 }
 
@@ -161,12 +161,12 @@ impl Worker for MountWorker {
 ///
 /// # Errors
 /// A description of what failed.
-pub fn over_mount(folder: &Path) -> std::result::Result<Files, String> {
-    let failed = |e: std::io::Error| format!("{}: {e}", folder.display());
+pub fn read_through_mount(folder: &Path) -> std::result::Result<Files, String> {
+    let describe_error = |e: std::io::Error| format!("{}: {e}", folder.display());
     let mut files = Files::new();
-    for entry in std::fs::read_dir(folder).map_err(failed)? {
-        let entry = entry.map_err(failed)?;
-        let content = std::fs::read(entry.path()).map_err(failed)?;
+    for entry in std::fs::read_dir(folder).map_err(describe_error)? {
+        let entry = entry.map_err(describe_error)?;
+        let content = std::fs::read(entry.path()).map_err(describe_error)?;
         files.insert(entry.file_name().to_string_lossy().into_owned(), Arc::new(content));
     }
     Ok(files)

@@ -1,5 +1,5 @@
-//! Starts devices that mount a server's project: Larder's own, and `rclone mount` of the same server's
-//! WebDAV.
+//! Starts clients that mount a server's project: a Larder device, or `rclone mount` against the same server's
+//! WebDAV endpoint.
 
 use std::fs;
 use std::io::{self, Write};
@@ -7,105 +7,105 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::contender::{PASSWORD, Process, find};
+use crate::contender::{PASSWORD, Process, find_executable};
 use crate::machine::wait_until;
 use crate::mounting::Mounted;
 use crate::options::Options;
 
-/// The longest time from a mount's appearance until it accepts commands.
-const READY_LIMIT: Duration = Duration::from_secs(10);
+/// Timeout for a mount to accept commands after it has appeared.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A device with a mounted project.
 pub struct Device {
-    place: PathBuf,
+    dir: PathBuf,
     larder: PathBuf,
     /// The mount.
     pub mounted: Mounted,
 }
 
 impl Device {
-    /// Logs in at `http://127.0.0.1:PORT` and mounts the project on a new device. `name` is the device's
+    /// Logs in to `http://127.0.0.1:PORT` as a new device and mounts the project. `name` is the device's
     /// folder.
     ///
     /// # Errors
-    /// The login failed, or the mount did not appear in time.
+    /// Fails if the login fails or the mount does not appear in time.
     pub fn start(options: &Options, name: &str, port: u16) -> io::Result<Device> {
-        Prepared::start(options, name, port)?.mount(options, port)
+        LoggedInDevice::start(options, name, port)?.mount(options, port)
     }
 
     /// Runs a `larder` command on the device and returns its output.
     ///
     /// # Errors
-    /// The command failed; the message is its error output.
+    /// Fails if the command fails, with its stderr as the message.
     pub fn run(&self, arguments: &[&str]) -> io::Result<String> {
-        let done = command(&self.larder, &self.place).args(arguments).output()?;
-        if done.status.success() {
-            Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+        let output = command(&self.larder, &self.dir).args(arguments).output()?;
+        if output.status.success() {
+            Ok(String::from_utf8_lossy(&output.stdout).into_owned())
         } else {
-            Err(io::Error::other(String::from_utf8_lossy(&done.stderr).trim().to_owned()))
+            Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
         }
     }
 
-    /// Returns the path of the mount as text.
+    /// Returns the mount point as a string.
     pub fn folder(&self) -> String {
         self.mounted.folder.display().to_string()
     }
 }
 
-/// A device that has logged in and not yet mounted.
-pub struct Prepared {
-    /// Its folder, which is the home directory of its commands.
-    pub place: PathBuf,
+/// A device that has logged in but not mounted anything yet.
+pub struct LoggedInDevice {
+    /// The device's folder, used as `HOME` for its commands.
+    pub dir: PathBuf,
 }
 
-impl Prepared {
-    /// Logs in.
+impl LoggedInDevice {
+    /// Creates a device and logs it in.
     ///
     /// # Errors
-    /// The login failed.
-    pub fn start(options: &Options, name: &str, port: u16) -> io::Result<Prepared> {
-        let place = options.scratch.join(name);
-        fs::create_dir_all(place.join("mount"))?;
-        let mut login = command(&options.larder, &place);
+    /// Fails if the login fails.
+    pub fn start(options: &Options, name: &str, port: u16) -> io::Result<LoggedInDevice> {
+        let dir = options.scratch.join(name);
+        fs::create_dir_all(dir.join("mount"))?;
+        let mut login = command(&options.larder, &dir);
         login.args(["login", &format!("http://127.0.0.1:{port}"), "--user", "admin", "--password-stdin"]);
         let mut child = login.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
         child.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(PASSWORD.as_bytes()))?;
         if child.wait()?.success() {
-            Ok(Prepared { place })
+            Ok(LoggedInDevice { dir })
         } else {
             Err(io::Error::other("larder login failed"))
         }
     }
 
-    /// Returns a `larder` command on the device.
+    /// Builds a `larder` command that runs as this device.
     pub fn command(&self, options: &Options) -> Command {
-        command(&options.larder, &self.place)
+        command(&options.larder, &self.dir)
     }
 
     /// Mounts the project.
     ///
     /// # Errors
-    /// The mount did not appear in time.
+    /// Fails if the mount does not appear in time.
     pub fn mount(self, options: &Options, port: u16) -> io::Result<Device> {
-        let folder = self.place.join("mount");
-        let mut mount = command(&options.larder, &self.place);
+        let folder = self.dir.join("mount");
+        let mut mount = command(&options.larder, &self.dir);
         mount.arg("mount").arg(format!("http://127.0.0.1:{port}/home")).arg(&folder);
-        mount.arg("--data").arg(self.place.join("data"));
-        let process = Process::start(mount, &self.place.join("log"))?;
-        let mounted = Mounted::wait_for(options, "larder", process, &self.place)?;
-        let log = self.place.join("log");
-        // The device accepts commands slightly later.
-        if !wait_until(READY_LIMIT, || fs::read_to_string(&log).is_ok_and(|said| said.contains("Ready"))) {
+        mount.arg("--data").arg(self.dir.join("data"));
+        let process = Process::start(mount, &self.dir.join("log"))?;
+        let mounted = Mounted::wait_for(options, "larder", process, &self.dir)?;
+        let log = self.dir.join("log");
+        // The device starts accepting commands shortly after the mount appears.
+        if !wait_until(READY_TIMEOUT, || fs::read_to_string(&log).is_ok_and(|text| text.contains("Ready"))) {
             return Err(io::Error::other("the device's mount was not ready in time"));
         }
-        Ok(Device { place: self.place, larder: options.larder.clone(), mounted })
+        Ok(Device { dir: self.dir, larder: options.larder.clone(), mounted })
     }
 }
 
-fn command(larder: &Path, place: &Path) -> Command {
+fn command(larder: &Path, dir: &Path) -> Command {
     let mut command = Command::new(larder);
-    command.env("HOME", place);
-    // Devices on one machine would fetch from one another, and the rows are to measure the server.
+    command.env("HOME", dir);
+    // Devices on the same machine would fetch from each other, but the benchmark measures the server.
     command.env("LARDER_PEERS", "false");
     for name in ["XDG_DATA_HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR"] {
         command.env_remove(name);
@@ -113,10 +113,10 @@ fn command(larder: &Path, place: &Path) -> Command {
     command
 }
 
-/// Returns a command of rclone for which `:webdav:` is the server's project.
+/// Builds an rclone command in which the `:webdav:` remote is the server's project.
 ///
 /// # Errors
-/// rclone cannot be started.
+/// Fails if rclone cannot be started.
 pub fn rclone_command(rclone: &Path, port: u16, vendor: &str) -> io::Result<Command> {
     let obscured = Command::new(rclone).args(["obscure", PASSWORD]).output()?.stdout;
     let mut command = Command::new(rclone);
@@ -127,20 +127,20 @@ pub fn rclone_command(rclone: &Path, port: u16, vendor: &str) -> io::Result<Comm
     Ok(command)
 }
 
-/// Mounts the server's WebDAV with rclone, which caches what it reads, as Larder does. Returns `None` if
-/// rclone is not installed.
+/// Mounts the server's WebDAV endpoint with rclone, with read caching enabled to match Larder. Returns `None`
+/// if rclone is not installed.
 ///
 /// # Errors
-/// The mount did not appear in time.
+/// Fails if the mount does not appear in time.
 pub fn rclone(options: &Options, name: &str, port: u16) -> io::Result<Option<Mounted>> {
-    let Some(rclone) = find("rclone", &options.tools) else { return Ok(None) };
-    let place = options.scratch.join(name);
-    let folder = place.join("mount");
+    let Some(rclone) = find_executable("rclone", &options.tools) else { return Ok(None) };
+    let dir = options.scratch.join(name);
+    let folder = dir.join("mount");
     fs::create_dir_all(&folder)?;
     let mut command = rclone_command(&rclone, port, "other")?;
     command.args(["mount", ":webdav:"]).arg(&folder);
     command.args(["--vfs-cache-mode", "full", "--vfs-cache-max-size", "20G"]);
-    command.arg("--cache-dir").arg(place.join("cache"));
-    let process = Process::start(command, &place.join("log"))?;
-    Mounted::wait_for(options, "rclone mount", process, &place).map(Some)
+    command.arg("--cache-dir").arg(dir.join("cache"));
+    let process = Process::start(command, &dir.join("log"))?;
+    Mounted::wait_for(options, "rclone mount", process, &dir).map(Some)
 }

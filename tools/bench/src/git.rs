@@ -1,5 +1,5 @@
-//! Measures git in a remote mount. Each round has new repositories, because the server would know the chunks
-//! of earlier ones.
+//! Benchmarks git in a remote mount. Each round uses new repositories, because the server would already have
+//! the chunks of earlier ones.
 
 use std::fs;
 use std::io;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::contender::{Server, find};
+use crate::contender::{Server, find_executable};
 use crate::device::Device;
 use crate::machine::fresh_seed;
 use crate::options::Options;
@@ -18,27 +18,27 @@ use crate::work_tree::make_tree;
 const STATUS_FILES: usize = 10_000;
 /// Files in each repository for `git clone`.
 const CLONE_FILES: usize = 3000;
-/// The time after which the watchdog aborts one kind of work.
-const WORK_LIMIT: Duration = Duration::from_secs(300);
+/// Timeout after which the watchdog aborts a workload.
+const WORK_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// git without the user's settings.
+/// Runs git without the user's configuration.
 struct Git<'a> {
-    program: PathBuf,
+    executable: PathBuf,
     home: &'a Path,
 }
 
 impl<'a> Git<'a> {
-    /// Adds a note if git is not installed.
+    /// Locates git. If it is not installed, adds a note to `table` and returns `None`.
     fn find(options: &'a Options, table: &mut Table) -> Option<Git<'a>> {
-        let program = find("git", &options.tools);
-        if program.is_none() {
+        let executable = find_executable("git", &options.tools);
+        if executable.is_none() {
             table.note("git rows skipped: git is not installed".into());
         }
-        Some(Git { program: program?, home: &options.scratch })
+        Some(Git { executable: executable?, home: &options.scratch })
     }
 
     fn run(&self, folder: &Path, arguments: &[&str]) -> io::Result<()> {
-        let mut command = Command::new(&self.program);
+        let mut command = Command::new(&self.executable);
         command.current_dir(folder).args(["-c", "user.name=b", "-c", "user.email=b@localhost"]);
         command.args(arguments).env("HOME", self.home).stdout(Stdio::null()).stderr(Stdio::null());
         if command.status()?.success() {
@@ -51,7 +51,8 @@ impl<'a> Git<'a> {
     /// Makes `folder` a repository and commits all its files.
     fn commit_all(&self, folder: &Path) -> io::Result<()> {
         self.run(folder, &["init", "-q"])?;
-        // Otherwise the commit starts to pack the files in the background while they are cloned.
+        // Disable automatic garbage collection, or the commit would trigger a background repack that would
+        // run during the clone.
         self.run(folder, &["config", "gc.auto", "0"])?;
         self.run(folder, &["add", "."])?;
         self.run(folder, &["commit", "-qm", "all"])
@@ -69,14 +70,14 @@ pub fn status(options: &Options, server: &Server, table: &mut Table, round: usiz
     }
     git.commit_all(&origin)?;
     let device = Device::start(options, &format!("device-git-{round}"), server.port)?;
-    device.mounted.allow(WORK_LIMIT);
+    device.mounted.arm_watchdog(WORK_TIMEOUT);
     let plain = options.scratch.join(format!("clones-{round}"));
     fs::create_dir_all(&plain)?;
     for (name, folder) in [("ext4", &plain), ("larder", &device.mounted.folder)] {
         let clone = format!("clone-{round}");
         git.run(folder, &["clone", "-q", "--no-hardlinks", &origin.display().to_string(), &clone])?;
         if name == "larder" {
-            device.run(&["admin", "push", &device.folder(), "--wait"])?;
+            device.run(&["push", &device.folder(), "--wait"])?;
         }
         let clone = folder.join(clone);
         // The first `git status` records the state of each file.
@@ -88,12 +89,12 @@ pub fn status(options: &Options, server: &Server, table: &mut Table, round: usiz
     Ok(())
 }
 
-/// Measures `git clone` into a mount that sends the files at the same time, and into one that cannot, because
-/// its server is stopped.
+/// Measures `git clone` into a mount that uploads the files concurrently, and into a mount that cannot upload
+/// because its server is suspended.
 pub fn clone(options: &Options, server: &Server, table: &mut Table, round: usize) -> io::Result<()> {
     let Some(git) = Git::find(options, table) else { return Ok(()) };
     let device = Device::start(options, &format!("device-clone-{round}"), server.port)?;
-    // The device must know all names here, because it cannot request them while the server is stopped.
+    // Load the listing now, because the device cannot request it while the server is suspended.
     fs::read_dir(&device.mounted.folder)?.for_each(drop);
     for contender in ["larder", "server stopped"] {
         let name = format!("clone-{}", fresh_seed());
@@ -101,17 +102,17 @@ pub fn clone(options: &Options, server: &Server, table: &mut Table, round: usize
         make_tree(&origin, options.count(CLONE_FILES))?;
         git.commit_all(&origin)?;
         options.prepare_machine()?;
-        device.mounted.allow(WORK_LIMIT);
-        let stopped = (contender == "server stopped").then(|| server.process.stop()).transpose()?;
+        device.mounted.arm_watchdog(WORK_TIMEOUT);
+        let suspended = (contender == "server stopped").then(|| server.process.suspend()).transpose()?;
         let start = Instant::now();
-        // With this URL, git sends one pack, as a server does.
+        // With a `file://` URL, git sends a single pack, as a remote server would.
         let url = format!("file://{}", origin.display());
         git.run(&device.mounted.folder, &["clone", "-q", &url, &name])?;
         table.record("git_clone", contender, start.elapsed().as_secs_f64());
-        drop(stopped);
-        // The next clone starts with an idle device.
+        drop(suspended);
+        // Make sure that the device is idle when the next clone starts.
         fs::remove_dir_all(device.mounted.folder.join(&name))?;
-        device.run(&["admin", "push", &device.folder(), "--wait"])?;
+        device.run(&["push", &device.folder(), "--wait"])?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! The load generator: a blocking HTTP/1.1 client with minimal overhead.
 //!
-//! It shares the processor cores with the server under test. It therefore parses only the status, the length
-//! and the chunk sizes, and reads all bodies into one reused buffer.
+//! The client shares CPU cores with the server under test, so it parses only the status, a few headers and
+//! the chunk sizes, and reads all bodies into one reused buffer.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -13,37 +13,37 @@ use crate::contender::Server;
 /// The size of the read buffer.
 const BUFFER_BYTES: usize = 1 << 20;
 /// Bodies up to this size are sent in one write with the headers.
-const JOIN_BYTES: usize = 64 << 10;
-/// The longest time that a server may send nothing.
-const SILENCE: Duration = Duration::from_secs(120);
+const COALESCE_BYTES: usize = 64 << 10;
+/// Socket read and write timeout.
+const IO_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A request body.
 pub enum Body<'a> {
     /// No body.
     Empty,
-    /// These bytes.
+    /// A body held in memory.
     Bytes(&'a [u8]),
     /// `length` bytes, generated block by block while they are sent.
     Generated {
         /// The length of the body.
         length: u64,
         /// Fills the next block.
-        make: &'a mut dyn FnMut(&mut [u8]),
+        fill: &'a mut dyn FnMut(&mut [u8]),
     },
 }
 
 /// A response without its body.
 #[derive(Debug, Clone, Copy)]
-pub struct Answer {
+pub struct HttpResponse {
     /// The status code.
     pub status: u16,
-    /// Bytes of the body.
+    /// The length of the body in bytes.
     pub length: u64,
 }
 
-impl Answer {
+impl HttpResponse {
     /// Turns any status but 2xx into an error.
-    pub fn success(self, what: &str) -> io::Result<Answer> {
+    pub fn success(self, what: &str) -> io::Result<HttpResponse> {
         match self.status {
             200..=299 => Ok(self),
             status => Err(io::Error::other(format!("{what}: unexpected status {status}"))),
@@ -52,10 +52,10 @@ impl Answer {
 }
 
 /// A persistent connection.
-pub struct Http {
+pub struct Connection {
     stream: TcpStream,
     prefix: String,
-    fixed: String,
+    common_headers: String,
     buffer: Box<[u8]>,
     start: usize,
     end: usize,
@@ -65,75 +65,91 @@ pub struct Http {
     pub lock_token: Option<String>,
 }
 
-impl Http {
+impl Connection {
     /// Connects to `server`.
-    pub fn connect(server: &Server) -> io::Result<Http> {
-        Http::connect_with(server, server.authorization.as_deref())
+    pub fn connect(server: &Server) -> io::Result<Connection> {
+        Connection::connect_with(server, server.authorization.as_deref())
     }
 
-    /// Connects to `server`, and sends this Authorization header with each request, or none.
-    pub fn connect_with(server: &Server, authorization: Option<&str>) -> io::Result<Http> {
+    /// Connects to `server`. If `authorization` is given, it is sent as the Authorization header of every
+    /// request.
+    pub fn connect_with(server: &Server, authorization: Option<&str>) -> io::Result<Connection> {
         let stream = TcpStream::connect(("127.0.0.1", server.port))?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(SILENCE))?;
-        stream.set_write_timeout(Some(SILENCE))?;
-        let mut fixed = format!("Host: 127.0.0.1:{}\r\n", server.port);
+        stream.set_read_timeout(Some(IO_TIMEOUT))?;
+        stream.set_write_timeout(Some(IO_TIMEOUT))?;
+        let mut common_headers = format!("Host: 127.0.0.1:{}\r\n", server.port);
         if let Some(credentials) = authorization {
-            fixed += &format!("Authorization: {credentials}\r\n");
+            common_headers += &format!("Authorization: {credentials}\r\n");
         }
         let buffer = vec![0; BUFFER_BYTES].into_boxed_slice();
         let prefix = server.url_prefix.clone();
-        Ok(Http { stream, prefix, fixed, buffer, start: 0, end: 0, location: None, lock_token: None })
+        Ok(Connection {
+            stream,
+            prefix,
+            common_headers,
+            buffer,
+            start: 0,
+            end: 0,
+            location: None,
+            lock_token: None,
+        })
     }
 
     /// Sends a request, reads the response and discards its body.
-    pub fn ask(&mut self, method: &str, path: &str, headers: &str, body: Body) -> io::Result<Answer> {
+    pub fn request(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &str,
+        body: Body,
+    ) -> io::Result<HttpResponse> {
         self.send(method, path, headers, body)?;
         self.receive(&mut |_| Ok(()))
     }
 
-    /// Downloads `path` and passes each piece to `sink`. Returns the length.
+    /// Downloads `path`, streaming the body to `sink`. Returns the body's length.
     pub fn get(&mut self, path: &str, sink: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<u64> {
         self.send("GET", path, "", Body::Empty)?;
         Ok(self.receive(sink)?.success(path)?.length)
     }
 
-    /// Lists the folder `path` at depth 1 and appends the response to `answer`.
-    pub fn propfind(&mut self, path: &str, query: &[u8], answer: &mut Vec<u8>) -> io::Result<()> {
+    /// Lists the folder `path` at depth 1 and appends the response to `response`.
+    pub fn propfind(&mut self, path: &str, query: &[u8], response: &mut Vec<u8>) -> io::Result<()> {
         let headers = "Depth: 1\r\nContent-Type: application/xml\r\n";
         self.send("PROPFIND", path, headers, Body::Bytes(query))?;
-        let received = self.receive(&mut |piece| {
-            answer.extend_from_slice(piece);
+        let received = self.receive(&mut |block| {
+            response.extend_from_slice(block);
             Ok(())
         })?;
         received.success(path).map(drop)
     }
 
-    /// Posts JSON to `path`, and returns the response.
+    /// Posts JSON to `path` and returns the response body.
     pub fn post_json(&mut self, path: &str, json: &str) -> io::Result<String> {
         self.send("POST", path, "Content-Type: application/json\r\n", Body::Bytes(json.as_bytes()))?;
         self.receive_text(path)
     }
 
-    /// Requests `path`, and returns the response.
+    /// Sends a GET request for `path` and returns the response body.
     pub fn read_text(&mut self, path: &str) -> io::Result<String> {
         self.send("GET", path, "", Body::Empty)?;
         self.receive_text(path)
     }
 
     fn receive_text(&mut self, path: &str) -> io::Result<String> {
-        let mut answer = Vec::new();
-        let received = self.receive(&mut |piece| {
-            answer.extend_from_slice(piece);
+        let mut response = Vec::new();
+        let received = self.receive(&mut |block| {
+            response.extend_from_slice(block);
             Ok(())
         })?;
         received.success(path)?;
-        String::from_utf8(answer).map_err(io::Error::other)
+        String::from_utf8(response).map_err(io::Error::other)
     }
 
     /// Uploads `bytes` to `path`.
-    pub fn put(&mut self, path: &str, bytes: &[u8]) -> io::Result<Answer> {
-        self.ask("PUT", path, "", Body::Bytes(bytes))
+    pub fn put(&mut self, path: &str, bytes: &[u8]) -> io::Result<HttpResponse> {
+        self.request("PUT", path, "", Body::Bytes(bytes))
     }
 
     /// Copies or moves the folder `from` to `to`.
@@ -143,7 +159,7 @@ impl Http {
             self.stream.peer_addr()?.port(),
             self.prefix
         );
-        self.ask(method, from, &target, Body::Empty)?.success(method).map(drop)
+        self.request(method, from, &target, Body::Empty)?.success(method).map(drop)
     }
 
     fn send(&mut self, method: &str, path: &str, headers: &str, body: Body) -> io::Result<()> {
@@ -152,40 +168,41 @@ impl Http {
             Body::Bytes(bytes) => bytes.len() as u64,
             Body::Generated { length, .. } => *length,
         };
-        // Larder's API and its metrics are not below its files.
-        let is_outside = path.starts_with("/api/") || path == "/metrics";
-        let prefix = if is_outside { "" } else { &self.prefix };
-        let mut head = format!("{method} {prefix}{path} HTTP/1.1\r\n{}{headers}", self.fixed).into_bytes();
+        // Larder's API and metrics are not under the WebDAV prefix.
+        let is_outside_webdav = path.starts_with("/api/") || path == "/metrics";
+        let prefix = if is_outside_webdav { "" } else { &self.prefix };
+        let mut request =
+            format!("{method} {prefix}{path} HTTP/1.1\r\n{}{headers}", self.common_headers).into_bytes();
         if length > 0 || method == "PUT" {
-            write!(head, "Content-Length: {length}\r\n")?;
+            write!(request, "Content-Length: {length}\r\n")?;
         }
-        head.extend_from_slice(b"\r\n");
+        request.extend_from_slice(b"\r\n");
         match body {
-            Body::Empty => self.stream.write_all(&head),
-            Body::Bytes(bytes) if bytes.len() <= JOIN_BYTES => {
-                head.extend_from_slice(bytes);
-                self.stream.write_all(&head)
+            Body::Empty => self.stream.write_all(&request),
+            Body::Bytes(bytes) if bytes.len() <= COALESCE_BYTES => {
+                request.extend_from_slice(bytes);
+                self.stream.write_all(&request)
             }
             Body::Bytes(bytes) => {
-                self.stream.write_all(&head)?;
-                bytes.chunks(BUFFER_BYTES).try_for_each(|piece| self.stream.write_all(piece))
+                self.stream.write_all(&request)?;
+                bytes.chunks(BUFFER_BYTES).try_for_each(|block| self.stream.write_all(block))
             }
-            Body::Generated { length, make } => {
-                self.stream.write_all(&head)?;
-                let mut left = length;
-                while left > 0 {
-                    let piece = &mut self.buffer[..left.min(BUFFER_BYTES as u64) as usize];
-                    make(piece);
-                    self.stream.write_all(piece)?;
-                    left -= piece.len() as u64;
+            Body::Generated { length, fill } => {
+                self.stream.write_all(&request)?;
+                let mut remaining = length;
+                while remaining > 0 {
+                    let block = &mut self.buffer[..remaining.min(BUFFER_BYTES as u64) as usize];
+                    fill(block);
+                    self.stream.write_all(block)?;
+                    remaining -= block.len() as u64;
                 }
                 Ok(())
             }
         }
     }
 
-    fn receive(&mut self, sink: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<Answer> {
-        let head = self.head()?;
+    fn receive(&mut self, sink: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<HttpResponse> {
+        let head = self.read_head()?;
         let malformed = || io::Error::other("malformed response");
         let status: u16 = head.get(9..12).and_then(|s| s.parse().ok()).ok_or_else(malformed)?;
         let field = |name: &str| {
@@ -197,35 +214,35 @@ impl Http {
         self.location = field("location:").map(str::to_owned);
         self.lock_token = field("lock-token:").map(str::to_owned);
         if status == 204 || status == 304 {
-            return Ok(Answer { status, length: 0 });
+            return Ok(HttpResponse { status, length: 0 });
         }
         if let Some(length) = field("content-length:") {
             let length = length.parse().map_err(|_| malformed())?;
-            self.counted(length, sink)?;
-            return Ok(Answer { status, length });
+            self.read_exact(length, sink)?;
+            return Ok(HttpResponse { status, length });
         }
         if field("transfer-encoding:").is_none() {
             return Err(malformed());
         }
         let mut length = 0;
         loop {
-            let line = self.line()?;
+            let line = self.read_line()?;
             let size = line.split(';').next().unwrap_or_default().trim();
             let size = u64::from_str_radix(size, 16).map_err(|_| malformed())?;
-            self.counted(size, sink)?;
-            self.line()?;
+            self.read_exact(size, sink)?;
+            self.read_line()?;
             if size == 0 {
-                return Ok(Answer { status, length });
+                return Ok(HttpResponse { status, length });
             }
             length += size;
         }
     }
 
     /// Reads the header lines, up to the empty line.
-    fn head(&mut self) -> io::Result<String> {
+    fn read_head(&mut self) -> io::Result<String> {
         let mut head = String::new();
         loop {
-            let line = self.line()?;
+            let line = self.read_line()?;
             if line.is_empty() {
                 return Ok(head);
             }
@@ -234,42 +251,42 @@ impl Http {
         }
     }
 
-    fn line(&mut self) -> io::Result<String> {
+    fn read_line(&mut self) -> io::Result<String> {
         let mut line = Vec::new();
         loop {
-            let held = &self.buffer[self.start..self.end];
-            if let Some(at) = held.iter().position(|b| *b == b'\n') {
-                line.extend_from_slice(&held[..at]);
+            let buffered = &self.buffer[self.start..self.end];
+            if let Some(at) = buffered.iter().position(|b| *b == b'\n') {
+                line.extend_from_slice(&buffered[..at]);
                 self.start += at + 1;
                 if line.last() == Some(&b'\r') {
                     line.pop();
                 }
                 return String::from_utf8(line).map_err(io::Error::other);
             }
-            line.extend_from_slice(held);
+            line.extend_from_slice(buffered);
             self.refill(BUFFER_BYTES)?;
         }
     }
 
     /// Passes exactly `length` bytes to `sink`.
-    fn counted(&mut self, length: u64, sink: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
-        let mut left = length;
-        while left > 0 {
+    fn read_exact(&mut self, length: u64, sink: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        let mut remaining = length;
+        while remaining > 0 {
             if self.start == self.end {
-                self.refill(left.min(BUFFER_BYTES as u64) as usize)?;
+                self.refill(remaining.min(BUFFER_BYTES as u64) as usize)?;
             }
-            let take = left.min((self.end - self.start) as u64) as usize;
+            let take = remaining.min((self.end - self.start) as u64) as usize;
             sink(&self.buffer[self.start..self.start + take])?;
             self.start += take;
-            left -= take as u64;
+            remaining -= take as u64;
         }
         Ok(())
     }
 
-    fn refill(&mut self, most: usize) -> io::Result<()> {
+    fn refill(&mut self, max_bytes: usize) -> io::Result<()> {
         self.start = 0;
         self.end = 0;
-        self.end = self.stream.read(&mut self.buffer[..most])?;
+        self.end = self.stream.read(&mut self.buffer[..max_bytes])?;
         if self.end == 0 {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection"));
         }
@@ -278,26 +295,26 @@ impl Http {
 }
 
 impl Server {
-    /// Returns true if the server answers an authenticated request for its root.
-    pub fn answers(&self) -> bool {
-        let ask = |mut http: Http| http.ask("OPTIONS", "/", "", Body::Empty);
-        Http::connect(self).and_then(ask).is_ok_and(|answer| answer.status < 300)
+    /// Returns true if the server responds successfully to an authenticated request for its root.
+    pub fn is_responding(&self) -> bool {
+        let probe = |mut http: Connection| http.request("OPTIONS", "/", "", Body::Empty);
+        Connection::connect(self).and_then(probe).is_ok_and(|response| response.status < 300)
     }
 }
 
-/// Runs `work` on `clients` concurrent connections. Returns the seconds from the first start to the last end,
-/// without the time to connect.
+/// Runs `work` on `clients` concurrent connections. Returns the seconds until the last client finishes,
+/// excluding connection setup.
 pub fn run_concurrently<F>(server: &Server, clients: usize, work: F) -> io::Result<f64>
 where
-    F: Fn(usize, &mut Http) -> io::Result<()> + Sync,
+    F: Fn(usize, &mut Connection) -> io::Result<()> + Sync,
 {
-    run_on((0..clients).map(|_| Http::connect(server)).collect::<io::Result<_>>()?, work)
+    run_on((0..clients).map(|_| Connection::connect(server)).collect::<io::Result<_>>()?, work)
 }
 
-/// Does the same on these connections.
-pub fn run_on<F>(connections: Vec<Http>, work: F) -> io::Result<f64>
+/// Like `run_concurrently`, but uses existing connections.
+pub fn run_on<F>(connections: Vec<Connection>, work: F) -> io::Result<f64>
 where
-    F: Fn(usize, &mut Http) -> io::Result<()> + Sync,
+    F: Fn(usize, &mut Connection) -> io::Result<()> + Sync,
 {
     let ready = Barrier::new(connections.len() + 1);
     let work = &work;
@@ -324,52 +341,61 @@ mod tests {
     use super::*;
     use std::net::TcpListener;
 
-    /// Answers the requests on one connection with `answers`, a few bytes at a time.
-    fn against(answers: &'static [&'static str], ask: impl FnOnce(&mut Http)) {
+    /// Serves the requests on one connection with `responses`, a few bytes at a time.
+    fn with_fake_server(responses: &'static [&'static str], client: impl FnOnce(&mut Connection)) {
         let listener = TcpListener::bind(("127.0.0.1", 0)).expect("the address is bound");
         let stream =
             TcpStream::connect(listener.local_addr().expect("it is known")).expect("the client connects");
         let buffer = vec![0; BUFFER_BYTES].into_boxed_slice();
         let prefix = String::new();
-        let fixed = String::new();
-        let mut http =
-            Http { stream, prefix, fixed, buffer, start: 0, end: 0, location: None, lock_token: None };
+        let common_headers = String::new();
+        let mut http = Connection {
+            stream,
+            prefix,
+            common_headers,
+            buffer,
+            start: 0,
+            end: 0,
+            location: None,
+            lock_token: None,
+        };
         let server = std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().expect("the client connects");
             stream.set_nodelay(true).expect("TCP_NODELAY is set");
-            for answer in answers {
+            for response in responses {
                 let mut request = [0; 1024];
                 assert!(stream.read(&mut request).expect("the request is read") > 0);
-                answer
+                response
                     .as_bytes()
                     .chunks(3)
-                    .for_each(|piece| stream.write_all(piece).expect("the answer is sent"));
+                    .for_each(|block| stream.write_all(block).expect("the response is sent"));
             }
         });
-        ask(&mut http);
+        client(&mut http);
         drop(http);
         server.join().expect("the server does not panic");
     }
 
     #[test]
     fn bodies_are_read_to_their_declared_end() {
-        let answers = &[
-            // After 15 bytes, the length of "content-length:", this line is in the middle of a character.
+        let responses = &[
+            // Byte offset 15, the length of "content-length:", falls in the middle of a character in this
+            // line.
             "HTTP/1.1 200 OK\r\nX-File-Name: aé\r\ncontent-length: 4\r\n\r\nbody",
             "HTTP/1.1 207 Multi\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\nA;x=y\r\n0123456789\r\n\
              0\r\n\r\n",
             "HTTP/1.1 204 No Content\r\n\r\n",
             "HTTP/1.1 404 Not Found\r\nContent-Length: 2\r\n\r\nno",
         ];
-        against(answers, |http| {
+        with_fake_server(responses, |http| {
             let mut seen = Vec::new();
-            let mut keep = |piece: &[u8]| {
-                seen.extend_from_slice(piece);
+            let mut keep = |block: &[u8]| {
+                seen.extend_from_slice(block);
                 Ok(())
             };
-            assert_eq!(http.get("/a", &mut keep).expect("the whole answer is read"), 4);
-            assert_eq!(http.get("/b", &mut keep).expect("the chunked answer is read"), 13);
-            assert_eq!(http.put("/c", b"x").expect("the empty answer is read").status, 204);
+            assert_eq!(http.get("/a", &mut keep).expect("the whole response is read"), 4);
+            assert_eq!(http.get("/b", &mut keep).expect("the chunked response is read"), 13);
+            assert_eq!(http.put("/c", b"x").expect("the empty response is read").status, 204);
             assert!(http.get("/d", &mut |_| Ok(())).is_err());
             assert_eq!(seen, b"bodyabc0123456789");
         });

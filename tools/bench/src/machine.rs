@@ -1,6 +1,6 @@
-//! Access to the machine: caches, memory of processes, incompressible data, free ports and mounts.
+//! System helpers: kernel caches, process memory, incompressible data, free ports and mounts.
 //!
-//! This module measures no times itself. The work modules call it before and between timed steps.
+//! This module does no timing itself. The workload modules call it before and between timed steps.
 
 use std::ffi::CString;
 use std::fs;
@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 
 /// One mebibyte.
 pub const MIB: u64 = 1 << 20;
-/// The length of a page of memory.
+/// The size of a memory page.
 const PAGE_BYTES: usize = 4 << 10;
-/// The interval at which another program's state is polled.
-const POLL: Duration = Duration::from_millis(2);
+/// Interval for polling the state of another process.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 static NEXT_SEED: AtomicU64 = AtomicU64::new(1);
 
@@ -25,7 +25,7 @@ pub fn fresh_seed() -> u64 {
     NEXT_SEED.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Fills `out` with incompressible bytes. Equal seeds give equal bytes (splitmix64, about 6 GiB/s).
+/// Fills `out` with incompressible bytes. The same seed gives the same bytes (splitmix64, about 6 GiB/s).
 pub fn fill(seed: u64, out: &mut [u8]) {
     let mut state = seed.wrapping_mul(0xD6E8_FEB8_6659_FD93);
     let mut next = || {
@@ -35,9 +35,9 @@ pub fn fill(seed: u64, out: &mut [u8]) {
         z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         z ^ (z >> 31)
     };
-    for piece in out.chunks_mut(8) {
+    for block in out.chunks_mut(8) {
         let word = next().to_le_bytes();
-        piece.copy_from_slice(&word[..piece.len()]);
+        block.copy_from_slice(&word[..block.len()]);
     }
 }
 
@@ -48,10 +48,10 @@ pub fn fresh_bytes(length: u64) -> Vec<u8> {
     bytes
 }
 
-/// Returns `length` bytes of `memory` that begin with a page, as the buffers of cat(1) and cp(1) do.
+/// Returns a page-aligned slice of `length` bytes within `memory`, like the buffers of cat(1) and cp(1).
 ///
-/// glibc may return a large buffer 16 bytes behind the start of a page. Some processors of AMD copy cached
-/// pages to there at an eighth of the speed: 2.3 in place of 18 GiB/s here.
+/// glibc may place a large buffer 16 bytes past a page boundary. Some AMD processors copy cached pages into
+/// such a buffer at an eighth of the speed: 2.3 instead of 18 GiB/s on the benchmark machine.
 pub fn page_aligned(memory: &mut Vec<u8>, length: usize) -> &mut [u8] {
     memory.resize(length + PAGE_BYTES, 0);
     let start = memory.as_ptr().align_offset(PAGE_BYTES);
@@ -62,7 +62,7 @@ pub fn page_aligned(memory: &mut Vec<u8>, length: usize) -> &mut [u8] {
 pub struct OffsetRng(u64);
 
 impl OffsetRng {
-    /// Starts a sequence. Equal seeds give equal sequences.
+    /// Creates a generator. The same seed gives the same sequence.
     pub fn new(seed: u64) -> OffsetRng {
         OffsetRng(seed.wrapping_mul(2).wrapping_add(1))
     }
@@ -80,7 +80,7 @@ impl OffsetRng {
 pub fn sync_disk(path: &Path) -> io::Result<()> {
     use std::os::fd::AsRawFd;
     let folder = fs::File::open(path)?;
-    // SAFETY: the descriptor is open for the length of the call.
+    // SAFETY: the descriptor is open for the duration of the call.
     match unsafe { libc::syncfs(folder.as_raw_fd()) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
@@ -106,19 +106,20 @@ pub fn prepare(path: &Path, bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Empties the kernel's page, dentry and inode caches.
+/// Drops the kernel's page, dentry and inode caches.
 ///
 /// # Errors
-/// Errors from the kernel, which allows this to root only. The caller then omits the cold rows.
+/// Returns the kernel's error, typically because only root may drop caches. Callers then skip the cold-cache
+/// rows.
 pub fn drop_caches(path: &Path) -> io::Result<()> {
     sync_disk(path)?;
     fs::write("/proc/sys/vm/drop_caches", "3")
 }
 
-/// Lets this process, and those that it starts, open as many files as the system allows.
+/// Raises the open file limit of this process and its future children to the hard limit.
 pub fn raise_open_files() -> io::Result<()> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: both calls access only `limit`, which lives through them.
+    // SAFETY: both calls access only `limit`, which outlives them.
     let raised = unsafe {
         libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) == 0 && {
             limit.rlim_cur = limit.rlim_max;
@@ -133,23 +134,23 @@ pub fn free_port() -> io::Result<u16> {
     Ok(TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port())
 }
 
-/// Polls `done` until it returns true or `limit` has passed. Returns its last result.
-pub fn wait_until(limit: Duration, mut done: impl FnMut() -> bool) -> bool {
+/// Polls `done` until it returns true or `timeout` has passed. Returns its last result.
+pub fn wait_until(timeout: Duration, mut done: impl FnMut() -> bool) -> bool {
     let start = Instant::now();
-    while start.elapsed() < limit {
+    while start.elapsed() < timeout {
         if done() {
             return true;
         }
-        pause(POLL);
+        sleep(POLL_INTERVAL);
     }
     done()
 }
 
 /// Blocks the thread for `time`.
-pub fn pause(time: Duration) {
+pub fn sleep(time: Duration) {
     #[expect(
         clippy::disallowed_methods,
-        reason = "another program's start, stop or progress sends us no event"
+        reason = "other processes send no events when they start, stop or make progress"
     )]
     std::thread::sleep(time);
 }
@@ -157,43 +158,43 @@ pub fn pause(time: Duration) {
 /// Memory of a process and its descendants, in MiB.
 pub struct Memory {
     /// The current resident memory.
-    pub now_mib: f64,
+    pub current_mib: f64,
     /// The peak since [`reset_peak`]. For several processes, this is the sum of their peaks.
     pub peak_mib: f64,
 }
 
 /// Returns the resident memory of `root` and its descendants.
 pub fn memory(root: u32) -> Memory {
-    let mut sum = Memory { now_mib: 0.0, peak_mib: 0.0 };
-    for pid in family(root) {
+    let mut sum = Memory { current_mib: 0.0, peak_mib: 0.0 };
+    for pid in process_tree(root) {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-        sum.now_mib += field_mib(&status, "VmRSS:");
+        sum.current_mib += field_mib(&status, "VmRSS:");
         sum.peak_mib += field_mib(&status, "VmHWM:");
     }
     sum
 }
 
-/// Returns the peak of the resident memory of one process, in MiB; 0 once it has ended.
+/// Returns the peak resident memory of one process in MiB, or 0 if the process has exited.
 pub fn peak_mib(pid: u32) -> f64 {
     field_mib(&fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default(), "VmHWM:")
 }
 
 /// Resets the peak of `root` and its descendants to their current resident memory.
 pub fn reset_peak(root: u32) {
-    for pid in family(root) {
-        // This fails harmlessly for a process that has just ended.
+    for pid in process_tree(root) {
+        // This fails harmlessly for a process that has just exited.
         let _ = fs::write(format!("/proc/{pid}/clear_refs"), "5");
     }
 }
 
 /// Returns the CPU time that `root` and its descendants have used, in seconds.
 pub fn cpu_seconds(root: u32) -> f64 {
-    // SAFETY: the call reads a constant of the system.
+    // SAFETY: the call only reads a system constant.
     let ticks_per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) };
     let mut ticks = 0;
-    for pid in family(root) {
+    for pid in process_tree(root) {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        // In programs and in the kernel.
+        // User time plus system time.
         ticks += stat_field(&stat, 14) + stat_field(&stat, 15);
     }
     ticks as f64 / ticks_per_second as f64
@@ -201,7 +202,7 @@ pub fn cpu_seconds(root: u32) -> f64 {
 
 /// Returns a number from `/proc/PID/stat`, or 0 if it is missing. `field` counts from 1, as proc(5) does.
 fn stat_field(stat: &str, field: usize) -> u64 {
-    // The command name, field 2, may contain spaces and brackets.
+    // The command name, field 2, may contain spaces and parentheses.
     let rest = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     rest.split_whitespace().nth(field - 3).and_then(|n| n.parse().ok()).unwrap_or(0)
 }
@@ -213,36 +214,36 @@ fn field_mib(status: &str, field: &str) -> f64 {
 }
 
 /// Returns the ids of `root` and its descendants.
-fn family(root: u32) -> Vec<u32> {
+fn process_tree(root: u32) -> Vec<u32> {
     let mut pairs = Vec::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|n| n.parse::<u32>().ok()) else { continue };
         let stat = fs::read_to_string(entry.path().join("stat")).unwrap_or_default();
         pairs.push((pid, stat_field(&stat, 4)));
     }
-    let mut all = vec![root];
-    let mut at = 0;
-    while at < all.len() {
-        let parent = u64::from(all[at]);
-        all.extend(pairs.iter().filter(|(_, of)| *of == parent).map(|(pid, _)| *pid));
-        at += 1;
+    let mut pids = vec![root];
+    let mut index = 0;
+    while index < pids.len() {
+        let parent = u64::from(pids[index]);
+        pids.extend(pairs.iter().filter(|(_, ppid)| *ppid == parent).map(|(pid, _)| *pid));
+        index += 1;
     }
-    all
+    pids
 }
 
 /// Detaches every mount at or below `folder`, even if it no longer responds.
 pub fn detach_mounts(folder: &Path) {
-    for (point, _) in mounts() {
-        if Path::new(&point).starts_with(folder)
-            && let Ok(point) = CString::new(Path::new(&point).as_os_str().as_bytes())
+    for (mount_point, _) in mounts() {
+        if Path::new(&mount_point).starts_with(folder)
+            && let Ok(mount_point) = CString::new(Path::new(&mount_point).as_os_str().as_bytes())
         {
-            // SAFETY: `point` is a NUL-terminated string; a failure leaves the mount as it was.
-            unsafe { libc::umount2(point.as_ptr(), libc::MNT_DETACH) };
+            // SAFETY: `mount_point` is a NUL-terminated string; a failure leaves the mount as it was.
+            unsafe { libc::umount2(mount_point.as_ptr(), libc::MNT_DETACH) };
         }
     }
 }
 
-/// Returns all mount points with the minor numbers of their devices.
+/// Returns all mount points with their minor device numbers.
 pub fn mounts() -> Vec<(String, u32)> {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let parse = |line: &str| {
@@ -253,27 +254,30 @@ pub fn mounts() -> Vec<(String, u32)> {
     table.lines().filter_map(parse).collect()
 }
 
-/// Returns the folder of the kernel's FUSE connections. If none is mounted, mounts one below `scratch`.
+/// Returns the directory that lists the kernel's FUSE connections. If fusectl is not mounted, mounts it under
+/// `scratch`.
 pub fn fuse_control(scratch: &Path) -> io::Result<PathBuf> {
-    let usual = Path::new("/sys/fs/fuse/connections");
-    if mounts().iter().any(|(point, _)| Path::new(point) == usual) {
-        return Ok(usual.to_owned());
+    let standard = Path::new("/sys/fs/fuse/connections");
+    if mounts().iter().any(|(mount_point, _)| Path::new(mount_point) == standard) {
+        return Ok(standard.to_owned());
     }
-    let own = scratch.join("fuse-connections");
-    if !own.is_dir() {
-        fs::create_dir(&own)?;
+    let private = scratch.join("fuse-connections");
+    if !private.is_dir() {
+        fs::create_dir(&private)?;
         let text = |bytes: &[u8]| CString::new(bytes).map_err(io::Error::other);
         let kind = text(b"fusectl")?;
-        let point = text(own.as_os_str().as_bytes())?;
-        // SAFETY: all pointers are NUL-terminated strings that live through the call; no data is passed.
-        if unsafe { libc::mount(kind.as_ptr(), point.as_ptr(), kind.as_ptr(), 0, std::ptr::null()) } != 0 {
+        let mount_point = text(private.as_os_str().as_bytes())?;
+        // SAFETY: all pointers are NUL-terminated strings that outlive the call; no data is passed.
+        if unsafe { libc::mount(kind.as_ptr(), mount_point.as_ptr(), kind.as_ptr(), 0, std::ptr::null()) }
+            != 0
+        {
             return Err(io::Error::last_os_error());
         }
     }
-    Ok(own)
+    Ok(private)
 }
 
-/// Returns a description of the machine and its load, for the head of the report.
+/// Describes the machine and its load for the report header.
 pub fn describe() -> String {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let info = read("/proc/cpuinfo");
@@ -293,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_of_a_process_follow_its_name() {
+    fn stat_fields_are_parsed_after_the_command_name() {
         let stat = "7 (a) b (c) S 1 7 7 0 -1 4194560 100 200 3 4 31 12 5 6 20 0";
         assert_eq!([4, 14, 15].map(|field| stat_field(stat, field)), [1, 31, 12]);
         assert_eq!(stat_field("", 14), 0);

@@ -1,22 +1,22 @@
-//! Compares Larder with other programs: `cargo run --release -p larder-bench -- all`.
+//! Benchmarks Larder against other software: `cargo run --release -p larder-bench -- all`.
 //!
-//! One run starts every contender, gives each the same work in turn, in several interleaved rounds, and
-//! prints a Markdown table with medians, ratios and targets. For development only: no other package depends
-//! on this one.
+//! A run starts every contender, gives each the same workloads in several interleaved rounds, and prints a
+//! Markdown table with medians, ratios and targets. This is a development tool, and no other package depends
+//! on it.
 
 mod contender;
 mod device;
 mod git;
 mod http;
-mod link;
 mod machine;
 mod memory;
 mod mounting;
 mod options;
-mod start;
+mod slow_link;
+mod startup;
 mod table;
 mod throttle;
-mod work_growth;
+mod work_backup;
 mod work_mount;
 mod work_remote;
 mod work_rest;
@@ -35,7 +35,7 @@ use options::Options;
 use table::Table;
 
 /// What each contender guarantees during the measurement.
-const TERMS: &str = "\
+const CONTENDER_TERMS: &str = "\
 | contender | a response means | authentication | configuration |
 |---|---|---|---|
 | larder | durable (fdatasync), hashed, deduplicated; mount: durable at fsync | Basic on every request \
@@ -55,11 +55,11 @@ const TERMS: &str = "\
 | larder --plain | as `larder send`: verified, durable (fsync) | the code | without end-to-end encryption |
 | croc | in the page cache | the code | local relay, `--no-compress`, `--no-local` |
 | wormhole | in the page cache | the code | magic-wormhole with local servers, `--no-listen` |
-| without a copy | as larder | Basic | the same program without `--copy` and `--drive` |
+| without a backup | as larder | Basic | the same program without `--backup` and `--cluster` |
 | S3 client | – | signed | latency: Larder's client; throughput: `rclone cat` |
 | ext4 | durable at fsync | – | a plain folder |
 | rclone mount | in its cache; uploaded later | – | local folder; in rows of a remote mount, \
-larder's WebDAV; in rows of a copy, the bucket; `--vfs-cache-mode full` |
+larder's WebDAV; in backup rows, the bucket; `--vfs-cache-mode full` |
 | davfs2 | in its cache; uploaded at close | none | over Apache, `delay_upload 0` |
 ";
 
@@ -75,7 +75,7 @@ impl Drop for Scratch {
 fn clean(scratch: &Path) {
     machine::detach_mounts(scratch);
     if let Err(error) = std::fs::remove_dir_all(scratch) {
-        eprintln!("{}: not removed: {error}", scratch.display());
+        eprintln!("{}: failed to remove: {error}", scratch.display());
     }
 }
 
@@ -97,7 +97,7 @@ fn measure(options: &Options) -> io::Result<()> {
     let before = machine::describe();
     for part in &options.parts {
         eprintln!("{part}: {}", machine::describe());
-        let done = match part.as_str() {
+        let result = match part.as_str() {
             "webdav" => work_webdav::run(options, &mut table),
             "upload" => work_upload::run(options, &mut table),
             "rest" => work_rest::run(options, &mut table),
@@ -107,13 +107,13 @@ fn measure(options: &Options) -> io::Result<()> {
             "sync" => work_sync::run(options, &mut table),
             "send" => work_send::run(options, &mut table),
             "memory" => memory::run(options, &mut table),
-            "start" => start::run(options, &mut table),
-            "growth" => work_growth::run(options, &mut table),
-            "large" => work_growth::large::run(options, &mut table),
+            "start" => startup::run(options, &mut table),
+            "growth" => work_backup::run(options, &mut table),
+            "large" => work_backup::large::run(options, &mut table),
             _ => throttle::run(options, &mut table),
         };
-        if let Err(error) = done {
-            table.note(format!("{part} ended early: {error}"));
+        if let Err(error) = result {
+            table.note(format!("{part} stopped early: {error}"));
         }
         // Free the disk space for the next part.
         clean(&scratch.0);
@@ -124,7 +124,7 @@ fn measure(options: &Options) -> io::Result<()> {
     } else {
         println!("Before: {before}\nAfter: {}\n", machine::describe());
         println!(
-            "{} rounds, with {} MiB in place of 1 GiB.\n\n{TERMS}",
+            "{} rounds, with {} MiB in place of 1 GiB.\n\n{CONTENDER_TERMS}",
             options.rounds,
             options.size_bytes / machine::MIB
         );
@@ -133,10 +133,11 @@ fn measure(options: &Options) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the scratch folder and ends the bench on SIGINT and SIGTERM. The kernel then ends its children.
+/// On SIGINT or SIGTERM, removes the scratch folder and exits. The kernel then terminates the child
+/// processes.
 fn clean_on_signal(scratch: &Path) -> io::Result<()> {
     let scratch = scratch.to_owned();
-    // SAFETY: sigemptyset initialises the set before it is read. Threads started later inherit the mask.
+    // SAFETY: sigemptyset initializes the set before it is read. Threads started later inherit the mask.
     let set = unsafe {
         let mut set = std::mem::zeroed();
         libc::sigemptyset(&raw mut set);

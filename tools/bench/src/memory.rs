@@ -1,10 +1,10 @@
-//! Measures Larder's peak memory while ten times `--size` is uploaded and downloaded over several streams.
-//! The peak is reset between the two, so that each has a row of its own.
+//! Measures Larder's peak memory while uploading and downloading ten times `--size` over several streams. The
+//! peak is reset in between, so that uploads and downloads get separate rows.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::contender::{Kind, Server};
+use crate::contender::{Server, ServerKind};
 use crate::http::{Body, run_concurrently};
 use crate::machine::{MIB, fill, fresh_seed, memory, reset_peak};
 use crate::options::Options;
@@ -12,14 +12,14 @@ use crate::table::Table;
 use crate::work_webdav::{CLIENTS, start};
 
 /// The amount of data, as a multiple of `--size`.
-const TIMES: u64 = 10;
+const SIZE_FACTOR: u64 = 10;
 /// Files that each stream writes in sequence.
 const FILES_PER_STREAM: u64 = 5;
 
-/// Runs the memory part.
+/// Runs the `memory` benchmarks.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
-    let Some(server) = start(options, Kind::Larder, &[], table)? else { return Ok(()) };
-    let total = options.size_bytes * TIMES;
+    let Some(server) = start(options, ServerKind::Larder, &[], table)? else { return Ok(()) };
+    let total = options.size_bytes * SIZE_FACTOR;
     let pid = server.process.id();
     reset_peak(pid);
     let seconds = flood(&server, "/flood", total)?;
@@ -48,16 +48,16 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     }
 }
 
-/// Uploads `total` incompressible bytes as files named `path-STREAM-FILE`. Returns the seconds.
+/// Uploads `total` incompressible bytes as files named `path-STREAM-FILE`. Returns the elapsed seconds.
 pub fn flood(server: &Server, path: &str, total: u64) -> io::Result<f64> {
     let length = total / CLIENTS as u64 / FILES_PER_STREAM;
     run_concurrently(server, CLIENTS, |stream, http| {
         for file in 0..FILES_PER_STREAM {
-            let rest =
+            let remainder =
                 if stream == 0 && file == 0 { total - length * CLIENTS as u64 * FILES_PER_STREAM } else { 0 };
             let body =
-                Body::Generated { length: length + rest, make: &mut |block| fill(fresh_seed(), block) };
-            http.ask("PUT", &format!("{path}-{stream}-{file}"), "", body)?.success("PUT")?;
+                Body::Generated { length: length + remainder, fill: &mut |block| fill(fresh_seed(), block) };
+            http.request("PUT", &format!("{path}-{stream}-{file}"), "", body)?.success("PUT")?;
         }
         Ok(())
     })

@@ -9,54 +9,54 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::contender::{Kind, Process, Server, find};
+use crate::contender::{Process, Server, ServerKind, find_executable};
 use crate::machine::{detach_mounts, fuse_control, mounts, wait_until};
 use crate::options::Options;
 
-/// The longest time that a mount may take to appear.
-const MOUNT_LIMIT: Duration = Duration::from_secs(60);
-/// The longest time that a clean unmount may take. davfs2 uploads its remaining files first.
-const UNMOUNT_LIMIT: Duration = Duration::from_secs(120);
-/// Settings with which davfs2 works here and uploads without a delay.
+/// Timeout for a mount to appear.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for a clean unmount. davfs2 uploads its remaining files first.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(120);
+/// The davfs2 settings needed to run in this environment and to upload without delay.
 const DAVFS_SETTINGS: &str = "buf_size 64\ndelay_upload 0\nask_auth 0\ncache_size 20000\n";
 
 /// All mounts, Larder first.
 pub const ALL: [&str; 4] = ["larder", "ext4", "rclone mount", "davfs2"];
 
-/// A mounted folder of a contender.
+/// A contender's mounted folder.
 pub struct Mounted {
-    /// The contender.
+    /// The contender's name.
     pub name: &'static str,
-    /// The folder.
+    /// The mount point.
     pub folder: PathBuf,
-    guard: Option<Guard>,
+    watchdog: Option<Watchdog>,
     process: Option<Process>,
-    /// The server behind a davfs2 mount. It must stop after the mount.
+    /// The server behind a davfs2 mount, which must outlive the mount.
     _server: Option<Server>,
 }
 
 impl Mounted {
-    /// Mounts `name` below the scratch folder. Returns `None` if a program for it is missing.
+    /// Mounts `name` under the scratch folder. Returns `None` if a required binary is missing.
     ///
     /// # Errors
-    /// The mount did not appear in time.
+    /// Fails if the mount does not appear in time.
     pub fn start(options: &Options, name: &'static str) -> io::Result<Option<Mounted>> {
-        let place = options.scratch.join(name.replace(' ', "-"));
-        let folder = place.join("mount");
+        let dir = options.scratch.join(name.replace(' ', "-"));
+        let folder = dir.join("mount");
         fs::create_dir_all(&folder)?;
-        fs::create_dir_all(place.join("files"))?;
-        let mut mounted = Mounted { name, folder, guard: None, process: None, _server: None };
+        fs::create_dir_all(dir.join("files"))?;
+        let mut mounted = Mounted { name, folder, watchdog: None, process: None, _server: None };
         match name {
             "larder" => {
                 let mut command = Command::new(&options.larder);
-                command.arg("mount").arg(place.join("data")).arg(&mounted.folder);
+                command.arg("mount").arg(dir.join("data")).arg(&mounted.folder);
                 command.env("LARDER_ADMIN_PASSWORD", "larder-bench");
-                mounted.process = Some(Process::start(command, &place.join("log"))?);
+                mounted.process = Some(Process::start(command, &dir.join("log"))?);
             }
             "rclone mount" => {
-                let Some(rclone) = find("rclone", &options.tools) else { return Ok(None) };
+                let Some(rclone) = find_executable("rclone", &options.tools) else { return Ok(None) };
                 let mut command = Command::new(rclone);
-                command.arg("mount").arg(place.join("files")).arg(&mounted.folder);
+                command.arg("mount").arg(dir.join("files")).arg(&mounted.folder);
                 command.args([
                     "--config",
                     "/dev/null",
@@ -65,45 +65,47 @@ impl Mounted {
                     "--vfs-cache-max-size",
                     "20G",
                 ]);
-                command.arg("--cache-dir").arg(place.join("cache"));
-                mounted.process = Some(Process::start(command, &place.join("log"))?);
+                command.arg("--cache-dir").arg(dir.join("cache"));
+                mounted.process = Some(Process::start(command, &dir.join("log"))?);
             }
-            "davfs2" => match davfs(options, &place, &mounted.folder)? {
+            "davfs2" => match davfs(options, &dir, &mounted.folder)? {
                 Some(server) => mounted._server = Some(server),
                 None => return Ok(None),
             },
             _ => return Ok(Some(mounted)),
         }
-        mounted.guarded(options, &place).map(Some)
+        mounted.wait_and_watch(options, &dir).map(Some)
     }
 
-    /// Waits until `process` has mounted the folder `mount` in `place`, where its log is, too.
+    /// Waits until `process` has mounted `dir/mount`. The process's log is expected at `dir/log`.
     ///
     /// # Errors
-    /// The mount did not appear in time.
+    /// Fails if the mount does not appear in time.
     pub fn wait_for(
         options: &Options,
         name: &'static str,
         process: Process,
-        place: &Path,
+        dir: &Path,
     ) -> io::Result<Mounted> {
-        let folder = place.join("mount");
-        Mounted { name, folder, guard: None, process: Some(process), _server: None }.guarded(options, place)
+        let folder = dir.join("mount");
+        Mounted { name, folder, watchdog: None, process: Some(process), _server: None }
+            .wait_and_watch(options, dir)
     }
 
-    fn guarded(mut self, options: &Options, place: &Path) -> io::Result<Mounted> {
-        let point = self.folder.canonicalize()?;
-        let minor =
-            || mounts().into_iter().rev().find(|(at, _)| Path::new(at) == point).map(|(_, minor)| minor);
-        if !wait_until(MOUNT_LIMIT, || minor().is_some()) {
-            let said = fs::read_to_string(place.join("log")).unwrap_or_default();
+    fn wait_and_watch(mut self, options: &Options, dir: &Path) -> io::Result<Mounted> {
+        let mount_point = self.folder.canonicalize()?;
+        let minor = || {
+            mounts().into_iter().rev().find(|(at, _)| Path::new(at) == mount_point).map(|(_, minor)| minor)
+        };
+        if !wait_until(MOUNT_TIMEOUT, || minor().is_some()) {
+            let log = fs::read_to_string(dir.join("log")).unwrap_or_default();
             return Err(io::Error::other(format!(
                 "{} did not mount: {}",
                 self.name,
-                said.lines().last().unwrap_or("no error message")
+                log.lines().last().unwrap_or("no error message")
             )));
         }
-        self.guard = Some(Guard::start(
+        self.watchdog = Some(Watchdog::start(
             fuse_control(&options.scratch)?.join(minor().unwrap_or(0).to_string()).join("abort"),
         ));
         Ok(self)
@@ -114,43 +116,44 @@ impl Mounted {
         self.process.as_ref().map_or(0, Process::id)
     }
 
-    /// Starts the time limit for the next work, after which the mount is aborted.
-    pub fn allow(&self, limit: Duration) {
-        if let Some(guard) = &self.guard {
-            guard.until(Some(Instant::now() + limit));
+    /// Arms the watchdog, which aborts the mount unless the next workload finishes within `limit`.
+    pub fn arm_watchdog(&self, limit: Duration) {
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.set_deadline(Some(Instant::now() + limit));
         }
     }
 
-    /// Stops the time limit while other contenders work.
-    pub fn pause(&self) {
-        if let Some(guard) = &self.guard {
-            guard.until(None);
+    /// Disarms the watchdog while other contenders run.
+    pub fn disarm_watchdog(&self) {
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.set_deadline(None);
         }
     }
 }
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        if self.guard.is_some() {
-            self.allow(UNMOUNT_LIMIT);
+        if self.watchdog.is_some() {
+            self.arm_watchdog(UNMOUNT_TIMEOUT);
             let unmount = Command::new("umount").arg(&self.folder).stderr(Stdio::null()).status();
             if !unmount.is_ok_and(|status| status.success()) {
                 detach_mounts(&self.folder);
             }
         }
         self.process = None;
-        self.guard = None;
+        self.watchdog = None;
     }
 }
 
-fn davfs(options: &Options, place: &Path, folder: &Path) -> io::Result<Option<Server>> {
-    let (Some(davfs), Some(apache)) = (find("mount.davfs", &options.tools), find("apache2", &options.tools))
+fn davfs(options: &Options, dir: &Path, folder: &Path) -> io::Result<Option<Server>> {
+    let (Some(davfs), Some(apache)) =
+        (find_executable("mount.davfs", &options.tools), find_executable("apache2", &options.tools))
     else {
         return Ok(None);
     };
-    let server = Server::start(Kind::Apache, &apache, place, &[])?;
-    let settings = place.join("davfs2.conf");
-    let cache = place.join("cache");
+    let server = Server::start(ServerKind::Apache, &apache, dir, &[])?;
+    let settings = dir.join("davfs2.conf");
+    let cache = dir.join("cache");
     fs::create_dir(&cache)?;
     // The davfs2 daemon runs as a separate user and group.
     fs::set_permissions(&cache, fs::Permissions::from_mode(0o777))?;
@@ -167,21 +170,21 @@ fn davfs(options: &Options, place: &Path, folder: &Path) -> io::Result<Option<Se
 }
 
 /// A watchdog that aborts a FUSE connection after a time limit.
-struct Guard {
-    limits: Option<Sender<Option<Instant>>>,
+struct Watchdog {
+    deadlines: Option<Sender<Option<Instant>>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Guard {
-    fn start(abort: PathBuf) -> Guard {
-        let (limits, received) = channel::<Option<Instant>>();
+impl Watchdog {
+    fn start(abort: PathBuf) -> Watchdog {
+        let (deadlines, received) = channel::<Option<Instant>>();
         let thread = std::thread::spawn(move || {
-            let mut until = None;
+            let mut deadline = None;
             loop {
-                let left =
-                    until.map_or(Duration::MAX, |at: Instant| at.saturating_duration_since(Instant::now()));
-                match received.recv_timeout(left) {
-                    Ok(limit) => until = limit,
+                let remaining = deadline
+                    .map_or(Duration::MAX, |at: Instant| at.saturating_duration_since(Instant::now()));
+                match received.recv_timeout(remaining) {
+                    Ok(limit) => deadline = limit,
                     Err(RecvTimeoutError::Disconnected) => return,
                     Err(RecvTimeoutError::Timeout) => {
                         eprintln!("  aborting a mount that exceeded its time limit: {}", abort.display());
@@ -191,20 +194,20 @@ impl Guard {
                 }
             }
         });
-        Guard { limits: Some(limits), thread: Some(thread) }
+        Watchdog { deadlines: Some(deadlines), thread: Some(thread) }
     }
 
-    fn until(&self, limit: Option<Instant>) {
-        if let Some(limits) = &self.limits {
+    fn set_deadline(&self, limit: Option<Instant>) {
+        if let Some(deadlines) = &self.deadlines {
             // The watchdog stops receiving once it has aborted the mount.
-            let _ = limits.send(limit);
+            let _ = deadlines.send(limit);
         }
     }
 }
 
-impl Drop for Guard {
+impl Drop for Watchdog {
     fn drop(&mut self) {
-        self.limits = None;
+        self.deadlines = None;
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }

@@ -1,5 +1,7 @@
-//! Parses the command line of the bench. A new part also needs a line in `main.rs`. A work scales its numbers
-//! of files with `Options::count`, so that a run with a small `--size` is short.
+//! Parses the benchmark's command line.
+//!
+//! Benchmarks are grouped into parts, and a new part also needs a match arm in `main.rs`. Workloads scale
+//! their file counts with `Options::count`, so that a run with a small `--size` finishes quickly.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,24 +9,25 @@ use std::process::Command;
 
 use crate::machine::{MIB, drop_caches, prepare};
 
-/// The size that the table's rows name.
+/// The nominal data size that the row labels refer to.
 const FULL_BYTES: u64 = 1024 * MIB;
 /// Memory for everything except the bulk data.
-const READY_BYTES: u64 = 512 * MIB;
-/// The least value of a scaled count, however small `--size` is.
-const LEAST_COUNT: usize = 64;
-/// Files in the folder that is listed in pages, and in the one that is published.
-const NAMES: usize = 1_000_000;
+const EXTRA_MEMORY_BYTES: u64 = 512 * MIB;
+/// Minimum value of a scaled count, however small `--size` is.
+const MIN_COUNT: usize = 64;
+/// Number of files in the folders of the pagination and publish workloads.
+const DEFAULT_NAMES: usize = 1_000_000;
 
-/// The parts of the bench, in the order of `all`.
+/// The benchmark's parts, in the order that `all` runs them.
 const PARTS: [&str; 13] = [
     "webdav", "upload", "rest", "mount", "remote", "tree", "sync", "send", "memory", "start", "throttle",
     "growth", "large",
 ];
-/// The works of the growth part. It has no choice of contenders, so `--only` selects them, too.
-const GROWTH_WORKS: [&str; 6] = ["writes", "cold", "mounted", "restore", "tail", "takeover"];
-/// The size of the drive of the large part, as a multiple of its disk.
-const LARGE_TIMES: u64 = 20;
+/// The workloads of the `growth` part. That part has no choice of contenders, so `--only` also selects these
+/// workloads.
+const GROWTH_WORKLOADS: [&str; 6] = ["writes", "cold", "mounted", "restore", "tail", "takeover"];
+/// Drive size for the `large` part, as a multiple of the disk size.
+const LARGE_SIZE_FACTOR: u64 = 20;
 
 /// The help text.
 pub const USAGE: &str = "\
@@ -57,9 +60,9 @@ pub struct Options {
     pub json: bool,
     /// The scratch folder, removed at the end.
     pub scratch: PathBuf,
-    /// The `larder` program.
+    /// Path to the `larder` binary.
     pub larder: PathBuf,
-    /// The folder to search first for the peers' programs.
+    /// The folder to search first for the other contenders' binaries.
     pub tools: PathBuf,
     only: Vec<String>,
     work: Vec<String>,
@@ -74,7 +77,7 @@ impl Options {
     ///
     /// # Errors
     /// `InvalidInput` for an unknown argument or a missing or malformed value; errors from the build.
-    pub fn parse(mut words: impl Iterator<Item = String>) -> io::Result<Options> {
+    pub fn parse(mut args: impl Iterator<Item = String>) -> io::Result<Options> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let mut options = Options {
             parts: Vec::new(),
@@ -91,8 +94,8 @@ impl Options {
             drive_bytes: None,
             stored_bytes: None,
         };
-        while let Some(word) = words.next() {
-            let mut value = || words.next().ok_or_else(|| invalid(&format!("{word} needs a value")));
+        while let Some(word) = args.next() {
+            let mut value = || args.next().ok_or_else(|| invalid(&format!("{word} needs a value")));
             match word.as_str() {
                 "all" => options.parts.extend(PARTS.map(String::from)),
                 part if PARTS.contains(&part) => options.parts.push(word),
@@ -107,7 +110,7 @@ impl Options {
                 "--drive" => options.drive_bytes = Some(parse_size(&value()?)?),
                 "--stored" => options.stored_bytes = Some(parse_size(&value()?)?),
                 "--only" => match value()? {
-                    work if GROWTH_WORKS.contains(&work.as_str()) => options.work.push(work),
+                    work if GROWTH_WORKLOADS.contains(&work.as_str()) => options.work.push(work),
                     contender => options.only.push(contender),
                 },
                 "--work" => options.work.push(value()?),
@@ -123,57 +126,59 @@ impl Options {
         if options.parts.is_empty() {
             return Err(invalid(USAGE));
         }
-        if options.larder.as_os_str().is_empty() && options.takes("larder") {
+        if options.larder.as_os_str().is_empty() && options.includes_contender("larder") {
             options.larder = build(&root)?;
         }
         Ok(options)
     }
 
-    /// Returns true if the contender `name` takes part.
-    pub fn takes(&self, name: &str) -> bool {
+    /// Returns true if the contender `name` is selected.
+    pub fn includes_contender(&self, name: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|only| only == name)
     }
 
-    /// Returns true if the work `name` is selected.
-    pub fn wants(&self, name: &str) -> bool {
+    /// Returns true if the workload `name` is selected.
+    pub fn includes_workload(&self, name: &str) -> bool {
         self.work.is_empty() || self.work.iter().any(|work| work == name)
     }
 
     /// Prepares the machine for a timed step: syncs the disk and makes memory for twice `--size` available.
     pub fn prepare_machine(&self) -> io::Result<()> {
-        prepare(&self.scratch, 2 * self.size_bytes + READY_BYTES)
+        prepare(&self.scratch, 2 * self.size_bytes + EXTRA_MEMORY_BYTES)
     }
 
-    /// Empties the kernel's caches, then prepares the machine for a timed step.
+    /// Drops the kernel's caches, then prepares the machine for a timed step.
     ///
     /// # Errors
-    /// Errors from the kernel, which allows this to root only. The caller then omits the cold rows.
-    pub fn empty_caches(&self) -> io::Result<()> {
+    /// Returns the kernel's error, typically because only root may drop caches. Callers then skip the
+    /// cold-cache rows.
+    pub fn prepare_cold(&self) -> io::Result<()> {
         drop_caches(&self.scratch)?;
         self.prepare_machine()
     }
 
-    /// Returns the number of files in the folder that is listed in pages, and in the one that is published.
+    /// Returns the number of files for the pagination and publish workloads.
     pub fn names(&self) -> usize {
-        self.names_of(NAMES)
+        self.names_or_scaled(DEFAULT_NAMES)
     }
 
-    /// Returns `--names`, or else `full`, scaled to `--size`.
-    pub fn names_of(&self, full: usize) -> usize {
-        self.names.unwrap_or_else(|| self.count(full))
+    /// Returns `--names` if it was given, and otherwise `nominal` scaled to `--size`.
+    pub fn names_or_scaled(&self, nominal: usize) -> usize {
+        self.names.unwrap_or_else(|| self.count(nominal))
     }
 
-    /// Returns the bytes of the large part: of its disk, of its files, and of what is not zeros in them.
+    /// Returns the sizes for the `large` part in bytes: the disk, all files together, and the nonzero data in
+    /// those files.
     pub fn large_sizes(&self) -> [u64; 3] {
         let disk = self.disk_bytes.unwrap_or(self.size_bytes);
-        let drive = self.drive_bytes.unwrap_or(disk * LARGE_TIMES);
+        let drive = self.drive_bytes.unwrap_or(disk * LARGE_SIZE_FACTOR);
         [disk, drive, self.stored_bytes.unwrap_or(drive).min(drive)]
     }
 
-    /// Scales a count from the table to `--size`.
-    pub fn count(&self, full: usize) -> usize {
-        let scaled = full as u64 * self.size_bytes.min(FULL_BYTES) / FULL_BYTES;
-        (scaled as usize).max(LEAST_COUNT)
+    /// Scales a nominal count from the table in proportion to `--size`.
+    pub fn count(&self, nominal: usize) -> usize {
+        let scaled = nominal as u64 * self.size_bytes.min(FULL_BYTES) / FULL_BYTES;
+        (scaled as usize).max(MIN_COUNT)
     }
 }
 
@@ -183,7 +188,7 @@ fn build(root: &Path) -> io::Result<PathBuf> {
     if !built.success() {
         return Err(io::Error::other("cargo build --release --bin larder failed"));
     }
-    // Cargo places both programs in one folder.
+    // Cargo puts both binaries in the same directory.
     std::env::current_exe()?.with_file_name("larder").canonicalize()
 }
 
@@ -192,9 +197,9 @@ fn parse_size(text: &str) -> io::Result<u64> {
     let unit = match unit {
         "MiB" | "M" => MIB,
         "GiB" | "G" => 1024 * MIB,
-        _ => return Err(invalid("a size is a number with MiB or GiB")),
+        _ => return Err(invalid("expected a size in MiB or GiB")),
     };
-    Ok(digits.parse::<u64>().map_err(|_| invalid("a size is a number with MiB or GiB"))? * unit)
+    Ok(digits.parse::<u64>().map_err(|_| invalid("expected a size in MiB or GiB"))? * unit)
 }
 
 fn invalid(text: &str) -> io::Error {

@@ -1,6 +1,6 @@
-//! Simulates a slow link: forwards connections to a port with a delay and a bandwidth limit in each
-//! direction. It replaces netem, which the kernel here lacks. Packet loss comes from the kernel, which drops
-//! packets between a device and the link.
+//! Simulates a slow network link with a TCP proxy that adds latency and a bandwidth limit in each direction.
+//! The proxy stands in for netem, which the benchmark machine's kernel lacks. Packet loss is left to the
+//! kernel, which drops packets between a device and the proxy.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -9,49 +9,50 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::machine::pause;
+use crate::machine::sleep;
 
 /// The size of one read.
-const PIECE_BYTES: usize = 16 << 10;
-/// The most bytes in flight on one connection: more than a link of 1 Gbit/s holds in 40 ms.
+const READ_BYTES: usize = 16 << 10;
+/// Maximum bytes in flight per connection. Exceeds the bandwidth-delay product of 1 Gbit/s at 40 ms.
 const WINDOW_BYTES: usize = 8 << 20;
 
 /// Dropped packets per 1000 on the loopback interface. A loopback packet carries up to 64 KiB, as much as 45
 /// Ethernet packets. If Ethernet loses 0.1 % of its packets, at least one of 45 is lost with a probability of
 /// 4.4 %.
-const LOST: u32 = 44;
+const LOSS_PER_MILLE: u32 = 44;
 
 /// A simulated link to a port.
-pub struct Link {
+pub struct SlowLink {
     /// The port on which the link accepts connections.
     pub port: u16,
 }
 
-/// Drops packets to and from a port until it is dropped itself.
-pub struct Loss {
+/// Injects packet loss on a port, in both directions, for as long as this guard lives.
+pub struct PacketLoss {
     table: String,
 }
 
-impl Loss {
-    /// Starts to drop packets.
+impl PacketLoss {
+    /// Starts dropping packets.
     ///
     /// # Errors
-    /// nft(8) is not installed or fails.
-    pub fn start(port: u16) -> io::Result<Loss> {
+    /// Fails if nft(8) is not installed or reports an error.
+    pub fn start(port: u16) -> io::Result<PacketLoss> {
         let table = format!("larder_bench_{port}");
         let chain = "type filter hook input priority filter";
         let rules = ["sport", "dport"]
-            .map(|end| format!("iif lo tcp {end} {port} numgen random mod 1000 < {LOST} drop"))
+            .map(|end| format!("iif lo tcp {end} {port} numgen random mod 1000 < {LOSS_PER_MILLE} drop"))
             .join("\n")
             + "\n";
         nft(&format!("table inet {table} {{ chain loss {{ {chain}\n{rules}}}\n}}\n"))?;
-        Ok(Loss { table })
+        Ok(PacketLoss { table })
     }
 }
 
-impl Drop for Loss {
+impl Drop for PacketLoss {
     fn drop(&mut self) {
-        // Creating the rules succeeded, so removing them fails only if the bench has lost the permission.
+        // The rules were created successfully, so deleting them fails only if the benchmark has lost
+        // permission.
         let _ = nft(&format!("delete table inet {}", self.table));
     }
 }
@@ -63,87 +64,90 @@ fn nft(script: &str) -> io::Result<()> {
     if child.wait()?.success() { Ok(()) } else { Err(io::Error::other("nft rejected the rules")) }
 }
 
-/// One direction of all connections.
-struct Lane {
-    half: Duration,
+/// One direction of the link, shared by all connections.
+struct Direction {
+    one_way_delay: Duration,
     bytes_per_s: Option<f64>,
     /// The time at which the link has transmitted all accepted bytes.
-    free: Mutex<Instant>,
+    free_at: Mutex<Instant>,
 }
 
-impl Lane {
+impl Direction {
     /// Returns the time at which `bytes` sent at `at` arrive.
     fn arrival(&self, at: Instant, bytes: usize) -> Instant {
-        let Some(rate) = self.bytes_per_s else { return at + self.half };
-        let mut free = self.free.lock().unwrap_or_else(|e| e.into_inner());
-        *free = (*free).max(at) + Duration::from_secs_f64(bytes as f64 / rate);
-        *free + self.half
+        let Some(rate) = self.bytes_per_s else { return at + self.one_way_delay };
+        let mut free_at = self.free_at.lock().unwrap_or_else(|e| e.into_inner());
+        *free_at = (*free_at).max(at) + Duration::from_secs_f64(bytes as f64 / rate);
+        *free_at + self.one_way_delay
     }
 }
 
-impl Link {
-    /// Starts a link to `port` with the round-trip time `rtt` and `bytes_per_s` in each direction. It runs
-    /// until the program ends.
-    pub fn start(port: u16, rtt: Duration, bytes_per_s: Option<f64>) -> io::Result<Link> {
+impl SlowLink {
+    /// Starts a link to `port` with the round-trip time `rtt` and a limit of `bytes_per_s` in each direction.
+    /// The link runs until the process exits.
+    pub fn start(port: u16, rtt: Duration, bytes_per_s: Option<f64>) -> io::Result<SlowLink> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
-        let begin = listener.local_addr()?.port();
-        let lane = || Arc::new(Lane { half: rtt / 2, bytes_per_s, free: Mutex::new(Instant::now()) });
-        let up = lane();
-        let down = lane();
+        let listen_port = listener.local_addr()?.port();
+        let direction = || {
+            Arc::new(Direction { one_way_delay: rtt / 2, bytes_per_s, free_at: Mutex::new(Instant::now()) })
+        };
+        let up = direction();
+        let down = direction();
         std::thread::spawn(move || {
             for stream in listener.incoming().map_while(Result::ok) {
                 let up = up.clone();
                 let down = down.clone();
                 std::thread::spawn(move || {
                     // Opening a connection takes a round trip before the first byte.
-                    pause(rtt);
-                    // An error means that a peer closed the connection, which ends it.
+                    sleep(rtt);
+                    // An error means that one side closed the connection, so there is nothing left to
+                    // forward.
                     let _ = forward(&stream, port, &up, &down);
                 });
             }
         });
-        Ok(Link { port: begin })
+        Ok(SlowLink { port: listen_port })
     }
 }
 
-fn forward(from: &TcpStream, port: u16, up: &Arc<Lane>, down: &Arc<Lane>) -> io::Result<()> {
+fn forward(from: &TcpStream, port: u16, up: &Arc<Direction>, down: &Arc<Direction>) -> io::Result<()> {
     let to = TcpStream::connect(("127.0.0.1", port))?;
     from.set_nodelay(true)?;
     to.set_nodelay(true)?;
-    carry(from.try_clone()?, to.try_clone()?, up.clone());
-    carry(to, from.try_clone()?, down.clone());
+    spawn_relay(from.try_clone()?, to.try_clone()?, up.clone());
+    spawn_relay(to, from.try_clone()?, down.clone());
     Ok(())
 }
 
-/// The data in flight with its arrival times. An empty piece marks the end.
+/// Data in flight, with arrival times. An empty buffer marks the end of the stream.
 #[derive(Default)]
 struct Wire {
-    pieces: Mutex<Pieces>,
+    in_flight: Mutex<InFlight>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct Pieces {
+struct InFlight {
     queue: VecDeque<(Instant, Vec<u8>)>,
     bytes: usize,
 }
 
-fn carry(mut from: TcpStream, mut to: TcpStream, lane: Arc<Lane>) {
+fn spawn_relay(mut from: TcpStream, mut to: TcpStream, direction: Arc<Direction>) {
     let wire = Arc::new(Wire::default());
-    let arriving = wire.clone();
+    let receiver_wire = wire.clone();
     std::thread::spawn(move || {
         loop {
-            let mut piece = vec![0; PIECE_BYTES];
-            let read = from.read(&mut piece).unwrap_or(0);
-            piece.truncate(read);
-            let arrival = lane.arrival(Instant::now(), read);
-            let mut pieces = wire.pieces.lock().unwrap_or_else(|e| e.into_inner());
-            while pieces.bytes > WINDOW_BYTES {
-                pieces = wire.changed.wait(pieces).unwrap_or_else(|e| e.into_inner());
+            let mut packet = vec![0; READ_BYTES];
+            let read = from.read(&mut packet).unwrap_or(0);
+            packet.truncate(read);
+            let arrival = direction.arrival(Instant::now(), read);
+            let mut in_flight = wire.in_flight.lock().unwrap_or_else(|e| e.into_inner());
+            while in_flight.bytes > WINDOW_BYTES {
+                in_flight = wire.changed.wait(in_flight).unwrap_or_else(|e| e.into_inner());
             }
-            pieces.queue.push_back((arrival, piece));
-            pieces.bytes += read;
-            drop(pieces);
+            in_flight.queue.push_back((arrival, packet));
+            in_flight.bytes += read;
+            drop(in_flight);
             wire.changed.notify_all();
             if read == 0 {
                 return;
@@ -152,20 +156,22 @@ fn carry(mut from: TcpStream, mut to: TcpStream, lane: Arc<Lane>) {
     });
     std::thread::spawn(move || {
         loop {
-            let mut pieces = arriving.pieces.lock().unwrap_or_else(|e| e.into_inner());
-            let (arrival, piece) = loop {
-                match pieces.queue.pop_front() {
-                    Some(piece) => break piece,
-                    None => pieces = arriving.changed.wait(pieces).unwrap_or_else(|e| e.into_inner()),
+            let mut in_flight = receiver_wire.in_flight.lock().unwrap_or_else(|e| e.into_inner());
+            let (arrival, packet) = loop {
+                match in_flight.queue.pop_front() {
+                    Some(packet) => break packet,
+                    None => {
+                        in_flight = receiver_wire.changed.wait(in_flight).unwrap_or_else(|e| e.into_inner())
+                    }
                 }
             };
-            pieces.bytes -= piece.len();
-            drop(pieces);
-            arriving.changed.notify_all();
-            pause(arrival.saturating_duration_since(Instant::now()));
-            if piece.is_empty() || to.write_all(&piece).is_err() {
+            in_flight.bytes -= packet.len();
+            drop(in_flight);
+            receiver_wire.changed.notify_all();
+            sleep(arrival.saturating_duration_since(Instant::now()));
+            if packet.is_empty() || to.write_all(&packet).is_err() {
                 let _ = to.shutdown(Shutdown::Both);
-                // Further data is discarded. The reading thread ends when its peer closes.
+                // Further data is discarded. The reader thread exits when its peer closes the connection.
                 return;
             }
         }

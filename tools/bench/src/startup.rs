@@ -1,13 +1,13 @@
-//! Measures how soon Larder answers after `kill -9`, and how much memory it uses, with a million files and 10
-//! GiB. After each start, the last file that was acknowledged before the kill must be there.
+//! Measures Larder's recovery time after `kill -9` and its memory use, with a million files and 10 GiB of
+//! data. After each restart, the last file acknowledged before the kill must exist.
 
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use crate::contender::{Kind, Server};
-use crate::http::{Body, Http, run_concurrently};
+use crate::contender::{Server, ServerKind};
+use crate::http::{Body, Connection, run_concurrently};
 use crate::machine::{fill, fresh_seed, memory, reset_peak};
 use crate::memory::flood;
 use crate::options::Options;
@@ -18,64 +18,67 @@ use crate::work_webdav::{CLIENTS, SMALL_BYTES};
 const FILES: usize = 1_000_000;
 /// Files per folder.
 pub const FOLDER_FILES: usize = 1000;
-/// Connections that fill the store. There are more than elsewhere because filling is not measured.
-const FILLERS: usize = 32;
+/// Number of connections that populate the store. Higher than elsewhere, because setup is not measured.
+const SETUP_CONNECTIONS: usize = 32;
 /// Files written before each kill, so that the log has records after the last checkpoint.
 const TAIL_FILES: usize = 5000;
 /// The amount of stored data, as a multiple of `--size`.
-const TIMES: u64 = 10;
+const SIZE_FACTOR: u64 = 10;
 
-/// Runs the start part.
+/// Runs the `start` benchmarks.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
-    if !options.takes("larder") {
+    if !options.includes_contender("larder") {
         return Ok(());
     }
-    let place = options.scratch.join("start");
-    std::fs::create_dir_all(&place)?;
-    let boot = |place: &Path| Server::start(Kind::Larder, &options.larder, place, &[]);
-    let mut server = boot(&place)?;
+    let dir = options.scratch.join("start");
+    std::fs::create_dir_all(&dir)?;
+    let boot = |dir: &Path| Server::start(ServerKind::Larder, &options.larder, dir, &[]);
+    let mut server = boot(&dir)?;
     let files = options.count(FILES);
     reset_peak(server.process.id());
-    let large = (options.size_bytes * TIMES).saturating_sub((files * SMALL_BYTES) as u64);
-    flood(&server, "/large", large)?;
+    let large_bytes = (options.size_bytes * SIZE_FACTOR).saturating_sub((files * SMALL_BYTES) as u64);
+    flood(&server, "/large", large_bytes)?;
     let start = Instant::now();
     for folder in 0..files.div_ceil(FOLDER_FILES) {
-        Http::connect(&server)?.ask("MKCOL", &format!("/f{folder}/"), "", Body::Empty)?.success("MKCOL")?;
+        Connection::connect(&server)?
+            .request("MKCOL", &format!("/f{folder}/"), "", Body::Empty)?
+            .success("MKCOL")?;
     }
     fill_files(&server, "", files)?;
     let rate = files as f64 / start.elapsed().as_secs_f64();
     table.note(format!(
-        "start: uploaded {files} files of {SMALL_BYTES} bytes over {FILLERS} connections at {rate:.0} files/s"
+        "start: uploaded {files} files of {SMALL_BYTES} bytes over {SETUP_CONNECTIONS} connections at \
+         {rate:.0} files/s"
     ));
     table.record("rss_million", "larder", memory(server.process.id()).peak_mib);
     for round in 0..options.rounds {
-        for (id, cold) in [("start_warm", false), ("start_cold", true)] {
-            fill_files(&server, &format!("-tail-{round}-{cold}"), options.count(TAIL_FILES))?;
+        for (id, is_cold) in [("start_warm", false), ("start_cold", true)] {
+            fill_files(&server, &format!("-tail-{round}-{is_cold}"), options.count(TAIL_FILES))?;
             server.process.kill();
-            if cold && let Err(error) = options.empty_caches() {
+            if is_cold && let Err(error) = options.prepare_cold() {
                 table.note(format!("cold start skipped: {error}"));
-                server = boot(&place)?;
+                server = boot(&dir)?;
                 continue;
             }
             let start = Instant::now();
-            server = boot(&place)?;
+            server = boot(&dir)?;
             table.record(id, "larder", start.elapsed().as_secs_f64());
             // The last file that was acknowledged before the kill must exist.
             let last = options.count(TAIL_FILES) - 1;
-            let path = format!("/f{}/file-{last}-tail-{round}-{cold}", last / FOLDER_FILES);
-            Http::connect(&server)?.get(&path, &mut |_| Ok(()))?;
+            let path = format!("/f{}/file-{last}-tail-{round}-{is_cold}", last / FOLDER_FILES);
+            Connection::connect(&server)?.get(&path, &mut |_| Ok(()))?;
         }
     }
     let mut listing = Vec::new();
-    Http::connect(&server)?.propfind("/f0/", b"", &mut listing)?;
-    table.record("rss_restarted", "larder", memory(server.process.id()).now_mib);
+    Connection::connect(&server)?.propfind("/f0/", b"", &mut listing)?;
+    table.record("rss_restarted", "larder", memory(server.process.id()).current_mib);
     Ok(())
 }
 
 /// Uploads small files into the folders `/fN`, which must exist. Their names end with `suffix`.
 pub fn fill_files(server: &Server, suffix: &str, files: usize) -> io::Result<()> {
     let next = AtomicUsize::new(0);
-    let clients = if suffix.is_empty() { FILLERS } else { CLIENTS };
+    let clients = if suffix.is_empty() { SETUP_CONNECTIONS } else { CLIENTS };
     run_concurrently(server, clients, |_, http| {
         let mut bytes = [0; SMALL_BYTES];
         loop {

@@ -1,4 +1,4 @@
-//! The results: medians beside their targets, printed as Markdown or JSON.
+//! Collects results and prints the medians next to their targets, as Markdown or JSON.
 
 mod rows;
 
@@ -16,7 +16,7 @@ impl Table {
     /// Adds a value measured for `contender` to the row `id`.
     pub fn record(&mut self, id: &'static str, contender: &'static str, value: f64) {
         eprintln!("  {contender:>12}  {id:<20} {value:.1}");
-        match self.values.iter_mut().find(|(row, who, _)| *row == id && *who == contender) {
+        match self.values.iter_mut().find(|(row, name, _)| *row == id && *name == contender) {
             Some((_, _, values)) => values.push(value),
             None => self.values.push((id, contender, vec![value])),
         }
@@ -46,7 +46,7 @@ impl Table {
                 let _ = writeln!(text, "|---|---:|{}---|---|", columns(&|_| "---:|".into()));
                 header = names;
             }
-            let _ = writeln!(text, "{}", self.line(row, &peers, header.len()));
+            let _ = writeln!(text, "{}", self.format_row(row, &peers, header.len()));
         }
         for note in &self.notes {
             let _ = write!(text, "\n- {note}");
@@ -54,17 +54,18 @@ impl Table {
         text
     }
 
-    fn line(&self, row: &Row, peers: &[(&'static str, f64)], columns: usize) -> String {
+    fn format_row(&self, row: &Row, peers: &[(&'static str, f64)], columns: usize) -> String {
         let ours = self.get(row.id, "larder");
-        let mut line = format!("| {} ({}) | {} |", row.work, row.unit, ours.map_or("–".into(), range));
-        let middle = ours.map(median);
+        let mut line = format!("| {} ({}) | {} |", row.workload, row.unit, ours.map_or("–".into(), range));
+        let our_median = ours.map(median);
         for (_, value) in peers {
-            let ratio = middle.map_or(String::new(), |ours| ratio(row, ours, *value));
-            let _ = write!(line, " {}{ratio} |", figure(*value));
+            let ratio = our_median.map_or(String::new(), |ours| ratio(row, ours, *value));
+            let _ = write!(line, " {}{ratio} |", format_value(*value));
         }
         line.extend(std::iter::repeat_n("  |", columns.saturating_sub(peers.len())));
-        let goals: Vec<String> = row.goals.iter().map(|goal| spell(goal, row)).collect();
-        let verdict = middle.and_then(|ours| row.goals.iter().map(|goal| met(goal, row, ours, peers)).min());
+        let goals: Vec<String> = row.goals.iter().map(|goal| format_goal(goal, row)).collect();
+        let verdict =
+            our_median.and_then(|ours| row.goals.iter().map(|goal| is_met(goal, row, ours, peers)).min());
         let verdict = verdict.map_or("", |met| if met { "yes" } else { "**no**" });
         let _ = write!(line, " {} | {verdict} |", goals.join(", "));
         line
@@ -86,13 +87,13 @@ impl Table {
     }
 
     fn get(&self, id: &str, contender: &str) -> Option<&[f64]> {
-        let found = self.values.iter().find(|(row, who, _)| *row == id && *who == contender)?;
+        let found = self.values.iter().find(|(row, name, _)| *row == id && *name == contender)?;
         Some(&found.2)
     }
 
     fn peers(&self, id: &str) -> Vec<(&'static str, f64)> {
-        let rows = self.values.iter().filter(|(row, who, _)| *row == id && *who != "larder");
-        rows.map(|(_, who, values)| (*who, median(values))).collect()
+        let rows = self.values.iter().filter(|(row, name, _)| *row == id && *name != "larder");
+        rows.map(|(_, name, values)| (*name, median(values))).collect()
     }
 }
 
@@ -108,15 +109,15 @@ pub fn median(values: &[f64]) -> f64 {
     }
 }
 
-/// Returns the value that 99 % of `values` do not exceed, or 0 without any.
+/// Returns the 99th percentile of `values`, or 0 if `values` is empty.
 pub fn p99(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
-    let place = (sorted.len() * 99).div_ceil(100);
-    place.checked_sub(1).map_or(0.0, |last| sorted[last])
+    let rank = (sorted.len() * 99).div_ceil(100);
+    rank.checked_sub(1).map_or(0.0, |last| sorted[last])
 }
 
-fn figure(value: f64) -> String {
+fn format_value(value: f64) -> String {
     match value.abs() {
         v if v >= 10_000.0 => format!("{:.0}k", value / 1000.0),
         v if v >= 100.0 => format!("{value:.0}"),
@@ -129,12 +130,13 @@ fn range(values: &[f64]) -> String {
     let low = values.iter().copied().fold(f64::INFINITY, f64::min);
     let high = values.iter().copied().fold(f64::NEG_INFINITY, f64::max);
     match values.len() {
-        1 => figure(low),
-        _ => format!("**{}** ({}–{})", figure(median(values)), figure(low), figure(high)),
+        1 => format_value(low),
+        _ => format!("**{}** ({}–{})", format_value(median(values)), format_value(low), format_value(high)),
     }
 }
 
-/// Returns the factor by which Larder is better, or the multiple of time if the target is one.
+/// Formats the factor by which Larder is better, or Larder's relative time if the row has a `Goal::Time`
+/// target.
 fn ratio(row: &Row, ours: f64, theirs: f64) -> String {
     let factor = advantage(row, ours, theirs);
     if row.goals.iter().any(|goal| matches!(goal, Goal::Time(..))) {
@@ -146,39 +148,42 @@ fn ratio(row: &Row, ours: f64, theirs: f64) -> String {
 
 /// Returns the factor by which Larder is better.
 fn advantage(row: &Row, ours: f64, theirs: f64) -> f64 {
-    // Smaller figures are noise, and a ratio to zero is meaningless.
+    // Clamp both values to at least 0.01, because smaller values are noise, and to avoid dividing by zero.
     let ours = ours.max(0.01);
     let theirs = theirs.max(0.01);
-    if row.small_is_good() { theirs / ours } else { ours / theirs }
+    if row.lower_is_better() { theirs / ours } else { ours / theirs }
 }
 
-fn spell(goal: &Goal, row: &Row) -> String {
+fn format_goal(goal: &Goal, row: &Row) -> String {
     match goal {
         Goal::Fastest(factor) => format!("≥ {factor} × fastest"),
         Goal::Median(factor) => format!("≥ {factor} × median"),
         Goal::Peer(name, factor) => format!("≥ {factor} × {name}"),
-        Goal::Except(_, factor) => format!("≥ {factor} × each other"),
+        Goal::Except(_, factor) => format!("≥ {factor} × every other"),
         Goal::Time(name, factor) => format!("≤ {factor} × {name}"),
-        Goal::AtMost(most) => format!("≤ {most} {}", row.unit),
-        Goal::AtLeast(least) => format!("≥ {least}"),
+        Goal::AtMost(max) => format!("≤ {max} {}", row.unit),
+        Goal::AtLeast(min) => format!("≥ {min}"),
     }
 }
 
-fn met(goal: &Goal, row: &Row, ours: f64, peers: &[(&str, f64)]) -> bool {
-    let all = |factor: f64, chosen: &dyn Fn(&str) -> bool| {
-        peers.iter().filter(|(name, _)| chosen(name)).all(|(_, value)| advantage(row, ours, *value) >= factor)
+fn is_met(goal: &Goal, row: &Row, ours: f64, peers: &[(&str, f64)]) -> bool {
+    let beats_all = |factor: f64, is_selected: &dyn Fn(&str) -> bool| {
+        peers
+            .iter()
+            .filter(|(name, _)| is_selected(name))
+            .all(|(_, value)| advantage(row, ours, *value) >= factor)
     };
     match goal {
-        Goal::Fastest(factor) => all(*factor, &|_| true),
-        Goal::Peer(peer, factor) => all(*factor, &|name| name == *peer),
-        Goal::Time(peer, factor) => all(1.0 / factor, &|name| name == *peer),
-        Goal::Except(peer, factor) => all(*factor, &|name| name != *peer),
+        Goal::Fastest(factor) => beats_all(*factor, &|_| true),
+        Goal::Peer(peer, factor) => beats_all(*factor, &|name| name == *peer),
+        Goal::Time(peer, factor) => beats_all(1.0 / factor, &|name| name == *peer),
+        Goal::Except(peer, factor) => beats_all(*factor, &|name| name != *peer),
         Goal::Median(factor) => {
             let values: Vec<f64> = peers.iter().map(|(_, value)| *value).collect();
             values.is_empty() || advantage(row, ours, median(&values)) >= *factor
         }
-        Goal::AtMost(most) => ours <= *most,
-        Goal::AtLeast(least) => ours >= *least,
+        Goal::AtMost(max) => ours <= *max,
+        Goal::AtLeast(min) => ours >= *min,
     }
 }
 
@@ -188,7 +193,7 @@ mod tests {
 
     fn table(values: &[(&'static str, &'static str, f64)]) -> Table {
         let mut table = Table::default();
-        values.iter().for_each(|(id, who, value)| table.record(id, who, *value));
+        values.iter().for_each(|(id, name, value)| table.record(id, name, *value));
         table
     }
 
@@ -199,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn one_value_of_a_hundred_may_exceed_p99() {
+    fn p99_ignores_the_top_percent() {
         let values: Vec<f64> = (1..=200).map(f64::from).collect();
         assert_eq!([&values[..], &values[..3], &[]].map(|values| p99(values) as u32), [198, 3, 0]);
     }
@@ -215,13 +220,13 @@ mod tests {
     }
 
     #[test]
-    fn less_is_better_for_times_and_memory() {
+    fn lower_is_better_for_times_and_memory() {
         let text = table(&[("copy", "larder", 10.0), ("copy", "nginx", 500.0)]).markdown();
         assert!(text.contains("(×50.00)") && text.contains("| yes |"), "{text}");
     }
 
     #[test]
-    fn a_multiple_of_a_peers_time_is_a_limit() {
+    fn time_goal_is_an_upper_bound() {
         let text = table(&[("tree_copy", "larder", 4.0), ("tree_copy", "ext4", 1.0)]).markdown();
         assert!(text.contains("1.00 (larder takes 4.00 ×) | ≤ 5 × ext4 | yes |"), "{text}");
         let text = table(&[("tree_copy", "larder", 6.0), ("tree_copy", "ext4", 1.0)]).markdown();

@@ -1,15 +1,17 @@
-//! Measures how exactly Larder keeps a rate limit in both directions, and how evenly streams share it.
+//! Measures how accurately Larder enforces a rate limit in each direction, and how fairly streams share the
+//! limit.
 //!
-//! Downloads are counted in a time window that begins after the initial burst. Uploads are timed for a fixed
-//! volume until the response, because data in the sender's kernel has not yet reached the server.
+//! Downloads are counted over a time window that starts after the initial burst. Uploads send a fixed amount
+//! and are timed until the response arrives, because data buffered in the sender's kernel has not reached the
+//! server yet.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::contender::{Kind, Server};
-use crate::http::{Body, Http, run_concurrently};
-use crate::machine::{MIB, fill, fresh_bytes, fresh_seed, pause};
+use crate::contender::{Server, ServerKind};
+use crate::http::{Body, Connection, run_concurrently};
+use crate::machine::{MIB, fill, fresh_bytes, fresh_seed, sleep};
 use crate::options::Options;
 use crate::table::Table;
 use crate::work_webdav::{CLIENTS, start};
@@ -23,34 +25,34 @@ const RATES: [(u64, &str, u64); 5] = [
     (100 * MIB, "100MiB", 8),
     (500 * MIB, "500MiB", 6),
 ];
-/// The start of the time window for downloads, after the burst.
+/// The delay before download rates are measured, which lets the initial burst pass.
 const WINDOW_START: Duration = Duration::from_secs(1);
 
-/// Runs the throttle part.
+/// Runs the `throttle` benchmarks.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     let mut worst_error = 0.0_f64;
     let mut worst_share = 1.0_f64;
-    for (rate, spelled, seconds) in RATES {
+    for (rate, rate_text, seconds) in RATES {
         for flag in ["--limit-down", "--limit-up"] {
-            let flags = [flag.to_owned(), format!("{spelled}/s")];
-            let Some(server) = start(options, Kind::Larder, &flags, table)? else { return Ok(()) };
-            let down = flag == "--limit-down";
-            if down {
-                Http::connect(&server)?
+            let flags = [flag.to_owned(), format!("{rate_text}/s")];
+            let Some(server) = start(options, ServerKind::Larder, &flags, table)? else { return Ok(()) };
+            let is_download = flag == "--limit-down";
+            if is_download {
+                Connection::connect(&server)?
                     .put("/large.bin", &fresh_bytes(options.size_bytes))?
                     .success("PUT")?;
             }
             for streams in [1, CLIENTS] {
-                let rates = if down {
+                let rates = if is_download {
                     download(&server, streams, seconds)?
                 } else {
                     upload(&server, streams, rate * seconds)?
                 };
                 let error = (rates.iter().sum::<f64>() / rate as f64 - 1.0) * 100.0;
-                let most = rates.iter().copied().fold(0.0, f64::max);
-                let share = rates.iter().copied().fold(f64::INFINITY, f64::min) / most;
+                let fastest = rates.iter().copied().fold(0.0, f64::max);
+                let share = rates.iter().copied().fold(f64::INFINITY, f64::min) / fastest;
                 table.note(format!(
-                    "throttle: {flag} {spelled}/s, {streams} streams: {error:+.1} %, shares {share:.2}"
+                    "throttle: {flag} {rate_text}/s, {streams} streams: {error:+.1} %, shares {share:.2}"
                 ));
                 worst_error = worst_error.max(error.abs());
                 worst_share = worst_share.min(share);
@@ -62,19 +64,19 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the bytes per second of each downloading stream.
+/// Returns the download rate of each stream in bytes per second.
 fn download(server: &Server, streams: usize, seconds: u64) -> io::Result<Vec<f64>> {
     let counters: Vec<AtomicU64> = (0..streams).map(|_| AtomicU64::new(0)).collect();
-    let over = AtomicBool::new(false);
+    let is_done = AtomicBool::new(false);
     let read = || counters.iter().map(|c| c.load(Ordering::Relaxed)).collect::<Vec<_>>();
     let mut rates = Vec::new();
     std::thread::scope(|scope| {
         let clients = scope.spawn(|| {
             run_concurrently(server, streams, |stream, http| {
-                while !over.load(Ordering::Relaxed) {
-                    let count = &mut |piece: &[u8]| {
-                        counters[stream].fetch_add(piece.len() as u64, Ordering::Relaxed);
-                        if over.load(Ordering::Relaxed) {
+                while !is_done.load(Ordering::Relaxed) {
+                    let count = &mut |block: &[u8]| {
+                        counters[stream].fetch_add(block.len() as u64, Ordering::Relaxed);
+                        if is_done.load(Ordering::Relaxed) {
                             Err(io::Error::from(io::ErrorKind::Interrupted))
                         } else {
                             Ok(())
@@ -88,27 +90,27 @@ fn download(server: &Server, streams: usize, seconds: u64) -> io::Result<Vec<f64
                 Ok(())
             })
         });
-        pause(WINDOW_START);
+        sleep(WINDOW_START);
         let before = read();
         let start = Instant::now();
-        pause(Duration::from_secs(seconds));
+        sleep(Duration::from_secs(seconds));
         let after = read();
         let elapsed = start.elapsed().as_secs_f64();
-        over.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed);
         rates = after.iter().zip(&before).map(|(a, b)| (a - b) as f64 / elapsed).collect();
         clients.join().map_err(|_| io::Error::other("a client thread panicked"))?
     })?;
     Ok(rates)
 }
 
-/// Returns the bytes per second of each stream that uploads its part of `total`.
+/// Splits an upload of `total` bytes evenly across the streams. Returns the rate of each in bytes per second.
 fn upload(server: &Server, streams: usize, total: u64) -> io::Result<Vec<f64>> {
     let length = total / streams as u64;
     let nanoseconds: Vec<AtomicU64> = (0..streams).map(|_| AtomicU64::new(0)).collect();
     run_concurrently(server, streams, |stream, http| {
         let start = Instant::now();
-        let body = Body::Generated { length, make: &mut |block| fill(fresh_seed(), block) };
-        http.ask("PUT", &format!("/up-{streams}-{stream}"), "", body)?.success("PUT")?;
+        let body = Body::Generated { length, fill: &mut |block| fill(fresh_seed(), block) };
+        http.request("PUT", &format!("/up-{streams}-{stream}"), "", body)?.success("PUT")?;
         nanoseconds[stream].store(start.elapsed().as_nanos() as u64, Ordering::Relaxed);
         Ok(())
     })?;

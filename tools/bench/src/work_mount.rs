@@ -1,4 +1,4 @@
-//! Measures the mount rows: plain system calls in a folder of each contender in turn, in each round.
+//! Benchmarks mounts with plain system calls. In each round, the contenders take turns.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -19,19 +19,19 @@ const SMALL_BYTES: usize = 4096;
 const FILES: usize = 10_000;
 /// Random accesses per round.
 const ACCESSES: usize = 50_000;
-/// The time after which a slow contender stops a loop of small operations. Its rate counts the completed
-/// ones.
-const LOOP_LIMIT: Duration = Duration::from_secs(20);
-/// The time after which the watchdog aborts one kind of work.
-const WORK_LIMIT: Duration = Duration::from_secs(180);
+/// Time limit for a loop of small operations. A slow contender's rate is based on the operations that it
+/// completed.
+const LOOP_TIME_LIMIT: Duration = Duration::from_secs(20);
+/// Timeout after which the watchdog aborts a workload.
+const WORK_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Runs the mount part.
+/// Runs the `mount` benchmarks.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     let mut mounts = Vec::new();
-    for name in ALL.into_iter().filter(|name| options.takes(name)) {
+    for name in ALL.into_iter().filter(|name| options.includes_contender(name)) {
         match Mounted::start(options, name) {
             Ok(Some(mounted)) => mounts.push(mounted),
-            Ok(None) => table.note(format!("{name} skipped: a program that it needs is not installed")),
+            Ok(None) => table.note(format!("{name} skipped: a required binary is not installed")),
             Err(error) if name == "larder" => return Err(error),
             Err(error) => table.note(error.to_string()),
         }
@@ -40,9 +40,9 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
         eprintln!("mount: round {} of {}", round + 1, options.rounds);
         for mounted in &mounts {
             if let Err(error) = one_round(options, mounted, table) {
-                table.note(format!("{}: a round ended early: {error}", mounted.name));
+                table.note(format!("{}: a round stopped early: {error}", mounted.name));
             }
-            mounted.pause();
+            mounted.disarm_watchdog();
         }
     }
     Ok(())
@@ -50,20 +50,20 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
 
 fn one_round(options: &Options, mounted: &Mounted, table: &mut Table) -> io::Result<()> {
     let file = mounted.folder.join("large.bin");
-    if options.wants("sequential") || options.wants("random") {
-        mounted.allow(WORK_LIMIT);
+    if options.includes_workload("sequential") || options.includes_workload("random") {
+        mounted.arm_watchdog(WORK_TIMEOUT);
         sequential(options, mounted.name, &file, table)?;
-        if options.wants("random") {
-            mounted.allow(WORK_LIMIT);
+        if options.includes_workload("random") {
+            mounted.arm_watchdog(WORK_TIMEOUT);
             random_reads(options, mounted.name, &file, table)?;
-            mounted.allow(WORK_LIMIT);
+            mounted.arm_watchdog(WORK_TIMEOUT);
             random_writes(options, mounted.name, &file, table)?;
         }
-        mounted.allow(WORK_LIMIT);
+        mounted.arm_watchdog(WORK_TIMEOUT);
         fs::remove_file(&file)?;
     }
-    if options.wants("files") {
-        mounted.allow(WORK_LIMIT);
+    if options.includes_workload("files") {
+        mounted.arm_watchdog(WORK_TIMEOUT);
         small_files(options, mounted, table)?;
     }
     Ok(())
@@ -74,13 +74,13 @@ fn sequential(options: &Options, name: &'static str, file: &Path, table: &mut Ta
     let bytes = fresh_bytes(options.size_bytes);
     options.prepare_machine()?;
     let start = Instant::now();
-    let mut to = File::create(file)?;
-    bytes.chunks(BLOCK_BYTES).try_for_each(|block| to.write_all(block))?;
-    to.sync_all()?;
-    drop(to);
+    let mut writer = File::create(file)?;
+    bytes.chunks(BLOCK_BYTES).try_for_each(|block| writer.write_all(block))?;
+    writer.sync_all()?;
+    drop(writer);
     table.record("seq_write", name, mib / start.elapsed().as_secs_f64());
     table.record("seq_read_warm", name, mib / read_back(file, None)?);
-    if let Err(error) = options.empty_caches() {
+    if let Err(error) = options.prepare_cold() {
         table.note(format!("cold rows skipped: {error}"));
         return Ok(());
     }
@@ -88,16 +88,16 @@ fn sequential(options: &Options, name: &'static str, file: &Path, table: &mut Ta
     read_back(file, Some(&bytes)).map(drop)
 }
 
-/// Reads `file` to its end in large blocks and returns the seconds. Compares the content with `expected` if
-/// it is given.
+/// Reads all of `file` in large blocks and returns the elapsed seconds. Verifies the content against
+/// `expected`, if given.
 fn read_back(file: &Path, expected: Option<&[u8]>) -> io::Result<f64> {
-    let mut space = Vec::new();
-    let block = page_aligned(&mut space, BLOCK_BYTES);
+    let mut buffer = Vec::new();
+    let block = page_aligned(&mut buffer, BLOCK_BYTES);
     let start = Instant::now();
-    let mut from = File::open(file)?;
+    let mut reader = File::open(file)?;
     let mut at = 0;
     loop {
-        let n = from.read(block)?;
+        let n = reader.read(block)?;
         if n == 0 {
             break;
         }
@@ -116,15 +116,15 @@ fn read_back(file: &Path, expected: Option<&[u8]>) -> io::Result<f64> {
 
 fn random_reads(options: &Options, name: &'static str, file: &Path, table: &mut Table) -> io::Result<()> {
     let blocks = options.size_bytes / SMALL_BYTES as u64;
-    let mut draw = OffsetRng::new(fresh_seed());
+    let mut rng = OffsetRng::new(fresh_seed());
     let mut block = [0; SMALL_BYTES];
-    for (id, cold) in [("random_read", false), ("random_read_cold", true)] {
-        if cold && options.empty_caches().is_err() {
+    for (id, is_cold) in [("random_read", false), ("random_read_cold", true)] {
+        if is_cold && options.prepare_cold().is_err() {
             continue;
         }
-        let from = File::open(file)?;
-        let rate = timed(options.count(ACCESSES), |_| {
-            from.read_exact_at(&mut block, draw.below(blocks) * SMALL_BYTES as u64)
+        let reader = File::open(file)?;
+        let rate = measure_rate(options.count(ACCESSES), |_| {
+            reader.read_exact_at(&mut block, rng.below(blocks) * SMALL_BYTES as u64)
         })?;
         table.record(id, name, rate);
     }
@@ -133,21 +133,21 @@ fn random_reads(options: &Options, name: &'static str, file: &Path, table: &mut 
 
 fn random_writes(options: &Options, name: &'static str, file: &Path, table: &mut Table) -> io::Result<()> {
     let blocks = options.size_bytes / SMALL_BYTES as u64;
-    let mut draw = OffsetRng::new(fresh_seed());
+    let mut rng = OffsetRng::new(fresh_seed());
     let mut block = [0; SMALL_BYTES];
-    // Warm the cache for every contender: the cold reads before have emptied it.
+    // Warm the cache for every contender, because the preceding cold reads dropped it.
     read_back(file, None)?;
     options.prepare_machine()?;
-    let to = File::options().write(true).open(file)?;
+    let writer = File::options().write(true).open(file)?;
     let mut done = 0;
     let start = Instant::now();
-    let rate = timed(options.count(ACCESSES), |n| {
+    let rate = measure_rate(options.count(ACCESSES), |n| {
         done = n + 1;
         block[..8].copy_from_slice(&n.to_le_bytes());
-        to.write_all_at(&block, draw.below(blocks) * SMALL_BYTES as u64)
+        writer.write_all_at(&block, rng.below(blocks) * SMALL_BYTES as u64)
     })?;
     table.record("random_write", name, rate);
-    to.sync_all()?;
+    writer.sync_all()?;
     table.record("random_write_fsync", name, done as f64 / start.elapsed().as_secs_f64());
     Ok(())
 }
@@ -160,39 +160,39 @@ fn small_files(options: &Options, mounted: &Mounted, table: &mut Table) -> io::R
     options.prepare_machine()?;
     let paths: Vec<PathBuf> = (0..files).map(|n| folder.join(format!("file-{n:05}.txt"))).collect();
     let mut bytes = [0; SMALL_BYTES];
-    let mut made = 0;
-    let rate = timed(files, |n| {
+    let mut created = 0;
+    let rate = measure_rate(files, |n| {
         fill(fresh_seed(), &mut bytes);
-        made = n + 1;
+        created = n + 1;
         File::create_new(&paths[n])?.write_all(&bytes)
     })?;
     table.record("create", name, rate);
-    mounted.allow(WORK_LIMIT);
-    // The second time, no file has changed since its last stat.
+    mounted.arm_watchdog(WORK_TIMEOUT);
+    // On the second pass, no file has changed since its last stat.
     for id in ["stat", "stat_again"] {
-        let rate = timed(made, |n| match fs::metadata(&paths[n])?.len() {
+        let rate = measure_rate(created, |n| match fs::metadata(&paths[n])?.len() {
             len if len == SMALL_BYTES as u64 => Ok(()),
             len => Err(io::Error::other(format!("{}: unexpected length of {len} bytes", paths[n].display()))),
         })?;
         table.record(id, name, rate);
     }
-    for (id, long) in [("list", false), ("list_long", true)] {
+    for (id, with_attributes) in [("list", false), ("list_long", true)] {
         let start = Instant::now();
         let mut listed = 0;
         for entry in fs::read_dir(&folder)? {
             let entry = entry?;
-            listed += usize::from(!long || entry.metadata()?.len() == SMALL_BYTES as u64);
+            listed += usize::from(!with_attributes || entry.metadata()?.len() == SMALL_BYTES as u64);
         }
         table.record(id, name, listed as f64 / start.elapsed().as_secs_f64());
-        if listed != made {
-            return Err(io::Error::other(format!("listed {listed} of {made} files")));
+        if listed != created {
+            return Err(io::Error::other(format!("listed {listed} of {created} files")));
         }
     }
-    mounted.allow(WORK_LIMIT);
-    let rate = timed(made, |n| fs::remove_file(&paths[n]))?;
+    mounted.arm_watchdog(WORK_TIMEOUT);
+    let rate = measure_rate(created, |n| fs::remove_file(&paths[n]))?;
     table.record("delete", name, rate);
-    read_after_write(mounted, &paths[..made], table)?;
-    mounted.allow(WORK_LIMIT);
+    read_after_write(mounted, &paths[..created], table)?;
+    mounted.arm_watchdog(WORK_TIMEOUT);
     fs::remove_dir_all(&folder)
 }
 
@@ -200,23 +200,23 @@ fn small_files(options: &Options, mounted: &Mounted, table: &mut Table) -> io::R
 fn read_after_write(mounted: &Mounted, paths: &[PathBuf], table: &mut Table) -> io::Result<()> {
     let mut bytes = [0; SMALL_BYTES];
     let mut written = 0;
-    mounted.allow(WORK_LIMIT);
-    timed(paths.len(), |n| {
+    mounted.arm_watchdog(WORK_TIMEOUT);
+    measure_rate(paths.len(), |n| {
         fill(fresh_seed(), &mut bytes);
         written = n + 1;
         File::create(&paths[n])?.write_all(&bytes)
     })?;
-    mounted.allow(WORK_LIMIT);
-    let rate = timed(written, |n| File::open(&paths[n])?.read_exact(&mut bytes))?;
+    mounted.arm_watchdog(WORK_TIMEOUT);
+    let rate = measure_rate(written, |n| File::open(&paths[n])?.read_exact(&mut bytes))?;
     table.record("small_read", mounted.name, rate);
     Ok(())
 }
 
-/// Runs `work` up to `count` times, for at most [`LOOP_LIMIT`]. Returns the rate per second.
-fn timed(count: usize, mut work: impl FnMut(usize) -> io::Result<()>) -> io::Result<f64> {
+/// Runs `work` up to `count` times, for at most [`LOOP_TIME_LIMIT`]. Returns the rate per second.
+fn measure_rate(count: usize, mut work: impl FnMut(usize) -> io::Result<()>) -> io::Result<f64> {
     let start = Instant::now();
     let mut done = 0;
-    while done < count && start.elapsed() < LOOP_LIMIT {
+    while done < count && start.elapsed() < LOOP_TIME_LIMIT {
         work(done)?;
         done += 1;
     }

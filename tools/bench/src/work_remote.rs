@@ -1,5 +1,5 @@
-//! Measures a device that mounts a server's project: time to the first listing, reads, pushes, fetches, and
-//! memory. `published` measures files that stay on the machine of their owner.
+//! Benchmarks a device that mounts a server's project: time to first listing, reads, pushes, fetches and
+//! memory use. The `published` module covers device-hosted files.
 
 mod published;
 
@@ -11,63 +11,63 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::contender::{Kind, PASSWORD, Server, find};
-use crate::device::{Device, Prepared, rclone};
+use crate::contender::{PASSWORD, Server, ServerKind, find_executable};
+use crate::device::{Device, LoggedInDevice, rclone};
 use crate::git;
-use crate::http::{Body, Http};
-use crate::link::{Link, Loss};
+use crate::http::{Body, Connection};
 use crate::machine::{
-    MIB, cpu_seconds, fill, fresh_bytes, fresh_seed, memory, page_aligned, pause, reset_peak, wait_until,
+    MIB, cpu_seconds, fill, fresh_bytes, fresh_seed, memory, page_aligned, reset_peak, sleep, wait_until,
 };
 use crate::mounting::Mounted;
 use crate::options::Options;
+use crate::slow_link::{PacketLoss, SlowLink};
 use crate::table::Table;
 use crate::work_webdav::start;
 
 /// Files in the large project.
-const CROWD: usize = 1_000_000;
-/// Files in each of its folders.
+const LARGE_PROJECT_FILES: usize = 1_000_000;
+/// Files per folder in the large project.
 const FOLDER_FILES: usize = 1000;
 /// The round-trip time to the distant server.
 const RTT: Duration = Duration::from_millis(40);
 /// The bandwidth of the slow link: 100 Mbit/s.
-const LINE_BYTES_S: f64 = 12_500_000.0;
+const SLOW_LINK_BYTES_PER_S: f64 = 12_500_000.0;
 /// Bytes read over the slow link.
-const LINE_BYTES: u64 = 64 * MIB;
+const SLOW_LINK_READ_BYTES: u64 = 64 * MIB;
 /// The number of files fetched at once, and their size in bytes.
-const FETCHED: (usize, u64) = (100, 16 * MIB);
-/// The time after which the watchdog aborts one kind of work.
-const WORK_LIMIT: Duration = Duration::from_secs(300);
-/// The time in which a device stores the last chunks of a file after a program has read it.
+const FETCH_WORKLOAD: (usize, u64) = (100, 16 * MIB);
+/// Timeout after which the watchdog aborts a workload.
+const WORK_TIMEOUT: Duration = Duration::from_secs(300);
+/// Time allowed for a device to store a file's last chunks after the read has finished.
 const STORE_TIME: Duration = Duration::from_secs(1);
 /// The size of one `read`.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// One round of one kind of work.
-type Work = fn(&Options, &Server, &mut Table, usize) -> io::Result<()>;
+/// One round of a workload.
+type Workload = fn(&Options, &Server, &mut Table, usize) -> io::Result<()>;
 
-/// Runs the remote part.
+/// Runs the `remote` benchmarks.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
-    let Some(server) = start(options, Kind::Larder, &[], table)? else { return Ok(()) };
-    let works: [(&str, Work); 9] = [
+    let Some(server) = start(options, ServerKind::Larder, &[], table)? else { return Ok(()) };
+    let workloads: [(&str, Workload); 9] = [
         ("read", read),
         ("held", published::read),
-        ("line", line),
-        // First, because the other one leaves its files in the project.
+        ("line", slow_link),
+        // `git::clone` runs first, because `git::status` leaves its files in the project.
         ("git", git::clone),
         ("git", git::status),
         ("push", push),
         ("fetch", fetch),
-        // Last, because the others need a small project.
-        ("crowd", crowd),
+        // These run last, because the other workloads need a small project.
+        ("crowd", large_project),
         ("publish", published::start),
     ];
-    for (name, work) in works {
-        let rounds = if options.wants(name) { options.rounds } else { 0 };
+    for (name, work) in workloads {
+        let rounds = if options.includes_workload(name) { options.rounds } else { 0 };
         for round in 0..rounds {
             eprintln!("remote: {name}, round {} of {rounds}", round + 1);
             if let Err(error) = work(options, &server, table, round) {
-                table.note(format!("remote: {name}: a round ended early: {error}"));
+                table.note(format!("remote: {name}: a round stopped early: {error}"));
             }
         }
     }
@@ -76,18 +76,18 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
 
 /// Uploads `len` incompressible bytes.
 fn put(server: &Server, path: &str, len: u64) -> io::Result<()> {
-    let body = Body::Generated { length: len, make: &mut |block| fill(fresh_seed(), block) };
-    Http::connect(server)?.ask("PUT", path, "", body)?.success("PUT").map(drop)
+    let body = Body::Generated { length: len, fill: &mut |block| fill(fresh_seed(), block) };
+    Connection::connect(server)?.request("PUT", path, "", body)?.success("PUT").map(drop)
 }
 
 fn make_folder(server: &Server, path: &str) -> io::Result<()> {
-    Http::connect(server)?.ask("MKCOL", path, "", Body::Empty)?.success("MKCOL").map(drop)
+    Connection::connect(server)?.request("MKCOL", path, "", Body::Empty)?.success("MKCOL").map(drop)
 }
 
-/// Reads a file to its end and returns the seconds.
+/// Reads a whole file and returns the elapsed seconds.
 fn read_through(path: &Path, expected_bytes: u64) -> io::Result<f64> {
-    let mut space = Vec::new();
-    let block = page_aligned(&mut space, BLOCK_BYTES);
+    let mut buffer = Vec::new();
+    let block = page_aligned(&mut buffer, BLOCK_BYTES);
     let start = Instant::now();
     let mut file = File::open(path)?;
     let mut bytes = 0;
@@ -103,7 +103,7 @@ fn read_through(path: &Path, expected_bytes: u64) -> io::Result<f64> {
 /// Drops the kernel's cached pages of a file, so that the mount must read it again.
 fn evict_pages(path: &Path) -> io::Result<()> {
     let file = File::open(path)?;
-    // SAFETY: the descriptor is open; the call changes no memory of ours.
+    // SAFETY: the descriptor is open, and the call does not modify this process's memory.
     match unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) } {
         0 => Ok(()),
         error => Err(io::Error::from_raw_os_error(error)),
@@ -114,31 +114,31 @@ fn read(options: &Options, server: &Server, table: &mut Table, round: usize) -> 
     let name = format!("read-{round}");
     let mib = options.size_bytes as f64 / MIB as f64;
     put(server, &format!("/{name}"), options.size_bytes)?;
-    if let Some(curl) = find("curl", &options.tools) {
+    if let Some(curl) = find_executable("curl", &options.tools) {
         options.prepare_machine()?;
         let url = format!("http://127.0.0.1:{}/dav/home/{name}", server.port);
         let start = Instant::now();
         let user = format!("admin:{PASSWORD}");
-        let got = Command::new(curl).args(["-sf", "-u", &user, "-o", "/dev/null", &url]).status()?;
-        if got.success() {
+        let status = Command::new(curl).args(["-sf", "-u", &user, "-o", "/dev/null", &url]).status()?;
+        if status.success() {
             table.record("remote_cold", "curl", mib / start.elapsed().as_secs_f64());
         }
     }
     if let Some(peer) = rclone(options, &format!("rclone-{round}"), server.port)? {
         options.prepare_machine()?;
-        peer.allow(WORK_LIMIT);
+        peer.arm_watchdog(WORK_TIMEOUT);
         let seconds = read_through(&peer.folder.join(&name), options.size_bytes)?;
         table.record("remote_cold", "rclone mount", mib / seconds);
-        peer.pause();
+        peer.disarm_watchdog();
     }
     let device = Device::start(options, &format!("device-read-{round}"), server.port)?;
     options.prepare_machine()?;
-    device.mounted.allow(WORK_LIMIT);
+    device.mounted.arm_watchdog(WORK_TIMEOUT);
     let file = device.mounted.folder.join(&name);
     let processes = [("device_cpu", device.mounted.pid()), ("server_cpu", server.process.id())];
     let before = processes.map(|(_, pid)| cpu_seconds(pid));
     table.record("remote_cold", "larder", mib / read_through(&file, options.size_bytes)?);
-    pause(STORE_TIME);
+    sleep(STORE_TIME);
     for ((row, pid), before) in processes.into_iter().zip(before) {
         table.record(row, "larder", (cpu_seconds(pid) - before) * 1024.0 / mib);
     }
@@ -146,11 +146,13 @@ fn read(options: &Options, server: &Server, table: &mut Table, round: usize) -> 
     table.record("remote_again", "larder", mib / read_through(&file, options.size_bytes)?);
     drop(device);
     if let Some(local) = Mounted::start(options, "larder")? {
-        local.allow(WORK_LIMIT);
+        local.arm_watchdog(WORK_TIMEOUT);
         let file = local.folder.join(&name);
-        let mut made = File::create(&file)?;
-        fresh_bytes(options.size_bytes).chunks(BLOCK_BYTES).try_for_each(|block| made.write_all(block))?;
-        made.sync_all()?;
+        let mut local_file = File::create(&file)?;
+        fresh_bytes(options.size_bytes)
+            .chunks(BLOCK_BYTES)
+            .try_for_each(|block| local_file.write_all(block))?;
+        local_file.sync_all()?;
         evict_pages(&file)?;
         read_through(&file, options.size_bytes)?;
         evict_pages(&file)?;
@@ -160,27 +162,27 @@ fn read(options: &Options, server: &Server, table: &mut Table, round: usize) -> 
     Ok(())
 }
 
-fn line(options: &Options, server: &Server, table: &mut Table, round: usize) -> io::Result<()> {
+fn slow_link(options: &Options, server: &Server, table: &mut Table, round: usize) -> io::Result<()> {
     let name = format!("line-{round}");
-    let far = format!("far-{round}");
-    put(server, &format!("/{name}"), LINE_BYTES)?;
-    put(server, &format!("/{far}"), options.size_bytes)?;
-    let link = Link::start(server.port, RTT, Some(LINE_BYTES_S))?;
+    let distant_name = format!("far-{round}");
+    put(server, &format!("/{name}"), SLOW_LINK_READ_BYTES)?;
+    put(server, &format!("/{distant_name}"), options.size_bytes)?;
+    let link = SlowLink::start(server.port, RTT, Some(SLOW_LINK_BYTES_PER_S))?;
     let device = Device::start(options, &format!("device-line-{round}"), link.port)?;
-    device.mounted.allow(WORK_LIMIT);
-    let loss = Loss::start(link.port);
+    device.mounted.arm_watchdog(WORK_TIMEOUT);
+    let loss = PacketLoss::start(link.port);
     if let Err(error) = &loss {
         table.note(format!("no packets were dropped: nft: {error}"));
     }
-    let seconds = read_through(&device.mounted.folder.join(&name), LINE_BYTES)?;
-    table.record("line_read", "larder", LINE_BYTES as f64 / seconds / LINE_BYTES_S);
+    let seconds = read_through(&device.mounted.folder.join(&name), SLOW_LINK_READ_BYTES)?;
+    table.record("line_read", "larder", SLOW_LINK_READ_BYTES as f64 / seconds / SLOW_LINK_BYTES_PER_S);
     drop(loss);
     drop(device);
     // Without a bandwidth limit, only the round-trip time counts.
-    let link = Link::start(server.port, RTT, None)?;
+    let link = SlowLink::start(server.port, RTT, None)?;
     let device = Device::start(options, &format!("device-far-{round}"), link.port)?;
-    device.mounted.allow(WORK_LIMIT);
-    let file = device.mounted.folder.join(&far);
+    device.mounted.arm_watchdog(WORK_TIMEOUT);
+    let file = device.mounted.folder.join(&distant_name);
     fs::metadata(&file)?;
     // Wait until the device has finished its initial requests.
     options.prepare_machine()?;
@@ -192,24 +194,24 @@ fn line(options: &Options, server: &Server, table: &mut Table, round: usize) -> 
 
 fn push(options: &Options, server: &Server, table: &mut Table, round: usize) -> io::Result<()> {
     let device = Device::start(options, &format!("device-push-{round}"), server.port)?;
-    device.mounted.allow(WORK_LIMIT);
+    device.mounted.arm_watchdog(WORK_TIMEOUT);
     for (row, megabytes) in [("push_5", 5), ("push_50", 50)] {
         let bytes = fresh_bytes(megabytes * 1_000_000);
         options.prepare_machine()?;
         let start = Instant::now();
         fs::write(device.mounted.folder.join(format!("{row}-{round}")), &bytes)?;
-        device.run(&["admin", "push", &device.folder(), "--wait"])?;
+        device.run(&["push", &device.folder(), "--wait"])?;
         table.record(row, "larder", start.elapsed().as_secs_f64());
     }
     Ok(())
 }
 
 fn fetch(options: &Options, server: &Server, table: &mut Table, round: usize) -> io::Result<()> {
-    let (files, bytes) = FETCHED;
+    let (files, bytes) = FETCH_WORKLOAD;
     make_folder(server, &format!("/fetch-{round}/"))?;
     (0..files).try_for_each(|n| put(server, &format!("/fetch-{round}/{n}"), bytes))?;
     let device = Device::start(options, &format!("device-fetch-{round}"), server.port)?;
-    device.mounted.allow(WORK_LIMIT);
+    device.mounted.arm_watchdog(WORK_TIMEOUT);
     let folder = device.mounted.folder.join(format!("fetch-{round}"));
     fs::read_dir(&folder)?.for_each(drop);
     reset_peak(device.mounted.pid());
@@ -220,7 +222,7 @@ fn fetch(options: &Options, server: &Server, table: &mut Table, round: usize) ->
         let status = device.run(&["status", &path, "--json"]).unwrap_or_default();
         !["\"active\"", "\"queued\""].iter().any(|state| status.contains(state))
     };
-    if !wait_until(WORK_LIMIT, is_done) {
+    if !wait_until(WORK_TIMEOUT, is_done) {
         return Err(io::Error::other("the files were not fetched in time"));
     }
     let rate = (files as u64 * bytes / MIB) as f64 / start.elapsed().as_secs_f64();
@@ -229,22 +231,24 @@ fn fetch(options: &Options, server: &Server, table: &mut Table, round: usize) ->
     Ok(())
 }
 
-fn crowd(options: &Options, server: &Server, table: &mut Table, round: usize) -> io::Result<()> {
-    let folders = options.count(CROWD).div_ceil(FOLDER_FILES);
+fn large_project(options: &Options, server: &Server, table: &mut Table, round: usize) -> io::Result<()> {
+    let folders = options.count(LARGE_PROJECT_FILES).div_ceil(FOLDER_FILES);
     if round == 0 {
         make_folder(server, "/crowd/")?;
         make_folder(server, "/crowd/0/")?;
         for n in 0..FOLDER_FILES {
-            Http::connect(server)?.put(&format!("/crowd/0/file-{n}"), b"one of many")?.success("PUT")?;
+            Connection::connect(server)?
+                .put(&format!("/crowd/0/file-{n}"), b"one of many")?
+                .success("PUT")?;
         }
         (1..folders).try_for_each(|n| {
-            Http::connect(server)?.copy_or_move("COPY", "/crowd/0/", &format!("/crowd/{n}/"))
+            Connection::connect(server)?.copy_or_move("COPY", "/crowd/0/", &format!("/crowd/{n}/"))
         })?;
     }
-    let prepared = Prepared::start(options, &format!("device-crowd-{round}"), server.port)?;
+    let prepared = LoggedInDevice::start(options, &format!("device-crowd-{round}"), server.port)?;
     let start = Instant::now();
     let device = prepared.mount(options, server.port)?;
-    device.mounted.allow(WORK_LIMIT);
+    device.mounted.arm_watchdog(WORK_TIMEOUT);
     let listed = fs::read_dir(device.mounted.folder.join("crowd"))?.count();
     table.record("crowd_listed", "larder", start.elapsed().as_secs_f64());
     table.record("crowd_rss", "larder", memory(device.mounted.pid()).peak_mib);

@@ -1,5 +1,6 @@
-//! Measures the REST API: what a login costs, and how fast the pages of a large folder are. [`work_watchers`]
-//! measures its events, and `schedules` how soon a device gets its next run.
+//! Benchmarks the REST API: the cost of authentication, and pagination of a large folder. [`work_watchers`]
+//! measures event delivery, and `schedules` measures how quickly a device can claim its next scheduled sync
+//! run.
 
 mod schedules;
 
@@ -7,98 +8,99 @@ use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use crate::contender::{Kind, Server};
-use crate::http::{Body, Http, run_concurrently, run_on};
+use crate::contender::{Server, ServerKind};
+use crate::http::{Body, Connection, run_concurrently, run_on};
 use crate::options::Options;
 use crate::table::{Table, p99};
 use crate::work_upload::field;
 use crate::work_watchers::{self, members};
 use crate::work_webdav::{CLIENTS, start};
 
-/// Requests of each client. A user may send 6,000 at once.
+/// Requests per client. This stays below the rate limit, which allows each user a burst of 6,000 requests.
 const READS: usize = 5000;
-/// The folder that is listed in pages.
+/// The folder used for the pagination workload.
 const FOLDER: &str = "crowd";
-/// Connections that fill it. There are more than elsewhere because filling is not measured.
-const FILLERS: usize = 4 * CLIENTS;
-/// Files that one request adds.
+/// Number of connections that populate the folder. Higher than elsewhere, because setup is not measured.
+const SETUP_CONNECTIONS: usize = 4 * CLIENTS;
+/// Files added per request.
 const BATCH: usize = 100;
-/// The number of different sizes of these files.
+/// Number of distinct file sizes.
 const SIZES: usize = 16;
-/// The most requests for the first page of an order. Each reads the folder for 10 s at most.
-const FIRST_MAX: usize = 60;
-/// Longer pages between two that are measured, so that these are everywhere in the folder.
-const BETWEEN: usize = 9;
-/// The rows of the pages, and what the folder is sorted by.
+/// Maximum number of attempts to get the first page in a sort order. During each attempt, the server scans
+/// the folder for up to 10 s.
+const MAX_FIRST_PAGE_ATTEMPTS: usize = 60;
+/// Number of large, untimed pages between two timed ones, so that the samples span the whole folder.
+const UNTIMED_PAGES: usize = 9;
+/// The row id and sort key of each pagination benchmark.
 const ORDERS: [(&str, &str); 3] =
     [("page_name", "name"), ("page_size", "size"), ("page_time", "modified_at")];
 
-/// Runs the part about the REST API.
+/// Runs the `rest` benchmarks.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
-    if options.wants("auth") {
+    if options.includes_workload("auth") {
         logins(options, table)?;
     }
-    if options.wants("watchers") {
+    if options.includes_workload("watchers") {
         work_watchers::run(options, table)?;
     }
-    if options.wants("schedules") {
+    if options.includes_workload("schedules") {
         schedules::run(options, table)?;
     }
-    if options.wants("pages") {
+    if options.includes_workload("pages") {
         pages(options, table)?;
     }
     Ok(())
 }
 
-/// Measures the endpoint that answers a client without a login as it does any other: an invitation is read
-/// from the same records, and the answer has the same bytes.
+/// Measures the cost of authentication using the invitation endpoint, which reads the same records and
+/// returns the same bytes for anonymous and authenticated clients.
 fn logins(options: &Options, table: &mut Table) -> io::Result<()> {
-    let Some(server) = start(options, Kind::Larder, &[], table)? else { return Ok(()) };
-    let invite = Http::connect(&server)?.post_json("/api/projects/home/invites", "{}")?;
+    let Some(server) = start(options, ServerKind::Larder, &[], table)? else { return Ok(()) };
+    let invite = Connection::connect(&server)?.post_json("/api/projects/home/invites", "{}")?;
     let path = format!("/api/invites/{}", field(&invite, "token")?);
     for round in 0..options.rounds {
         eprintln!("rest: auth, round {} of {}", round + 1, options.rounds);
-        // New ones in each round, because the requests of a user are limited.
+        // Use new members in each round, because requests are rate limited per user.
         let members = members(&server, &format!("reader-{round}-"), CLIENTS)?;
         options.prepare_machine()?;
-        let without = rate(options, &server, &path, &[None; CLIENTS])?;
-        table.record("auth", "without a login", without);
+        let anonymous_rate = request_rate(options, &server, &path, &[None; CLIENTS])?;
+        table.record("auth", "without a login", anonymous_rate);
         let logins: Vec<Option<&str>> = members.iter().map(|member| Some(member.as_str())).collect();
-        table.record("auth", "larder", rate(options, &server, &path, &logins)?);
+        table.record("auth", "larder", request_rate(options, &server, &path, &logins)?);
     }
     Ok(())
 }
 
-/// Requests `path` over one connection for each login. Returns the number of answers in a second.
-fn rate(options: &Options, server: &Server, path: &str, logins: &[Option<&str>]) -> io::Result<f64> {
+/// Requests `path` over one connection per login. Returns the rate in responses per second.
+fn request_rate(options: &Options, server: &Server, path: &str, logins: &[Option<&str>]) -> io::Result<f64> {
     let requests = options.count(READS);
-    let connections = logins.iter().map(|login| Http::connect_with(server, *login));
+    let connections = logins.iter().map(|login| Connection::connect_with(server, *login));
     let seconds = run_on(connections.collect::<io::Result<_>>()?, |_, http| {
-        (0..requests).try_for_each(|_| http.ask("GET", path, "", Body::Empty)?.success(path).map(drop))
+        (0..requests).try_for_each(|_| http.request("GET", path, "", Body::Empty)?.success(path).map(drop))
     })?;
     Ok((requests * logins.len()) as f64 / seconds)
 }
 
 fn pages(options: &Options, table: &mut Table) -> io::Result<()> {
-    let Some(server) = start(options, Kind::Larder, &[], table)? else { return Ok(()) };
+    let Some(server) = start(options, ServerKind::Larder, &[], table)? else { return Ok(()) };
     let names = options.names();
-    let begun = Instant::now();
+    let started = Instant::now();
     fill_folder(&server, names)?;
-    let seconds = begun.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
     table.note(format!("pages: the folder had {names} files, which were added in {seconds:.0} s"));
-    let mut http = Http::connect(&server)?;
+    let mut http = Connection::connect(&server)?;
     options.prepare_machine()?;
     for (row, sort) in [("page_first_size", "size"), ("page_first_time", "modified_at")] {
-        table.record(row, "larder", 1000.0 * first_page(&mut http, &listing(sort, "asc"))?);
+        table.record(row, "larder", 1000.0 * time_first_page(&mut http, &listing(sort, "asc"))?);
     }
     for round in 0..options.rounds {
         eprintln!("rest: pages, round {} of {}", round + 1, options.rounds);
         for (row, sort) in ORDERS {
-            let mut took_ms = Vec::new();
+            let mut latencies_ms = Vec::new();
             for order in ["asc", "desc"] {
-                took_ms.extend(read_pages(&mut http, &listing(sort, order))?);
+                latencies_ms.extend(read_pages(&mut http, &listing(sort, order))?);
             }
-            table.record(row, "larder", p99(&took_ms));
+            table.record(row, "larder", p99(&latencies_ms));
         }
     }
     Ok(())
@@ -109,9 +111,11 @@ fn listing(sort: &str, order: &str) -> String {
 }
 
 fn fill_folder(server: &Server, names: usize) -> io::Result<()> {
-    Http::connect(server)?.ask("MKCOL", &format!("/{FOLDER}/"), "", Body::Empty)?.success("MKCOL")?;
+    Connection::connect(server)?
+        .request("MKCOL", &format!("/{FOLDER}/"), "", Body::Empty)?
+        .success("MKCOL")?;
     let next = AtomicUsize::new(0);
-    run_concurrently(server, FILLERS, |_, http| {
+    run_concurrently(server, SETUP_CONNECTIONS, |_, http| {
         loop {
             let first = next.fetch_add(BATCH, Ordering::Relaxed);
             let batch = first..names.min(first + BATCH);
@@ -119,7 +123,7 @@ fn fill_folder(server: &Server, names: usize) -> io::Result<()> {
                 return Ok(());
             }
             let added = batch.len();
-            let deltas: Vec<String> = batch.map(addition).collect();
+            let deltas: Vec<String> = batch.map(add_file_delta).collect();
             let changes = format!("{{\"deltas\":[{}]}}", deltas.join(","));
             let results = http.post_json("/api/projects/home/files/update", &changes)?;
             if results.matches("\"status\":201").count() != added {
@@ -130,46 +134,46 @@ fn fill_folder(server: &Server, names: usize) -> io::Result<()> {
     .map(drop)
 }
 
-/// Returns the change that adds a file.
-fn addition(number: usize) -> String {
+/// Returns the JSON for a change that adds a file.
+fn add_file_delta(number: usize) -> String {
     let content = "AAAA".repeat(number % SIZES);
     format!("{{\"op\":\"add\",\"path\":\"{FOLDER}/{number:07}\",\"content\":\"{content}\"}}")
 }
 
-/// Requests the first page until it comes, and returns the seconds. The server answers with 503 while it
-/// needs more time to sort the folder.
-fn first_page(http: &mut Http, listing: &str) -> io::Result<f64> {
-    let begun = Instant::now();
-    for _ in 0..FIRST_MAX {
-        let answer = http.ask("GET", listing, "", Body::Empty)?;
-        if answer.status != 503 {
-            answer.success(listing)?;
-            return Ok(begun.elapsed().as_secs_f64());
+/// Requests the first page until it succeeds, and returns the elapsed seconds. The server responds with 503
+/// while it is still sorting the folder.
+fn time_first_page(http: &mut Connection, listing: &str) -> io::Result<f64> {
+    let started = Instant::now();
+    for _ in 0..MAX_FIRST_PAGE_ATTEMPTS {
+        let response = http.request("GET", listing, "", Body::Empty)?;
+        if response.status != 503 {
+            response.success(listing)?;
+            return Ok(started.elapsed().as_secs_f64());
         }
     }
-    Err(io::Error::other(format!("{listing}: no page after {FIRST_MAX} requests")))
+    Err(io::Error::other(format!("{listing}: no page after {MAX_FIRST_PAGE_ATTEMPTS} requests")))
 }
 
-/// Reads a folder to its end, and returns the milliseconds that pages of 100 files took. The first one is not
-/// among them.
-fn read_pages(http: &mut Http, listing: &str) -> io::Result<Vec<f64>> {
-    first_page(http, listing)?;
-    let mut took_ms = Vec::new();
+/// Pages through a whole folder and returns the latency of the 100-file pages in milliseconds, excluding the
+/// first page.
+fn read_pages(http: &mut Connection, listing: &str) -> io::Result<Vec<f64>> {
+    time_first_page(http, listing)?;
+    let mut latencies_ms = Vec::new();
     let mut page = http.read_text(listing)?;
     loop {
-        for _ in 0..BETWEEN {
-            let Some(next) = after(listing, &page)? else { return Ok(took_ms) };
+        for _ in 0..UNTIMED_PAGES {
+            let Some(next) = next_page_path(listing, &page)? else { return Ok(latencies_ms) };
             page = http.read_text(&format!("{next}&limit=1000"))?;
         }
-        let Some(next) = after(listing, &page)? else { return Ok(took_ms) };
-        let asked = Instant::now();
+        let Some(next) = next_page_path(listing, &page)? else { return Ok(latencies_ms) };
+        let requested_at = Instant::now();
         page = http.read_text(&next)?;
-        took_ms.push(asked.elapsed().as_secs_f64() * 1000.0);
+        latencies_ms.push(requested_at.elapsed().as_secs_f64() * 1000.0);
     }
 }
 
 /// Returns the path of the page after `page`, or `None` at the end.
-fn after(listing: &str, page: &str) -> io::Result<Option<String>> {
+fn next_page_path(listing: &str, page: &str) -> io::Result<Option<String>> {
     let cursor = field(page, "next_cursor")?;
     Ok((cursor != "null").then(|| format!("{listing}&cursor={cursor}")))
 }

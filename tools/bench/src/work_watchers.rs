@@ -1,5 +1,5 @@
-//! Measures how soon an event reaches everyone who watches a project, and the memory that this takes.
-//! `work_rest` and `schedules` also add their users with the functions here.
+//! Measures how quickly an event reaches everyone watching a project, and how much memory delivery takes.
+//! `work_rest` and `schedules` also use this module to create their users.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -9,39 +9,39 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::contender::{Kind, PASSWORD, Server};
-use crate::http::Http;
-use crate::machine::{memory, pause, raise_open_files, reset_peak};
+use crate::contender::{PASSWORD, Server, ServerKind};
+use crate::http::Connection;
+use crate::machine::{memory, raise_open_files, reset_peak, sleep};
 use crate::options::Options;
 use crate::table::{Table, p99};
 use crate::work_upload::field;
 
 /// Members who receive the events, each over a WebSocket.
 const WATCHERS: usize = 1000;
-/// Events in a round. With the pauses between them, they must end within 45 s: the server then disconnects a
-/// client that sends nothing.
+/// Events per round. Including pauses, a round must finish within 45 s, after which the server disconnects a
+/// silent client.
 const EVENTS: usize = 20;
-/// The pause before each of them, in which the one before arrives everywhere.
+/// Pause before each event, so that the previous event can reach all watchers.
 const PAUSE: Duration = Duration::from_millis(500);
-/// The longest wait for an event.
-const EVENT_MAX: Duration = Duration::from_secs(30);
+/// Timeout for an event to arrive.
+const EVENT_TIMEOUT: Duration = Duration::from_secs(30);
 const HANDSHAKE: &str = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
                          Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
 
-/// Runs the work about events.
+/// Runs the `watchers` workload.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
-    if !options.takes("larder") {
+    if !options.includes_contender("larder") {
         return Ok(());
     }
     raise_open_files()?;
-    let place = options.scratch.join("watchers");
-    std::fs::create_dir_all(&place)?;
-    let boot = || Server::start(Kind::Larder, &options.larder, &place, &[]);
-    let server = boot()?;
+    let dir = options.scratch.join("watchers");
+    std::fs::create_dir_all(&dir)?;
+    let start_server = || Server::start(ServerKind::Larder, &options.larder, &dir, &[]);
+    let server = start_server()?;
     let members = members(&server, "watcher-", WATCHERS)?;
     drop(server);
-    // A new server has not checked the passwords of these members, which takes memory.
-    let server = boot()?;
+    // Restart the server, so that the memory used to verify the members' passwords is not counted.
+    let server = start_server()?;
     reset_peak(server.process.id());
     for round in 0..options.rounds {
         eprintln!("rest: watchers, round {} of {}", round + 1, options.rounds);
@@ -53,29 +53,29 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
 
 /// Adds viewers of `home`, and returns an Authorization header with an app password for each.
 pub fn members(server: &Server, prefix: &str, count: usize) -> io::Result<Vec<String>> {
-    let mut admin = Http::connect(server)?;
+    let mut admin = Connection::connect(server)?;
     let add = |number: usize| -> io::Result<String> {
         let login = add_member(&mut admin, &format!("{prefix}{number}"))?;
-        let mut member = Http::connect_with(server, Some(&login))?;
+        let mut member = Connection::connect_with(server, Some(&login))?;
         let created = member.post_json("/api/tokens", "{\"name\":\"bench\",\"scopes\":\"read\"}")?;
         Ok(format!("Bearer {}", field(&created, "token")?))
     };
     (0..count).map(add).collect()
 }
 
-/// Adds a viewer of `home`, and returns the Authorization header with the password.
-pub fn add_member(admin: &mut Http, name: &str) -> io::Result<String> {
-    let new = format!("{{\"name\":\"{name}\",\"password\":\"{PASSWORD}\",\"role\":\"viewer\"}}");
-    admin.post_json("/api/users", &new)?;
+/// Adds a viewer to `home` and returns a Basic Authorization header for that user.
+pub fn add_member(admin: &mut Connection, name: &str) -> io::Result<String> {
+    let new_user = format!("{{\"name\":\"{name}\",\"password\":\"{PASSWORD}\",\"role\":\"viewer\"}}");
+    admin.post_json("/api/users", &new_user)?;
     Ok(format!("Basic {}", STANDARD.encode(format!("{name}:{PASSWORD}"))))
 }
 
-/// Opens a WebSocket for each of `members`, and returns the milliseconds from the beginning of each upload to
-/// the arrival of its event at each of them.
+/// Opens a WebSocket for each of `members`. Returns the milliseconds from the start of each upload until its
+/// event reached each member.
 fn watch(server: &Server, members: &[String]) -> io::Result<Vec<f64>> {
     let watchers = members.iter().map(|member| Watcher::open(server, member));
     let watchers = watchers.collect::<io::Result<Vec<_>>>()?;
-    let mut http = Http::connect(server)?;
+    let mut http = Connection::connect(server)?;
     let ready = Barrier::new(members.len() + 1);
     std::thread::scope(|scope| {
         let mut threads = Vec::new();
@@ -83,42 +83,42 @@ fn watch(server: &Server, members: &[String]) -> io::Result<Vec<f64>> {
             let ready = &ready;
             threads.push(scope.spawn(move || {
                 ready.wait();
-                (0..EVENTS).map(|event| watcher.arrival(event)).collect::<io::Result<Vec<Instant>>>()
+                (0..EVENTS).map(|event| watcher.wait_for_event(event)).collect::<io::Result<Vec<Instant>>>()
             }));
         }
         ready.wait();
-        let mut begun = Vec::new();
+        let mut started = Vec::new();
         for event in 0..EVENTS {
-            pause(PAUSE);
-            begun.push(Instant::now());
-            http.put(&format!("/{}", name_of(event)), b"new")?.success("PUT")?;
+            sleep(PAUSE);
+            started.push(Instant::now());
+            http.put(&format!("/{}", event_file_name(event)), b"new")?.success("PUT")?;
         }
-        let mut took_ms = Vec::new();
+        let mut latencies_ms = Vec::new();
         for thread in threads {
             let arrived = thread.join().map_err(|_| io::Error::other("a watcher panicked"))??;
-            let times = begun.iter().zip(arrived);
-            took_ms.extend(times.map(|(begun, arrived)| (arrived - *begun).as_secs_f64() * 1000.0));
+            let times = started.iter().zip(arrived);
+            latencies_ms.extend(times.map(|(started, arrived)| (arrived - *started).as_secs_f64() * 1000.0));
         }
-        Ok(took_ms)
+        Ok(latencies_ms)
     })
 }
 
 /// Returns the name of the file that causes an event.
-fn name_of(event: usize) -> String {
+fn event_file_name(event: usize) -> String {
     format!("event-{event:03}")
 }
 
-/// A WebSocket.
+/// A minimal WebSocket client.
 struct Watcher {
     stream: TcpStream,
-    /// What has arrived and was not looked at yet.
+    /// Bytes received but not yet consumed.
     received: Vec<u8>,
 }
 
 impl Watcher {
     fn open(server: &Server, login: &str) -> io::Result<Watcher> {
         let mut stream = TcpStream::connect(("127.0.0.1", server.port))?;
-        stream.set_read_timeout(Some(EVENT_MAX))?;
+        stream.set_read_timeout(Some(EVENT_TIMEOUT))?;
         let head = format!(
             "GET /api/projects/home/ws HTTP/1.1\r\nHost: 127.0.0.1:{}\r\nAuthorization: {login}\r\n\
              {HANDSHAKE}\r\n",
@@ -126,32 +126,35 @@ impl Watcher {
         );
         stream.write_all(head.as_bytes())?;
         let mut watcher = Watcher { stream, received: Vec::new() };
-        let answer = watcher.read_to(b"\r\n\r\n")?;
-        if answer.starts_with(b"HTTP/1.1 101 ") {
+        let response = watcher.read_until(b"\r\n\r\n")?;
+        if response.starts_with(b"HTTP/1.1 101 ") {
             Ok(watcher)
         } else {
-            Err(io::Error::other(format!("no WebSocket: {}", String::from_utf8_lossy(&answer))))
+            Err(io::Error::other(format!(
+                "WebSocket handshake failed: {}",
+                String::from_utf8_lossy(&response)
+            )))
         }
     }
 
-    /// Waits for an event, and returns when it arrived.
-    fn arrival(&mut self, event: usize) -> io::Result<Instant> {
-        // Texts of a server are sent as they are, so the name of the file is among the bytes.
-        self.read_to(name_of(event).as_bytes())?;
+    /// Waits for an event, and returns the time at which it arrived.
+    fn wait_for_event(&mut self, event: usize) -> io::Result<Instant> {
+        // Server frames are not masked, so the file name appears verbatim in the stream.
+        self.read_until(event_file_name(event).as_bytes())?;
         Ok(Instant::now())
     }
 
-    /// Reads until `end` has arrived, and returns everything up to it.
-    fn read_to(&mut self, end: &[u8]) -> io::Result<Vec<u8>> {
-        let mut piece = [0; 4096];
+    /// Reads until `delimiter` has arrived, and returns everything up to and including it.
+    fn read_until(&mut self, delimiter: &[u8]) -> io::Result<Vec<u8>> {
+        let mut buffer = [0; 4096];
         loop {
-            let found = self.received.windows(end.len()).position(|bytes| bytes == end);
+            let found = self.received.windows(delimiter.len()).position(|bytes| bytes == delimiter);
             if let Some(start) = found {
-                return Ok(self.received.drain(..start + end.len()).collect());
+                return Ok(self.received.drain(..start + delimiter.len()).collect());
             }
-            match self.stream.read(&mut piece)? {
+            match self.stream.read(&mut buffer)? {
                 0 => return Err(io::Error::other("the server closed a WebSocket")),
-                read => self.received.extend_from_slice(&piece[..read]),
+                read => self.received.extend_from_slice(&buffer[..read]),
             }
         }
     }

@@ -1,7 +1,7 @@
-//! Measures the WebDAV rows: every server receives the same requests in turn, in each round.
+//! Benchmarks WebDAV. In each round, the servers take turns handling the same requests.
 //!
-//! All servers run during the whole part. The disk is synced before each timed step, so that no contender
-//! pays for the dirty data of the previous one.
+//! All servers stay running throughout. The disk is synced before each timed step, so that no contender pays
+//! for the previous one's dirty data.
 
 mod locks;
 
@@ -9,23 +9,23 @@ use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::contender::{ALL, Kind, Server, find};
-use crate::http::{Body, Http, run_concurrently};
+use crate::contender::{ALL, Server, ServerKind, find_executable};
+use crate::http::{Body, Connection, run_concurrently};
 use crate::machine::{MIB, fill, fresh_bytes, fresh_seed, memory, reset_peak, sync_disk};
 use crate::options::Options;
 use crate::table::Table;
 
-/// Connections in rows with several clients.
+/// Number of connections in the concurrent workloads.
 pub const CLIENTS: usize = 8;
 /// The size of a small file.
 pub const SMALL_BYTES: usize = 4096;
 /// Small downloads per round.
 const SMALL_GETS: usize = 20_000;
-/// The time after which a slow contender stops the small downloads. Its rate counts the completed ones.
-const GETS_LIMIT: Duration = Duration::from_secs(10);
+/// Time limit for the small downloads. A slow contender's rate is based on the downloads that it completed.
+const GETS_TIME_LIMIT: Duration = Duration::from_secs(10);
 /// Small uploads per round.
 const SMALL_PUTS: usize = 4000;
-/// Files in the folder that is copied and moved. Together they have `--size`.
+/// Files in the folder that is copied and moved. Their sizes add up to `--size`.
 const TREE_FILES: u64 = 64;
 
 /// Requests the properties that file managers and rclone use.
@@ -33,7 +33,7 @@ const PROPFIND: &[u8] =
     b"<?xml version=\"1.0\" encoding=\"utf-8\"?><D:propfind xmlns:D=\"DAV:\"><D:prop><D:displayname/>\
 <D:getlastmodified/><D:getcontentlength/><D:resourcetype/><D:getetag/></D:prop></D:propfind>";
 
-/// Runs the WebDAV part.
+/// Runs the `webdav` benchmarks.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     let mut servers = Vec::new();
     for kind in ALL {
@@ -48,8 +48,8 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
         eprintln!("webdav: round {} of {}", round + 1, options.rounds);
         for server in &servers {
             let name = server.kind.name();
-            if let Err(error) = one_round(options, server, round, table) {
-                table.note(format!("{name}: a round ended early: {error}"));
+            if let Err(error) = run_round(options, server, round, table) {
+                table.note(format!("{name}: a round stopped early: {error}"));
             }
         }
     }
@@ -59,27 +59,27 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
 /// Starts `kind` if it is selected and installed. Adds a note if it is not installed.
 pub fn start(
     options: &Options,
-    kind: Kind,
+    kind: ServerKind,
     flags: &[String],
     table: &mut Table,
 ) -> io::Result<Option<Server>> {
     let name = kind.name();
-    if !options.takes(name) {
+    if !options.includes_contender(name) {
         return Ok(None);
     }
-    let program = match kind {
-        Kind::Larder => Some(options.larder.clone()),
-        _ => find(kind.program(), &options.tools),
+    let executable = match kind {
+        ServerKind::Larder => Some(options.larder.clone()),
+        _ => find_executable(kind.executable(), &options.tools),
     };
-    let Some(program) = program else {
+    let Some(executable) = executable else {
         table.note(format!("{name} skipped: not installed"));
         return Ok(None);
     };
-    let place = options.scratch.join(format!("{name}-{}", fresh_seed()));
-    std::fs::create_dir_all(&place)?;
-    match Server::start(kind, &program, &place, flags) {
+    let dir = options.scratch.join(format!("{name}-{}", fresh_seed()));
+    std::fs::create_dir_all(&dir)?;
+    match Server::start(kind, &executable, &dir, flags) {
         Ok(server) => Ok(Some(server)),
-        Err(error) if kind != Kind::Larder => {
+        Err(error) if kind != ServerKind::Larder => {
             table.note(error.to_string());
             Ok(None)
         }
@@ -88,14 +88,14 @@ pub fn start(
 }
 
 fn prepare(options: &Options, server: &Server) -> io::Result<()> {
-    if options.wants("propfind") {
+    if options.includes_workload("propfind") {
         for (folder, entries) in [("/list10k/", 10_000), ("/list100k/", 100_000)] {
             populate(server, folder, options.count(entries))?;
         }
     }
-    if options.wants("copy") {
-        let mut http = Http::connect(server)?;
-        http.ask("MKCOL", "/tree/", "", Body::Empty)?.success("MKCOL")?;
+    if options.includes_workload("copy") {
+        let mut http = Connection::connect(server)?;
+        http.request("MKCOL", "/tree/", "", Body::Empty)?.success("MKCOL")?;
         for file in 0..TREE_FILES {
             let bytes = fresh_bytes(options.size_bytes / TREE_FILES);
             http.put(&format!("/tree/{file:03}.bin"), &bytes)?.success("PUT")?;
@@ -113,7 +113,7 @@ fn populate(server: &Server, folder: &str, entries: usize) -> io::Result<()> {
         return (0..entries)
             .try_for_each(|n| std::fs::write(folder.join(format!("entry-{n:06}.txt")), b"text"));
     }
-    Http::connect(server)?.ask("MKCOL", folder, "", Body::Empty)?.success("MKCOL")?;
+    Connection::connect(server)?.request("MKCOL", folder, "", Body::Empty)?.success("MKCOL")?;
     let next = AtomicUsize::new(0);
     run_concurrently(server, 4 * CLIENTS, |_, http| {
         loop {
@@ -127,49 +127,54 @@ fn populate(server: &Server, folder: &str, entries: usize) -> io::Result<()> {
     Ok(())
 }
 
-fn one_round(options: &Options, server: &Server, round: usize, table: &mut Table) -> io::Result<()> {
-    if options.wants("put") || options.wants("get") {
-        large(options, server, round, table)?;
+fn run_round(options: &Options, server: &Server, round: usize, table: &mut Table) -> io::Result<()> {
+    if options.includes_workload("put") || options.includes_workload("get") {
+        bench_large_file(options, server, round, table)?;
     }
-    if options.wants("small") {
-        small(options, server, round, table)?;
+    if options.includes_workload("small") {
+        bench_small_files(options, server, round, table)?;
     }
-    if options.wants("locks") {
+    if options.includes_workload("locks") {
         locks::run(options, server, round, table)?;
     }
-    if options.wants("propfind") {
-        listings(options, server, table)?;
+    if options.includes_workload("propfind") {
+        bench_listings(options, server, table)?;
     }
-    if options.wants("copy") {
-        copies(options, server, table)?;
+    if options.includes_workload("copy") {
+        bench_copy_and_move(options, server, table)?;
     }
     Ok(())
 }
 
-fn large(options: &Options, server: &Server, round: usize, table: &mut Table) -> io::Result<()> {
+fn bench_large_file(options: &Options, server: &Server, round: usize, table: &mut Table) -> io::Result<()> {
     let name = server.kind.name();
     let mib = options.size_bytes as f64 / MIB as f64;
     let path = format!("/large-{round}.bin");
     let bytes = fresh_bytes(options.size_bytes);
     options.prepare_machine()?;
     let start = Instant::now();
-    Http::connect(server)?.put(&path, &bytes)?.success("PUT")?;
-    let answered = start.elapsed().as_secs_f64();
+    Connection::connect(server)?.put(&path, &bytes)?.success("PUT")?;
+    let response_seconds = start.elapsed().as_secs_f64();
     sync_disk(&options.scratch)?;
-    let synced = start.elapsed().as_secs_f64();
-    table.record("put", name, mib / answered);
-    // Larder's data is durable when it answers, so the same figure counts in both rows.
-    table.record("put_synced", name, mib / if server.kind == Kind::Larder { answered } else { synced });
-    check(server, &path, &bytes)?;
+    let synced_seconds = start.elapsed().as_secs_f64();
+    table.record("put", name, mib / response_seconds);
+    // Larder's data is already durable when it responds, so its `put_synced` row uses the same time as its
+    // `put` row.
+    table.record(
+        "put_synced",
+        name,
+        mib / if server.kind == ServerKind::Larder { response_seconds } else { synced_seconds },
+    );
+    verify_download(server, &path, &bytes)?;
     drop(bytes);
-    if options.wants("get") {
+    if options.includes_workload("get") {
         for (warm, id, clients) in [
             (true, "get_warm_1", 1),
             (true, "get_warm_8", CLIENTS),
             (false, "get_cold_1", 1),
             (false, "get_cold_8", CLIENTS),
         ] {
-            if !warm && let Err(error) = options.empty_caches() {
+            if !warm && let Err(error) = options.prepare_cold() {
                 table.note(format!("cold rows skipped: {error}"));
                 continue;
             }
@@ -178,17 +183,17 @@ fn large(options: &Options, server: &Server, round: usize, table: &mut Table) ->
             table.record(id, name, mib * clients as f64 / seconds);
         }
     }
-    Http::connect(server)?.ask("DELETE", &path, "", Body::Empty)?.success("DELETE").map(drop)
+    Connection::connect(server)?.request("DELETE", &path, "", Body::Empty)?.success("DELETE").map(drop)
 }
 
 /// Downloads a file and compares every byte. This also warms the caches for the first timed download.
-pub fn check(server: &Server, path: &str, expected: &[u8]) -> io::Result<()> {
-    let mut at = 0;
-    let length = Http::connect(server)?.get(path, &mut |piece| {
-        if expected.get(at..at + piece.len()) != Some(piece) {
-            return Err(io::Error::other(format!("{path}: wrong bytes after offset {at}")));
+pub fn verify_download(server: &Server, path: &str, expected: &[u8]) -> io::Result<()> {
+    let mut offset = 0;
+    let length = Connection::connect(server)?.get(path, &mut |block| {
+        if expected.get(offset..offset + block.len()) != Some(block) {
+            return Err(io::Error::other(format!("{path}: wrong bytes after offset {offset}")));
         }
-        at += piece.len();
+        offset += block.len();
         Ok(())
     })?;
     if length == expected.len() as u64 {
@@ -198,87 +203,90 @@ pub fn check(server: &Server, path: &str, expected: &[u8]) -> io::Result<()> {
     }
 }
 
-fn small(options: &Options, server: &Server, round: usize, table: &mut Table) -> io::Result<()> {
+fn bench_small_files(options: &Options, server: &Server, round: usize, table: &mut Table) -> io::Result<()> {
     let name = server.kind.name();
     let folder = format!("/small-{round}/");
-    Http::connect(server)?.ask("MKCOL", &folder, "", Body::Empty)?.success("MKCOL")?;
+    Connection::connect(server)?.request("MKCOL", &folder, "", Body::Empty)?.success("MKCOL")?;
     let puts = options.count(SMALL_PUTS);
     let gets = options.count(SMALL_GETS);
     options.prepare_machine()?;
-    let refused = AtomicUsize::new(0);
+    let rejected = AtomicUsize::new(0);
     let start = Instant::now();
-    let answered = run_concurrently(server, CLIENTS, |client, http| {
+    let response_seconds = run_concurrently(server, CLIENTS, |client, http| {
         let mut bytes = [0; SMALL_BYTES];
         for n in (client..puts).step_by(CLIENTS) {
             fill(fresh_seed(), &mut bytes);
             if http.put(&format!("{folder}file-{n:05}"), &bytes)?.status >= 300 {
-                refused.fetch_add(1, Ordering::Relaxed);
+                rejected.fetch_add(1, Ordering::Relaxed);
             }
         }
         Ok(())
     })?;
     sync_disk(&options.scratch)?;
-    let synced = start.elapsed().as_secs_f64();
-    let refused = refused.into_inner();
-    let stored = (puts - refused) as f64;
-    table.record("small_put", name, stored / answered);
+    let synced_seconds = start.elapsed().as_secs_f64();
+    let rejected = rejected.into_inner();
+    let stored = (puts - rejected) as f64;
+    table.record("small_put", name, stored / response_seconds);
     table.record(
         "small_put_synced",
         name,
-        stored / if server.kind == Kind::Larder { answered } else { synced },
+        stored / if server.kind == ServerKind::Larder { response_seconds } else { synced_seconds },
     );
-    if refused > 0 {
+    if rejected > 0 {
         table.note(format!(
-            "{name} refused small PUTs ({refused} of {puts} in this round): its rate excludes them"
+            "{name} rejected small PUTs ({rejected} of {puts} in this round): its rate excludes them"
         ));
     }
     let next = AtomicUsize::new(0);
-    let got = AtomicUsize::new(0);
+    let completed = AtomicUsize::new(0);
     let start = Instant::now();
     let seconds = run_concurrently(server, CLIENTS, |_, http| {
-        while start.elapsed() < GETS_LIMIT {
+        while start.elapsed() < GETS_TIME_LIMIT {
             let n = next.fetch_add(1, Ordering::Relaxed);
             if n >= gets {
                 break;
             }
             http.get(&format!("{folder}file-{:05}", n % puts), &mut |_| Ok(()))?;
-            got.fetch_add(1, Ordering::Relaxed);
+            completed.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
     })?;
-    table.record("small_get", name, got.into_inner() as f64 / seconds);
-    Http::connect(server)?.ask("DELETE", &folder, "", Body::Empty)?.success("DELETE").map(drop)
+    table.record("small_get", name, completed.into_inner() as f64 / seconds);
+    Connection::connect(server)?.request("DELETE", &folder, "", Body::Empty)?.success("DELETE").map(drop)
 }
 
-fn listings(options: &Options, server: &Server, table: &mut Table) -> io::Result<()> {
+fn bench_listings(options: &Options, server: &Server, table: &mut Table) -> io::Result<()> {
     let name = server.kind.name();
     for (id, folder, entries) in [("list_10k", "/list10k/", 10_000), ("list_100k", "/list100k/", 100_000)] {
         let entries = options.count(entries);
-        let mut answer = Vec::with_capacity(entries * 1024);
+        let mut response = Vec::with_capacity(entries * 1024);
         let pid = server.process.id();
         reset_peak(pid);
         let before = memory(pid);
-        let mut http = Http::connect(server)?;
+        let mut http = Connection::connect(server)?;
         let start = Instant::now();
-        http.propfind(folder, PROPFIND, &mut answer)?;
+        http.propfind(folder, PROPFIND, &mut response)?;
         let seconds = start.elapsed().as_secs_f64();
-        let found = answer.windows(9).filter(|w| w == b"response>").count();
-        // Apache's opening tag has attributes, so only its closing tag matches.
-        if found != entries + 1 && found != 2 * (entries + 1) {
-            return Err(io::Error::other(format!("{folder}: {found} response tags for {entries} entries")));
+        let response_tags = response.windows(9).filter(|w| w == b"response>").count();
+        // There is one response element for the folder and one for each entry. Both tags of an element
+        // usually match, but Apache's opening tag has attributes, so only its closing tag does.
+        if response_tags != entries + 1 && response_tags != 2 * (entries + 1) {
+            return Err(io::Error::other(format!(
+                "{folder}: {response_tags} response tags for {entries} entries"
+            )));
         }
         table.record(id, name, entries as f64 / seconds);
         if id == "list_100k" {
-            table.record("list_growth", name, (memory(pid).peak_mib - before.now_mib).max(0.0));
+            table.record("list_growth", name, (memory(pid).peak_mib - before.current_mib).max(0.0));
         }
     }
     Ok(())
 }
 
-fn copies(options: &Options, server: &Server, table: &mut Table) -> io::Result<()> {
+fn bench_copy_and_move(options: &Options, server: &Server, table: &mut Table) -> io::Result<()> {
     let name = server.kind.name();
     options.prepare_machine()?;
-    let mut http = Http::connect(server)?;
+    let mut http = Connection::connect(server)?;
     for (id, method, from, to) in
         [("copy", "COPY", "/tree/", "/copied/"), ("move", "MOVE", "/copied/", "/moved/")]
     {
@@ -286,6 +294,6 @@ fn copies(options: &Options, server: &Server, table: &mut Table) -> io::Result<(
         http.copy_or_move(method, from, to)?;
         table.record(id, name, start.elapsed().as_secs_f64() * 1000.0);
     }
-    http.ask("DELETE", "/moved/", "", Body::Empty)?.success("DELETE")?;
+    http.request("DELETE", "/moved/", "", Body::Empty)?.success("DELETE")?;
     sync_disk(&options.scratch)
 }

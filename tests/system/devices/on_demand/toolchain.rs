@@ -2,9 +2,9 @@
 //! another network shows everything at once, and fetches only what is read, requested or changed.
 
 use crate::support::process::ok;
-use crate::support::remote::{MIB, World, names};
+use crate::support::remote::{MIB, RemoteWorld, names};
 use crate::support::server::Server;
-use crate::support::{copy_toolchain, lacking, scaled, skip, soon, within};
+use crate::support::{copy_toolchain, eventually, missing_requirement, scaled, skip, within};
 use larder_testkit::load::assert_within;
 use serde_json::Value;
 use std::fs::{self, File, OpenOptions};
@@ -13,18 +13,19 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Size of another file, in bytes.
-const OTHER: u64 = 128 * MIB;
+/// Size of the second large file, in bytes.
+const OTHER_BYTES: u64 = 128 * MIB;
 /// Time limit of a program, in seconds.
-const LIMIT_S: u64 = 300;
+const TIMEOUT_SECS: u64 = 300;
 /// Time limit of a mount. The best of three attempts counts, because the machine may be busy.
-const MOUNTED_WITHIN: Duration = Duration::from_secs(1);
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit of a fetch.
-const MOVED_WITHIN: Duration = Duration::from_secs(120);
-/// More than the chunks of one request plus those of concurrent requests.
-const SLACK: u64 = 24 * MIB;
-/// Bytes that idle connections receive at most, also if they are opened again. Less than a chunk.
-const HEARTBEATS: u64 = 8 << 10;
+const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
+/// Allowance for data that is fetched twice when a fetch is interrupted. It is more than the chunks of the
+/// interrupted request plus those of the concurrent requests.
+const SLACK_BYTES: u64 = 24 * MIB;
+/// Maximum traffic on idle connections, including reconnects. Less than one chunk.
+const MAX_IDLE_BYTES: u64 = 8 << 10;
 
 /// Returns the size of the large file, in bytes.
 fn big_bytes() -> u64 {
@@ -32,56 +33,56 @@ fn big_bytes() -> u64 {
 }
 
 #[test]
-fn a_toolchain_is_listed_at_once_and_fetched_on_demand() {
-    if let Some(why) = lacking(true, &["cp", "find", "rsync", "rustc"]) {
-        return skip(&why);
+fn toolchain_is_listed_instantly_and_fetched_on_demand() {
+    if let Some(reason) = missing_requirement(true, &["cp", "find", "rsync", "rustc"]) {
+        return skip(&reason);
     }
-    let Some(world) = World::in_own_network() else { return };
-    let source = text(&world.home.path("source"));
+    let Some(world) = RemoteWorld::in_own_network() else { return };
+    let source = path_str(&world.server_env.path("source"));
     copy_toolchain(Path::new(&source));
-    let there = world.home.mount();
-    ok("cp", &["-a", &source, &text(&there.join("toolchain"))], LIMIT_S);
-    let big = filled(&world, &there.join("big"), big_bytes());
-    let other = filled(&world, &there.join("other"), OTHER);
+    let remote = world.server_env.mount_point();
+    ok("cp", &["-a", &source, &path_str(&remote.join("toolchain"))], TIMEOUT_SECS);
+    let big = write_random_file(&world, &remote.join("big"), big_bytes());
+    let other = write_random_file(&world, &remote.join("other"), OTHER_BYTES);
 
-    let (device, took) = mounted(&world);
-    assert_within(took, MOUNTED_WITHIN, "the first mount");
+    let (device, elapsed) = timed_mount(&world);
+    assert_within(elapsed, MOUNT_TIMEOUT, "the first mount");
     assert_eq!(listing(&world.file("toolchain")), listing(Path::new(&source)));
     let stored = world.device.json(&["admin", "stats"], 60);
-    assert_eq!(chunks(&stored), 0, "names and attributes only: {stored}");
+    assert_eq!(chunk_count(&stored), 0, "names and attributes only: {stored}");
 
-    let before = world.settled();
+    let before = world.wait_until_idle();
     let mut part = vec![0; MIB as usize];
     let file = File::open(world.file("big")).expect("the file opens");
     file.read_exact_at(&mut part, big_bytes() / 2).expect("the data is read");
-    let moved = world.proxy.moved() - before;
-    assert!(moved < 4 * MIB, "{moved} bytes for one MiB");
+    let transferred = world.proxy.bytes_to_devices() - before;
+    assert!(transferred < 4 * MIB, "{transferred} bytes for one MiB");
 
-    paused_and_resumed(&world, &big);
-    cancelled_and_fetched_again(&world, &other);
-    one_byte_goes_up(&world);
+    check_pause_and_resume(&world, &big);
+    check_cancel_and_refetch(&world, &other);
+    check_one_byte_edit(&world);
     drop(file);
-    world.end(device);
+    world.shut_down(device);
 }
 
-fn text(path: &Path) -> String {
+fn path_str(path: &Path) -> String {
     path.to_str().expect("test paths are UTF-8").to_owned()
 }
 
-/// Writes a file with content that occurs nowhere else, and returns its hash.
-fn filled(world: &World, path: &Path, len: u64) -> blake3::Hash {
+/// Writes a file with unique content, and returns its hash.
+fn write_random_file(world: &RemoteWorld, path: &Path, len: u64) -> blake3::Hash {
     let mut file = File::create(path).expect("file was created");
     let mut hasher = blake3::Hasher::new();
     for _ in 0..len / (64 * MIB) {
-        let piece = world.random_bytes(64 * MIB);
-        hasher.update(&piece);
-        file.write_all(&piece).expect("the data is written");
+        let block = world.random_bytes(64 * MIB);
+        hasher.update(&block);
+        file.write_all(&block).expect("the data is written");
     }
     file.sync_all().expect("the file is stored");
     hasher.finalize()
 }
 
-fn hash_of(path: &Path) -> blake3::Hash {
+fn hash_file(path: &Path) -> blake3::Hash {
     let mut file = File::open(path).expect("the file opens");
     let mut hasher = blake3::Hasher::new();
     let mut buffer = vec![0; MIB as usize];
@@ -95,32 +96,32 @@ fn hash_of(path: &Path) -> blake3::Hash {
 
 /// Mounts on a device without local data, up to three times. Returns the last mount, and the time until its
 /// top folder was listed.
-fn mounted(world: &World) -> (Server, Duration) {
+fn timed_mount(world: &RemoteWorld) -> (Server, Duration) {
     for _ in 0..2 {
-        let (device, took) = mounted_once(world);
-        if took < MOUNTED_WITHIN {
-            return (device, took);
+        let (device, elapsed) = timed_mount_once(world);
+        if elapsed < MOUNT_TIMEOUT {
+            return (device, elapsed);
         }
         device.stop();
-        fs::remove_dir_all(world.device.data()).expect("the folder is removed");
+        fs::remove_dir_all(world.device.data_dir()).expect("the folder is removed");
     }
-    mounted_once(world)
+    timed_mount_once(world)
 }
 
-fn mounted_once(world: &World) -> (Server, Duration) {
+fn timed_mount_once(world: &RemoteWorld) -> (Server, Duration) {
     let started = Instant::now();
     let device = world.mount();
-    assert_eq!(names(&world.device.mount()), ["big", "other", "toolchain"]);
-    let took = started.elapsed();
-    println!("{took:?} until it is mounted and listed");
-    (device, took)
+    assert_eq!(names(&world.device.mount_point()), ["big", "other", "toolchain"]);
+    let elapsed = started.elapsed();
+    println!("mounted and listed in {elapsed:?}");
+    (device, elapsed)
 }
 
 /// Returns what `ls -lR` shows of everything below `top`, except for block counts and access times of
 /// folders.
 fn listing(top: &Path) -> Vec<String> {
     let format = "%P %M %U %G %s %T@ %l\n";
-    let found = ok("find", &[&text(top), "-printf", format], LIMIT_S).stdout;
+    let output = ok("find", &[&path_str(top), "-printf", format], TIMEOUT_SECS).stdout;
     // The size of a folder depends on the file system.
     let line = |line: &str| {
         let mut fields: Vec<&str> = line.split(' ').collect();
@@ -129,92 +130,99 @@ fn listing(top: &Path) -> Vec<String> {
         }
         fields.join(" ")
     };
-    let mut lines: Vec<String> = found.lines().map(line).collect();
+    let mut lines: Vec<String> = output.lines().map(line).collect();
     lines.sort_unstable();
-    assert!(lines.len() > 300, "a toolchain");
+    assert!(lines.len() > 300, "the listing is too short for a toolchain");
     lines
 }
 
-fn chunks(stats: &Value) -> u64 {
-    stats["chunks"].as_u64().unwrap_or_else(|| panic!("no count of chunks: {stats}"))
+fn chunk_count(stats: &Value) -> u64 {
+    stats["chunks"].as_u64().unwrap_or_else(|| panic!("the stats have no chunk count: {stats}"))
 }
 
-fn order(world: &World, what: &str, name: &str) -> Value {
-    let path = text(&world.file(name));
-    let mut arguments: Vec<&str> = what.split(' ').collect();
+fn run_command(world: &RemoteWorld, command: &str, name: &str) -> Value {
+    let path = path_str(&world.file(name));
+    let mut arguments: Vec<&str> = command.split(' ').collect();
     arguments.push(&path);
     world.device.json(&arguments, 60)
 }
 
-fn state(world: &World, name: &str) -> String {
-    order(world, "status", name)["state"].as_str().unwrap_or_default().to_owned()
+fn state(world: &RemoteWorld, name: &str) -> String {
+    run_command(world, "status", name)["state"].as_str().unwrap_or_default().to_owned()
 }
 
-/// Fetches a file until `bytes` have arrived, and then gives the order `what`. Nothing moves meanwhile, so
-/// the fetch cannot end first. Returns how many bytes the device has received by the end of the traffic.
+/// Fetches a file until `bytes` have arrived, then runs the command `command`. Traffic is stalled meanwhile,
+/// so the fetch cannot finish first. Returns the total bytes that the device has received once traffic has
+/// stopped.
 #[track_caller]
-fn fetch_until(world: &World, name: &str, bytes: u64, what: &str) -> u64 {
-    world.proxy.pause_at(Some(world.proxy.moved() + bytes));
-    order(world, "fetch", name);
-    assert!(within(MOVED_WITHIN, || world.proxy.is_paused()), "{}", world.device.log());
-    let closed = world.proxy.closed();
-    order(world, what, name);
-    assert!(soon(|| world.proxy.closed() > closed), "the running request was not closed");
+fn fetch_until(world: &RemoteWorld, name: &str, bytes: u64, command: &str) -> u64 {
+    world.proxy.pause_at(Some(world.proxy.bytes_to_devices() + bytes));
+    run_command(world, "fetch", name);
+    assert!(within(FETCH_TIMEOUT, || world.proxy.is_paused()), "{}", world.device.log());
+    let closed = world.proxy.closed_connections();
+    run_command(world, command, name);
+    assert!(eventually(|| world.proxy.closed_connections() > closed), "the running request was not closed");
     world.proxy.pause_at(None);
-    world.settled()
+    world.wait_until_idle()
 }
 
-fn paused_and_resumed(world: &World, hash: &blake3::Hash) {
+fn check_pause_and_resume(world: &RemoteWorld, hash: &blake3::Hash) {
     let big = big_bytes();
-    let before = world.settled();
-    let at = fetch_until(world, "big", big / 2, "pause");
-    assert!(at < before + big, "it was paused before its end");
+    let before = world.wait_until_idle();
+    let paused_at_bytes = fetch_until(world, "big", big / 2, "pause");
+    assert!(paused_at_bytes < before + big, "the fetch was paused before it finished");
     assert!(
-        !within(Duration::from_secs(3), || world.proxy.moved() > at + HEARTBEATS),
+        !within(Duration::from_secs(3), || world.proxy.bytes_to_devices() > paused_at_bytes + MAX_IDLE_BYTES),
         "bytes moved while the fetch was paused"
     );
-    order(world, "resume", "big");
+    run_command(world, "resume", "big");
     assert!(
-        within(MOVED_WITHIN, || state(world, "big") == "Available on this device"),
+        within(FETCH_TIMEOUT, || state(world, "big") == "Available on this device"),
         "{}",
-        order(world, "status", "big")
+        run_command(world, "status", "big")
     );
-    let moved = world.settled() - before;
-    assert!(moved < big + SLACK, "{moved} bytes for {big}");
-    assert!(hash_of(&world.file("big")) == *hash);
+    let transferred = world.wait_until_idle() - before;
+    assert!(transferred < big + SLACK_BYTES, "{transferred} bytes for {big}");
+    assert!(hash_file(&world.file("big")) == *hash);
 }
 
-fn cancelled_and_fetched_again(world: &World, hash: &blake3::Hash) {
-    let before = world.settled();
-    let came = fetch_until(world, "other", OTHER / 2, "admin cancel") - before;
-    assert!(came < OTHER, "it was cancelled before its end");
-    order(world, "fetch", "other");
+fn check_cancel_and_refetch(world: &RemoteWorld, hash: &blake3::Hash) {
+    let before = world.wait_until_idle();
+    let received = fetch_until(world, "other", OTHER_BYTES / 2, "admin cancel") - before;
+    assert!(received < OTHER_BYTES, "the fetch was canceled before it finished");
+    run_command(world, "fetch", "other");
     assert!(
-        within(MOVED_WITHIN, || state(world, "other") == "Available on this device"),
+        within(FETCH_TIMEOUT, || state(world, "other") == "Available on this device"),
         "{}",
-        order(world, "status", "other")
+        run_command(world, "status", "other")
     );
-    let moved = world.settled() - before;
-    assert!(moved < OTHER + SLACK, "{moved} bytes for {OTHER}, {came} of them before the cancellation");
-    assert!(hash_of(&world.file("other")) == *hash);
+    let transferred = world.wait_until_idle() - before;
+    assert!(
+        transferred < OTHER_BYTES + SLACK_BYTES,
+        "{transferred} bytes for {OTHER_BYTES}, {received} of them before the cancellation"
+    );
+    assert!(hash_file(&world.file("other")) == *hash);
 }
 
-fn one_byte_goes_up(world: &World) {
-    let down = world.settled();
-    let up = world.proxy.sent();
+fn check_one_byte_edit(world: &RemoteWorld) {
+    let down = world.wait_until_idle();
+    let up = world.proxy.bytes_to_server();
     let file = OpenOptions::new().read(true).write(true).open(world.file("big")).expect("the file opens");
     let mut byte = [0];
-    let at = big_bytes() / 3;
-    file.read_exact_at(&mut byte, at).expect("the data is read");
-    file.write_all_at(&[!byte[0]], at).expect("the data is written");
+    let offset = big_bytes() / 3;
+    file.read_exact_at(&mut byte, offset).expect("the data is read");
+    file.write_all_at(&[!byte[0]], offset).expect("the data is written");
     drop(file);
     world
         .device
-        .json(&["admin", "push", &text(&world.device.mount()), "--wait", "--timeout", "100"], LIMIT_S);
-    let moved = (world.settled() - down, world.proxy.sent() - up);
-    assert!(moved.0.max(moved.1) < 3 * MIB, "{moved:?} bytes down and up for one");
-    let there = File::open(world.home.mount().join("big")).expect("the file opens");
+        .json(&["push", &path_str(&world.device.mount_point()), "--wait", "--timeout", "100"], TIMEOUT_SECS);
+    let transferred = (world.wait_until_idle() - down, world.proxy.bytes_to_server() - up);
+    assert!(
+        transferred.0.max(transferred.1) < 3 * MIB,
+        "{transferred:?} bytes down and up for a one-byte edit"
+    );
+    let remote = File::open(world.server_env.mount_point().join("big")).expect("the file opens");
     let mut changed = [0];
-    there.read_exact_at(&mut changed, at).expect("the data is read");
+    remote.read_exact_at(&mut changed, offset).expect("the data is read");
     assert_eq!(changed[0], !byte[0]);
 }

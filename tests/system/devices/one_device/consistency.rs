@@ -1,11 +1,12 @@
-//! Tests that real programs can use their files on a second device, whenever the first one loses its
-//! connection while they write. The second device gets a copy for that, because opening changes a database.
+//! Tests that real applications can use their files on a second device, no matter when the first device loses
+//! its connection while they write. The check runs on a copy of the files, because opening a database
+//! modifies it.
 
 use super::rounds;
 use crate::support::process::{run, start};
-use crate::support::server::Place;
-use crate::support::world::{Device, World, described};
-use crate::support::{lacking, skip, soon, within};
+use crate::support::server::TestEnv;
+use crate::support::world::{Device, World, snapshot_tree};
+use crate::support::{eventually, missing_requirement, skip, within};
 use larder_testkit::Random;
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,25 +15,26 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Number of different states that the second device has to see in each round.
-const STATES: u64 = 6;
+const STATES_PER_ROUND: u64 = 6;
 /// Time limit of a round, in seconds.
-const LIMIT_S: u64 = 500;
-/// The longest time for which the first device has its connection, in milliseconds. It doubles while
-/// nothing new arrives.
-const CONNECTED_MAX_MS: u64 = 400;
+const TIMEOUT_SECS: u64 = 500;
+/// Maximum time that the first device stays connected, in milliseconds. The test doubles this limit after
+/// each disconnect at which the second device has seen no new state.
+const MAX_CONNECTED_MS: u64 = 400;
 
-/// A program, as two scripts of the shell. Both run in its folder, and have `$HOME` for other files.
-struct Program {
-    needs: &'static [&'static str],
-    /// Takes at least one step, and goes on until the file `$HOME/stop` exists.
-    write: &'static str,
+/// An application, as two shell scripts. Both run in the application's folder, and can use `$HOME` for other
+/// files.
+struct Application {
+    required_programs: &'static [&'static str],
+    /// Takes at least one step, and continues until the file `$HOME/stop` exists.
+    write_script: &'static str,
     /// Prints the number of steps, and fails if any of them is missing or damaged.
-    count: &'static str,
+    count_script: &'static str,
 }
 
-const LEVELDB: Program = Program {
-    needs: &[],
-    write: r#"/usr/bin/python3 -c '
+const LEVELDB: Application = Application {
+    required_programs: &[],
+    write_script: r#"/usr/bin/python3 -c '
 import os, plyvel, time
 base = plyvel.DB(".", create_if_missing=True, write_buffer_size=65536)
 number = sum(1 for _ in base)
@@ -42,7 +44,7 @@ while True:
     time.sleep(0.005)
     if os.path.exists(os.environ["HOME"] + "/stop"): break
 base.close()'"#,
-    count: r#"/usr/bin/python3 -c '
+    count_script: r#"/usr/bin/python3 -c '
 import plyvel
 keys = [int(key) for key, _ in plyvel.DB(".", paranoid_checks=True).iterator(verify_checksums=True)]
 assert keys == list(range(len(keys))), keys
@@ -50,9 +52,9 @@ print(len(keys))'"#,
 };
 
 /// Each transaction changes a database with a rollback journal, and then one with a write-ahead log.
-const SQLITE: Program = Program {
-    needs: &["sqlite3"],
-    write: r#"/usr/bin/python3 -c '
+const SQLITE: Application = Application {
+    required_programs: &["sqlite3"],
+    write_script: r#"/usr/bin/python3 -c '
 import os, sqlite3, time
 bases = [sqlite3.connect(mode, isolation_level=None) for mode in ("delete", "wal")]
 bases[1].executescript("pragma journal_mode=wal; pragma synchronous=full; pragma wal_autocheckpoint=20")
@@ -62,16 +64,16 @@ while True:
     time.sleep(0.005)
     if os.path.exists(os.environ["HOME"] + "/stop"): break
 for base in bases: base.close()'"#,
-    count: r#"
+    count_script: r#"
         for base in delete wal; do test "$(sqlite3 $base 'pragma integrity_check')" = ok; done
         first=$(sqlite3 delete 'select count(*) from t') second=$(sqlite3 wal 'select count(*) from t')
         test $first = $second || test $first = $((second + 1))
         echo $first"#,
 };
 
-const GIT: Program = Program {
-    needs: &["git"],
-    write: r#"
+const GIT: Application = Application {
+    required_programs: &["git"],
+    write_script: r#"
         git init -q
         git config user.name Anna && git config user.email anna@example.org
         for number in $(seq 1000000); do
@@ -80,12 +82,12 @@ const GIT: Program = Program {
             [ $((number % 8)) != 0 ] || git gc -q --prune=now
             [ ! -e ~/stop ] || break
         done"#,
-    count: "git fsck --strict --no-dangling >&2; git rev-list --count HEAD",
+    count_script: "git fsck --strict --no-dangling >&2; git rev-list --count HEAD",
 };
 
-const LIBREOFFICE: Program = Program {
-    needs: &["soffice"],
-    write: r#"
+const LIBREOFFICE: Application = Application {
+    required_programs: &["soffice"],
+    write_script: r#"
         export UNO_PATH=/usr/lib/libreoffice/program SAL_USE_VCLPLUGIN=svp
         PYTHONPATH=$UNO_PATH /usr/bin/python3 -c '
 import officehelper, os, time, uno
@@ -104,8 +106,8 @@ while True:
 letter.close(True)
 desktop.terminate()
 while os.path.exists(os.environ["HOME"] + "/.config/libreoffice/4/.lock"): time.sleep(0.1)'"#,
-    // The lock file is that of the first device.
-    count: r#"
+    // The script first removes the lock file, which was created on the first device.
+    count_script: r#"
         rm -f ~/letter.txt .~lock.*
         soffice --headless --convert-to txt:Text --outdir ~ letter.odt >&2
         words=$(tr -cd '0-9 ' <~/letter.txt)
@@ -114,10 +116,10 @@ while os.path.exists(os.environ["HOME"] + "/.config/libreoffice/4/.lock"): time.
         echo ${words##* }"#,
 };
 
-/// The photos are in one folder, in which each gets a file with its edits, and the catalogue in another.
-const DARKTABLE: Program = Program {
-    needs: &["darktable-cli", "ffmpeg", "sqlite3"],
-    write: r#"
+/// One folder holds the photos, each with a sidecar file for its edits. Another folder holds the catalog.
+const DARKTABLE: Application = Application {
+    required_programs: &["darktable-cli", "ffmpeg", "sqlite3"],
+    write_script: r#"
         mkdir -p photos catalogue
         [ -e ~/photo.jpg ] || ffmpeg -v error -f lavfi -i testsrc -frames 1 ~/photo.jpg
         while true; do
@@ -127,7 +129,7 @@ const DARKTABLE: Program = Program {
                 --conf write_sidecar_files='on import' >&2
             [ ! -e ~/stop ] || break
         done"#,
-    count: r#"
+    count_script: r#"
         test "$(sqlite3 catalogue/library.db 'pragma integrity_check')" = ok
         for photo in $(sqlite3 catalogue/library.db 'select filename from images'); do
             cmp ~/../writer/photo.jpg photos/$photo >&2
@@ -142,96 +144,98 @@ fn shell(script: &str, folder: &Path, home: &Path) -> Command {
     command
 }
 
-/// Copies the folder from the second device, once that shows what the server has.
+/// Copies the folder from the second device, once that device has caught up with the server.
 fn copy_from(second: &Device, world: &World, copy: &Path) {
-    let tree = |top: &Path| described(top, |_| String::new());
+    let tree = |top: &Path| snapshot_tree(top, |_| String::new());
     let is_copied = || {
         let _ = fs::remove_dir_all(copy);
-        let copied = run(Command::new("cp").arg("-r").arg(second.path("work")).arg(copy), LIMIT_S);
-        // A request may still have been on its way.
-        copied.code() == 0 && tree(copy) == tree(&world.home.mount().join("work"))
+        let copied = run(Command::new("cp").arg("-r").arg(second.path("work")).arg(copy), TIMEOUT_SECS);
+        // Compare the copy with the server, because a request may still have been in flight when the first
+        // device was disconnected.
+        copied.code() == 0 && tree(copy) == tree(&world.server_env.mount_point().join("work"))
     };
-    assert!(soon(is_copied), "the second device follows the server\n{}", second.place.log());
+    assert!(eventually(is_copied), "the second device follows the server\n{}", second.env.log());
 }
 
-fn read_at_any_moment(program: &Program) {
-    if let Some(why) = lacking(true, program.needs) {
-        return skip(&why);
+fn check_consistent_after_any_disconnect(app: &Application) {
+    if let Some(reason) = missing_requirement(true, app.required_programs) {
+        return skip(&reason);
     }
-    let limit_s = LIMIT_S * rounds();
-    let world = World::at(Place::new().mounted(limit_s));
+    let timeout_secs = TIMEOUT_SECS * rounds();
+    let world = World::start_in(TestEnv::new().with_mount(timeout_secs));
     let mut first = world.device();
-    // This one keeps its connection.
-    let place = Place::new().mounted(limit_s);
-    place.log_in(world.server().address());
-    let running = Some(place.mount_home(world.server().address()).expect("the device mounts"));
-    let second = Device { place, running };
-    let [writer, reader, copy] = ["writer", "reader", "copy"].map(|name| second.place.path(name));
+    // The second device bypasses the proxy, so it stays connected.
+    let env = TestEnv::new().with_mount(timeout_secs);
+    env.log_in(world.server().address());
+    let process = Some(env.mount_home(world.server().address()).expect("the device mounts"));
+    let second = Device { env, process };
+    let [writer, reader, copy] = ["writer", "reader", "copy"].map(|name| second.env.path(name));
     for folder in [&writer, &reader, &first.path("work")] {
         fs::create_dir(folder).expect("the folder is created");
     }
-    let count = |folder: &Path| run(&mut shell(program.count, folder, &reader), LIMIT_S).ok().stdout;
+    let count = |folder: &Path| run(&mut shell(app.count_script, folder, &reader), TIMEOUT_SECS).ok().stdout;
     let stop = || fs::write(writer.join("stop"), "").expect("the file is written");
-    let mut write = shell(program.write, &first.path("work"), &writer);
+    let mut write = shell(app.write_script, &first.path("work"), &writer);
     stop();
-    run(&mut write, LIMIT_S).ok();
+    run(&mut write, TIMEOUT_SECS).ok();
     first.push();
 
     fs::remove_file(writer.join("stop")).expect("the file is removed");
     let writing = start(&mut write);
     let mut random = Random::seeded();
     let mut seen = BTreeSet::new();
-    let mut connected_max_ms = CONNECTED_MAX_MS;
-    let begun = Instant::now();
-    while (seen.len() as u64) < STATES * rounds() {
-        assert!(begun.elapsed().as_secs() < limit_s, "only {seen:?} arrived\n{}", first.place.log());
-        // A busy folder would wait for up to five minutes. Asking for what is not sent hurries it.
-        first.not_sent();
-        within(Duration::from_millis(random.below(connected_max_ms)), || false);
-        world.cut();
+    let mut max_connected_ms = MAX_CONNECTED_MS;
+    let started = Instant::now();
+    while (seen.len() as u64) < STATES_PER_ROUND * rounds() {
+        assert!(started.elapsed().as_secs() < timeout_secs, "only {seen:?} arrived\n{}", first.env.log());
+        // Changes in a busy folder are held back for up to five minutes. Querying the unsent changes makes
+        // the device send them sooner.
+        first.push_status();
+        within(Duration::from_millis(random.below(max_connected_ms)), || false);
+        world.disconnect();
         copy_from(&second, &world, &copy);
         let is_new = seen.insert(count(&copy));
-        connected_max_ms = if is_new { CONNECTED_MAX_MS } else { 2 * connected_max_ms };
-        world.mend();
+        max_connected_ms = if is_new { MAX_CONNECTED_MS } else { 2 * max_connected_ms };
+        world.reconnect();
     }
     stop();
-    writing.finish(LIMIT_S).ok();
+    writing.finish(TIMEOUT_SECS).ok();
 
-    // All is there after the program has ended and the first device has unmounted.
+    // Once the application has exited and the first device has unmounted, all steps must have arrived.
     let steps = count(&first.path("work"));
-    first.place.run(&["umount", "--wait", &first.place.mount().display().to_string()], LIMIT_S).ok();
-    first.running.take().expect("the device ran").ended();
+    first.env.run(&["umount", "--wait", &first.env.mount_point().display().to_string()], TIMEOUT_SECS).ok();
+    first.process.take().expect("the device ran").wait();
     copy_from(&second, &world, &copy);
     assert_eq!(count(&second.path("work")), steps);
-    world.end(vec![second]);
+    world.shut_down(vec![second]);
 }
 
 #[test]
-fn leveldb_is_whole_on_a_second_device_at_any_moment() {
-    if run(Command::new("sh").args(["-c", "/usr/bin/python3 -c 'import plyvel'"]), LIMIT_S).code() != 0 {
+fn leveldb_is_always_consistent_on_a_second_device() {
+    if run(Command::new("sh").args(["-c", "/usr/bin/python3 -c 'import plyvel'"]), TIMEOUT_SECS).code() != 0 {
         return skip("python3-plyvel is not installed");
     }
-    read_at_any_moment(&LEVELDB);
+    check_consistent_after_any_disconnect(&LEVELDB);
 }
 
 #[test]
-fn sqlite_is_whole_on_a_second_device_at_any_moment() {
-    read_at_any_moment(&SQLITE);
+fn sqlite_is_always_consistent_on_a_second_device() {
+    check_consistent_after_any_disconnect(&SQLITE);
 }
 
 #[test]
-fn git_is_whole_on_a_second_device_at_any_moment() {
-    read_at_any_moment(&GIT);
+fn git_is_always_consistent_on_a_second_device() {
+    check_consistent_after_any_disconnect(&GIT);
 }
 
 #[test]
 #[ignore = "LibreOffice is large; tests/run soak runs it"]
-fn a_letter_is_whole_on_a_second_device_at_any_moment() {
-    read_at_any_moment(&LIBREOFFICE);
+fn libreoffice_document_is_always_consistent_on_a_second_device() {
+    check_consistent_after_any_disconnect(&LIBREOFFICE);
 }
 
 #[test]
 #[ignore = "darktable is slow; tests/run soak runs it"]
-fn a_catalogue_has_its_photos_on_a_second_device() {
-    read_at_any_moment(&DARKTABLE);
+fn darktable_catalog_always_has_its_photos_on_a_second_device() {
+    check_consistent_after_any_disconnect(&DARKTABLE);
 }

@@ -1,9 +1,9 @@
 //! Tests programs that replace files by renaming, write in place, and use lock files.
 
-use super::{assert_one_tree, rounds};
+use super::{assert_converged, rounds};
 use crate::support::process::run;
 use crate::support::world::World;
-use crate::support::{lacking, skip};
+use crate::support::{missing_requirement, skip};
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
@@ -12,7 +12,7 @@ use std::process::Command;
 /// Number of times that a document is saved.
 const SAVES: u64 = 40;
 /// Time limit of a program, in seconds.
-const LIMIT_S: u64 = 120;
+const TIMEOUT_SECS: u64 = 120;
 
 #[test]
 fn documents_saved_by_renaming_cause_no_conflict_copies() {
@@ -36,7 +36,7 @@ fn documents_saved_by_renaming_cause_no_conflict_copies() {
         }
         if save % 4 == 1 {
             let _ = fs::remove_file(device.path("letter.bak"));
-            fs::hard_link(device.path("letter.odt"), device.path("letter.bak")).expect("the link is made");
+            fs::hard_link(device.path("letter.odt"), device.path("letter.bak")).expect("the link is created");
         }
         fs::rename(&new, device.path("letter.odt")).expect("the file is renamed");
         // A program that has the old file open keeps using it. Writes through the handle of the new file
@@ -49,8 +49,8 @@ fn documents_saved_by_renaming_cause_no_conflict_copies() {
         }
         fs::remove_file(&lock).expect("the file is unlocked");
     }
-    assert_one_tree(&world, &device);
-    world.end(vec![device]);
+    assert_converged(&world, &device);
+    world.shut_down(vec![device]);
 }
 
 #[test]
@@ -83,46 +83,46 @@ fn logs_rotated_while_written_cause_no_conflict_copies() {
         }
     }
     drop(writers);
-    assert_one_tree(&world, &device);
-    world.end(vec![device]);
+    assert_converged(&world, &device);
+    world.shut_down(vec![device]);
 }
 
 #[test]
 fn git_and_rsync_cause_no_conflict_copies() {
-    if let Some(why) = lacking(true, &["git", "rsync"]) {
-        return skip(&why);
+    if let Some(reason) = missing_requirement(true, &["git", "rsync"]) {
+        return skip(&reason);
     }
     let Some(world) = World::new() else { return };
     let device = world.device();
-    let ok = |program: &str, arguments: &[&str]| {
+    let run_ok = |program: &str, arguments: &[&str]| {
         let mut command = Command::new(program);
-        command.args(arguments).current_dir(device.place.mount()).env("HOME", device.place.path("home"));
-        run(&mut command, LIMIT_S).ok();
+        command.args(arguments).current_dir(device.env.mount_point()).env("HOME", device.env.path("home"));
+        run(&mut command, TIMEOUT_SECS).ok();
     };
-    ok("git", &["init", "-q", "-b", "main", "one"]);
+    run_ok("git", &["init", "-q", "-b", "main", "one"]);
     for name in ["user.name", "user.email"] {
-        ok("git", &["-C", "one", "config", name, "tester"]);
+        run_ok("git", &["-C", "one", "config", name, "tester"]);
     }
-    let source = device.place.path("source");
+    let source = device.env.path("source");
     fs::create_dir(&source).expect("folder was created");
     for round in 0..8 * rounds() {
         for file in 0..5 {
             device.write(&format!("one/file{file}"), &world.random_bytes(3000));
         }
-        ok("git", &["-C", "one", "add", "."]);
-        ok("git", &["-C", "one", "commit", "-q", "-m", &format!("round {round}")]);
+        run_ok("git", &["-C", "one", "add", "."]);
+        run_ok("git", &["-C", "one", "commit", "-q", "-m", &format!("round {round}")]);
         if round % 4 == 3 {
-            ok("git", &["-C", "one", "gc", "-q", "--prune=now"]);
+            run_ok("git", &["-C", "one", "gc", "-q", "--prune=now"]);
         }
         fs::write(source.join("image"), world.random_bytes(2_000_000)).expect("the file is written");
         fs::write(source.join("notes"), format!("round {round}")).expect("the file is written");
         let from = format!("{}/", source.display());
-        ok("rsync", &["-a", "--inplace", "--no-whole-file", &from, "in-place"]);
-        ok("rsync", &["-a", &from, "renamed"]);
+        run_ok("rsync", &["-a", "--inplace", "--no-whole-file", &from, "in-place"]);
+        run_ok("rsync", &["-a", &from, "renamed"]);
     }
-    ok("git", &["clone", "-q", "one", "two"]);
-    ok("git", &["-C", "two", "fsck", "--full"]);
-    ok("git", &["-C", "one", "fsck", "--full"]);
-    assert_one_tree(&world, &device);
-    world.end(vec![device]);
+    run_ok("git", &["clone", "-q", "one", "two"]);
+    run_ok("git", &["-C", "two", "fsck", "--full"]);
+    run_ok("git", &["-C", "one", "fsck", "--full"]);
+    assert_converged(&world, &device);
+    world.shut_down(vec![device]);
 }

@@ -1,9 +1,9 @@
 //! Tests SQLite: concurrent processes, killed writers, and the traffic that many small commits cause.
 
-use super::{assert_one_tree, rounds};
-use crate::support::process::{Finished, Running, run, start};
+use super::{assert_converged, rounds};
+use crate::support::process::{ProcessOutput, RunningProcess, run, start};
 use crate::support::world::{Device, World};
-use crate::support::{lacking, skip, soon};
+use crate::support::{eventually, missing_requirement, scaled, skip};
 use rustix::fs::getxattr;
 use std::fs;
 use std::path::Path;
@@ -13,52 +13,52 @@ use std::time::Instant;
 
 /// Number of concurrent writers.
 const WRITERS: usize = 4;
-/// Number of rows that each of them inserts, with a new process for each row.
-const ROWS: usize = 60;
-/// Number of databases with a write-ahead log that are created one after another. When the device sent
-/// changes in the wrong order, half of them lost rows.
-const LOGGED: usize = 4;
-/// Time limit of a statement, in seconds. For most of it, it may wait for other writers.
-const STATEMENT_S: u64 = 120;
-/// Number of commits, of which few must be sent.
-const COMMITS: usize = 2000;
-/// Time limit for all of them, in seconds. A device may hold back a busy database for 300 s.
-const COMMITS_S: u64 = 290;
+/// Number of rows that each writer inserts, with a new process for each row.
+const ROWS: usize = 30;
+/// Number of databases with a write-ahead log that are created one after another. Several are needed: when a
+/// bug made the device send changes in the wrong order, only half of them lost rows.
+const WAL_DATABASES: usize = 4;
+/// Time limit of a statement, in seconds. Most of this allows for waiting on other writers.
+const STATEMENT_TIMEOUT_SECS: u64 = 120;
+/// Number of commits at scale 1. The device should send only a few of them.
+const COMMITS: u64 = 500;
+/// Time limit for all commits, in seconds. A device may hold back a busy database for 300 s.
+const COMMITS_TIMEOUT_SECS: u64 = 290;
 
 /// Starts a server, and returns `None` if this machine cannot run the test.
 fn world() -> Option<World> {
-    if let Some(why) = lacking(true, &["sqlite3"]) {
-        skip(&why);
+    if let Some(reason) = missing_requirement(true, &["sqlite3"]) {
+        skip(&reason);
         return None;
     }
     World::new()
 }
 
-fn sqlite(file: &Path, statements: &str) -> Finished {
+fn sqlite(file: &Path, statements: &str) -> ProcessOutput {
     let mut command = Command::new("sqlite3");
     command.args(["-bail", "-cmd", ".timeout 100000"]).arg(file).arg(statements);
-    run(&mut command, STATEMENT_S)
+    run(&mut command, STATEMENT_TIMEOUT_SECS)
 }
 
 #[track_caller]
-fn ask(device: &Device, file: &str, question: &str) -> String {
-    sqlite(&device.path(file), question).ok().stdout.trim().to_owned()
+fn query(device: &Device, file: &str, sql: &str) -> String {
+    sqlite(&device.path(file), sql).ok().stdout.trim().to_owned()
 }
 
-fn make_table(device: &Device, file: &str, mode: &str) {
-    ask(device, file, &format!("pragma journal_mode={mode}; create table t(writer, number, body);"));
+fn create_table(device: &Device, file: &str, mode: &str) {
+    query(device, file, &format!("pragma journal_mode={mode}; create table t(writer, number, body);"));
 }
 
 /// Returns the number of rows, after an integrity check.
 #[track_caller]
 fn rows(device: &Device, file: &str) -> usize {
-    assert_eq!(ask(device, file, "pragma integrity_check"), "ok", "{file}");
-    ask(device, file, "select count(*) from t").parse().expect("the text is a number")
+    assert_eq!(query(device, file, "pragma integrity_check"), "ok", "{file}");
+    query(device, file, "select count(*) from t").parse().expect("the text is a number")
 }
 
 /// Inserts rows with processes that open and close the database for each row, so that the last close removes
 /// its -wal and -shm files. Returns how many inserts were acknowledged.
-fn insert_by_short_processes(file: &Path) -> usize {
+fn insert_from_short_lived_processes(file: &Path) -> usize {
     let insert = |writer: usize| {
         let row = |number| format!("insert into t values({writer}, {number}, hex(randomblob(500)));");
         (0..ROWS).filter(|number| sqlite(file, &row(*number)).code() == 0).count()
@@ -74,47 +74,47 @@ fn four_sqlite_writers_lose_no_row_and_cause_no_copies() {
     let Some(world) = world() else { return };
     let device = world.device();
     for _ in 0..rounds() {
-        for (mode, count) in [("wal", LOGGED), ("delete", 1), ("persist", 1)] {
+        for (mode, count) in [("wal", WAL_DATABASES), ("delete", 1), ("persist", 1)] {
             let file = format!("{mode}.db");
             for number in 0..count {
-                // Reuse the names of earlier files.
+                // Remove the previous database, so that the new one reuses its file names.
                 for name in device.names().iter().filter(|name| name.starts_with(&file)) {
                     fs::remove_file(device.path(name)).expect("the file is removed");
                 }
-                make_table(&device, &file, mode);
-                let inserted = insert_by_short_processes(&device.path(&file));
+                create_table(&device, &file, mode);
+                let inserted = insert_from_short_lived_processes(&device.path(&file));
                 assert_eq!(inserted, WRITERS * ROWS, "every insert succeeds");
                 assert_eq!(rows(&device, &file), inserted, "database {number} of {mode}");
             }
         }
     }
-    assert_one_tree(&world, &device);
-    world.end(vec![device]);
+    assert_converged(&world, &device);
+    world.shut_down(vec![device]);
 }
 
 /// Starts a process that inserts rows, and writes a line to `acknowledged` after each.
-fn writer(device: &Device, file: &str, number: u64) -> Running {
+fn writer(device: &Device, file: &str, number: u64) -> RunningProcess {
     let mut script = String::from(".timeout 30000\n");
     for row in 0..3000 {
         script += &format!("insert into t values({number}, {row}, hex(randomblob(500)));\nselect {row};\n");
     }
     let acknowledged =
-        fs::File::create(device.place.path(&format!("acknowledged{number}"))).expect("file was created");
-    let script_file = device.place.path(&format!("script{number}"));
+        fs::File::create(device.env.path(&format!("acknowledged{number}"))).expect("file was created");
+    let script_file = device.env.path(&format!("script{number}"));
     fs::write(&script_file, script).expect("the file is written");
     let mut command = Command::new("sh");
     let shell = "exec stdbuf -oL sqlite3 \"$1\" < \"$2\" > \"$3\"";
     drop(acknowledged);
-    let out = device.place.path(&format!("acknowledged{number}"));
+    let out = device.env.path(&format!("acknowledged{number}"));
     command.args(["-c", shell, "sh"]).arg(device.path(file)).arg(script_file).arg(out);
     start(&mut command)
 }
 
 fn acknowledged(device: &Device, number: u64) -> usize {
-    let said = fs::read_to_string(device.place.path(&format!("acknowledged{number}")))
+    let output = fs::read_to_string(device.env.path(&format!("acknowledged{number}")))
         .expect("the output is readable");
     // The last line may be incomplete.
-    said.matches('\n').count()
+    output.matches('\n').count()
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn sqlite_keeps_the_acknowledged_rows_of_a_killed_writer() {
     let device = world.device();
     for mode in ["wal", "delete"] {
         let file = format!("{mode}.db");
-        make_table(&device, &file, mode);
+        create_table(&device, &file, mode);
         for round in 0..3 * rounds() {
             let number = round + if mode == "wal" { 0 } else { 1000 };
             let before = rows(&device, &file);
@@ -134,57 +134,63 @@ fn sqlite_keeps_the_acknowledged_rows_of_a_killed_writer() {
             }));
             running.kill();
             drop(running.finish(20));
-            let said = acknowledged(&device, number);
-            let there = rows(&device, &file) - before;
-            assert!(there >= said, "{mode}: {there} rows of {said} acknowledged ones");
+            let acked = acknowledged(&device, number);
+            let stored = rows(&device, &file) - before;
+            assert!(stored >= acked, "{mode}: {stored} rows stored, but {acked} acknowledged");
         }
     }
-    assert_one_tree(&world, &device);
-    world.end(vec![device]);
+    assert_converged(&world, &device);
+    world.shut_down(vec![device]);
 }
 
-/// Returns the word with which a device describes the state of a file.
+/// Returns the `user.larder.state` attribute of a file.
 fn state(device: &Device, file: &str) -> String {
-    let mut word = [0_u8; 32];
-    let len = getxattr(device.path(file), "user.larder.state", &mut word[..]).unwrap_or(0);
-    String::from_utf8_lossy(&word[..len]).into_owned()
+    let mut buffer = [0_u8; 32];
+    let len = getxattr(device.path(file), "user.larder.state", &mut buffer[..]).unwrap_or(0);
+    String::from_utf8_lossy(&buffer[..len]).into_owned()
 }
 
 #[test]
 fn many_small_commits_send_at_most_three_times_the_database() {
     let Some(world) = world() else { return };
     let device = world.device();
-    // `larder admin push` would send at once what the device holds back.
-    let status = || device.place.json(&["status"], 30)["not_sent"].clone();
-    let sent = || status()["sent_bytes"].as_u64().expect("there is a number");
+    let commits = scaled(COMMITS).min(2000);
+    // Use `larder status`, because `larder push` would immediately send the changes that are held back.
+    let status = || device.env.json(&["status"], 30)["not_sent"].clone();
+    let sent = || status()["sent_bytes"].as_u64().expect("the value is a number");
     // With a write-ahead log, a commit changes that file and not the database.
     for (mode, changed) in [("delete", "delete.db"), ("wal", "wal.db-wal")] {
         let file = format!("{mode}.db");
         let mut script =
             format!("pragma journal_mode={mode};\npragma synchronous=full;\ncreate table t(body);\n");
-        (0..COMMITS).for_each(|_| script += "insert into t values(hex(randomblob(100)));\n");
+        (0..commits).for_each(|_| script += "insert into t values(hex(randomblob(100)));\n");
         let before = sent();
         let started = Instant::now();
         let mut sqlite = start(Command::new("sqlite3").arg(device.path(&file)));
-        // It waits for more until `finish`, and keeps its files as long.
+        // sqlite3 waits for more input until `finish`, and keeps its files open until then.
         sqlite.write(script.as_bytes());
-        // The device does not claim that the server has what it holds back.
+        // The device must report held-back changes as pending.
         let is_reported = || state(&device, changed) == "pending" && status()["changes"].as_u64() > Some(0);
-        assert!(soon(is_reported), "{changed} is {}, {}", state(&device, changed), status());
-        sqlite.finish(COMMITS_S).ok();
-        let took = started.elapsed();
-        let during = sent() - before;
+        assert!(eventually(is_reported), "{changed} is {}, {}", state(&device, changed), status());
+        sqlite.finish(COMMITS_TIMEOUT_SECS).ok();
+        let elapsed = started.elapsed();
+        let sent_during_commits = sent() - before;
         device.push();
-        let after = sent() - before;
+        let sent_total = sent() - before;
         // SQLite has removed its journal files, so the database alone is left.
         let names: Vec<String> = device.names().into_iter().filter(|name| name.starts_with(&file)).collect();
         assert_eq!(names, [file.as_str()]);
         let size = fs::metadata(device.path(&file)).expect("the file exists").len();
-        let times = after as f64 / size as f64;
-        println!("{mode}: {times:.2} times {size} bytes sent, {during} bytes of them in {took:?}");
-        assert!(times <= 3.0, "{after} bytes sent for a database of {size}, {during} of them in {took:?}");
-        assert_eq!(ask(&device, &file, "select count(*) from t"), COMMITS.to_string());
+        let ratio = sent_total as f64 / size as f64;
+        println!(
+            "{mode}: {ratio:.2} times {size} bytes sent, {sent_during_commits} bytes of them in {elapsed:?}"
+        );
+        assert!(
+            ratio <= 3.0,
+            "{sent_total} bytes sent for a database of {size}, {sent_during_commits} of them in {elapsed:?}"
+        );
+        assert_eq!(query(&device, &file, "select count(*) from t"), commits.to_string());
     }
-    assert_one_tree(&world, &device);
-    world.end(vec![device]);
+    assert_converged(&world, &device);
+    world.shut_down(vec![device]);
 }

@@ -1,21 +1,21 @@
-//! Tests that `larder umount` sends what waits, or says what is left.
+//! Tests that `larder umount` sends pending changes, or reports what remains unsent.
 
 use crate::support::world::{Device, MIB, World};
 use std::time::{Duration, Instant};
 
-/// More than an unmount without a server takes.
-const AT_ONCE: Duration = Duration::from_secs(20);
+/// Upper bound for an unmount while the server is unreachable.
+const OFFLINE_UNMOUNT_LIMIT: Duration = Duration::from_secs(20);
 
-/// Unmounts a device and returns what the command said.
+/// Unmounts a device and returns the command's output.
 fn unmount(device: &mut Device, arguments: &[&str]) -> String {
-    let mount = device.place.mount().display().to_string();
-    let said = device.place.run(&[&["umount", &mount], arguments].concat(), 300).ok().stdout;
-    device.running.take().expect("the device runs").ended();
-    said
+    let mount = device.env.mount_point().display().to_string();
+    let output = device.env.run(&[&["umount", &mount], arguments].concat(), 300).ok().stdout;
+    device.process.take().expect("the device is running").wait();
+    output
 }
 
 #[test]
-fn unmounting_sends_what_waits_or_says_what_is_left() {
+fn unmount_pushes_or_reports_pending_changes() {
     let Some(world) = World::new() else { return };
     let mut device = world.device();
     for text in ["draft", "better", "final"] {
@@ -24,28 +24,28 @@ fn unmounting_sends_what_waits_or_says_what_is_left() {
     assert_eq!((unmount(&mut device, &[]), world.get("letter")), (String::new(), b"final".to_vec()));
 
     device.mount(&world);
-    world.cut();
+    world.disconnect();
     device.write("film", &world.random_bytes(3 * MIB));
-    let begun = Instant::now();
-    let said = unmount(&mut device, &[]);
-    assert!(said.starts_with("Not sent yet: 1 file, 3"), "{said}");
-    assert!(begun.elapsed() < AT_ONCE, "{:?}", begun.elapsed());
+    let started = Instant::now();
+    let output = unmount(&mut device, &[]);
+    assert!(output.starts_with("Not sent yet: 1 file, 3"), "{output}");
+    assert!(started.elapsed() < OFFLINE_UNMOUNT_LIMIT, "{:?}", started.elapsed());
 
-    world.mend();
+    world.reconnect();
     device.mount(&world);
     let film = world.random_bytes(30 * MIB);
     device.write("film", &film);
     assert_eq!(unmount(&mut device, &["--wait"]), "");
     assert!(world.get("film") == film);
     device.mount(&world);
-    world.end(vec![device]);
+    world.shut_down(vec![device]);
 }
 
 #[test]
-fn a_shutdown_sends_what_waits() {
+fn shutdown_pushes_pending_changes() {
     let Some(world) = World::new() else { return };
     let device = world.device();
-    // A large file that is written again and again would wait for minutes.
+    // A large file that is rewritten repeatedly is normally held back from pushes for minutes.
     let mut content = Vec::new();
     for _ in 0..20 {
         content = world.random_bytes(MIB / 4);
@@ -53,5 +53,5 @@ fn a_shutdown_sends_what_waits() {
     }
     device.stop();
     assert!(world.get("database") == content);
-    world.end(Vec::new());
+    world.shut_down(Vec::new());
 }

@@ -1,7 +1,7 @@
-//! A WebDAV client of the server. What it replaces or removes must always be in the history.
+//! A WebDAV client of the server. Content that it replaces or removes must always remain in the history.
 
 use super::author::{Author, FOLDERS, NAMES};
-use crate::support::http::{Answer, Client};
+use crate::support::http::{Client, TestResponse};
 use larder_testkit::Random;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
@@ -18,16 +18,16 @@ pub struct DavClient {
 }
 
 impl DavClient {
-    pub fn new(letter: char, seed: u64, client: Client) -> DavClient {
-        DavClient { author: Author::new(letter), random: Random::new(seed), client }
+    pub fn new(label: char, seed: u64, client: Client) -> DavClient {
+        DavClient { author: Author::new(label), random: Random::new(seed), client }
     }
 
     /// Makes requests until `stop`.
-    pub fn work(&mut self, stop: &AtomicBool) {
+    pub fn run(&mut self, stop: &AtomicBool) {
         let (_sender, never) = mpsc::channel::<()>();
         while !stop.load(Ordering::Relaxed) {
             let outcome = match self.step() {
-                Ok(answer) => answer.status.to_string(),
+                Ok(response) => response.status.to_string(),
                 Err(error) => error.kind().to_string(),
             };
             self.author.count(outcome);
@@ -48,7 +48,7 @@ impl DavClient {
         format!("{folder}/{}", NAMES[self.random.below(NAMES.len() as u64) as usize])
     }
 
-    fn step(&mut self) -> std::io::Result<Answer> {
+    fn step(&mut self) -> std::io::Result<TestResponse> {
         let path = self.file();
         match self.random.below(20) {
             0..9 => self.put(&path),
@@ -72,28 +72,28 @@ impl DavClient {
                 self.client.send("MKCOL", &folder, &[], b"")
             }
             _ => {
-                let answer = self.client.send("GET", &path, &[], b"")?;
-                if answer.status == 200 && !path.ends_with('/') && is_file(&answer) {
-                    self.author.read(&path, &answer.body);
+                let response = self.client.send("GET", &path, &[], b"")?;
+                if response.status == 200 && !path.ends_with('/') && is_file(&response) {
+                    self.author.check_read(&path, &response.body);
                 }
-                Ok(answer)
+                Ok(response)
             }
         }
     }
 
-    fn put(&mut self, path: &str) -> std::io::Result<Answer> {
+    fn put(&mut self, path: &str) -> std::io::Result<TestResponse> {
         let records =
             1 + if self.random.below(30) == 0 { self.random.below(1000) } else { self.random.below(6) };
         let (id, body) = self.author.content(records);
-        let answer = self.client.send("PUT", path, &[], &body)?;
-        if answer.is_success() {
-            self.author.wrote(None, id, records, format!("PUT {path}"));
+        let response = self.client.send("PUT", path, &[], &body)?;
+        if response.is_success() {
+            self.author.record_write(None, id, records, format!("PUT {path}"));
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
-/// Returns true if the answer is a file. Folders are shown as HTML pages.
-fn is_file(answer: &Answer) -> bool {
-    !answer.header("content-type").is_some_and(|kind| kind.starts_with("text/html"))
+/// Returns true if the response is a file. Folders are served as HTML pages.
+fn is_file(response: &TestResponse) -> bool {
+    !response.header("content-type").is_some_and(|kind| kind.starts_with("text/html"))
 }

@@ -2,7 +2,7 @@
 
 use super::author::{Author, FOLDERS, NAMES};
 use super::record::RECORD_BYTES;
-use super::views::is_copy;
+use super::views::is_conflict_copy;
 use larder_testkit::Random;
 use rustix::fs::getxattr;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -14,20 +14,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Number of small files in a burst, such as git creates.
-const BURST: u64 = 12;
+const BURST_FILES: u64 = 12;
 /// Number of records in a large file.
-const LARGE: u64 = 1500;
+const LARGE_FILE_RECORDS: u64 = 1500;
 /// The first inode number that a mount gives to replaced content. Source: larder-drive, mount/inodes.rs.
-const RENUMBERED: u64 = 0xFF_FFFF << 40;
+const FIRST_RENUMBERED_INODE: u64 = 0xFF_FFFF << 40;
 /// Pause while the mount does not exist.
-const AWAY: Duration = Duration::from_millis(20);
+const UNMOUNTED_PAUSE: Duration = Duration::from_millis(20);
 
 /// A program that writes in a mount.
-pub struct Program {
+pub struct MountWriter {
     pub author: Author,
     random: Random,
     mount: PathBuf,
-    top: Option<File>,
+    mount_root: Option<File>,
 }
 
 /// Closes a file and returns errors, which dropping it would hide.
@@ -39,18 +39,20 @@ fn close(file: File) -> io::Result<()> {
     }
 }
 
-/// Returns the inode that a rename replaces, given those of both names; `None` if it replaces nothing.
-fn replaced(from: io::Result<u64>, to: io::Result<u64>) -> io::Result<Option<u64>> {
+/// Given the results of looking up the inodes of a rename's source and target, returns the inode that the
+/// rename replaces, or `None` if it replaces nothing.
+fn replaced_inode(from: io::Result<u64>, to: io::Result<u64>) -> io::Result<Option<u64>> {
     let from = from?;
     match to {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        // A device that was stopped may refuse this question, and still carry out the rename.
+        // Propagate any other error, so that the rename is skipped. A device that was paused may fail this
+        // lookup and still carry out the rename.
         to => to.map(|to| (to != from).then_some(to)),
     }
 }
 
 /// Returns true if all bytes of a file are on this machine.
-fn is_here(path: &Path) -> bool {
+fn is_cached(path: &Path) -> bool {
     let mut percent = [0; 8];
     match getxattr(path, "user.larder.percent", &mut percent[..]) {
         Ok(len) => percent[..len] == *b"100",
@@ -59,56 +61,58 @@ fn is_here(path: &Path) -> bool {
     }
 }
 
-impl Program {
-    pub fn new(letter: char, seed: u64, mount: &Path) -> Program {
-        Program {
-            author: Author::new(letter),
+impl MountWriter {
+    pub fn new(label: char, seed: u64, mount: &Path) -> MountWriter {
+        MountWriter {
+            author: Author::new(label),
             random: Random::new(seed),
             mount: mount.to_path_buf(),
-            top: None,
+            mount_root: None,
         }
     }
 
-    /// Makes changes until `stop`.
-    pub fn work(&mut self, stop: &AtomicBool) {
+    /// Makes random changes until `stop` is set.
+    pub fn run(&mut self, stop: &AtomicBool) {
         let (_sender, never) = std::sync::mpsc::channel::<()>();
         while !stop.load(Ordering::Relaxed) {
             let Some(root) = self.root() else {
-                let _ = never.recv_timeout(AWAY);
+                let _ = never.recv_timeout(UNMOUNTED_PAUSE);
                 continue;
             };
             let outcome = match self.step(&root) {
                 Ok(()) => "done".to_owned(),
                 Err(error) => {
-                    let is_away = [libc::ENOTCONN, libc::ECONNABORTED, libc::ESTALE, libc::ENODEV];
-                    if error.raw_os_error().is_some_and(|errno| is_away.contains(&errno)) {
-                        self.top = None;
+                    let disconnect_errors = [libc::ENOTCONN, libc::ECONNABORTED, libc::ESTALE, libc::ENODEV];
+                    if error.raw_os_error().is_some_and(|errno| disconnect_errors.contains(&errno)) {
+                        self.mount_root = None;
                     }
                     error.kind().to_string()
                 }
             };
             self.author.count(outcome);
         }
-        self.top = None;
+        self.mount_root = None;
     }
 
-    /// Returns the mount by way of a descriptor: once a dead mount is removed, its path leads to the folder
-    /// below, where no guarantee holds.
+    /// Returns a path to the mount that goes through a file descriptor. Once a dead mount is detached, the
+    /// ordinary path leads to the underlying folder, where no guarantees hold.
     fn root(&mut self) -> Option<PathBuf> {
-        if self.top.is_none() {
-            let top = File::open(&self.mount).ok()?;
-            let below = self.mount.parent().expect("the mount point has a parent").metadata().ok()?;
-            self.top = (top.metadata().ok()?.dev() != below.dev()).then_some(top);
-            self.author.forget(|inode| inode >= RENUMBERED);
+        if self.mount_root.is_none() {
+            let mount_root = File::open(&self.mount).ok()?;
+            let parent = self.mount.parent().expect("the mount point has a parent").metadata().ok()?;
+            self.mount_root = (mount_root.metadata().ok()?.dev() != parent.dev()).then_some(mount_root);
+            self.author.forget(|inode| inode >= FIRST_RENUMBERED_INODE);
         }
-        self.top.as_ref().map(|top| PathBuf::from(format!("/proc/self/fd/{}", top.as_raw_fd())))
+        self.mount_root
+            .as_ref()
+            .map(|mount_root| PathBuf::from(format!("/proc/self/fd/{}", mount_root.as_raw_fd())))
     }
 
     fn folder(&mut self, root: &Path) -> PathBuf {
-        let top = root.join(format!("D{}", self.random.below(FOLDERS.0)));
+        let top_folder = root.join(format!("D{}", self.random.below(FOLDERS.0)));
         match self.random.below(FOLDERS.1 + 1) {
-            0 => top,
-            number => top.join(format!("s{}", number - 1)),
+            0 => top_folder,
+            number => top_folder.join(format!("s{}", number - 1)),
         }
     }
 
@@ -116,9 +120,9 @@ impl Program {
         self.folder(root).join(NAMES[self.random.below(NAMES.len() as u64) as usize])
     }
 
-    fn records(&mut self) -> u64 {
+    fn random_record_count(&mut self) -> u64 {
         match self.random.below(60) {
-            0 => 1 + self.random.below(LARGE),
+            0 => 1 + self.random.below(LARGE_FILE_RECORDS),
             1..10 => 1 + self.random.below(80),
             _ => 1 + self.random.below(4),
         }
@@ -138,7 +142,7 @@ impl Program {
             80..82 => self.burst(root),
             82..92 => {
                 let body = fs::read(&path)?;
-                self.author.read(&path.display().to_string(), &body);
+                self.author.check_read(&path.display().to_string(), &body);
                 Ok(())
             }
             92..96 => fs::read_dir(self.folder(root))?.try_for_each(|entry| entry.map(drop)),
@@ -149,14 +153,14 @@ impl Program {
 
     /// Writes `body`, sometimes with fsync, and closes the file. After that, the content is acknowledged.
     fn finish(&mut self, mut file: File, body: &[u8]) -> io::Result<()> {
-        body.chunks(50 * RECORD_BYTES).try_for_each(|piece| file.write_all(piece))?;
+        body.chunks(50 * RECORD_BYTES).try_for_each(|block| file.write_all(block))?;
         if self.random.below(4) == 0 {
             file.sync_all()?;
         }
         close(file)
     }
 
-    fn put(&mut self, path: &Path, how: &str) -> io::Result<()> {
+    fn put(&mut self, path: &Path, description: &str) -> io::Result<()> {
         let mut options = OpenOptions::new();
         let opened = options.write(true).create(true).truncate(false).open(path);
         let file = match opened {
@@ -167,11 +171,11 @@ impl Program {
             opened => opened?,
         };
         let inode = file.metadata()?.ino();
-        self.author.ends(inode, || file.set_len(0))?;
-        let records = self.records();
-        let (id, body) = self.author.content(records);
+        self.author.overwrite(inode, || file.set_len(0))?;
+        let record_count = self.random_record_count();
+        let (id, body) = self.author.content(record_count);
         self.finish(file, &body)?;
-        self.author.wrote(Some(inode), id, records, format!("{how} {}", path.display()));
+        self.author.record_write(Some(inode), id, record_count, format!("{description} {}", path.display()));
         Ok(())
     }
 
@@ -182,40 +186,40 @@ impl Program {
     fn append(&mut self, path: &Path) -> io::Result<()> {
         let file = OpenOptions::new().append(true).open(path)?;
         let inode = file.metadata()?.ino();
-        let records = 1 + self.random.below(3);
-        let (id, body) = self.author.content(records);
+        let record_count = 1 + self.random.below(3);
+        let (id, body) = self.author.content(record_count);
         self.finish(file, &body)?;
-        self.author.wrote(Some(inode), id, records, format!("appended to {}", path.display()));
+        self.author.record_write(Some(inode), id, record_count, format!("appended to {}", path.display()));
         Ok(())
     }
 
     /// Overwrites some records, or truncates the file.
     fn change(&mut self, path: &Path) -> io::Result<()> {
         let file = OpenOptions::new().write(true).open(path)?;
-        let data = file.metadata()?;
-        let records = data.len() / RECORD_BYTES as u64;
-        let place = self.random.below(records + 1);
+        let metadata = file.metadata()?;
+        let record_count = metadata.len() / RECORD_BYTES as u64;
+        let index = self.random.below(record_count + 1);
         if self.random.below(5) == 0 {
-            self.author.ends(data.ino(), || file.set_len(place * RECORD_BYTES as u64))?;
+            self.author.overwrite(metadata.ino(), || file.set_len(index * RECORD_BYTES as u64))?;
             return close(file);
         }
         let (id, body) = self.author.content(1);
-        self.author.ends(data.ino(), || file.write_all_at(&body, place * RECORD_BYTES as u64))?;
+        self.author.overwrite(metadata.ino(), || file.write_all_at(&body, index * RECORD_BYTES as u64))?;
         self.finish(file, &[])?;
-        self.author.wrote(Some(data.ino()), id, 1, format!("changed {}", path.display()));
+        self.author.record_write(Some(metadata.ino()), id, 1, format!("changed {}", path.display()));
         Ok(())
     }
 
     /// Renames `from` to `to`, which is replaced.
     fn rename_over(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        let inode = |path: &Path| path.symlink_metadata().map(|data| data.ino());
-        match replaced(inode(from), inode(to))? {
-            Some(target) => self.author.ends(target, || fs::rename(from, to)),
+        let inode = |path: &Path| path.symlink_metadata().map(|metadata| metadata.ino());
+        match replaced_inode(inode(from), inode(to))? {
+            Some(target) => self.author.overwrite(target, || fs::rename(from, to)),
             None => fs::rename(from, to),
         }
     }
 
-    /// Sets other permissions. Setting the present ones would change the ctime on this device only.
+    /// Changes the permissions. Setting the same mode again would change the ctime on this device only.
     fn set_mode(&mut self, path: &Path) -> io::Result<()> {
         let mode = 0o600 | self.random.below(64) as u32;
         if path.metadata()?.permissions().mode() & 0o7777 == mode {
@@ -224,11 +228,11 @@ impl Program {
         fs::set_permissions(path, fs::Permissions::from_mode(mode))
     }
 
-    /// Writes a new file beside the old one and renames it over that, as editors do.
+    /// Writes a new file next to the old one and renames it over the old one, as editors do.
     fn replace(&mut self, path: &Path) -> io::Result<()> {
-        let beside = path.with_extension(format!("{}.tmp", self.random.below(3)));
-        self.put(&beside, "replaced with")?;
-        self.rename_over(&beside, path)
+        let temp = path.with_extension(format!("{}.tmp", self.random.below(3)));
+        self.put(&temp, "replaced with")?;
+        self.rename_over(&temp, path)
     }
 
     fn rename(&mut self, path: &Path, root: &Path) -> io::Result<()> {
@@ -237,13 +241,14 @@ impl Program {
     }
 
     fn remove(&mut self, path: &Path) -> io::Result<()> {
-        // Content that is not on this device was sent before.
-        if is_copy(path) && is_here(path) {
+        // Only read a conflict copy if it is cached. If its content is not on this device, it has already
+        // been sent to the server.
+        if is_conflict_copy(path) && is_cached(path) {
             let body = fs::read(path)?;
-            return self.author.ends_copy(&body, || fs::remove_file(path));
+            return self.author.overwrite_copy(&body, || fs::remove_file(path));
         }
         let inode = path.symlink_metadata()?.ino();
-        self.author.ends(inode, || fs::remove_file(path))
+        self.author.overwrite(inode, || fs::remove_file(path))
     }
 
     fn move_folder(&mut self, root: &Path) -> io::Result<()> {
@@ -253,17 +258,17 @@ impl Program {
     }
 
     fn remove_folder(&mut self, root: &Path) -> io::Result<()> {
-        let mut left = vec![(self.folder(root), false)];
-        while let Some((path, is_empty)) = left.pop() {
+        let mut pending = vec![(self.folder(root), false)];
+        while let Some((path, is_empty)) = pending.pop() {
             if is_empty {
                 fs::remove_dir(&path)?;
                 continue;
             }
-            left.push((path.clone(), true));
+            pending.push((path.clone(), true));
             for entry in fs::read_dir(&path)? {
                 let entry = entry?;
                 if entry.file_type()?.is_dir() {
-                    left.push((entry.path(), false))
+                    pending.push((entry.path(), false))
                 } else {
                     self.remove(&entry.path())?
                 }
@@ -276,7 +281,7 @@ impl Program {
     fn burst(&mut self, root: &Path) -> io::Result<()> {
         let folder = self.folder(root).join(format!("objects{}", self.random.below(3)));
         fs::create_dir_all(&folder)?;
-        for number in 0..BURST {
+        for number in 0..BURST_FILES {
             let lock = folder.join(format!("{number}.lock"));
             self.put(&lock, "made")?;
             self.rename_over(&lock, &folder.join(number.to_string()))?;
@@ -286,10 +291,10 @@ impl Program {
 }
 
 #[test]
-fn a_rename_waits_until_its_target_is_known() {
-    let late = || Err(io::Error::from_raw_os_error(libc::ETIMEDOUT));
-    assert!(replaced(Ok(1), late()).is_err() && replaced(late(), Ok(2)).is_err());
-    assert_eq!(replaced(Ok(1), Ok(2)).expect("both are known"), Some(2));
-    assert_eq!(replaced(Ok(1), Ok(1)).expect("both are known"), None);
-    assert_eq!(replaced(Ok(1), Err(io::ErrorKind::NotFound.into())).expect("the name is free"), None);
+fn rename_is_skipped_unless_its_target_is_known() {
+    let timed_out = || Err(io::Error::from_raw_os_error(libc::ETIMEDOUT));
+    assert!(replaced_inode(Ok(1), timed_out()).is_err() && replaced_inode(timed_out(), Ok(2)).is_err());
+    assert_eq!(replaced_inode(Ok(1), Ok(2)).expect("both are known"), Some(2));
+    assert_eq!(replaced_inode(Ok(1), Ok(1)).expect("both are known"), None);
+    assert_eq!(replaced_inode(Ok(1), Err(io::ErrorKind::NotFound.into())).expect("the name is free"), None);
 }

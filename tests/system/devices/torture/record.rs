@@ -1,5 +1,5 @@
-//! Contents that identify themselves: each record names its author, its operation and its position, and all
-//! its other bytes follow from those.
+//! Self-identifying contents: each record names its author, operation and position, and all its other bytes
+//! are derived from those.
 
 use larder_testkit::Random;
 use std::collections::BTreeMap;
@@ -7,8 +7,8 @@ use std::fmt;
 
 /// Length of a record.
 pub const RECORD_BYTES: usize = 1024;
-/// Length of the head of a record, which contains author, operation and position as text.
-const HEAD_BYTES: usize = 64;
+/// Length of the record header, which contains author, operation and position as text.
+const HEADER_BYTES: usize = 64;
 
 /// An operation that wrote content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -25,10 +25,10 @@ impl fmt::Display for Id {
     }
 }
 
-fn record(id: Id, place: u64) -> Vec<u8> {
-    let mut record = format!("torture {} {} {place}\n", id.author, id.number).into_bytes();
-    record.resize(HEAD_BYTES, b'.');
-    let mut noise = Random::new((u64::from(u32::from(id.author)) << 56) ^ (id.number << 20) ^ place);
+fn record(id: Id, position: u64) -> Vec<u8> {
+    let mut record = format!("torture {} {} {position}\n", id.author, id.number).into_bytes();
+    record.resize(HEADER_BYTES, b'.');
+    let mut noise = Random::new((u64::from(u32::from(id.author)) << 56) ^ (id.number << 20) ^ position);
     while record.len() < RECORD_BYTES {
         record.extend_from_slice(&noise.next().to_le_bytes());
     }
@@ -37,31 +37,31 @@ fn record(id: Id, place: u64) -> Vec<u8> {
 
 /// Returns the content that operation `id` writes, with this many records.
 pub fn content(id: Id, records: u64) -> Vec<u8> {
-    (0..records).flat_map(|place| record(id, place)).collect()
+    (0..records).flat_map(|position| record(id, position)).collect()
 }
 
-fn id_of(bytes: &[u8]) -> Option<(Id, u64)> {
-    let line = std::str::from_utf8(bytes.get(..HEAD_BYTES)?).ok()?.lines().next()?;
+fn parse_header(bytes: &[u8]) -> Option<(Id, u64)> {
+    let line = std::str::from_utf8(bytes.get(..HEADER_BYTES)?).ok()?.lines().next()?;
     let mut words = line.strip_prefix("torture ")?.split(' ');
     let author = words.next()?.chars().next()?;
     Some((Id { author, number: words.next()?.parse().ok()? }, words.next()?.parse().ok()?))
 }
 
-/// Returns the operations that have written records of a content, with the number of records of each. Zeros
-/// are a hole: the file was truncated before a write behind its end.
+/// Returns the operations that wrote records in `body`, with the number of records from each. An all-zero
+/// record is a hole, left when the file was truncated before a write past its end.
 ///
 /// # Errors
 /// A description, if any byte differs from what was written.
 pub fn ids_in(body: &[u8]) -> Result<BTreeMap<Id, u64>, String> {
-    let mut found = BTreeMap::new();
+    let mut counts = BTreeMap::new();
     for (number, bytes) in body.chunks(RECORD_BYTES).enumerate() {
         if bytes.len() == RECORD_BYTES && bytes.iter().all(|byte| *byte == 0) {
             continue;
         }
-        let whole = id_of(bytes).filter(|(id, place)| record(*id, *place) == bytes);
+        let intact = parse_header(bytes).filter(|(id, position)| record(*id, *position) == bytes);
         let (id, _) =
-            whole.ok_or_else(|| format!("record {number} of {} is wrong", body.len() / RECORD_BYTES))?;
-        *found.entry(id).or_default() += 1;
+            intact.ok_or_else(|| format!("record {number} of {} is corrupt", body.len() / RECORD_BYTES))?;
+        *counts.entry(id).or_default() += 1;
     }
-    Ok(found)
+    Ok(counts)
 }

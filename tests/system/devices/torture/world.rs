@@ -1,12 +1,12 @@
 //! A server, two devices with a proxy each, and the faults that are injected into all of them.
 
-use crate::support::clock::Machine;
+use crate::support::clock::MachineClock;
 use crate::support::disk::SmallDisk;
 use crate::support::http::Client;
 use crate::support::is_root;
 use crate::support::process::signal;
 use crate::support::proxy::Proxy;
-use crate::support::server::{PASSWORD, Place, Server};
+use crate::support::server::{PASSWORD, Server, TestEnv};
 use larder_testkit::Random;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,26 +14,26 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 /// Small caches, so that fetched data is evicted again, and a short deadline for readers.
-const DEVICE: [&str; 6] = ["--reader-deadline", "5", "--cache-size", "64MiB", "--cache-mib", "8"];
+const DEVICE_ARGS: [&str; 6] = ["--reader-deadline", "5", "--cache-size", "64MiB", "--cache-mib", "8"];
 /// Possible offsets of the server's clock from the true time, in seconds.
 const OFFSETS_S: [i64; 3] = [-3600, 0, 3600];
 /// Maximum pause between two faults, and maximum length of a fault, in milliseconds.
-const PAUSE_MS: u64 = 1500;
+const MAX_PAUSE_MS: u64 = 1500;
 /// Time limit of commands after the last fault, in seconds.
-const CALM_S: u64 = 180;
+const COMMAND_TIMEOUT_S: u64 = 180;
 
 /// A device.
 pub struct Device {
-    pub place: Place,
+    pub env: TestEnv,
     pub proxy: Proxy,
     running: Option<Server>,
-    /// The disk of its data directory, if that can become full.
+    /// The disk that holds the data directory, if the test can fill it.
     disk: Option<SmallDisk>,
 }
 
 /// All machines.
 pub struct World {
-    pub home: Place,
+    pub server_env: TestEnv,
     pub devices: [Device; 2],
     server: Option<Server>,
     /// The proxy of the WebDAV client.
@@ -41,15 +41,16 @@ pub struct World {
     random: Random,
     /// Number of injected faults, by kind.
     pub faults: BTreeMap<&'static str, u64>,
-    /// True if files are also restored at the server. A device can be in conflict with such a change.
-    pub restores: bool,
+    /// True if the faults include restoring files on the server. Such a restore can conflict with a change on
+    /// a device.
+    pub allow_restores: bool,
     /// Offset of the server's clock from the clocks of the devices, in seconds.
     pub offset_s: i64,
 }
 
-fn pause(time: Duration) {
+fn pause(duration: Duration) {
     let (_sender, never) = mpsc::channel::<()>();
-    let _ = never.recv_timeout(time);
+    let _ = never.recv_timeout(duration);
 }
 
 impl World {
@@ -57,23 +58,31 @@ impl World {
     pub fn new(seed: u64, limit_s: u64) -> World {
         let mut random = Random::new(seed);
         let offset_s = OFFSETS_S[random.below(3) as usize];
-        let (machine, home) = Machine::of(Place::new().mounted(limit_s));
-        machine.set(offset_s);
-        let server = home.start();
+        let (clock, server_env) = MachineClock::install(TestEnv::new().with_mount(limit_s));
+        clock.set(offset_s);
+        let server = server_env.start();
         let devices = [true, false].map(|is_small| {
             let proxy = Proxy::start(server.address());
-            let place = Place::new().mounted(limit_s).with(&DEVICE);
-            let disk = (is_small && is_root()).then(|| SmallDisk::mount(place.data()));
+            let env = TestEnv::new().with_mount(limit_s).with_args(&DEVICE_ARGS);
+            let disk = (is_small && is_root()).then(|| SmallDisk::mount(env.data_dir()));
             if let Some(disk) = &disk {
                 disk.grow();
             }
-            place.log_in(proxy.address());
-            Device { place, proxy, running: None, disk }
+            env.log_in(proxy.address());
+            Device { env, proxy, running: None, disk }
         });
         let dav = Proxy::start(server.address());
         let faults = BTreeMap::new();
-        let mut world =
-            World { home, devices, server: Some(server), dav, random, faults, restores: true, offset_s };
+        let mut world = World {
+            server_env,
+            devices,
+            server: Some(server),
+            dav,
+            random,
+            faults,
+            allow_restores: true,
+            offset_s,
+        };
         world.devices.iter_mut().for_each(Device::mount);
         world
     }
@@ -84,11 +93,11 @@ impl World {
     }
 
     fn server(&self) -> &Server {
-        self.server.as_ref().expect("the server runs")
+        self.server.as_ref().expect("the server is running")
     }
 
-    fn lead(&self, is_there: bool) {
-        let target = is_there.then(|| self.server().address());
+    fn set_server_reachable(&self, is_reachable: bool) {
+        let target = is_reachable.then(|| self.server().address());
         self.devices
             .iter()
             .map(|device| &device.proxy)
@@ -97,129 +106,131 @@ impl World {
     }
 
     /// Injects one fault after another for this long.
-    pub fn inject_faults(&mut self, time: Duration) {
+    pub fn inject_faults(&mut self, duration: Duration) {
         let started = Instant::now();
-        while started.elapsed() < time {
-            pause(Duration::from_millis(50 + self.random.below(PAUSE_MS)));
+        while started.elapsed() < duration {
+            pause(Duration::from_millis(50 + self.random.below(MAX_PAUSE_MS)));
             let fault = self.fault();
             *self.faults.entry(fault).or_default() += 1;
         }
     }
 
     fn fault(&mut self) -> &'static str {
-        let which = self.random.below(2) as usize;
-        let time = Duration::from_millis(50 + self.random.below(PAUSE_MS));
+        let device_index = self.random.below(2) as usize;
+        let duration = Duration::from_millis(50 + self.random.below(MAX_PAUSE_MS));
         match self.random.below(14) {
             0 => {
-                self.lead(false);
-                self.server.take().expect("the server runs").kill();
-                pause(time / 4);
-                self.server = Some(self.home.start());
-                self.lead(true);
+                self.set_server_reachable(false);
+                self.server.take().expect("the server is running").kill();
+                pause(duration / 4);
+                self.server = Some(self.server_env.start());
+                self.set_server_reachable(true);
                 "server killed"
             }
             1 | 2 => {
-                self.devices[which].running.take().expect("the device runs").kill();
-                pause(time / 4);
-                self.devices[which].mount();
+                self.devices[device_index].running.take().expect("the device is running").kill();
+                pause(duration / 4);
+                self.devices[device_index].mount();
                 "device killed"
             }
             3 => {
-                stopped(self.server().id(), time);
+                suspend(self.server().id(), duration);
                 "server stopped"
             }
             4 => {
-                stopped(self.devices[which].id(), time);
+                suspend(self.devices[device_index].id(), duration);
                 "device stopped"
             }
             5 | 6 => {
                 let target = Some(self.server().address());
-                let proxy = &self.devices[which].proxy;
+                let proxy = &self.devices[device_index].proxy;
                 proxy.redirect(None);
-                pause(time * 2);
+                pause(duration * 2);
                 proxy.redirect(target);
                 "link cut"
             }
             7 => {
-                let proxy = &self.devices[which].proxy;
-                proxy.pause_at(Some(proxy.moved()));
-                pause(time * 2);
+                let proxy = &self.devices[device_index].proxy;
+                proxy.pause_at(Some(proxy.bytes_to_devices()));
+                pause(duration * 2);
                 proxy.pause_at(None);
                 "link black-holed"
             }
             8 => {
-                let device = &self.devices[which];
-                let is_slow = device.larder(&["limit", "--down", "512KiB/s", "--up", "512KiB/s"]);
-                pause(time * 2);
-                let is_fast = device.larder(&["limit", "--down", "off", "--up", "off"]);
-                if is_slow && is_fast { "link slow" } else { "limit that failed" }
+                let device = &self.devices[device_index];
+                let was_limited = device.larder(&["limit", "--down", "512KiB/s", "--up", "512KiB/s"]);
+                pause(duration * 2);
+                let was_unlimited = device.larder(&["limit", "--down", "off", "--up", "off"]);
+                if was_limited && was_unlimited { "link slow" } else { "limit that failed" }
             }
             9 => {
-                let collected = self.home.run(&["admin", "gc"], CALM_S);
+                let collected = self.server_env.run(&["admin", "gc"], COMMAND_TIMEOUT_S);
                 if collected.code() == 0 { "collection" } else { "collection that failed" }
             }
             10 | 11 => {
                 let Some(disk) = &self.devices[0].disk else { return "no disk to fill" };
                 let is_full = disk.fill();
-                pause(time * 2);
+                pause(duration * 2);
                 disk.grow();
                 if is_full { "disk full" } else { "disk nearly full" }
             }
-            _ if !self.restores => "nothing",
+            _ if !self.allow_restores => "nothing",
             _ => {
                 let top = self.random.below(5);
                 let name = super::author::NAMES[self.random.below(8) as usize];
-                let restored = self.home.run(&["restore", &format!("/D{top}/{name}")], CALM_S);
+                let restored =
+                    self.server_env.run(&["restore", &format!("/D{top}/{name}")], COMMAND_TIMEOUT_S);
                 if restored.code() == 0 { "restore" } else { "restore of nothing" }
             }
         }
     }
 
     /// Stops all machines cleanly. Afterwards the data directory of the server is not in use.
-    pub fn end(&mut self) {
+    pub fn shut_down(&mut self) {
         for device in &mut self.devices {
-            device.running.take().expect("the device runs").stop();
-            device.place.assert_no_panic();
+            device.running.take().expect("the device is running").stop();
+            device.env.assert_no_panic();
         }
-        self.server.take().expect("the server runs").stop();
-        self.home.assert_no_panic();
+        self.server.take().expect("the server is running").stop();
+        self.server_env.assert_no_panic();
     }
 }
 
 /// Stops a process for a while with SIGSTOP.
-fn stopped(id: i32, time: Duration) {
+fn suspend(id: i32, duration: Duration) {
     signal(id, libc::SIGSTOP);
-    pause(time * 2);
+    pause(duration * 2);
     signal(id, libc::SIGCONT);
 }
 
 impl Device {
     #[track_caller]
     fn mount(&mut self) {
-        let attached = self.place.mount_home(self.proxy.address());
-        self.running = Some(attached.unwrap_or_else(|why| panic!("{why}\n{}", self.place.log())));
+        let attached = self.env.mount_home(self.proxy.address());
+        self.running = Some(attached.unwrap_or_else(|reason| panic!("{reason}\n{}", self.env.log())));
     }
 
     fn id(&self) -> i32 {
-        self.running.as_ref().expect("the device runs").id()
+        self.running.as_ref().expect("the device is running").id()
     }
 
     /// Returns the mount point.
-    pub fn top(&self) -> PathBuf {
-        self.place.mount()
+    pub fn mount_point(&self) -> PathBuf {
+        self.env.mount_point()
     }
 
-    /// Runs a command for its mount. Returns true if it succeeded.
+    /// Runs a `larder` command with the device's mount point as its first argument. Returns true if it
+    /// succeeded.
     fn larder(&self, arguments: &[&str]) -> bool {
-        let mount = self.top().display().to_string();
+        let mount = self.mount_point().display().to_string();
         let (first, rest) = arguments.split_first().expect("there is a command");
-        self.place.run(&[&[*first, mount.as_str()], rest].concat(), CALM_S).code() == 0
+        self.env.run(&[&[*first, mount.as_str()], rest].concat(), COMMAND_TIMEOUT_S).code() == 0
     }
 
     /// Returns the number of changes that are not sent.
-    pub fn waiting(&self) -> u64 {
-        let mount = self.top().display().to_string();
-        self.place.json(&["admin", "push", &mount], 60)["changes"].as_u64().expect("there is a number")
+    pub fn unsent_changes(&self) -> u64 {
+        let mount = self.mount_point().display().to_string();
+        self.env.json(&["push", &mount], 60)["changes"].as_u64().expect("the value is a number")
     }
 
     /// Sends all changes.
@@ -227,13 +238,13 @@ impl Device {
     /// # Errors
     /// A description of what is not sent.
     pub fn push(&self) -> Result<(), String> {
-        let mount = self.top().display().to_string();
-        let limit = (CALM_S - 60).to_string();
-        let pushed = self.place.run(&["admin", "push", &mount, "--wait", "--timeout", &limit], CALM_S);
-        let left = self.place.json(&["admin", "push", &mount], 60);
-        match (pushed.code(), left["changes"].as_u64()) {
+        let mount = self.mount_point().display().to_string();
+        let limit = (COMMAND_TIMEOUT_S - 60).to_string();
+        let pushed = self.env.run(&["push", &mount, "--wait", "--timeout", &limit], COMMAND_TIMEOUT_S);
+        let status = self.env.json(&["push", &mount], 60);
+        match (pushed.code(), status["changes"].as_u64()) {
             (0, Some(0)) => Ok(()),
-            _ => Err(format!("not sent: {left}")),
+            _ => Err(format!("not sent: {status}")),
         }
     }
 }

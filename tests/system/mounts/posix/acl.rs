@@ -1,4 +1,4 @@
-//! Tests that access control lists give and take rights, as on a local disk.
+//! Tests that access control lists grant and deny permissions as on a local disk.
 
 use super::as_nobody;
 use crate::support::mount::TestMount;
@@ -25,15 +25,15 @@ const OTHERS: u16 = 32;
 /// include/uapi/linux/posix_acl_xattr.h.
 fn acl(entries: &[(u16, u16)]) -> Vec<u8> {
     let mut value = 2_u32.to_le_bytes().to_vec();
-    for (tag, rights) in entries {
+    for (tag, permissions) in entries {
         let id = if *tag == USER { NOBODY } else { u32::MAX };
-        value.extend([tag.to_le_bytes(), rights.to_le_bytes()].concat());
+        value.extend([tag.to_le_bytes(), permissions.to_le_bytes()].concat());
         value.extend(id.to_le_bytes());
     }
     value
 }
 
-fn set(path: &Path, name: &str, entries: &[(u16, u16)]) {
+fn set_acl(path: &Path, name: &str, entries: &[(u16, u16)]) {
     setxattr(path, name, &acl(entries), XattrFlags::empty()).expect("the ACL was set");
 }
 
@@ -42,7 +42,7 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
-fn a_named_user_gets_what_acl_and_mask_allow() {
+fn named_user_access_follows_the_acl_and_mask() {
     let Some(mount) = TestMount::new() else { return };
     if !is_root() {
         return skip("only root can act as several users");
@@ -52,7 +52,7 @@ fn a_named_user_gets_what_acl_and_mask_allow() {
     let set_mode = |mode| fs::set_permissions(&path, Permissions::from_mode(mode)).expect("mode was changed");
     set_mode(0o600);
     assert!(!as_nobody(&mount, "cat file"));
-    set(&path, ACCESS, &[(OWNER, 6), (USER, 4), (GROUP, 0), (MASK, 4), (OTHERS, 0)]);
+    set_acl(&path, ACCESS, &[(OWNER, 6), (USER, 4), (GROUP, 0), (MASK, 4), (OTHERS, 0)]);
     assert_eq!(mode(&path), 0o640, "the mode shows the mask");
     assert!(as_nobody(&mount, "cat file") && !as_nobody(&mount, "echo >>file"));
     set_mode(0o600);
@@ -63,8 +63,8 @@ fn a_named_user_gets_what_acl_and_mask_allow() {
     let mut value = [0_u8; 99];
     let len = getxattr(&path, ACCESS, &mut value).expect("the ACL is kept");
     assert_eq!(value[..len], acl(&entries));
-    // One without named users is just a mode.
-    set(&path, ACCESS, &[(OWNER, 6), (GROUP, 4), (OTHERS, 0)]);
+    // An ACL without named users is equivalent to a plain mode.
+    set_acl(&path, ACCESS, &[(OWNER, 6), (GROUP, 4), (OTHERS, 0)]);
     assert_eq!((mode(&path), getxattr(&path, ACCESS, &mut value)), (0o640, Err(Errno::NODATA)));
     assert!(!as_nobody(&mount, "cat file"));
 }
@@ -77,19 +77,19 @@ fn new_files_get_the_default_acl_instead_of_the_umask() {
     }
     let create = |folder: &str| {
         let script = "umask 077; mkdir folder; echo content >file";
-        let made =
+        let status =
             std::process::Command::new("sh").args(["-ec", script]).current_dir(mount.path(folder)).status();
-        assert!(made.expect("sh runs").success());
+        assert!(status.expect("sh runs").success());
         ["folder", "file"].map(|name| mode(&mount.path(folder).join(name)))
     };
     fs::create_dir(mount.path("team")).expect("folder was created");
     fs::create_dir(mount.path("plain")).expect("folder was created");
     assert_eq!(create("plain"), [0o700, 0o600]);
-    let rights = [(OWNER, 7), (USER, 7), (GROUP, 0), (MASK, 7), (OTHERS, 0)];
-    set(&mount.path("team"), DEFAULT, &rights);
+    let permissions = [(OWNER, 7), (USER, 7), (GROUP, 0), (MASK, 7), (OTHERS, 0)];
+    set_acl(&mount.path("team"), DEFAULT, &permissions);
     assert_eq!(create("team"), [0o770, 0o660]);
     assert!(as_nobody(&mount, "cat team/file; echo more >>team/file; touch team/folder/file"));
-    assert_eq!(mode(&mount.path("team/folder/file")), 0o660, "folders hand it down");
-    let refused = setxattr(mount.path("team/file"), DEFAULT, &acl(&rights), XattrFlags::empty());
-    assert_eq!(refused, Err(Errno::ACCESS), "only folders have one");
+    assert_eq!(mode(&mount.path("team/folder/file")), 0o660, "subfolders inherit the default ACL");
+    let rejected = setxattr(mount.path("team/file"), DEFAULT, &acl(&permissions), XattrFlags::empty());
+    assert_eq!(rejected, Err(Errno::ACCESS), "only folders can have a default ACL");
 }

@@ -1,7 +1,7 @@
 //! Tests permissions, owners, set-id bits and times.
 
 use super::{as_nobody, errno, raw};
-use crate::support::mount::{LIMIT_S, TestMount};
+use crate::support::mount::{TIME_LIMIT_S, TestMount};
 use crate::support::{is_root, skip};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps};
 use rustix::io::Errno;
@@ -53,14 +53,14 @@ fn permissions_apply_to_users() {
 }
 
 #[test]
-fn writes_and_new_owners_clear_set_id_bits() {
+fn write_and_chown_clear_set_id_bits() {
     let Some(mount) = TestMount::new() else { return };
     if !is_root() {
         return skip("only root can act as several users");
     }
-    // Without group execute, root and members of the group keep the set-gid bit.
+    // If the group execute bit is not set, root and members of the file's group keep the set-gid bit.
     let nobody = 65_534;
-    for (name, group, bits, after, after_chown) in [
+    for (name, group, bits, after_write, after_chown) in [
         ("x", 0, 0o6777, 0o777, 0o777),
         ("of others", 0, 0o2666, 0o666, 0o2666),
         ("of the group", nobody, 0o2666, 0o2666, 0o2666),
@@ -69,11 +69,11 @@ fn writes_and_new_owners_clear_set_id_bits() {
         chown(mount.path(name), None, Some(group)).expect("the owner is changed");
         set_mode(&mount, name, bits);
         fs::write(mount.path(name), "by root").expect("the file is written");
-        assert_eq!(mode(&mount, name), bits, "root may");
+        assert_eq!(mode(&mount, name), bits, "root keeps the bits");
         for change in ["echo more >>", "truncate -s 1", "fallocate -l 9", "fallocate -p -l 9", ": >"] {
             set_mode(&mount, name, bits);
             assert!(as_nobody(&mount, &format!("{change} '{name}'")));
-            assert_eq!(mode(&mount, name), after, "{name}: {change}");
+            assert_eq!(mode(&mount, name), after_write, "{name}: {change}");
         }
         set_mode(&mount, name, bits);
         chown(mount.path(name), Some(1), Some(1)).expect("the owner is changed");
@@ -83,12 +83,12 @@ fn writes_and_new_owners_clear_set_id_bits() {
         .expect("the pipe is made");
     set_mode(&mount, "pipe", 0o6755);
     chown(mount.path("pipe"), Some(1), Some(1)).expect("the owner is changed");
-    assert_eq!(mode(&mount, "pipe"), 0o755, "not only regular files lose them");
+    assert_eq!(mode(&mount, "pipe"), 0o755, "special files lose the bits too");
     set_mode(&mount, "x", 0o6755);
     fs::create_dir(mount.path("d")).expect("folder was created");
     set_mode(&mount, "d", 0o6777);
     chown(mount.path("d"), Some(1), Some(1)).expect("the owner is changed");
-    assert_eq!(mode(&mount, "d"), 0o6777, "folders keep them");
+    assert_eq!(mode(&mount, "d"), 0o6777, "folders keep the bits");
 }
 
 #[test]
@@ -120,10 +120,13 @@ fn times_are_kept_to_the_nanosecond() {
         let stat = fs::metadata(&path).expect("the file exists");
         ((stat.atime(), stat.atime_nsec()), (stat.mtime(), stat.mtime_nsec()))
     };
-    for moment in
+    for timestamp in
         [(1_000_000_000, 123_456_789), (-1, 999_999_999), (-1_000_000, 1), (0, 0), (4_294_967_296, 7)]
     {
-        assert_eq!(set(time(moment.0, moment.1), time(moment.0, moment.1)), (moment, moment));
+        assert_eq!(
+            set(time(timestamp.0, timestamp.1), time(timestamp.0, timestamp.1)),
+            (timestamp, timestamp)
+        );
     }
     assert_eq!(set(time(5, 6), time(0, OMIT)), ((5, 6), (4_294_967_296, 7)));
     let (access, modification) = set(time(0, OMIT), time(0, NOW));
@@ -137,10 +140,10 @@ fn operations_update_the_times() {
     let stat = |name: &str| fs::metadata(mount.path(name)).expect("the file exists");
     fs::write(&path, "x").expect("the file is written");
     let old = Timestamps { last_access: time(100, 0), last_modification: time(100, 0) };
-    let age = |name: &str| {
+    let backdate = |name: &str| {
         rustix::fs::utimensat(CWD, mount.path(name), &old, AtFlags::empty()).expect("times were set")
     };
-    age("f");
+    backdate("f");
     let before = stat("f");
     set_mode(&mount, "f", 0o600);
     assert_eq!(stat("f").mtime(), 100);
@@ -149,22 +152,22 @@ fn operations_update_the_times() {
     std::os::unix::fs::FileExt::write_all_at(&file, b"y", 0).expect("the data is written");
     assert!(file.metadata().expect("the file exists").mtime() > 100);
     drop(file);
-    age("");
+    backdate("");
     fs::write(mount.path("g"), "x").expect("the file is written");
-    assert!(stat("").mtime() > 100, "a new name");
-    age("");
+    assert!(stat("").mtime() > 100, "after creating an entry");
+    backdate("");
     fs::remove_file(mount.path("g")).expect("the file is removed");
-    assert!(stat("").mtime() > 100, "a name less");
-    age("");
+    assert!(stat("").mtime() > 100, "after removing an entry");
+    backdate("");
     fs::write(&path, "z").expect("the file is written");
-    assert_eq!(stat("").mtime(), 100, "content is not the folder's");
-    age("f");
+    assert_eq!(stat("").mtime(), 100, "writing a file does not change its folder");
+    backdate("f");
     drop(File::create(&path).expect("the file is emptied"));
     assert!(stat("f").mtime() > 100, "emptied");
 }
 
 #[test]
-fn times_that_were_set_survive_the_last_close() {
+fn explicit_times_survive_the_last_close() {
     let Some(mount) = TestMount::new() else { return };
     let path = mount.path("f");
     let file = File::create(&path).expect("file was created");
@@ -175,11 +178,12 @@ fn times_that_were_set_survive_the_last_close() {
     drop(file);
     let stat = fs::metadata(&path).expect("the file exists");
     assert_eq!((stat.mtime(), stat.mtime_nsec(), stat.mode() & 0o7777), (2000, 6, 0o751));
-    assert_eq!(mount.drive().node(mount.node("f")).expect("the file is committed").mtime.secs(), 2000);
+    assert_eq!(mount.drive().node(mount.node_id("f")).expect("the file is committed").mtime.secs(), 2000);
 }
 
-/// Returns true if the kernel asks for birth times: FUSE_STATX, since Linux 6.6.
-fn kernel_asks_for_birth_times() -> bool {
+/// Returns true if the kernel asks FUSE file systems for birth times. This requires FUSE_STATX, which was
+/// added in Linux 6.6.
+fn kernel_supports_birth_times() -> bool {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").expect("the version is read");
     release.split('.').take(2).map(|number| number.parse().unwrap_or(0_u32)).ge([6, 6])
 }
@@ -187,25 +191,27 @@ fn kernel_asks_for_birth_times() -> bool {
 #[test]
 fn a_file_keeps_its_birth_time() {
     let Some(mount) = TestMount::new() else { return };
-    if !kernel_asks_for_birth_times() {
-        return skip("the kernel does not ask for birth times");
+    if !kernel_supports_birth_times() {
+        return skip("the kernel does not support birth times on FUSE");
     }
-    let born = |name: &str| {
+    let birth_time = |name: &str| {
         fs::metadata(mount.path(name)).expect("the file exists").created().expect("the file has a birth time")
     };
     fs::write(mount.path("f"), "x").expect("the file is written");
-    let first = born("f");
-    let stored = mount.drive().node(mount.node("f")).expect("the file is committed").btime;
+    let first = birth_time("f");
+    let stored = mount.drive().node(mount.node_id("f")).expect("the file is committed").btime;
     let nanos = u64::try_from(stored.0).expect("the time is after 1970");
     assert_eq!(first, UNIX_EPOCH + Duration::from_nanos(nanos));
     fs::write(mount.path("f"), "more").expect("the file is written");
     fs::rename(mount.path("f"), mount.path("g")).expect("the file is renamed");
-    assert_eq!(born("g"), first);
+    assert_eq!(birth_time("g"), first);
 }
 
 #[test]
-fn a_read_only_mount_refuses_changes() {
-    let Some(mount) = TestMount::with(LIMIT_S, |options| options.read_only = true) else { return };
+fn a_read_only_mount_rejects_changes() {
+    let Some(mount) = TestMount::with_options(TIME_LIMIT_S, |options| options.read_only = true) else {
+        return;
+    };
     mount.upload("f", b"x");
     assert_eq!(fs::read(mount.path("f")).expect("the file is read"), b"x");
     assert_eq!(errno(fs::write(mount.path("g"), "x")), raw(Errno::ROFS));

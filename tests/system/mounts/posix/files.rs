@@ -1,8 +1,8 @@
 //! Tests open flags, offsets, memory maps, and files that lose their names while they are open.
 
 use super::{errno, raw};
-use crate::support::mount::{TestMount, unannounced};
-use crate::support::soon;
+use crate::support::eventually;
+use crate::support::mount::{TestMount, silent_actor};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use std::fs::{self, File, OpenOptions};
@@ -13,7 +13,7 @@ use std::process::Command;
 const RW: Mode = Mode::from_raw_mode(0o644);
 
 #[test]
-fn open_flags_do_what_open_2_says() {
+fn open_flags_follow_the_man_page() {
     let Some(mount) = TestMount::new() else { return };
     let path = mount.path("f");
     fs::write(&path, "content").expect("the file is written");
@@ -34,38 +34,38 @@ fn open_flags_do_what_open_2_says() {
 }
 
 #[test]
-fn a_running_program_cannot_be_changed() {
+fn running_executable_cannot_be_modified() {
     let Some(mount) = TestMount::new() else { return };
     let path = mount.path("program");
     fs::copy("/bin/sleep", &path).expect("the file is copied");
     let before = fs::read(&path).expect("the file is read");
-    let mut running = Command::new(&path).arg("100").spawn().expect("the program starts");
+    let mut running = Command::new(&path).arg("100").spawn().expect("the process starts");
     let open = |flags| rustix::fs::open(&path, flags, RW).err();
     for access in [OFlags::WRONLY, OFlags::RDWR] {
         assert_eq!(open(access), Some(Errno::TXTBSY));
         assert_eq!(open(access | OFlags::TRUNC), Some(Errno::TXTBSY));
     }
-    // POSIX leaves this case open. The result is the same as on ext4.
+    // POSIX leaves this case unspecified. The result is the same as on ext4.
     assert_eq!(open(OFlags::RDONLY | OFlags::TRUNC), Some(Errno::TXTBSY));
     assert_eq!(open(OFlags::RDONLY), None);
     assert!(fs::read(&path).expect("the file is read") == before);
     assert!(running.try_wait().expect("the child can be polled").is_none());
     running.kill().expect("the process is killed");
-    running.wait().expect("the program ends");
-    // The kernel may release the program only a moment after its end.
-    assert!(soon(|| open(OFlags::WRONLY).is_none()));
-    assert!(soon(|| open(OFlags::RDONLY | OFlags::TRUNC).is_none()));
+    running.wait().expect("the process exits");
+    // The kernel may release the executable only a moment after the process exits.
+    assert!(eventually(|| open(OFlags::WRONLY).is_none()));
+    assert!(eventually(|| open(OFlags::RDONLY | OFlags::TRUNC).is_none()));
     assert_eq!(fs::metadata(&path).expect("the file exists").len(), 0);
 }
 
 #[test]
-fn a_file_without_a_name_is_refused_cleanly() {
+fn o_tmpfile_is_rejected_cleanly() {
     let Some(mount) = TestMount::new() else { return };
     for _ in 0..2 {
-        let made = rustix::fs::open(mount.path(""), OFlags::TMPFILE | OFlags::RDWR, RW);
-        assert_eq!(made.err(), Some(Errno::OPNOTSUPP));
+        let result = rustix::fs::open(mount.path(""), OFlags::TMPFILE | OFlags::RDWR, RW);
+        assert_eq!(result.err(), Some(Errno::OPNOTSUPP));
     }
-    // Programs take this error as the sign to create a named file.
+    // On this error, applications fall back to creating a named file.
     fs::write(mount.path("named"), "x").expect("the file is written");
 }
 
@@ -88,16 +88,16 @@ fn appending_handles_never_overwrite_one_another() {
 fn an_append_at_an_outdated_offset_overwrites_nothing() {
     let Some(mount) = TestMount::new() else { return };
     fs::write(mount.path("log"), "one").expect("the file is written");
-    mount.upload_as(&unannounced(), "log", b"one two");
+    mount.upload_as(&silent_actor(), "log", b"one two");
     let mut file = OpenOptions::new().append(true).open(mount.path("log")).expect("the file opens");
     file.write_all(b" three").expect("the file is written");
     drop(file);
-    let stored = mount.drive().node(mount.node("log")).expect("the file is committed");
+    let stored = mount.drive().node(mount.node_id("log")).expect("the file is committed");
     assert_eq!(stored.size_bytes(), "one two three".len() as u64);
 }
 
 #[test]
-fn an_append_past_the_cache_arrives_in_order() {
+fn o_direct_appends_stay_in_order() {
     let Some(mount) = TestMount::new() else { return };
     let path = mount.path("log");
     let flags = OFlags::CREATE | OFlags::WRONLY | OFlags::APPEND | OFlags::DIRECT;
@@ -124,7 +124,7 @@ fn clearing_o_append_restores_writes_at_an_offset() {
 }
 
 #[test]
-fn every_handle_sees_every_write_at_once() {
+fn writes_are_immediately_visible_to_other_handles() {
     let Some(mount) = TestMount::new() else { return };
     let path = mount.path("shared");
     let writer = File::create(&path).expect("file was created");
@@ -191,26 +191,27 @@ fn a_replaced_open_file_stays_usable() {
     assert_eq!(fs::read_to_string(mount.path("old")).expect("the file is read"), "new");
 }
 
-/// Environment variable with the path of the file, for the process that this test starts.
-const MAPPED: &str = "LARDER_TEST_MAPPED";
+/// The environment variable that passes the path of the mapped file to the child process that the following
+/// test starts.
+const MAPPED_PATH_VAR: &str = "LARDER_TEST_MAPPED";
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "a test talks to the process that it starts")]
 fn shared_mappings_and_system_calls_see_the_same_bytes() {
-    if let Some(path) = std::env::var_os(MAPPED) {
+    if let Some(path) = std::env::var_os(MAPPED_PATH_VAR) {
         return map_and_call(path.as_ref());
     }
     let Some(mount) = TestMount::new() else { return };
-    // This runs in its own process: a page fault holds a lock on the memory of its process until it is
-    // answered. A thread of the same process that answers it may need that lock to allocate memory.
-    let this = "mounts::posix::files::shared_mappings_and_system_calls_see_the_same_bytes";
-    let program = std::env::current_exe().expect("the program has a path");
-    let mut command = std::process::Command::new(program);
+    // Run this in a separate process. A page fault holds the process's memory lock until the FUSE request is
+    // served, and a serving thread in the same process may need that lock to allocate memory.
+    let test_name = "mounts::posix::files::shared_mappings_and_system_calls_see_the_same_bytes";
+    let executable = std::env::current_exe().expect("the test binary has a path");
+    let mut command = std::process::Command::new(executable);
     let status = command
-        .args(["--exact", this])
-        .env(MAPPED, mount.path("mapped"))
+        .args(["--exact", test_name])
+        .env(MAPPED_PATH_VAR, mount.path("mapped"))
         .status()
-        .expect("the program starts");
+        .expect("the process starts");
     assert!(status.success(), "{status}");
     assert!(mount.path("mapped").exists(), "the other process ran no test");
 }
@@ -228,13 +229,13 @@ fn map_and_call(path: &std::path::Path) {
     let prot = rustix::mm::ProtFlags::READ | rustix::mm::ProtFlags::WRITE;
     let flags = rustix::mm::MapFlags::SHARED;
     // SAFETY: a new map of LEN bytes of a file with that length, used through one slice until it is unmapped.
-    let at = unsafe { rustix::mm::mmap(std::ptr::null_mut(), LEN, prot, flags, &file, 0) }
+    let address = unsafe { rustix::mm::mmap(std::ptr::null_mut(), LEN, prot, flags, &file, 0) }
         .expect("the file is mapped");
     // SAFETY: as above.
-    let map = unsafe { std::slice::from_raw_parts_mut(at.cast::<u8>(), LEN) };
+    let map = unsafe { std::slice::from_raw_parts_mut(address.cast::<u8>(), LEN) };
     map[5000..5005].copy_from_slice(b"by it");
     // SAFETY: the map exists.
-    unsafe { rustix::mm::msync(at, LEN, rustix::mm::MsyncFlags::SYNC) }.expect("the map is synced");
+    unsafe { rustix::mm::msync(address, LEN, rustix::mm::MsyncFlags::SYNC) }.expect("the map is synced");
     let mut bytes = [0; 5];
     file.read_exact_at(&mut bytes, 5000).expect("the data is read");
     assert_eq!(&bytes, b"by it");
@@ -242,45 +243,46 @@ fn map_and_call(path: &std::path::Path) {
     assert_eq!(&map[9000..9005], b"by us");
     map[LEN - 1] = 9;
     // SAFETY: the slice is not used from here on.
-    unsafe { rustix::mm::munmap(at, LEN) }.expect("the map is removed");
+    unsafe { rustix::mm::munmap(address, LEN) }.expect("the map is removed");
     drop(file);
-    let whole = fs::read(path).expect("the file is read");
-    assert_eq!((whole.len(), whole[LEN - 1], &whole[5000..5005]), (LEN, 9, &b"by it"[..]));
+    let contents = fs::read(path).expect("the file is read");
+    assert_eq!((contents.len(), contents[LEN - 1], &contents[5000..5005]), (LEN, 9, &b"by it"[..]));
     map_and_append(&path.with_extension("log"));
 }
 
-/// A changed page must be written back to its own offset, even if writes through the same handle append.
+/// Checks that a changed page is written back to its own offset, even if the handle was opened for appending.
 fn map_and_append(path: &std::path::Path) {
     fs::write(path, "0123456789").expect("the file is written");
     let file = OpenOptions::new().read(true).append(true).open(path).expect("the file opens");
     let prot = rustix::mm::ProtFlags::READ | rustix::mm::ProtFlags::WRITE;
     let flags = rustix::mm::MapFlags::SHARED;
     // SAFETY: a new map of the 10 bytes of the file, used through one slice until it is unmapped.
-    let at = unsafe { rustix::mm::mmap(std::ptr::null_mut(), 10, prot, flags, &file, 0) }
+    let address = unsafe { rustix::mm::mmap(std::ptr::null_mut(), 10, prot, flags, &file, 0) }
         .expect("the file is mapped");
     // SAFETY: as above.
-    let map = unsafe { std::slice::from_raw_parts_mut(at.cast::<u8>(), 10) };
+    let map = unsafe { std::slice::from_raw_parts_mut(address.cast::<u8>(), 10) };
     map[3] = b'x';
     // SAFETY: the map exists.
-    unsafe { rustix::mm::msync(at, 10, rustix::mm::MsyncFlags::SYNC) }.expect("the map is synced");
+    unsafe { rustix::mm::msync(address, 10, rustix::mm::MsyncFlags::SYNC) }.expect("the map is synced");
     // SAFETY: the slice is not used from here on.
-    unsafe { rustix::mm::munmap(at, 10) }.expect("the map is removed");
+    unsafe { rustix::mm::munmap(address, 10) }.expect("the map is removed");
     drop(file);
     assert_eq!(fs::read(path).expect("the file is read"), b"012x456789");
 }
 
 #[test]
-fn large_reads_and_writes_of_odd_sizes_arrive_whole() {
+fn large_odd_sized_reads_and_writes_round_trip() {
     let Some(mount) = TestMount::new() else { return };
     let path = mount.path("large");
     let bytes: Vec<u8> = (0..5_000_011_u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
     let mut file = File::create(&path).expect("file was created");
-    for piece in bytes.chunks(77_777) {
-        file.write_all(piece).expect("the data is written");
+    for block in bytes.chunks(77_777) {
+        file.write_all(block).expect("the data is written");
     }
     drop(file);
     assert!(fs::read(&path).expect("the file is read") == bytes);
-    let direct = rustix::fs::open(&path, OFlags::RDONLY | OFlags::DIRECT, RW).expect("opens past the cache");
+    let direct =
+        rustix::fs::open(&path, OFlags::RDONLY | OFlags::DIRECT, RW).expect("the file opens with O_DIRECT");
     let mut read = Vec::new();
     File::from(direct).read_to_end(&mut read).expect("the data is read");
     assert!(read == bytes);
@@ -292,9 +294,9 @@ fn other_calls_behave_as_on_a_disk() {
     fs::write(mount.path("f"), "x").expect("the file is written");
     let file = File::open(mount.path("f")).expect("the file opens");
     // SAFETY: TIOCGWINSZ fills a winsize, for which the buffer has room.
-    let asked =
+    let result =
         unsafe { libc::ioctl(std::os::fd::AsRawFd::as_raw_fd(&file), libc::TIOCGWINSZ, &mut [0_u16; 4]) };
-    assert_eq!((asked, std::io::Error::last_os_error().raw_os_error()), (-1, Some(libc::ENOTTY)));
+    assert_eq!((result, std::io::Error::last_os_error().raw_os_error()), (-1, Some(libc::ENOTTY)));
     let mut ready = [rustix::event::PollFd::new(&file, rustix::event::PollFlags::IN)];
     assert_eq!(rustix::event::poll(&mut ready, None), Ok(1));
     let usage = rustix::fs::statvfs(mount.path("f")).expect("the usage is known");

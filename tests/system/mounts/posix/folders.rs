@@ -6,14 +6,14 @@ use rustix::fs::Dir;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 
-/// Number of names: enough for several replies of the kernel's largest size, for each kind of request.
+/// Number of names: enough for several maximum-size FUSE replies, for each kind of request.
 const NAMES: usize = 20_000;
 
 fn fill(mount: &TestMount, count: usize) -> BTreeSet<String> {
     fs::create_dir(mount.path("d")).expect("folder was created");
     let names: BTreeSet<String> =
         (0..count).map(|i| format!("{:07}-{}", i * 7919 % count, "n".repeat(i % 40))).collect();
-    let folder = mount.node("d");
+    let folder = mount.node_id("d");
     let ops: Vec<_> = names.iter().map(|name| empty_file(mount.drive().catalog(), folder, name)).collect();
     mount.commit(&ops);
     names
@@ -24,7 +24,7 @@ fn open(mount: &TestMount) -> Dir {
 }
 
 /// Returns the next name other than `.` and `..`, and the position after it.
-fn next(folder: &mut Dir) -> Option<(String, i64)> {
+fn next_entry(folder: &mut Dir) -> Option<(String, i64)> {
     loop {
         let entry = folder.read()?.expect("the entry is readable");
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -35,11 +35,11 @@ fn next(folder: &mut Dir) -> Option<(String, i64)> {
 }
 
 #[test]
-fn a_long_folder_is_listed_whole() {
+fn large_folder_is_listed_completely() {
     let Some(mount) = TestMount::new() else { return };
     let names = fill(&mount, NAMES);
     let mut folder = open(&mount);
-    let listed: Vec<String> = std::iter::from_fn(|| next(&mut folder)).map(|(name, _)| name).collect();
+    let listed: Vec<String> = std::iter::from_fn(|| next_entry(&mut folder)).map(|(name, _)| name).collect();
     assert_eq!(listed.len(), names.len());
     assert_eq!(BTreeSet::from_iter(listed), names);
     folder.rewind();
@@ -54,7 +54,7 @@ fn a_long_folder_is_listed_whole() {
             1
         ]
     );
-    assert_eq!(std::iter::from_fn(|| next(&mut folder)).count(), names.len());
+    assert_eq!(std::iter::from_fn(|| next_entry(&mut folder)).count(), names.len());
 }
 
 #[test]
@@ -63,14 +63,14 @@ fn unchanged_entries_are_listed_once_during_changes() {
     let names: Vec<String> = fill(&mount, NAMES).into_iter().collect();
     let mut folder = open(&mount);
     let mut seen = Vec::new();
-    while let Some((name, _)) = next(&mut folder) {
+    while let Some((name, _)) = next_entry(&mut folder) {
         seen.push(name);
         let at = seen.len();
         if at % 50 == 0 {
             // Delete one name that was listed and one that was not, and create one on either side of the
             // position.
-            let gone = [at / 3 * 2, NAMES - at / 3].map(|i| &names[i.min(NAMES - 1)]);
-            gone.iter().for_each(|name| drop(fs::remove_file(mount.path(&format!("d/{name}")))));
+            let to_delete = [at / 3 * 2, NAMES - at / 3].map(|i| &names[i.min(NAMES - 1)]);
+            to_delete.iter().for_each(|name| drop(fs::remove_file(mount.path(&format!("d/{name}")))));
             for new in [format!("d/0000000-{at}-new"), format!("d/9999999-{at}-new")] {
                 File::create(mount.path(&new)).expect("file was created");
             }
@@ -78,24 +78,24 @@ fn unchanged_entries_are_listed_once_during_changes() {
     }
     let unique: BTreeSet<&String> = seen.iter().collect();
     assert_eq!(unique.len(), seen.len(), "a name was listed twice");
-    let left: Vec<&String> = names.iter().filter(|n| mount.path(&format!("d/{n}")).exists()).collect();
-    assert!(left.len() > NAMES / 2);
-    assert!(left.iter().all(|name| unique.contains(*name)), "an unchanged entry was not listed");
+    let remaining: Vec<&String> = names.iter().filter(|n| mount.path(&format!("d/{n}")).exists()).collect();
+    assert!(remaining.len() > NAMES / 2);
+    assert!(remaining.iter().all(|name| unique.contains(*name)), "an unchanged entry was not listed");
 }
 
 #[test]
-fn a_listing_that_leaves_the_kernels_cache_skips_nothing() {
+fn listing_skips_nothing_when_the_kernel_cache_is_dropped() {
     let Some(mount) = TestMount::new() else { return };
     let names = fill(&mount, NAMES);
-    for removes in [true, false] {
+    for should_remove in [true, false] {
         // This listing fills the kernel's cache, from which the next one reads.
-        let mut whole = open(&mount);
+        let mut full_listing = open(&mount);
         let listed: BTreeSet<String> =
-            std::iter::from_fn(|| next(&mut whole)).map(|(name, _)| name).collect();
+            std::iter::from_fn(|| next_entry(&mut full_listing)).map(|(name, _)| name).collect();
         let mut folder = open(&mount);
         let mut seen: Vec<String> =
-            (0..9000).map_while(|_| next(&mut folder)).map(|(name, _)| name).collect();
-        if removes {
+            (0..9000).map_while(|_| next_entry(&mut folder)).map(|(name, _)| name).collect();
+        if should_remove {
             let remove = |name: &String| {
                 fs::remove_file(mount.path(&format!("d/{name}"))).expect("the file is removed")
             };
@@ -104,7 +104,7 @@ fn a_listing_that_leaves_the_kernels_cache_skips_nothing() {
         File::create(mount.path("d/another")).expect("file was created");
         // This opens the folder again, which clears the kernel's cache of the listing.
         assert!(open(&mount).read().is_some());
-        seen.extend(std::iter::from_fn(|| next(&mut folder)).map(|(name, _)| name));
+        seen.extend(std::iter::from_fn(|| next_entry(&mut folder)).map(|(name, _)| name));
         let count = seen.len();
         let names_seen = BTreeSet::from_iter(seen);
         assert!(names_seen.is_superset(&listed), "{} of {}", names_seen.len(), listed.len());
@@ -118,11 +118,11 @@ fn seekdir_returns_to_every_position() {
     let Some(mount) = TestMount::new() else { return };
     fill(&mount, 3000);
     let mut folder = open(&mount);
-    let entries: Vec<(String, i64)> = std::iter::from_fn(|| next(&mut folder)).collect();
+    let entries: Vec<(String, i64)> = std::iter::from_fn(|| next_entry(&mut folder)).collect();
     let step = 37;
     for i in (0..entries.len() - 1).rev().step_by(step) {
         folder.seek(entries[i].1).expect("the position is valid");
-        assert_eq!(next(&mut folder).map(|(name, _)| name).as_ref(), Some(&entries[i + 1].0));
+        assert_eq!(next_entry(&mut folder).map(|(name, _)| name).as_ref(), Some(&entries[i + 1].0));
     }
     // Deleting earlier names must not change the position.
     entries[..1000].iter().for_each(|(name, _)| {
@@ -130,7 +130,7 @@ fn seekdir_returns_to_every_position() {
     });
     for i in (1000..entries.len() - 1).step_by(step) {
         folder.seek(entries[i].1).expect("the position is valid");
-        assert_eq!(next(&mut folder).map(|(name, _)| name).as_ref(), Some(&entries[i + 1].0));
+        assert_eq!(next_entry(&mut folder).map(|(name, _)| name).as_ref(), Some(&entries[i + 1].0));
     }
 }
 

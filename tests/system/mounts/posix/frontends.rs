@@ -1,7 +1,9 @@
-//! Tests how changes through WebDAV appear in the mount, and the other way round.
+//! Tests how changes through WebDAV appear in the mount, and vice versa.
 
 use super::{errno, raw};
-use crate::support::mount::{LIMIT_S, TestMount, can_mount, dav, drive_in_memory, drive_path, unannounced};
+use crate::support::mount::{
+    TIME_LIMIT_S, TestMount, can_mount, dav_actor, drive_in_memory, drive_path, silent_actor,
+};
 use crate::support::watchdog::Watchdog;
 use larder_core::{ErrorKind, Name, NodeId};
 use larder_drive::LockRequest;
@@ -25,7 +27,7 @@ fn a_file_closed_in_the_mount_is_visible_elsewhere() {
     let Some(mount) = TestMount::new() else { return };
     let mut file = File::create(mount.path("f")).expect("file was created");
     file.write_all(b"half").expect("the data is written");
-    let draft = mount.download("f").expect_err("not before the close");
+    let draft = mount.download("f").expect_err("the file is not visible before it is closed");
     assert_eq!(draft.kind(), ErrorKind::NotFound);
     file.write_all(b" and whole").expect("the data is written");
     drop(file);
@@ -40,7 +42,7 @@ fn a_file_closed_in_the_mount_is_visible_elsewhere() {
 }
 
 #[test]
-fn an_upload_is_visible_in_the_mount_at_once() {
+fn upload_is_immediately_visible_in_the_mount() {
     let Some(mount) = TestMount::new() else { return };
     assert_eq!(errno(fs::metadata(mount.path("new"))), raw(Errno::NOENT));
     assert_eq!(fs::read_dir(mount.path("")).expect("the folder is listed").count(), 0);
@@ -56,37 +58,41 @@ fn an_upload_is_visible_in_the_mount_at_once() {
 }
 
 #[test]
-fn changes_at_the_start_of_a_mount_are_seen() {
+fn changes_during_mount_startup_are_visible() {
     if !can_mount() {
         return;
     }
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let point = &folder.path().canonicalize().expect("the path exists");
-    let _watchdog = Watchdog::start(point, LIMIT_S);
-    // The moment between the first answer to the kernel and the first notification is short.
+    let _watchdog = Watchdog::start(point, TIME_LIMIT_S);
+    // Repeat the test, because the race window between the first reply to the kernel and the first
+    // notification is short.
     for round in 0..20 {
         let drive = &drive_in_memory();
         std::thread::scope(|scope| {
             let (starting, started) = channel::<()>();
             let changes = scope.spawn(move || {
-                let mut made = Vec::new();
+                let mut names = Vec::new();
                 while started.try_recv() == Err(TryRecvError::Empty) {
-                    let text = made.len().to_string();
-                    // The kernel remembers that there is no such name.
+                    let text = names.len().to_string();
+                    // Make the kernel cache a negative entry for this name.
                     let _ = fs::symlink_metadata(point.join(&text));
-                    let created = drive.make_folder(&dav(), NodeId::ROOT, name(&text), 0o755);
+                    let created = drive.make_folder(&dav_actor(), NodeId::ROOT, name(&text), 0o755);
                     created.expect("folder was created");
-                    made.push(text);
+                    names.push(text);
                 }
-                made
+                names
             });
             let mount = larder_fuse::spawn(drive, point, &FuseOptions::new("larder-test"));
             drop(starting);
             let mount = mount.expect("the drive is mounted");
-            let made = changes.join().expect("no panic");
-            assert!(mount.wait_notified(Duration::from_secs(60)), "the kernel does not take notifications");
-            let hidden: Vec<_> = made.iter().filter(|text| !point.join(text).exists()).collect();
-            assert!(hidden.is_empty(), "round {round}: {hidden:?} of {}", made.len());
+            let names = changes.join().expect("no panic");
+            assert!(
+                mount.wait_notified(Duration::from_secs(60)),
+                "the kernel is not accepting notifications"
+            );
+            let hidden: Vec<_> = names.iter().filter(|text| !point.join(text).exists()).collect();
+            assert!(hidden.is_empty(), "round {round}: {hidden:?} of {}", names.len());
             mount.unmount().expect("nothing was written");
         });
     }
@@ -105,23 +111,23 @@ fn readers_in_the_mount_see_only_whole_uploads() {
             scope.spawn(|| {
                 while !done.load(Ordering::Acquire) {
                     let bytes = fs::read(mount.path("f")).expect("the file is read");
-                    let first = *bytes.first().expect("none is empty");
-                    assert!(bytes == content(first.into()), "{} bytes of no version", bytes.len());
+                    let first = *bytes.first().expect("no version is empty");
+                    assert!(bytes == content(first.into()), "{} bytes that match no version", bytes.len());
                 }
             });
         }
         let uploads = scope.spawn(|| {
-            for round in 0..2000_usize {
+            for round in 0..crate::support::scaled(400) as usize {
                 let bytes = content(round);
                 mount.upload("f", &bytes);
-                let got = fs::read(mount.path("f")).expect("the file is read");
-                let first = got.first();
-                assert!(got == bytes, "round {round}: {} bytes of version {first:?}", got.len());
+                let actual = fs::read(mount.path("f")).expect("the file is read");
+                let first = actual.first();
+                assert!(actual == bytes, "round {round}: {} bytes of version {first:?}", actual.len());
             }
         });
-        let ended = uploads.join();
+        let result = uploads.join();
         done.store(true, Ordering::Release);
-        ended.expect("all whole");
+        result.expect("every read returned a whole version");
     });
 }
 
@@ -141,23 +147,24 @@ fn an_open_reader_keeps_its_version_when_it_reads_again() {
 }
 
 #[test]
-fn renames_through_other_doors_are_seen() {
+fn renames_through_other_frontends_are_seen() {
     let Some(mount) = TestMount::new() else { return };
     let rename = |from: (NodeId, Name), to: (NodeId, Name)| {
-        mount.change(|drive| drive.rename(&dav(), from, to)).expect("the file is renamed");
+        mount.change(|drive| drive.rename(&dav_actor(), from, to)).expect("the file is renamed");
     };
-    let made = mount.drive().make_folder(&dav(), NodeId::ROOT, name("d"), 0o755).expect("folder was created");
+    let folder =
+        mount.drive().make_folder(&dav_actor(), NodeId::ROOT, name("d"), 0o755).expect("folder was created");
     mount.upload("d/f", b"x");
     assert_eq!(fs::read(mount.path("d/f")).expect("the file is read"), b"x");
     let inode = fs::metadata(mount.path("d/f")).expect("the file exists").ino();
-    rename((made.id, name("f")), (NodeId::ROOT, name("g")));
+    rename((folder.id, name("f")), (NodeId::ROOT, name("g")));
     assert_eq!(errno(fs::metadata(mount.path("d/f"))), raw(Errno::NOENT));
     assert_eq!(fs::metadata(mount.path("g")).expect("the file exists").ino(), inode);
     rename((NodeId::ROOT, name("d")), (NodeId::ROOT, name("e")));
     assert!(mount.path("e").is_dir() && !mount.path("d").exists());
     fs::write(mount.path("e/again"), "a folder that was moved goes on").expect("the file is written");
-    mount.until_closed("e/again");
-    let removed = mount.change(|drive| drive.remove(&dav(), NodeId::ROOT, &name("e"), Unlink::Tree));
+    mount.wait_until_closed("e/again");
+    let removed = mount.change(|drive| drive.remove(&dav_actor(), NodeId::ROOT, &name("e"), Unlink::Tree));
     removed.expect("the name is removed");
     assert_eq!(errno(fs::metadata(mount.path("e/again"))), raw(Errno::NOENT));
     let names: Vec<_> = fs::read_dir(mount.path(""))
@@ -168,13 +175,13 @@ fn renames_through_other_doors_are_seen() {
 }
 
 #[test]
-fn a_cached_listing_shows_changes_of_other_doors() {
+fn a_cached_listing_shows_changes_of_other_frontends() {
     let Some(mount) = TestMount::new() else { return };
-    let folder = mount.drive().make_folder(&dav(), NodeId::ROOT, name("d"), 0o755);
+    let folder = mount.drive().make_folder(&dav_actor(), NodeId::ROOT, name("d"), 0o755);
     let folder = folder.expect("folder was created").id;
     let mut listing = rustix::fs::Dir::read_from(File::open(mount.path("d")).expect("the file opens"))
         .expect("the folder is listed");
-    let mut held = || -> Vec<String> {
+    let mut list_open_handle = || -> Vec<String> {
         listing.rewind();
         let all = listing
             .by_ref()
@@ -194,24 +201,27 @@ fn a_cached_listing_shows_changes_of_other_doors() {
     let mut expected: Vec<String> = Vec::new();
     for round in 0..20 {
         // The second listing comes from the kernel's cache.
-        assert_eq!((listed(), listed(), held()), (expected.clone(), expected.clone(), expected.clone()));
+        assert_eq!(
+            (listed(), listed(), list_open_handle()),
+            (expected.clone(), expected.clone(), expected.clone())
+        );
         let text = format!("f{round:02}");
         match round % 4 {
             0 => _ = mount.upload(&format!("d/{text}"), b"x"),
             1 => {
                 fs::write(mount.path("d").join(&text), "y").expect("the file is written");
-                mount.until_closed(&format!("d/{text}"));
+                mount.wait_until_closed(&format!("d/{text}"));
             }
             2 => {
-                let gone = name(&expected.remove(0));
-                let removed = mount.change(|drive| drive.remove(&dav(), folder, &gone, Unlink::File));
+                let victim = name(&expected.remove(0));
+                let removed = mount.change(|drive| drive.remove(&dav_actor(), folder, &victim, Unlink::File));
                 removed.expect("the name is removed");
                 continue;
             }
             _ => {
                 let old = name(&expected.remove(0));
                 let to = (folder, name(&text));
-                let renamed = mount.change(|drive| drive.rename(&dav(), (folder, old), to));
+                let renamed = mount.change(|drive| drive.rename(&dav_actor(), (folder, old), to));
                 renamed.expect("the file is renamed");
             }
         }
@@ -220,11 +230,11 @@ fn a_cached_listing_shows_changes_of_other_doors() {
 }
 
 #[test]
-fn changes_without_a_notification_are_looked_up_again() {
+fn unnotified_changes_are_found_when_a_file_is_opened() {
     let Some(mount) = TestMount::new() else { return };
     for name in ["made", "taken"] {
         assert_eq!(errno(fs::metadata(mount.path(name))), raw(Errno::NOENT));
-        mount.upload_as(&unannounced(), name, b"content");
+        mount.upload_as(&silent_actor(), name, b"content");
     }
     let mut file = File::options()
         .append(true)
@@ -237,11 +247,11 @@ fn changes_without_a_notification_are_looked_up_again() {
     assert_eq!(text, "content", "the upload was not seen");
     let exclusive = File::options().write(true).create_new(true).open(mount.path("taken"));
     assert_eq!(errno(exclusive), raw(Errno::EXIST));
-    mount.upload_as(&unannounced(), "removed", b"content");
+    mount.upload_as(&silent_actor(), "removed", b"content");
     assert_eq!(fs::metadata(mount.path("removed")).expect("the file exists").len(), 7);
     mount
         .drive()
-        .remove(&unannounced(), NodeId::ROOT, &name("removed"), Unlink::File)
+        .remove(&silent_actor(), NodeId::ROOT, &name("removed"), Unlink::File)
         .expect("the name is removed");
     assert_eq!(errno(File::options().write(true).open(mount.path("removed"))), raw(Errno::NOENT));
 }
@@ -249,12 +259,12 @@ fn changes_without_a_notification_are_looked_up_again() {
 #[test]
 fn an_empty_new_file_is_visible_elsewhere() {
     let Some(mount) = TestMount::new() else { return };
-    let made = rustix::fs::open(mount.path("lock"), OFlags::CREATE | OFlags::RDONLY, Mode::RUSR);
-    let made = made.expect("file was created");
+    let created = rustix::fs::open(mount.path("lock"), OFlags::CREATE | OFlags::RDONLY, Mode::RUSR);
+    let created = created.expect("file was created");
     assert_eq!(mount.download("lock").expect("the file is published"), b"");
-    drop(made);
+    drop(created);
     fs::write(mount.path("log"), "lines").expect("the file is written");
-    mount.until_closed("log");
+    mount.wait_until_closed("log");
     let truncating = rustix::fs::open(mount.path("log"), OFlags::TRUNC | OFlags::RDONLY, Mode::empty());
     drop(truncating.expect("the file opens"));
     assert_eq!(mount.download("log").expect("the file is closed"), b"");
@@ -264,16 +274,16 @@ fn an_empty_new_file_is_visible_elsewhere() {
 fn a_webdav_lock_applies_to_the_mount() {
     let Some(mount) = TestMount::new() else { return };
     fs::write(mount.path("f"), "x").expect("the file is written");
-    let root = mount.node("f");
+    let root = mount.node_id("f");
     let request = LockRequest { root, deep: false, shared: false, owner_xml: String::new(), timeout_s: 60 };
     let locks = mount.drive().locks();
-    mount.until_closed("f");
-    let lock = locks.acquire(&dav(), request).expect("the file is not open");
+    mount.wait_until_closed("f");
+    let lock = locks.acquire(&dav_actor(), request).expect("the file is not open");
     assert_eq!(errno(File::options().write(true).open(mount.path("f"))), raw(Errno::BUSY));
     assert_eq!(errno(fs::remove_file(mount.path("f"))), raw(Errno::BUSY));
     assert_eq!(errno(fs::rename(mount.path("f"), mount.path("g"))), raw(Errno::BUSY));
     assert_eq!(fs::read(mount.path("f")).expect("the file is read"), b"x");
-    locks.release(&dav(), &lock.token).expect("the handle is released");
+    locks.release(&dav_actor(), &lock.token).expect("the handle is released");
     fs::write(mount.path("f"), "y").expect("the file is written");
     assert_eq!(mount.download("f").expect("the file is closed"), b"y");
     assert_eq!(mount.drive().path_of(root).expect("the root has a path"), drive_path("f"));

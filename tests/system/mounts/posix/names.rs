@@ -34,13 +34,13 @@ fn rename_replaces_what_posix_allows() {
     assert_eq!(errno(fs::rename(path("none"), path("b"))), raw(Errno::NOENT));
     fs::rename(path("d"), path("empty")).expect("a folder replaces an empty one");
     assert!(path("empty/sub").is_dir() && !path("d").exists());
-    fs::hard_link(path("b"), path("b2")).expect("the link is made");
+    fs::hard_link(path("b"), path("b2")).expect("the link is created");
     fs::rename(path("b"), path("b2")).expect("renaming to another name of the file succeeds");
     assert!(path("b").exists() && path("b2").exists());
 }
 
 #[test]
-fn rename_flags_do_what_renameat2_says() {
+fn rename_flags_follow_renameat2() {
     let Some(mount) = TestMount::new() else { return };
     let rename =
         |from, to, flags| rustix::fs::renameat_with(CWD, mount.path(from), CWD, mount.path(to), flags);
@@ -66,7 +66,7 @@ fn rename_flags_do_what_renameat2_says() {
 }
 
 #[test]
-fn link_counts_are_those_of_inode_7() {
+fn link_counts_follow_posix() {
     let Some(mount) = TestMount::new() else { return };
     let links = |name: &str| fs::metadata(mount.path(name)).expect("the file exists").nlink();
     let root = links("");
@@ -79,7 +79,7 @@ fn link_counts_are_those_of_inode_7() {
     fs::remove_dir(mount.path("b")).expect("the folder is removed");
     assert_eq!(links(""), root + 1);
     fs::write(mount.path("f"), "x").expect("the file is written");
-    fs::hard_link(mount.path("f"), mount.path("d/g")).expect("the link is made");
+    fs::hard_link(mount.path("f"), mount.path("d/g")).expect("the link is created");
     assert_eq!((links("f"), links("d/g")), (2, 2));
     fs::write(mount.path("d/g"), "both").expect("the file is written");
     assert_eq!(fs::read_to_string(mount.path("f")).expect("the file is read"), "both");
@@ -90,15 +90,15 @@ fn link_counts_are_those_of_inode_7() {
 }
 
 #[test]
-fn a_file_has_at_most_as_many_names_as_on_ext4() {
+fn hard_link_limit_matches_ext4() {
     let Some(mount) = TestMount::new() else { return };
     let file = mount.path("f");
     fs::write(&file, "x").expect("the file is written");
-    let node = mount.node("f");
+    let node = mount.node_id("f");
     let name = |i: u32| Name::new(i.to_string()).expect("the name is valid");
     let links: Vec<_> = (2..65_000).map(|i| Op::Link { node, parent: NodeId::ROOT, name: name(i) }).collect();
     mount.commit(&links);
-    fs::hard_link(&file, mount.path("last")).expect("the link is made");
+    fs::hard_link(&file, mount.path("last")).expect("the link is created");
     assert_eq!(errno(fs::hard_link(&file, mount.path("more"))), raw(Errno::MLINK));
     assert_eq!(fs::metadata(&file).expect("the file exists").nlink(), 65_000);
 }
@@ -170,8 +170,8 @@ fn special_files_work() {
             .expect("node was created");
         let stat = fs::metadata(&null).expect("the file exists");
         assert!(stat.file_type().is_char_device() && stat.rdev() == device);
-        let refused = fs::write(&null, "swallowed").expect_err("a mount is nodev by default");
-        assert_eq!(refused.raw_os_error(), Some(libc::EACCES));
+        let rejected = fs::write(&null, "swallowed").expect_err("a mount is nodev by default");
+        assert_eq!(rejected.raw_os_error(), Some(libc::EACCES));
         let disk = rustix::fs::makedev(259, 300_000);
         let mode = Mode::from_raw_mode(0o600);
         rustix::fs::mknodat(CWD, mount.path("disk"), FileType::BlockDevice, mode, disk)
@@ -184,14 +184,14 @@ fn special_files_work() {
 }
 
 #[test]
-fn a_removed_folder_still_answers_stat() {
+fn removed_folder_still_supports_stat() {
     let Some(mount) = TestMount::new() else { return };
     fs::create_dir(mount.path("d")).expect("folder was created");
     let folder = File::open(mount.path("d")).expect("the file opens");
     fs::remove_dir(mount.path("d")).expect("the folder is removed");
     assert_eq!(folder.metadata().expect("the file exists").nlink(), 0);
-    let made = rustix::fs::openat(&folder, "f", rustix::fs::OFlags::CREATE, Mode::from_raw_mode(0o644));
-    assert_eq!(made.err(), Some(Errno::NOENT));
+    let created = rustix::fs::openat(&folder, "f", rustix::fs::OFlags::CREATE, Mode::from_raw_mode(0o644));
+    assert_eq!(created.err(), Some(Errno::NOENT));
     assert_eq!(rustix::fs::statat(&folder, "..", AtFlags::empty()).map(|s| s.st_ino).ok(), Some(1));
     fs::write(mount.path("f"), "x").expect("the file is written");
     let path_only =
@@ -201,13 +201,13 @@ fn a_removed_folder_still_answers_stat() {
 }
 
 #[test]
-fn a_sticky_folder_keeps_others_from_removing() {
+fn sticky_folder_prevents_removal_by_others() {
     let Some(mount) = TestMount::new() else { return };
     if !crate::support::is_root() {
         return crate::support::skip("only root can act as several users");
     }
-    let made = "mkdir sticky && chmod 1777 sticky && mkdir open && chmod 777 open";
-    let output = std::process::Command::new("sh").args(["-c", made]).current_dir(mount.path("")).status();
+    let script = "mkdir sticky && chmod 1777 sticky && mkdir open && chmod 777 open";
+    let output = std::process::Command::new("sh").args(["-c", script]).current_dir(mount.path("")).status();
     assert!(output.expect("sh runs").success());
     for folder in ["sticky", "open"] {
         fs::write(mount.path(&format!("{folder}/roots")), "x").expect("the file is written");

@@ -1,12 +1,12 @@
-//! Tests files that are replaced through another door while they are open here: every handle keeps the
-//! content that it opened.
+//! Tests files that are replaced through another frontend while they are open in the mount: every handle
+//! keeps the content that it opened.
 
 use super::{errno, raw};
 use crate::support::mapping::Mapping;
-use crate::support::mount::{TestMount, dav, drive_path};
+use crate::support::mount::{TestMount, dav_actor, drive_path};
 use crate::support::process;
 use crate::support::server::LineProcess;
-use crate::support::{is_root, lacking, skip, soon};
+use crate::support::{eventually, is_root, missing_requirement, skip};
 use larder_core::{Name, NodeId};
 use larder_drive::{Destination, RestorePoint};
 use larder_store::catalog::{Replace, Unlink};
@@ -19,8 +19,8 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::process::Command;
 
 const MIB: usize = 1 << 20;
-/// Number of copies that are made while a file is replaced repeatedly. About one in several hundred coincided
-/// with a replacement.
+/// Number of copies that are made while a file is replaced repeatedly. In practice, about one copy in several
+/// hundred has coincided with a replacement.
 const COPIES: usize = 90;
 
 fn name(text: &str) -> Name {
@@ -35,10 +35,10 @@ fn version(number: u64, len: usize) -> Vec<u8> {
     bytes
 }
 
-/// Asserts that `file`, of which `read` bytes were read so far, continues with `expected`, whichever way it
-/// is read.
+/// Asserts that `file`, of which `read` bytes have been read so far, still has the content `expected`,
+/// whether it is accessed with read(2), pread(2) or mmap(2).
 #[track_caller]
-fn assert_goes_on(file: &mut File, read: usize, mapping: &Mapping, expected: &[u8]) {
+fn assert_rest_matches(file: &mut File, read: usize, mapping: &Mapping, expected: &[u8]) {
     assert_eq!(file.metadata().expect("the file exists").len(), expected.len() as u64, "fstat");
     let mut rest = Vec::new();
     file.read_to_end(&mut rest).expect("the data is read");
@@ -52,7 +52,7 @@ fn assert_goes_on(file: &mut File, read: usize, mapping: &Mapping, expected: &[u
 }
 
 #[test]
-fn a_reader_keeps_its_version_and_new_handles_get_the_new() {
+fn reader_keeps_its_version_while_new_handles_see_the_replacement() {
     let Some(mount) = TestMount::new() else { return };
     for (case, (old, new)) in [(6, 2), (2, 6), (4, 4)].into_iter().enumerate() {
         let text = format!("f{case}");
@@ -61,21 +61,21 @@ fn a_reader_keeps_its_version_and_new_handles_get_the_new() {
         mount.upload(&text, &old);
         let path = mount.path(&text);
         let mut file = File::open(&path).expect("the file opens");
-        let mapping = Mapping::of(&file);
-        let mut half = vec![0; MIB];
-        file.read_exact(&mut half).expect("the data is read");
-        assert!(half == old[..MIB] && mapping.bytes()[..MIB] == old[..MIB]);
+        let mapping = Mapping::new(&file);
+        let mut first_mib = vec![0; MIB];
+        file.read_exact(&mut first_mib).expect("the data is read");
+        assert!(first_mib == old[..MIB] && mapping.bytes()[..MIB] == old[..MIB]);
 
         mount.upload(&text, &new);
         assert_eq!(fs::metadata(&path).expect("the file exists").len(), new.len() as u64, "the path");
         assert!(fs::read(&path).expect("the file is read") == new, "a new handle");
-        assert_goes_on(&mut file, MIB, &mapping, &old);
+        assert_rest_matches(&mut file, MIB, &mapping, &old);
         assert!(fs::read(&path).expect("the file is read") == new, "a new handle, later");
-        let ends = (
+        let inodes = (
             file.metadata().expect("the file exists").ino(),
             fs::metadata(&path).expect("the file exists").ino(),
         );
-        assert_ne!(ends.0, ends.1, "two contents are two inodes");
+        assert_ne!(inodes.0, inodes.1, "each version has its own inode");
         drop((file, mapping));
         assert!(fs::read(&path).expect("the file is read") == new, "after the close");
         fs::write(&path, "written here").expect("the file is written");
@@ -93,16 +93,16 @@ fn each_handle_keeps_the_version_that_it_opened() {
     for content in &contents {
         mount.upload("f", content);
         let mut file = File::open(&path).expect("the file opens");
-        let mapping = Mapping::of(&file);
-        let mut some = vec![0; 100_000];
-        file.read_exact(&mut some).expect("the data is read");
+        let mapping = Mapping::new(&file);
+        let mut prefix = vec![0; 100_000];
+        file.read_exact(&mut prefix).expect("the data is read");
         open.push((file, mapping, content));
         for (file, _, content) in &open {
             assert_eq!(file.metadata().expect("the file exists").len(), content.len() as u64);
         }
     }
     for (file, mapping, content) in &mut open {
-        assert_goes_on(file, 100_000, mapping, content);
+        assert_rest_matches(file, 100_000, mapping, content);
     }
     drop(open);
     assert!(fs::read(&path).expect("the file is read") == contents[11]);
@@ -120,25 +120,25 @@ fn a_reader_survives_deletion_replacement_and_restore() {
         mount.upload(text, &old);
         let path = mount.path(text);
         let mut file = File::open(&path).expect("the file opens");
-        let mapping = Mapping::of(&file);
-        let mut half = vec![0; MIB];
-        file.read_exact(&mut half).expect("the data is read");
+        let mapping = Mapping::new(&file);
+        let mut first_mib = vec![0; MIB];
+        file.read_exact(&mut first_mib).expect("the data is read");
         match text {
             "deleted" => {
                 let removed =
-                    mount.change(|drive| drive.remove(&dav(), NodeId::ROOT, &name(text), Unlink::File));
+                    mount.change(|drive| drive.remove(&dav_actor(), NodeId::ROOT, &name(text), Unlink::File));
                 removed.expect("the name is removed");
             }
             "moved over" => {
                 mount.upload("source", &other);
                 let from = (NodeId::ROOT, name("source"));
                 let to = Destination { replace: Replace::Tree, ..(NodeId::ROOT, name(text)).into() };
-                mount.change(|drive| drive.rename(&dav(), from, to)).expect("the file is renamed");
+                mount.change(|drive| drive.rename(&dav_actor(), from, to)).expect("the file is renamed");
             }
             _ => {
                 let path = drive_path(text);
-                let restored =
-                    mount.change(|drive| drive.history().restore(&dav(), &path, RestorePoint::Latest, None));
+                let restored = mount
+                    .change(|drive| drive.history().restore(&dav_actor(), &path, RestorePoint::Latest, None));
                 restored.expect("the path is restored");
             }
         }
@@ -147,7 +147,7 @@ fn a_reader_survives_deletion_replacement_and_restore() {
         } else {
             assert!(fs::read(&path).expect("the file is read") == other, "{text}")
         }
-        assert_goes_on(&mut file, MIB, &mapping, &old);
+        assert_rest_matches(&mut file, MIB, &mapping, &old);
     }
 }
 
@@ -156,8 +156,8 @@ fn every_name_of_a_replaced_file_shows_the_new_content() {
     let Some(mount) = TestMount::new() else { return };
     fs::create_dir(mount.path("d")).expect("folder was created");
     mount.upload("d/a", b"old content");
-    fs::hard_link(mount.path("d/a"), mount.path("b")).expect("the link is made");
-    fs::hard_link(mount.path("d/a"), mount.path("d/c")).expect("the link is made");
+    fs::hard_link(mount.path("d/a"), mount.path("b")).expect("the link is created");
+    fs::hard_link(mount.path("d/a"), mount.path("d/c")).expect("the link is created");
     let names = ["d/a", "b", "d/c"].map(|text| mount.path(text));
     for path in &names {
         assert_eq!(fs::read(path).expect("the file is read"), b"old content");
@@ -170,7 +170,7 @@ fn every_name_of_a_replaced_file_shows_the_new_content() {
         assert_eq!(fs::read(path).expect("the file is read"), b"new", "{}", path.display());
     }
     let inside = |text| rustix::fs::statat(&folder, text, AtFlags::empty()).expect("the file exists").st_size;
-    assert_eq!((inside("a"), inside("c")), (3, 3), "below a folder that is open");
+    assert_eq!((inside("a"), inside("c")), (3, 3), "relative to an open folder");
     let mut text = String::new();
     file.read_to_string(&mut text).expect("the text is read");
     assert_eq!(text, "old content");
@@ -184,7 +184,7 @@ fn replacing_a_hard_linked_file_keeps_mounts_inside_the_mount() {
     let Some(mount) = TestMount::new() else { return };
     fs::create_dir_all(mount.path("d/inside")).expect("folder was created");
     mount.upload("a", b"old content");
-    fs::hard_link(mount.path("a"), mount.path("d/b")).expect("the link is made");
+    fs::hard_link(mount.path("a"), mount.path("d/b")).expect("the link is created");
     let inside = mount.path("d/inside");
     process::run(Command::new("mount").args(["-t", "tmpfs", "tmpfs"]).arg(&inside), 60).ok();
     fs::write(inside.join("f"), "elsewhere").expect("the file is written");
@@ -212,25 +212,26 @@ fn replaced_content_can_be_reopened_read_only() {
     mount.upload("f", b"old content");
     let file = File::open(mount.path("f")).expect("the file opens");
     mount.upload("f", b"new");
-    let again = format!("/proc/self/fd/{}", file.as_raw_fd());
-    assert_eq!(fs::read(&again).expect("the file is read"), b"old content");
-    assert_eq!(errno(OpenOptions::new().write(true).open(&again)), raw(Errno::STALE));
+    let fd_path = format!("/proc/self/fd/{}", file.as_raw_fd());
+    assert_eq!(fs::read(&fd_path).expect("the file is read"), b"old content");
+    assert_eq!(errno(OpenOptions::new().write(true).open(&fd_path)), raw(Errno::STALE));
     assert_eq!(errno(file.set_permissions(fs::Permissions::from_mode(0o600))), raw(Errno::STALE));
     assert_eq!(file.metadata().expect("the file exists").nlink(), 0, "it has no name");
-    fs::set_permissions(mount.path("f"), fs::Permissions::from_mode(0o640)).expect("by its name");
+    fs::set_permissions(mount.path("f"), fs::Permissions::from_mode(0o640))
+        .expect("the mode is changed by path");
     fs::write(mount.path("f"), "written").expect("the file is written");
     assert_eq!(mount.download("f").expect("the file is closed"), b"written");
-    assert_eq!(fs::read(&again).expect("the file is read"), b"old content");
+    assert_eq!(fs::read(&fd_path).expect("the file is read"), b"old content");
 }
 
 #[test]
-fn writes_of_the_same_mount_are_seen_by_all_its_handles() {
+fn writes_are_visible_to_all_handles_in_the_same_mount() {
     let Some(mount) = TestMount::new() else { return };
     mount.upload("f", &version(1, 2 * MIB));
     let mut reader = File::open(mount.path("f")).expect("the file opens");
     let mut expected = version(1, 2 * MIB);
-    let mut half = vec![0; MIB];
-    reader.read_exact(&mut half).expect("the data is read");
+    let mut first_mib = vec![0; MIB];
+    reader.read_exact(&mut first_mib).expect("the data is read");
     let writer = OpenOptions::new().write(true).open(mount.path("f")).expect("the file opens");
     let patch = version(3, 10_000);
     for at in [1000, MIB + 1000] {
@@ -243,8 +244,8 @@ fn writes_of_the_same_mount_are_seen_by_all_its_handles() {
     reader.read_to_end(&mut bytes).expect("the data is read");
     assert!(bytes == expected);
     drop(writer);
-    // A later change through another door is a new content.
-    mount.until_closed("f");
+    // A later change through another frontend creates a new version, which this handle does not see.
+    mount.wait_until_closed("f");
     mount.upload("f", b"new");
     bytes.clear();
     reader.rewind().expect("the file seeks");
@@ -253,10 +254,10 @@ fn writes_of_the_same_mount_are_seen_by_all_its_handles() {
 }
 
 #[test]
-fn copies_of_a_constantly_replaced_file_are_whole() {
+fn copies_of_a_constantly_replaced_file_are_never_torn() {
     let Some(mount) = TestMount::new() else { return };
-    if let Some(why) = lacking(true, &["cp", "rsync"]) {
-        return skip(&why);
+    if let Some(reason) = missing_requirement(true, &["cp", "rsync"]) {
+        return skip(&reason);
     }
     let sizes = [3 * MIB, MIB, 5 * MIB];
     let versions: Vec<Vec<u8>> = (0..3).map(|i| version(i, sizes[i as usize])).collect();
@@ -274,13 +275,13 @@ fn copies_of_a_constantly_replaced_file_are_whole() {
                 let _ = fs::remove_file(&to);
                 copy(program);
                 let copy = fs::read(&to).expect("the file is copied");
-                assert!(versions.contains(&copy), "{program}: {} bytes of no version", copy.len());
+                assert!(versions.contains(&copy), "{program}: the {} bytes match no version", copy.len());
             }
         });
         for round in (1..).take_while(|_| !copies.is_finished()) {
             mount.upload("f", &versions[round % 3]);
         }
-        copies.join().expect("all whole");
+        copies.join().expect("no copy is torn");
     });
 }
 
@@ -290,14 +291,15 @@ fn old_content_is_kept_until_its_last_handle_is_closed() {
     mount.upload("f", b"first");
     let mut opened = File::open(mount.path("f")).expect("the file opens");
     mount.upload("f", b"second");
-    let purged = || mount.drive().retention().purge_history_older(0).expect("the history is purged").count;
+    let purged =
+        || mount.drive().retention().purge_history_older_than(0).expect("the history is purged").count;
     assert_eq!(purged(), 0, "content was purged while a handle was open");
     let mut text = String::new();
     opened.read_to_string(&mut text).expect("the text is read");
     assert_eq!(text, "first");
     drop(opened);
-    // The server learns of the last close only after close(2) has returned.
-    assert!(soon(|| purged() > 0), "content was kept after the last close");
+    // The mount is told about the last close only after close(2) has returned.
+    assert!(eventually(|| purged() > 0), "content was kept after the last close");
 }
 
 #[test]
@@ -310,8 +312,8 @@ fn a_lock_on_old_content_does_not_lock_new_content() {
     mount.upload("f", b"third");
     let new = File::open(mount.path("f")).expect("the file opens");
     new.try_lock().expect("the new content is not locked");
-    let busy = |text| mount.drive().files_in_use().is_busy(mount.node(text));
-    assert!(busy("f"), "the lock does not apply to other doors");
+    let busy = |text| mount.drive().files_in_use().is_busy(mount.node_id(text));
+    assert!(busy("f"), "the lock does not apply to other frontends");
     drop(new);
-    assert!(soon(|| !busy("f")));
+    assert!(eventually(|| !busy("f")));
 }

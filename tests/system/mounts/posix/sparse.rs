@@ -9,10 +9,10 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 const MIB: u64 = 1 << 20;
-/// The size of the largest file.
-const LARGEST: u64 = (1 << 44) - 4096;
+/// The maximum file size.
+const MAX_FILE_BYTES: u64 = (1 << 44) - 4096;
 
-fn make(path: &Path) -> File {
+fn create_file(path: &Path) -> File {
     OpenOptions::new()
         .read(true)
         .write(true)
@@ -32,7 +32,7 @@ fn bytes_at(file: &File, offset: u64, len: usize) -> Vec<u8> {
 fn holes_read_as_zeros_and_take_no_space() {
     let Some(mount) = TestMount::new() else { return };
     let path = mount.path("sparse");
-    let file = make(&path);
+    let file = create_file(&path);
     file.write_all_at(b"start", 0).expect("the data is written");
     file.write_all_at(b"end", 1 << 40).expect("the data is written");
     assert_eq!(bytes_at(&file, 3 * MIB, 100), [0; 100]);
@@ -48,7 +48,7 @@ fn holes_read_as_zeros_and_take_no_space() {
 fn data_and_holes_are_found_by_lseek() {
     let Some(mount) = TestMount::new() else { return };
     let path = mount.path("seek");
-    let file = make(&path);
+    let file = create_file(&path);
     file.write_all_at(&[1; 1000], 8 * MIB).expect("the data is written");
     file.set_len(16 * MIB).expect("the file is extended");
     for state in ["open", "committed"] {
@@ -67,7 +67,7 @@ fn data_and_holes_are_found_by_lseek() {
 fn fallocate_extends_punches_and_zeroes() {
     let Some(mount) = TestMount::new() else { return };
     let path = mount.path("allocated");
-    let file = make(&path);
+    let file = create_file(&path);
     let allocate = |mode, offset, len| rustix::fs::fallocate(&file, mode, offset, len);
     let len = || file.metadata().expect("the file exists").len();
     allocate(FallocateFlags::empty(), 0, MIB).expect("the range is extended");
@@ -92,9 +92,10 @@ fn fallocate_extends_punches_and_zeroes() {
     assert_eq!(fs::metadata(&path).expect("the file exists").len(), MIB + 5);
 }
 
-/// The kernel takes at most 1024 pieces at once. Source: UIO_MAXIOV in include/uapi/linux/uio.h.
+/// The read must be complete even though it spans more fragments than the 1024 iovecs that the kernel accepts
+/// at once. Source: UIO_MAXIOV in include/uapi/linux/uio.h.
 #[test]
-fn a_read_of_thousands_of_pieces_arrives_whole() {
+fn read_spanning_thousands_of_fragments_is_complete() {
     let Some(mount) = TestMount::new() else { return };
     let path = mount.path("pieces");
     let mut expected = vec![1_u8; MIB as usize];
@@ -105,14 +106,14 @@ fn a_read_of_thousands_of_pieces_arrives_whole() {
         file.write_all_at(&[2], at as u64).expect("the data is written");
     }
     let direct = rustix::fs::open(&path, OFlags::RDONLY | OFlags::DIRECT, Mode::empty());
-    let direct = File::from(direct.expect("opens past the cache"));
+    let direct = File::from(direct.expect("the file opens with O_DIRECT"));
     assert!(bytes_at(&direct, 0, expected.len()) == expected);
 }
 
 #[test]
-fn truncation_drops_bytes_for_good() {
+fn truncated_bytes_do_not_come_back() {
     let Some(mount) = TestMount::new() else { return };
-    let file = make(&mount.path("cut"));
+    let file = create_file(&mount.path("cut"));
     file.write_all_at(&[9; 10_000], 0).expect("the data is written");
     file.set_len(100).expect("file was truncated");
     file.set_len(10_000).expect("the file is extended");
@@ -134,12 +135,12 @@ fn copy_file_range_shares_chunks() {
     let bytes: Vec<u8> = (0..4 * MIB).map(|i| (i * 7 + i / 4096) as u8).collect();
     fs::write(mount.path("from"), &bytes).expect("the file is written");
     let from = File::open(mount.path("from")).expect("the file opens");
-    let to = make(&mount.path("to"));
+    let to = create_file(&mount.path("to"));
     let mut read = 0;
     let mut written = 10;
     while read < bytes.len() as u64 {
-        let left = bytes.len() - read as usize;
-        let copied = rustix::fs::copy_file_range(&from, Some(&mut read), &to, Some(&mut written), left);
+        let remaining = bytes.len() - read as usize;
+        let copied = rustix::fs::copy_file_range(&from, Some(&mut read), &to, Some(&mut written), remaining);
         assert!(copied.expect("the range is copied") > 0);
     }
     drop(to);
@@ -153,14 +154,14 @@ fn copy_file_range_shares_chunks() {
 }
 
 #[test]
-fn offsets_beyond_the_largest_file_are_refused() {
+fn rejects_offsets_beyond_the_maximum_file_size() {
     let Some(mount) = TestMount::new() else { return };
-    let file = make(&mount.path("huge"));
-    let number = errno(file.write_at(b"x", i64::MAX as u64));
-    assert!(number == raw(Errno::FBIG) || number == raw(Errno::INVAL), "{number}");
-    assert_eq!(errno(file.write_at(b"x", LARGEST)), raw(Errno::FBIG));
-    assert_eq!(errno(file.set_len(LARGEST + 1)), raw(Errno::FBIG));
+    let file = create_file(&mount.path("huge"));
+    let error_number = errno(file.write_at(b"x", i64::MAX as u64));
+    assert!(error_number == raw(Errno::FBIG) || error_number == raw(Errno::INVAL), "{error_number}");
+    assert_eq!(errno(file.write_at(b"x", MAX_FILE_BYTES)), raw(Errno::FBIG));
+    assert_eq!(errno(file.set_len(MAX_FILE_BYTES + 1)), raw(Errno::FBIG));
     assert_eq!(file.metadata().expect("the file exists").len(), 0);
-    file.write_all_at(b"x", LARGEST - 1).expect("the file is written");
-    assert_eq!(file.metadata().expect("the file exists").len(), LARGEST);
+    file.write_all_at(b"x", MAX_FILE_BYTES - 1).expect("the file is written");
+    assert_eq!(file.metadata().expect("the file exists").len(), MAX_FILE_BYTES);
 }

@@ -1,7 +1,7 @@
 //! Tests extended attributes.
 
 use crate::support::mount::{TestMount, drive_path};
-use larder_drive::{Actor, Door};
+use larder_drive::{Actor, Frontend};
 use rustix::fs::{
     XattrFlags, fgetxattr, flistxattr, fremovexattr, fsetxattr, getxattr, lgetxattr, listxattr, lsetxattr,
     removexattr, setxattr,
@@ -25,7 +25,7 @@ fn names(path: &Path) -> Vec<String> {
 }
 
 #[test]
-fn attributes_are_read_as_they_were_set() {
+fn attributes_round_trip() {
     let Some(mount) = TestMount::new() else { return };
     let path = mount.path("f");
     fs::write(&path, "x").expect("the file is written");
@@ -68,12 +68,12 @@ fn attribute_sizes_are_reported_and_enforced() {
     fs::create_dir(&path).expect("folder was created");
     setxattr(&path, "user.a", b"12345", XattrFlags::empty()).expect("attribute was set");
     let c_path = std::ffi::CString::new(path.as_os_str().as_encoded_bytes()).expect("the path has no NUL");
-    let nothing = std::ptr::null_mut();
+    let null = std::ptr::null_mut();
     // SAFETY: with a size of 0, the calls return the size and write nothing.
     let sizes = unsafe {
         (
-            libc::getxattr(c_path.as_ptr(), c"user.a".as_ptr(), nothing, 0),
-            libc::listxattr(c_path.as_ptr(), nothing.cast(), 0),
+            libc::getxattr(c_path.as_ptr(), c"user.a".as_ptr(), null, 0),
+            libc::listxattr(c_path.as_ptr(), null.cast(), 0),
         )
     };
     assert_eq!(sizes, (5, 7));
@@ -82,13 +82,13 @@ fn attribute_sizes_are_reported_and_enforced() {
 }
 
 #[test]
-fn unsupported_attributes_are_refused() {
+fn unsupported_attributes_are_rejected() {
     let Some(mount) = TestMount::new() else { return };
     let path = mount.path("f");
     fs::write(&path, "x").expect("the file is written");
     assert_eq!(value(&path, "system.other"), Err(Errno::OPNOTSUPP));
     assert_eq!(setxattr(&path, "system.other", b"x", XattrFlags::empty()), Err(Errno::OPNOTSUPP));
-    // The refusal applies only to that name.
+    // The rejection applies only to that name.
     setxattr(&path, "user.ok", b"x", XattrFlags::empty()).expect("attribute was set");
     std::os::unix::fs::symlink("f", mount.path("l")).expect("symlink was created");
     assert_eq!(lsetxattr(mount.path("l"), "user.a", b"x", XattrFlags::empty()), Err(Errno::PERM));
@@ -103,14 +103,14 @@ fn unsupported_attributes_are_refused() {
 }
 
 #[test]
-fn versions_that_were_deleted_for_good_are_not_counted() {
+fn purged_versions_are_not_counted() {
     let Some(mount) = TestMount::new() else { return };
     let path = mount.path("f");
     ["1", "2", "3"].iter().for_each(|text| fs::write(&path, text).expect("the file is written"));
     let versions = || value(&path, "user.larder.versions").expect("the attribute exists");
     assert_ne!(versions(), b"0");
     let drive = mount.drive();
-    let actor = Actor::new(Door::Api, 0, 0, "owner");
+    let actor = Actor::new(Frontend::Api, 0, 0, "owner");
     for until in drive
         .history()
         .versions(&drive_path("f"))
@@ -118,7 +118,7 @@ fn versions_that_were_deleted_for_good_are_not_counted() {
         .iter()
         .filter_map(|state| state.until)
     {
-        drive.history().purge_version(&actor, &drive_path("f"), until).expect("it is deleted for good");
+        drive.history().purge_version(&actor, &drive_path("f"), until).expect("the version is purged");
     }
     assert_eq!(versions(), b"0");
 }
@@ -129,14 +129,14 @@ fn attributes_describe_the_state_of_a_file() {
     let path = mount.path("f");
     fs::write(&path, "x").expect("the file is written");
     let text = |name: &str| value(&path, name).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    let head = mount
+    let etag = mount
         .drive()
-        .node(mount.node("f"))
+        .node(mount.node_id("f"))
         .expect("the file is committed")
-        .head()
+        .manifest_root()
         .expect("the node is a file")
         .etag();
-    assert_eq!(text("user.larder.hash"), Ok(head));
+    assert_eq!(text("user.larder.hash"), Ok(etag));
     assert_eq!(text("user.larder.state").as_deref(), Ok("available"));
     assert!(text("user.larder.why").is_ok());
     fs::write(&path, "y").expect("the file is written");
@@ -149,5 +149,5 @@ fn attributes_describe_the_state_of_a_file() {
     );
     assert_eq!(text("user.larder.none"), Err(Errno::NODATA));
     assert_eq!(setxattr(&path, "user.larder.hash", b"x", XattrFlags::empty()), Err(Errno::PERM));
-    assert!(names(&path).is_empty(), "not listed, so that copies do not take them along");
+    assert!(names(&path).is_empty(), "virtual attributes are not listed, so they are not copied");
 }

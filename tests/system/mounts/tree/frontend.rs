@@ -1,4 +1,4 @@
-//! What the test needs from a way into a drive.
+//! The interface through which the test accesses a drive.
 
 use larder_core::{ErrorKind, Name, NodeKind};
 use larder_testkit::tree_model::Op;
@@ -6,63 +6,63 @@ use std::collections::BTreeMap;
 
 /// Metadata of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct NodeStat {
     pub number: u64,
     pub kind: NodeKind,
     pub nlink: u32,
     pub size_bytes: u64,
 }
 
-/// A way into a drive.
-pub trait Door: Sync {
+/// A way to access a drive: directly or through the kernel.
+pub trait Frontend: Sync {
     /// A reference to a node that does not depend on its names, like a file descriptor.
-    type Held: Sync;
+    type Handle: Sync;
 
     /// Creates an empty folder for one history.
-    fn folder(&self) -> Self::Held;
+    fn new_folder(&self) -> Self::Handle;
 
     /// Returns a reference to the node `name` in `folder`.
-    fn hold(&self, folder: &Self::Held, name: &Name) -> Self::Held;
+    fn open(&self, folder: &Self::Handle, name: &Name) -> Self::Handle;
 
     /// Returns the metadata of a node.
-    fn look(&self, node: &Self::Held) -> Seen;
+    fn stat(&self, node: &Self::Handle) -> NodeStat;
 
     /// Returns the names in a folder, with the numbers of their nodes.
-    fn names(&self, folder: &Self::Held) -> BTreeMap<Name, u64>;
+    fn names(&self, folder: &Self::Handle) -> BTreeMap<Name, u64>;
 
-    /// Runs `op`, for which `held` contains the nodes. Returns the number of the node, if the call reports
-    /// it.
-    fn call(&self, held: &BTreeMap<u64, Self::Held>, op: &Op) -> Result<Option<u64>, ErrorKind>;
+    /// Runs `op`, looking up the nodes that it refers to in `handles`. Returns the number of the affected
+    /// node, if the call reports it.
+    fn call(&self, handles: &BTreeMap<u64, Self::Handle>, op: &Op) -> Result<Option<u64>, ErrorKind>;
 }
 
-/// A tree as it was found.
-pub struct Found<H> {
+/// A snapshot of a tree, as read by `walk`.
+pub struct Snapshot<H> {
     pub root: u64,
-    pub nodes: BTreeMap<u64, (Seen, BTreeMap<Name, u64>)>,
-    pub held: BTreeMap<u64, H>,
+    pub nodes: BTreeMap<u64, (NodeStat, BTreeMap<Name, u64>)>,
+    pub handles: BTreeMap<u64, H>,
 }
 
 /// Reads everything below `root`, while no other thread changes it.
-pub fn walk<D: Door>(door: &D, root: D::Held) -> Found<D::Held> {
-    let seen = door.look(&root);
-    let number = seen.number;
-    let mut found = Found { root: number, nodes: BTreeMap::new(), held: BTreeMap::new() };
-    let mut ahead = vec![(seen, root)];
-    while let Some((seen, node)) = ahead.pop() {
-        let number = seen.number;
-        let names = if seen.kind == NodeKind::Folder { door.names(&node) } else { BTreeMap::new() };
+pub fn walk<D: Frontend>(frontend: &D, root: D::Handle) -> Snapshot<D::Handle> {
+    let stat = frontend.stat(&root);
+    let number = stat.number;
+    let mut snapshot = Snapshot { root: number, nodes: BTreeMap::new(), handles: BTreeMap::new() };
+    let mut pending = vec![(stat, root)];
+    while let Some((stat, node)) = pending.pop() {
+        let number = stat.number;
+        let names = if stat.kind == NodeKind::Folder { frontend.names(&node) } else { BTreeMap::new() };
         for (name, listed) in &names {
-            let named = door.hold(&node, name);
-            let seen = door.look(&named);
-            assert_eq!(seen.number, *listed, "{name}: listing and lookup differ");
-            ahead.push((seen, named));
+            let child = frontend.open(&node, name);
+            let stat = frontend.stat(&child);
+            assert_eq!(stat.number, *listed, "{name}: listing and lookup differ");
+            pending.push((stat, child));
         }
-        let before = found.nodes.insert(number, (seen.clone(), names));
+        let before = snapshot.nodes.insert(number, (stat.clone(), names));
         assert!(
-            before.as_ref().is_none_or(|before| before.0 == seen && seen.kind != NodeKind::Folder),
-            "found twice, and not as the same file: {before:?}, {seen:?}"
+            before.as_ref().is_none_or(|before| before.0 == stat && stat.kind != NodeKind::Folder),
+            "found twice, and not as the same file: {before:?}, {stat:?}"
         );
-        found.held.insert(number, node);
+        snapshot.handles.insert(number, node);
     }
-    found
+    snapshot
 }

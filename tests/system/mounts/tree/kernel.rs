@@ -1,6 +1,6 @@
 //! Makes system calls on a mounted drive, each relative to descriptors of folders.
 
-use super::door::{Door, Seen};
+use super::frontend::{Frontend, NodeStat};
 use crate::support::mount::TestMount;
 use larder_core::{ErrorKind, Name, NodeKind};
 use larder_testkit::tree_model::{Inode, Location, Op, RenameMode};
@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 /// Flags for a descriptor that needs no permission, and that can also refer to a symlink itself.
-const HOLD: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+const PATH_FLAGS: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 const NEW_FILE: OFlags = OFlags::CREATE.union(OFlags::EXCL).union(OFlags::WRONLY).union(OFlags::CLOEXEC);
 const LIST: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
-/// How often the kernel's count of names is refreshed for a new link.
-const REFRESHES: usize = 5;
+/// How many times to refresh the kernel's link count and retry a failed link.
+const MAX_LINK_RETRIES: usize = 5;
 
-fn kind_of(errno: Errno) -> ErrorKind {
+fn error_kind(errno: Errno) -> ErrorKind {
     match errno {
         Errno::NOENT => ErrorKind::NotFound,
         Errno::EXIST => ErrorKind::Exists,
@@ -27,11 +27,11 @@ fn kind_of(errno: Errno) -> ErrorKind {
         Errno::PERM | Errno::ACCESS => ErrorKind::Denied,
         Errno::STALE => ErrorKind::Conflict,
         Errno::BUSY => ErrorKind::Locked,
-        other => panic!("no call may fail so: {other}"),
+        other => panic!("unexpected error: {other}"),
     }
 }
 
-fn seen(stat: &Stat) -> Seen {
+fn node_stat(stat: &Stat) -> NodeStat {
     let kind = match FileType::from_raw_mode(stat.st_mode) {
         FileType::RegularFile => NodeKind::File,
         FileType::Directory => NodeKind::Folder,
@@ -39,10 +39,10 @@ fn seen(stat: &Stat) -> Seen {
         FileType::Fifo => NodeKind::Fifo,
         other => panic!("unexpected type {other:?}"),
     };
-    Seen { number: stat.st_ino, kind, nlink: stat.st_nlink as u32, size_bytes: stat.st_size as u64 }
+    NodeStat { number: stat.st_ino, kind, nlink: stat.st_nlink as u32, size_bytes: stat.st_size as u64 }
 }
 
-/// Creates a node. A file is written and closed, and only for a file the number of the node is returned.
+/// Creates a node. A file is also written and closed. Returns the inode number only for a file.
 fn make(folder: &OwnedFd, name: &[u8], inode: &Inode) -> Result<Option<u64>, Errno> {
     let mode = Mode::RWXU;
     match inode.kind {
@@ -70,53 +70,54 @@ fn make(folder: &OwnedFd, name: &[u8], inode: &Inode) -> Result<Option<u64>, Err
 fn link(node: &OwnedFd, folder: BorrowedFd<'_>, name: &[u8]) -> Result<(), Errno> {
     let path = format!("/proc/self/fd/{}", node.as_raw_fd());
     let link = || fs::linkat(CWD, &path, folder, name, AtFlags::SYMLINK_FOLLOW);
-    for _ in 0..REFRESHES {
+    for _ in 0..MAX_LINK_RETRIES {
         match link() {
             Err(Errno::NOENT) => _ = fs::fstat(node)?,
-            done => return done,
+            result => return result,
         }
     }
     link()
 }
 
-impl Door for TestMount {
-    type Held = OwnedFd;
+impl Frontend for TestMount {
+    type Handle = OwnedFd;
 
-    fn folder(&self) -> OwnedFd {
-        let root = fs::open(self.path(""), HOLD, Mode::empty()).expect("the mount opens");
-        let name = format!("history {}", fs::fstat(&root).expect("the mount answers").st_nlink);
+    fn new_folder(&self) -> OwnedFd {
+        let root = fs::open(self.path(""), PATH_FLAGS, Mode::empty()).expect("the mount opens");
+        let name = format!("history {}", fs::fstat(&root).expect("fstat(2) succeeds").st_nlink);
         fs::mkdirat(&root, &name, Mode::RWXU).expect("folder was created");
-        fs::openat(&root, &name, HOLD, Mode::empty()).expect("the new folder opens")
+        fs::openat(&root, &name, PATH_FLAGS, Mode::empty()).expect("the new folder opens")
     }
 
-    fn hold(&self, folder: &OwnedFd, name: &Name) -> OwnedFd {
-        fs::openat(folder, name.as_bytes(), HOLD, Mode::empty()).expect("the name exists")
+    fn open(&self, folder: &OwnedFd, name: &Name) -> OwnedFd {
+        fs::openat(folder, name.as_bytes(), PATH_FLAGS, Mode::empty()).expect("the name exists")
     }
 
-    fn look(&self, node: &OwnedFd) -> Seen {
-        seen(&fs::fstat(node).expect("fstat(2) succeeds"))
+    fn stat(&self, node: &OwnedFd) -> NodeStat {
+        node_stat(&fs::fstat(node).expect("fstat(2) succeeds"))
     }
 
     fn names(&self, folder: &OwnedFd) -> BTreeMap<Name, u64> {
         let listed = fs::openat(folder, ".", LIST, Mode::empty()).expect("the folder opens");
         let entries = fs::Dir::new(listed).expect("it is listed").map(|entry| entry.expect("it is readable"));
-        let own = entries.filter(|entry| !matches!(entry.file_name().to_bytes(), b"." | b".."));
-        own.map(|entry| (Name::new(entry.file_name().to_bytes()).expect("the name is valid"), entry.ino()))
+        let children = entries.filter(|entry| !matches!(entry.file_name().to_bytes(), b"." | b".."));
+        children
+            .map(|entry| (Name::new(entry.file_name().to_bytes()).expect("the name is valid"), entry.ino()))
             .collect()
     }
 
-    fn call(&self, held: &BTreeMap<u64, OwnedFd>, op: &Op) -> Result<Option<u64>, ErrorKind> {
-        let at = |(folder, name): &Location| (held[folder].as_fd(), name.as_bytes().to_vec());
-        let done = match op {
-            Op::Make((folder, name), inode) => make(&held[folder], name.as_bytes(), inode),
+    fn call(&self, handles: &BTreeMap<u64, OwnedFd>, op: &Op) -> Result<Option<u64>, ErrorKind> {
+        let at = |(folder, name): &Location| (handles[folder].as_fd(), name.as_bytes().to_vec());
+        let result = match op {
+            Op::Create((folder, name), inode) => make(&handles[folder], name.as_bytes(), inode),
             Op::Link(id, to) => {
                 let (folder, name) = at(to);
-                link(&held[id], folder, &name).map(|()| None)
+                link(&handles[id], folder, &name).map(|()| None)
             }
-            Op::Unlink(place) | Op::Rmdir(place) => {
-                let (folder, name) = at(place);
-                let folders = matches!(op, Op::Rmdir(_));
-                let flags = if folders { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+            Op::Unlink(location) | Op::Rmdir(location) => {
+                let (folder, name) = at(location);
+                let is_rmdir = matches!(op, Op::Rmdir(_));
+                let flags = if is_rmdir { AtFlags::REMOVEDIR } else { AtFlags::empty() };
                 fs::unlinkat(folder, name, flags).map(|()| None)
             }
             Op::Rename(from, to, mode) => {
@@ -129,11 +130,11 @@ impl Door for TestMount {
                 };
                 fs::renameat_with(from, old, to, new, flags).map(|()| None)
             }
-            Op::Find(place) => {
-                let (folder, name) = at(place);
+            Op::Lookup(location) => {
+                let (folder, name) = at(location);
                 fs::statat(folder, name, AtFlags::SYMLINK_NOFOLLOW).map(|stat| Some(stat.st_ino))
             }
         };
-        done.map_err(kind_of)
+        result.map_err(error_kind)
     }
 }

@@ -1,14 +1,14 @@
-//! A browser: keeps cookies, and goes to the provider and back.
+//! A minimal browser that keeps cookies and follows the redirects to the provider and back.
 
 use super::provider::Provider;
-use crate::support::http::{Answer, Client};
+use crate::support::http::{Client, TestResponse};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 /// The public URL of the server under test.
-pub const PUBLIC: &str = "http://drive.example";
-/// The cookie of a session.
-const SESSION: &str = "larder";
+pub const PUBLIC_URL: &str = "http://drive.example";
+/// The name of the session cookie.
+const SESSION_COOKIE: &str = "larder";
 
 /// A browser.
 pub struct Browser {
@@ -22,33 +22,34 @@ impl Browser {
         Browser { server: Client::anonymous(address), cookies: BTreeMap::new() }
     }
 
-    /// Opens one that has a session already, perhaps one that an attacker has chosen.
+    /// Opens a browser that already has a session cookie, possibly chosen by an attacker.
     pub fn with_session(address: SocketAddr, secret: &str) -> Browser {
-        let cookies = BTreeMap::from([(SESSION.to_owned(), secret.to_owned())]);
+        let cookies = BTreeMap::from([(SESSION_COOKIE.to_owned(), secret.to_owned())]);
         Browser { cookies, ..Browser::new(address) }
     }
 
     /// Returns the secret of the session, if there is one.
     pub fn session(&self) -> Option<&str> {
-        self.cookies.get(SESSION).map(String::as_str)
+        self.cookies.get(SESSION_COOKIE).map(String::as_str)
     }
 
     /// Opens a page of the server.
-    pub fn open(&mut self, path: &str) -> Answer {
+    pub fn open(&mut self, path: &str) -> TestResponse {
         self.send("GET", path, "")
     }
 
-    /// Sends a form of such a page.
-    pub fn submit(&mut self, path: &str, form: &str) -> Answer {
+    /// Submits a form to the server.
+    pub fn submit(&mut self, path: &str, form: &str) -> TestResponse {
         self.send("POST", path, form)
     }
 
-    fn send(&mut self, method: &str, path: &str, form: &str) -> Answer {
+    fn send(&mut self, method: &str, path: &str, form: &str) -> TestResponse {
         let cookies = self.cookies.iter().map(|(name, value)| format!("{name}={value}"));
         let cookies = cookies.collect::<Vec<_>>().join("; ");
         let headers = [("Cookie", cookies.as_str()), ("Content-Type", "application/x-www-form-urlencoded")];
-        let answer = self.server.send(method, path, &headers, form.as_bytes()).expect("the server answers");
-        for (_, cookie) in answer.headers.iter().filter(|(name, _)| name == "set-cookie") {
+        let response =
+            self.server.send(method, path, &headers, form.as_bytes()).expect("the server responds");
+        for (_, cookie) in response.headers.iter().filter(|(name, _)| name == "set-cookie") {
             let pair = cookie.split(';').next().and_then(|pair| pair.split_once('='));
             let (name, value) = pair.expect("the cookie has a value");
             if cookie.contains("Max-Age=0") {
@@ -57,38 +58,39 @@ impl Browser {
                 self.cookies.insert(name.to_owned(), value.to_owned());
             }
         }
-        answer
+        response
     }
 
-    /// Begins a log-in, and logs in at the provider. Returns the path at which the browser comes back.
+    /// Starts a login, and authenticates at the provider. Returns the callback path that the browser is
+    /// redirected to.
     #[track_caller]
-    pub fn leave(&mut self, provider: &Provider, to: &str) -> String {
-        let away = location(&self.open(&format!("/oidc/start?to={to}")));
-        let page = away.strip_prefix(provider.url()).expect("the page is of the provider");
-        let back =
-            Client::anonymous(provider.address()).send("GET", page, &[], b"").expect("the server answers");
-        own_path(&back)
+    pub fn authorize(&mut self, provider: &Provider, to: &str) -> String {
+        let provider_url = location(&self.open(&format!("/oidc/start?to={to}")));
+        let page = provider_url.strip_prefix(provider.url()).expect("the redirect goes to the provider");
+        let response =
+            Client::anonymous(provider.address()).send("GET", page, &[], b"").expect("the server responds");
+        redirect_path(&response)
     }
 
-    /// Does the same, and comes back. Returns the last answer.
+    /// Performs a complete login, including the callback. Returns the final response.
     #[track_caller]
-    pub fn log_in(&mut self, provider: &Provider, to: &str) -> Answer {
-        let back = self.leave(provider, to);
-        self.open(&back)
+    pub fn log_in(&mut self, provider: &Provider, to: &str) -> TestResponse {
+        let callback = self.authorize(provider, to);
+        self.open(&callback)
     }
 }
 
-/// Returns the address to which an answer sends a browser.
+/// Returns the URL that a response redirects to.
 #[track_caller]
-fn location(answer: &Answer) -> String {
-    let location = answer.header("location").filter(|_| matches!(answer.status, 302 | 303));
-    location.unwrap_or_else(|| panic!("{}: {}", answer.status, answer.text())).to_owned()
+fn location(response: &TestResponse) -> String {
+    let location = response.header("location").filter(|_| matches!(response.status, 302 | 303));
+    location.unwrap_or_else(|| panic!("{}: {}", response.status, response.text())).to_owned()
 }
 
-/// Returns the path of the server to which an answer sends a browser.
+/// Returns the server path that a response redirects to. Panics if the redirect leaves the server.
 #[track_caller]
-pub fn own_path(answer: &Answer) -> String {
-    let location = location(answer);
-    let path = location.strip_prefix(PUBLIC).filter(|path| path.starts_with('/'));
-    path.unwrap_or_else(|| panic!("{location} is elsewhere")).to_owned()
+pub fn redirect_path(response: &TestResponse) -> String {
+    let location = location(response);
+    let path = location.strip_prefix(PUBLIC_URL).filter(|path| path.starts_with('/'));
+    path.unwrap_or_else(|| panic!("{location} is not on this server")).to_owned()
 }

@@ -1,7 +1,8 @@
-//! Without the code, neither a third person nor the relay learns or changes what shells send.
+//! Tests that without the code, neither a third party nor the relay can read or modify a command-line
+//! transfer.
 
-use super::{LIMIT_S, Sender, World, without_drive};
-use crate::support::http::{Answer, Client};
+use super::{Sender, TIMEOUT_S, World, without_drive};
+use crate::support::http::{Client, TestResponse};
 use crate::support::process;
 use crate::support::proxy::contains;
 use crate::support::world::MIB;
@@ -12,11 +13,12 @@ const SECRET: &str = "meet me at the old oak. ";
 
 /// Gives the sender a folder with a long text.
 fn write_secret(world: &World) {
-    fs::write(world.file("plans/secret.txt", 0), SECRET.repeat(2 * MIB / SECRET.len()))
+    fs::write(world.create_file("plans/secret.txt", 0), SECRET.repeat(2 * MIB / SECRET.len()))
         .expect("it is written");
 }
 
-/// A program in the room that has only what the server has: the proof, but not the code.
+/// A room participant that knows only what the server knows: the proof that the sender presented to join the
+/// room, but not the code from which it is derived.
 struct Relay {
     client: Client,
     room: String,
@@ -24,7 +26,7 @@ struct Relay {
 }
 
 impl Relay {
-    /// Joins with the proof in `recorded`.
+    /// Joins the sender's room, using the proof that is found in the recorded traffic `recorded`.
     fn join(world: &World, sender: &Sender, recorded: &[u8]) -> Relay {
         let text = String::from_utf8_lossy(recorded);
         let proof = &text.split_once(r#""proof":""#).expect("the proof was sent").1[..64];
@@ -35,150 +37,154 @@ impl Relay {
         relay
     }
 
-    fn call(&mut self, method: &str, below: &str, body: &Value) -> Answer {
+    fn call(&mut self, method: &str, subpath: &str, body: &Value) -> TestResponse {
         let fields = [("Content-Type", "application/json"), ("Larder-Room", &self.token)];
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let answer = self.client.send(method, &format!("{}{below}", self.room), &fields, body.as_bytes());
-        // The server breaks off the content of a transfer that is cancelled.
-        answer.unwrap_or(Answer { status: 0, headers: Vec::new(), body: Vec::new() })
+        let response = self.client.send(method, &format!("{}{subpath}", self.room), &fields, body.as_bytes());
+        // The server aborts the response body of a canceled transfer.
+        response.unwrap_or(TestResponse { status: 0, headers: Vec::new(), body: Vec::new() })
     }
 
     /// Accepts the offer without a signature, and asks for the content.
-    fn take(&mut self) -> Answer {
+    fn download(&mut self) -> TestResponse {
         let offer = self.call("GET", "", &Value::Null).json()["transfers"][0]["offer_id"].clone();
-        let path =
-            |id: &Value, end: &str| format!("/file-transfer/{}/{end}", id.as_str().expect("there is an id"));
+        let path = |id: &Value, action: &str| {
+            format!("/file-transfer/{}/{action}", id.as_str().expect("there is an id"))
+        };
         let transfer = self.call("POST", &path(&offer, "accept"), &json!({})).json();
         self.call("GET", &path(&transfer["transfer_id"], "content"), &Value::Null)
     }
 }
 
 #[test]
-fn a_wrong_code_shows_nothing_of_a_room() {
+fn wrong_code_reveals_nothing_about_a_room() {
     let world = World::new();
     write_secret(&world);
     let sender = world.send(&["plans"]);
     let link = world.link(&sender);
     let (room, _) = link.split_once('#').expect("the link has words");
-    world.down.record();
-    for (words, code, why) in [("zoo-zoo-zoo-zoo", 1, "check the code"), ("zoo-zoo-zoo-zooo", 2, "zooo")] {
+    world.receiver_proxy.record();
+    for (words, code, reason) in [("zoo-zoo-zoo-zoo", 1, "check the code"), ("zoo-zoo-zoo-zooo", 2, "zooo")] {
         let wrong =
-            process::run(&mut without_drive(&world.ben, &["receive", &format!("{room}#{words}")]), LIMIT_S);
-        assert!(wrong.code() == code && wrong.stderr.contains(why), "{wrong}");
+            process::run(&mut without_drive(&world.ben, &["receive", &format!("{room}#{words}")]), TIMEOUT_S);
+        assert!(wrong.code() == code && wrong.stderr.contains(reason), "{wrong}");
     }
-    let seen = world.down.record();
-    assert!(!seen.is_empty() && !contains(&seen, "plans") && !contains(&seen, "admin"));
+    let recorded = world.receiver_proxy.record();
+    assert!(!recorded.is_empty() && !contains(&recorded, "plans") && !contains(&recorded, "admin"));
     world.receive(&sender).ok();
-    sender.succeeds();
+    sender.assert_succeeds();
 }
 
 #[test]
-fn a_relay_cannot_read_what_shells_send() {
+fn relay_cannot_read_a_cli_transfer() {
     let world = World::new();
     write_secret(&world);
-    world.up.record();
+    world.sender_proxy.record();
     let sender = world.send(&["plans"]);
-    let mut seen = world.up.record();
-    let taken = Relay::join(&world, &sender, &seen).take();
-    assert!(!contains(&taken.body, SECRET));
-    assert!(sender.next("failed")["why"].as_str().is_some_and(|why| why.contains("not signed")));
+    let mut recorded = world.sender_proxy.record();
+    let downloaded = Relay::join(&world, &sender, &recorded).download();
+    assert!(!contains(&downloaded.body, SECRET));
+    assert!(sender.next_event("failed")["why"].as_str().is_some_and(|reason| reason.contains("not signed")));
     world.receive(&sender).ok();
     let words = sender.field("code")[5..].to_owned();
-    sender.succeeds();
+    sender.assert_succeeds();
     world.assert_arrived("plans");
-    seen.extend(world.up.record());
-    assert!(seen.len() > 2 * MIB && !contains(&seen, SECRET) && !contains(&seen, &words));
+    recorded.extend(world.sender_proxy.record());
+    assert!(recorded.len() > 2 * MIB && !contains(&recorded, SECRET) && !contains(&recorded, &words));
 
-    // Only the user can allow it.
+    // Only the user can allow an unencrypted transfer.
     let sender = world.send(&["plans", "--plain"]);
-    assert!(contains(&Relay::join(&world, &sender, &world.up.record()).take().body, SECRET));
-    assert_eq!(sender.next("accepted")["encrypted"], false);
-    assert_eq!(sender.next("delivered")["verified"], false);
-    assert_eq!(sender.process.ended().code(), Some(0));
+    assert!(contains(&Relay::join(&world, &sender, &world.sender_proxy.record()).download().body, SECRET));
+    assert_eq!(sender.next_event("accepted")["encrypted"], false);
+    assert_eq!(sender.next_event("delivered")["verified"], false);
+    assert_eq!(sender.process.exit_status().code(), Some(0));
 }
 
 #[test]
-fn a_relay_cannot_change_what_shells_send() {
+fn relay_cannot_modify_a_cli_transfer() {
     let world = World::new();
     write_secret(&world);
     let sender = world.send(&["plans"]);
-    let refused = |why: &str| {
-        let refused = world.receive(&sender);
-        assert!(refused.code() == 1 && refused.stderr.contains(why), "{why}: {refused}");
+    let rejected = |reason: &str| {
+        let rejected = world.receive(&sender);
+        assert!(rejected.code() == 1 && rejected.stderr.contains(reason), "{reason}: {rejected}");
         assert!(world.names().iter().all(|name| name == ".plans.larder-part"), "{:?}", world.names());
     };
-    world.down.corrupt_content(true);
-    refused("wrong content");
-    world.down.corrupt_content(false);
-    // A field with another name is missing.
-    for (edit, why) in [
+    world.receiver_proxy.corrupt_content(true);
+    rejected("arrived corrupted");
+    world.receiver_proxy.corrupt_content(false);
+    // Renaming a field, while keeping its length, has the same effect as removing it.
+    for (edit, reason) in [
         ([r#""filename":"plans""#, r#""filename":"plant""#], "not signed"),
         (["secret.txt", "secret.exe"], "not signed"),
         ([r#""file_count""#, r#""file_xxxxx""#], "not signed"),
         ([r#""offer_sealed""#, r#""offer_xxxxxx""#], "not signed"),
-        ([r#""sealed""#, r#""xxxxxx""#], "not encrypted"),
-        // The second piece takes the place of the first one.
-        (["bytes=0-", "bytes=983080-"], "wrong content"),
+        ([r#""sealed""#, r#""xxxxxx""#], "encryption differs"),
+        // Substitute the second part for the first.
+        (["bytes=0-", "bytes=983080-"], "arrived corrupted"),
         ([r#""hash_signature""#, r#""hash_xxxxxxxxx""#], "hash is not signed"),
     ] {
-        world.down.edit(Some(edit));
-        refused(why);
+        world.receiver_proxy.edit(Some(edit));
+        rejected(reason);
     }
-    world.down.edit(None);
+    world.receiver_proxy.edit(None);
     fs::remove_dir_all(world.ben.path("in")).expect("the part is removed");
-    world.down.corrupt_pieces(1);
-    let corrupted = world.down.corrupted();
+    world.receiver_proxy.corrupt_next_reads(1);
+    let corrupted = world.receiver_proxy.corrupted_reads();
     world.receive(&sender).ok();
-    assert_eq!(world.down.corrupted(), corrupted + 1, "a wrong piece is sent again");
-    sender.succeeds();
+    assert_eq!(world.receiver_proxy.corrupted_reads(), corrupted + 1, "a corrupt part is sent again");
+    sender.assert_succeeds();
     world.assert_arrived("plans");
 }
 
 #[test]
-fn a_relay_cannot_change_what_is_sent_without_seals() {
+fn corruption_of_an_unencrypted_transfer_is_detected() {
     let world = World::new();
     write_secret(&world);
     let sender = world.send(&["plans", "--plain"]);
-    world.down.corrupt_content(true);
-    let refused = world.receive(&sender);
-    assert!(refused.code() == 1 && refused.stderr.contains("wrong content"), "{refused}");
+    world.receiver_proxy.corrupt_content(true);
+    let rejected = world.receive(&sender);
+    assert!(rejected.code() == 1 && rejected.stderr.contains("arrived corrupted"), "{rejected}");
     assert!(world.names().is_empty());
-    assert_eq!(sender.next("failed")["why"], "the content was changed on its way");
+    assert_eq!(sender.next_event("failed")["why"], "the content was modified in transit");
 }
 
 #[test]
-fn a_name_adds_no_line_to_an_error() {
+fn file_name_cannot_add_a_line_to_an_error() {
     let world = World::new();
-    world.file("a\nforged", 2 * MIB);
+    world.create_file("a\nforged", 2 * MIB);
     let sender = world.send(&["a\nforged"]);
-    world.down.corrupt_content(true);
-    let refused = process::run(&mut without_drive(&world.ben, &["receive", &world.link(&sender)]), LIMIT_S);
-    assert!(refused.stderr.contains("a\\x0aforged arrived with wrong content"), "{refused}");
+    world.receiver_proxy.corrupt_content(true);
+    let rejected =
+        process::run(&mut without_drive(&world.ben, &["receive", &world.link(&sender)]), TIMEOUT_S);
+    assert!(rejected.stderr.contains("a\\x0aforged arrived corrupted"), "{rejected}");
 }
 
 #[test]
-fn what_is_damaged_before_the_server_reaches_no_browser() {
+fn data_corrupted_before_the_server_never_reaches_a_browser() {
     let world = World::new();
     write_secret(&world);
-    world.up.record();
+    world.sender_proxy.record();
     let sender = world.send(&["plans", "--plain"]);
-    // Like a browser, it takes the content without seals, and compares no hash.
-    let mut browser = Relay::join(&world, &sender, &world.up.record());
-    world.up.edit(Some(["old oak", "old elm"]));
-    assert!(!contains(&browser.take().body, "old elm"));
-    assert!(sender.next("failed")["why"].as_str().is_some_and(|why| why.contains("wrong checksum")));
-    world.up.edit(None);
-    assert!(browser.take().body == SECRET.repeat(2 * MIB / SECRET.len()).as_bytes());
-    assert_eq!(sender.process.ended().code(), Some(0));
+    // Like a browser, this client takes the content unencrypted, and verifies no hash.
+    let mut browser = Relay::join(&world, &sender, &world.sender_proxy.record());
+    world.sender_proxy.edit(Some(["old oak", "old elm"]));
+    assert!(!contains(&browser.download().body, "old elm"));
+    assert!(
+        sender.next_event("failed")["why"].as_str().is_some_and(|reason| reason.contains("wrong checksum"))
+    );
+    world.sender_proxy.edit(None);
+    assert!(browser.download().body == SECRET.repeat(2 * MIB / SECRET.len()).as_bytes());
+    assert_eq!(sender.process.exit_status().code(), Some(0));
 }
 
 #[test]
-fn a_piece_that_is_refused_for_good_ends_its_sender() {
+fn permanently_rejected_part_stops_the_sender() {
     let world = World::new();
-    world.file("note", 5);
+    world.create_file("note", 5);
     let sender = world.send(&["note", "--plain"]);
-    world.up.edit(Some(["sha-256=:", "sha-999=:"]));
-    let ended = world.receive(&sender);
-    assert!(ended.stderr.contains("the sender cannot go on"), "{ended}");
-    assert_eq!(sender.process.ended().code(), Some(2));
+    world.sender_proxy.edit(Some(["sha-256=:", "sha-999=:"]));
+    let finished = world.receive(&sender);
+    assert!(finished.stderr.contains("the sender cannot continue"), "{finished}");
+    assert_eq!(sender.process.exit_status().code(), Some(2));
 }

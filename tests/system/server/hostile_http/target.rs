@@ -1,81 +1,87 @@
-//! A server under attack, and the checks that it must pass afterwards.
+//! A server under attack, and the checks that it must pass afterward.
 
-use super::raw::{Leaves, Reply, fields, talk};
-use crate::support::server::{Place, Server};
+use super::raw::{Disconnect, Reply, send_raw, valid_headers_for};
+use crate::support::server::{Server, TestEnv};
 use std::net::SocketAddr;
 
-/// Time limit of an answer that does not depend on the client, in seconds.
-pub const PROMPT_S: u64 = 60;
-/// Maximum memory of the server, whatever it receives.
-const RSS_MAX_KIB: u64 = 400 << 10;
+/// Timeout in seconds for a response that does not depend on the client.
+pub const RESPONSE_TIMEOUT_SECS: u64 = 60;
+/// Maximum memory that the server may use, regardless of input.
+const MAX_RSS_KIB: u64 = 400 << 10;
 
 /// A server with one file, `/home/kept`.
 pub struct Target {
-    place: Place,
+    env: TestEnv,
     /// The server.
     pub server: Server,
 }
 
-/// Path of the file.
-pub const KEPT: &str = "/dav/home/kept";
+/// URL path of the server's only file.
+pub const CANARY_PATH: &str = "/dav/home/kept";
 
 impl Target {
     /// Starts the server.
     pub fn new() -> Target {
-        Self::with(&[])
+        Self::with_args(&[])
     }
 
-    /// Starts the server with further arguments.
-    pub fn with(arguments: &[&str]) -> Target {
-        let place = Place::new().with(arguments);
-        let server = place.start();
-        server.client().ok("PUT", KEPT, &[], b"kept as it was");
-        Target { place, server }
+    /// Starts the server with additional arguments.
+    pub fn with_args(arguments: &[&str]) -> Target {
+        let env = TestEnv::new().with_args(arguments);
+        let server = env.start();
+        server.client().ok("PUT", CANARY_PATH, &[], b"kept as it was");
+        Target { env, server }
     }
 
-    /// Returns the address on which it listens.
+    /// Returns the server's listen address.
     pub fn address(&self) -> SocketAddr {
         self.server.address()
     }
 
-    /// Sends a request with valid header fields, with `more` of them, and with a body.
-    pub fn request(&self, line: &str, more: &str, body: &[u8]) -> Reply {
+    /// Sends a request with valid headers, the additional headers in `extra_headers`, and a body.
+    pub fn request(&self, line: &str, extra_headers: &str, body: &[u8]) -> Reply {
         let length = format!("Content-Length: {}\r\n", body.len());
-        let head = format!("{line} HTTP/1.1\r\n{}{length}{more}\r\n", fields(self.address()));
-        talk(self.address(), &[head.as_bytes(), body].concat(), Leaves::Answered, PROMPT_S)
+        let head =
+            format!("{line} HTTP/1.1\r\n{}{length}{extra_headers}\r\n", valid_headers_for(self.address()));
+        send_raw(
+            self.address(),
+            &[head.as_bytes(), body].concat(),
+            Disconnect::AfterResponse,
+            RESPONSE_TIMEOUT_SECS,
+        )
     }
 
-    /// Sends such a request, which must get a single answer with a 4xx status.
+    /// Like `request`, but asserts that there is exactly one response, with a 4xx status.
     #[track_caller]
-    pub fn refuses(&self, line: &str, more: &str, body: &[u8]) -> Reply {
-        let reply = self.request(line, more, body);
-        let shown = || format!("{} {}: {reply:?}", shorten(line), shorten(more));
-        assert!((400..500).contains(&reply.status()) && reply.closed, "{}", shown());
+    pub fn assert_rejects(&self, line: &str, extra_headers: &str, body: &[u8]) -> Reply {
+        let reply = self.request(line, extra_headers, body);
+        let context = || format!("{} {}: {reply:?}", shorten(line), shorten(extra_headers));
+        assert!((400..500).contains(&reply.status()) && reply.closed, "{}", context());
         reply
     }
 
     /// Panics unless the server still works and its data is unchanged.
     #[track_caller]
-    pub fn expect_unharmed(self) {
-        self.place.assert_no_panic();
-        assert!(self.server.lives(), "the server is gone:\n{}", self.place.log());
-        let status =
-            std::fs::read_to_string(format!("/proc/{}/status", self.server.id())).expect("it is read");
+    pub fn assert_unharmed(self) {
+        self.env.assert_no_panic();
+        assert!(self.server.is_alive(), "the server is gone:\n{}", self.env.log());
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.server.id()))
+            .expect("the chunk is readable");
         let peak =
             status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("the status has the peak");
         let peak_kib: u64 = peak.trim().trim_end_matches(" kB").parse().expect("the text is a number");
-        assert!(peak_kib < RSS_MAX_KIB, "{peak_kib} KiB of memory");
+        assert!(peak_kib < MAX_RSS_KIB, "the server used {peak_kib} KiB of memory");
         let mut client = self.server.client();
-        assert_eq!(client.ok("GET", KEPT, &[], b"").text(), "kept as it was");
+        assert_eq!(client.ok("GET", CANARY_PATH, &[], b"").text(), "kept as it was");
         let home = client.ok("PROPFIND", "/dav/home/", &[("Depth", "1")], b"").text();
         let names: Vec<&str> = home.split("href>").skip(1).step_by(2).collect();
         assert_eq!(names.len(), 2, "there are other files: {names:?}");
         self.server.stop();
-        self.place.assert_no_panic();
+        self.env.assert_no_panic();
     }
 }
 
-/// Returns the start of a long text, for messages.
+/// Truncates long text for use in assertion messages.
 pub fn shorten(text: &str) -> String {
     text.chars().take(120).collect()
 }

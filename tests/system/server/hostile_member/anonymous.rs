@@ -8,13 +8,13 @@ use std::time::Duration;
 
 /// Number of connections from one address. Each requests a page and then stays open.
 const CONNECTIONS: usize = 1100;
-/// Number of forms that one address begins to send.
+/// Number of incomplete form submissions from one address.
 const FORMS: usize = 100;
-/// Number of wrong passwords, each for another user.
+/// Number of wrong passwords, each for a different user.
 const WRONG_PASSWORDS: usize = 100;
 
 #[test]
-fn connections_of_one_address_do_not_block_others() {
+fn connections_from_one_address_do_not_block_others() {
     let target = Target::new();
     let address = target.server.address();
     target.attack(|target| {
@@ -23,28 +23,29 @@ fn connections_of_one_address_do_not_block_others() {
             let Ok(mut stream) = http::connect(address) else { continue };
             let head = format!("GET / HTTP/1.1\r\nHost: {address}\r\n\r\n");
             if stream.get_mut().write_all(head.as_bytes()).is_ok() {
-                let _ = http::read_answer(&mut stream, false);
+                let _ = http::read_response(&mut stream, false);
                 open.push(stream);
             }
         }
-        assert!(is_soon_served(target), "another client is not served");
+        assert!(is_eventually_served(target), "another client is not served");
         let connections = target.owner().metric("larder_connections");
         assert!(connections < 150, "{connections} connections are kept");
         drop(open);
     });
 }
 
-/// Returns true if a client can write that connects only after the attacker. It has the same address, from
-/// which the server accepts no connection while it still closes many others.
-fn is_soon_served(target: &Target) -> bool {
+/// Returns true if a client that connects after the attacker can write. Retries, because the client shares
+/// the attacker's address, and the server rejects connections from that address while it is still closing
+/// many others.
+fn is_eventually_served(target: &Target) -> bool {
     within(Duration::from_secs(20), || {
-        let answer = target.editor().send("PUT", "/dav/home/new", &[], b"new");
-        answer.is_ok_and(|answer| answer.is_success())
+        let response = target.editor().send("PUT", "/dav/home/new", &[], b"new");
+        response.is_ok_and(|response| response.is_success())
     })
 }
 
 #[test]
-fn forms_that_never_end_keep_no_one_out() {
+fn unfinished_forms_do_not_block_others() {
     let target = Target::new();
     let address = target.server.address();
     target.attack(|target| {
@@ -56,7 +57,7 @@ fn forms_that_never_end_keep_no_one_out() {
                 open.push(stream);
             }
         }
-        assert!(is_soon_served(target), "the forms take all places of their address");
+        assert!(is_eventually_served(target), "the forms use up all connection slots for their address");
         drop(open);
     });
 }
@@ -72,14 +73,15 @@ fn wrong_passwords_take_no_memory_and_block_no_user() {
                 scope.spawn(move || {
                     for n in (thread..WRONG_PASSWORDS).step_by(8) {
                         let mut client = Client::new(address, &format!("user{n}"), "wrong");
-                        let answer = client.send("GET", "/dav/home/", &[], b"").expect("the server answers");
-                        assert!(matches!(answer.status, 401 | 429 | 503), "{}", answer.status);
+                        let response =
+                            client.send("GET", "/dav/home/", &[], b"").expect("the server responds");
+                        assert!(matches!(response.status, 401 | 429 | 503), "{}", response.status);
                     }
                 });
             }
         });
-        // A change of users clears the cache of verified passwords, so they are checked again.
-        target.place.run(&["user", "add", "new"], 60).ok();
+        // Adding a user clears the cache of verified passwords, so the viewer's password is checked again.
+        target.env.run(&["user", "add", "new"], 60).ok();
         assert_eq!(target.viewer().ok("PROPFIND", "/dav/home/", &[("Depth", "0")], b"").status, 207);
     });
 }

@@ -2,8 +2,8 @@
 
 use crate::support::http::{Client, JSON, connect};
 use crate::support::process;
-use crate::support::server::{Place, Server};
-use crate::support::{soon, within};
+use crate::support::server::{Server, TestEnv};
+use crate::support::{eventually, within};
 use larder_testkit::load::{assert_within, slowness};
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -14,21 +14,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Maximum growth of the server's memory during an attack.
-const RSS_ADDED_MAX_KIB: u64 = 200 << 10;
-/// Time limit of a small PUT by the owner during an attack, on an idle machine.
-const OWNER_PUT_MAX: Duration = Duration::from_secs(1);
-/// CPU time that each thread of the server may use once the attacker has disconnected, and all together on
-/// each processor. On a slow machine it is longer.
-const IDLE_AFTER: Duration = Duration::from_secs(1);
+const MAX_RSS_GROWTH_KIB: u64 = 200 << 10;
+/// Maximum latency of a small PUT by the owner during an attack, on an idle machine.
+const MAX_OWNER_PUT_LATENCY: Duration = Duration::from_secs(1);
+/// CPU time budget after the attacker disconnects. It applies to each server thread, and the whole server
+/// gets this much per processor. The budget is scaled up on a slow machine.
+const CPU_BUDGET_AFTER_ATTACK: Duration = Duration::from_secs(1);
 /// The server counts as idle if it uses less than a tenth of one processor in this time.
 const IDLE_WINDOW: Duration = Duration::from_millis(500);
 /// Number of PUTs by the owner that are measured before an attack.
-const PUTS_BEFORE: usize = 20;
+const BASELINE_PUTS: usize = 20;
 
 /// How long an attacker waits without reading.
-const UNREAD: Duration = Duration::from_secs(2);
+const UNREAD_DURATION: Duration = Duration::from_secs(2);
 /// Number of simultaneous requests of an attack.
-const AT_ONCE: usize = 8;
+const CONCURRENT_REQUESTS: usize = 8;
 
 const EDITOR: (&str, &str) = ("ed", "an editor's password");
 const VIEWER: (&str, &str) = ("vi", "a viewer's password");
@@ -36,7 +36,7 @@ const VIEWER: (&str, &str) = ("vi", "a viewer's password");
 /// A server with an owner `admin`, an editor `ed` and a viewer `vi`.
 pub struct Target {
     /// Data directory and log.
-    pub place: Place,
+    pub env: TestEnv,
     /// The server.
     pub server: Server,
 }
@@ -44,57 +44,59 @@ pub struct Target {
 impl Target {
     /// Starts the server.
     pub fn new() -> Target {
-        Target::at(Place::new())
+        Target::start_in(TestEnv::new())
     }
 
-    /// Starts the server at `place`.
-    pub fn at(place: Place) -> Target {
-        let server = place.start();
+    /// Starts the server in the given test environment.
+    pub fn start_in(env: TestEnv) -> Target {
+        let server = env.start();
         for ((name, password), role) in [(EDITOR, "editor"), (VIEWER, "viewer")] {
             let add = &["user", "add", name, "--role", role, "--password-stdin"];
-            process::start(&mut place.command(add)).feed(password.as_bytes()).finish(60).ok();
+            process::start(&mut env.command(add)).feed(password.as_bytes()).finish(60).ok();
         }
-        Target { place, server }
+        Target { env, server }
     }
 
-    /// Returns a client of the owner.
+    /// Returns a client authenticated as the owner.
     pub fn owner(&self) -> Client {
         self.server.client()
     }
 
-    /// Returns a client of the editor.
+    /// Returns a client authenticated as the editor.
     pub fn editor(&self) -> Client {
         Client::new(self.server.address(), EDITOR.0, EDITOR.1)
     }
 
-    /// Returns a client of the viewer.
+    /// Returns a client authenticated as the viewer.
     pub fn viewer(&self) -> Client {
         Client::new(self.server.address(), VIEWER.0, VIEWER.1)
     }
 
-    /// Registers a device of `user`, a client with a password. Returns a client with the token of the device,
-    /// and its id.
+    /// Registers a device through `user`, a password-authenticated client. Returns a client with the device's
+    /// token, and the device id.
     pub fn device(&self, user: &mut Client) -> (Client, String) {
-        let made = user.ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#).json();
-        let text = |field: &str| made[field].as_str().expect("there is a text").to_owned();
+        let created = user.ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#).json();
+        let text = |field: &str| created[field].as_str().expect("the value is a string").to_owned();
         (Client::bearer(self.server.address(), &text("token")), text("id"))
     }
 
-    /// Sends a request on several connections at the same time, reads nothing for a while, and disconnects.
-    /// `head` is the request line without the version, followed by lines of header fields. Returns the status
-    /// of an answer: a request that the server refuses may be no attack.
-    pub fn ask_and_leave(&self, client: &Client, head: &str, body: &str) -> u16 {
-        let open: Vec<_> = (0..AT_ONCE).map(|_| self.ask(client, head, body)).collect();
-        // This is the duration of the attack; it waits for no event.
+    /// Sends a request on several connections at once, reads nothing for a while, and disconnects. `head` is
+    /// the request line without the HTTP version, followed by header lines.
+    ///
+    /// Returns the status of one response, so that the caller can check that the server did not simply reject
+    /// the attack.
+    pub fn send_and_abandon(&self, client: &Client, head: &str, body: &str) -> u16 {
+        let open: Vec<_> = (0..CONCURRENT_REQUESTS).map(|_| self.send_unread(client, head, body)).collect();
+        // Sleep for the duration of the attack. There is no event to wait for.
         let (_sender, never) = std::sync::mpsc::channel::<()>();
-        let _ = never.recv_timeout(UNREAD);
-        let answered = || open.iter().find_map(|stream| status(stream.get_ref()));
-        assert!(soon(|| answered().is_some()), "no request got an answer");
-        answered().expect("the server answers")
+        let _ = never.recv_timeout(UNREAD_DURATION);
+        let first_status = || open.iter().find_map(|stream| peek_status(stream.get_ref()));
+        assert!(eventually(|| first_status().is_some()), "no request got a response");
+        first_status().expect("the server responds")
     }
 
-    /// Sends a request, and returns the connection without reading the answer.
-    pub fn ask(&self, client: &Client, head: &str, body: &str) -> BufReader<TcpStream> {
+    /// Sends a request and returns the connection without reading the response.
+    pub fn send_unread(&self, client: &Client, head: &str, body: &str) -> BufReader<TcpStream> {
         let mut stream = connect(self.server.address()).expect("the client connects");
         let (line, headers) = head.split_once('\n').unwrap_or((head, ""));
         let headers: String = headers.lines().map(|header| format!("{header}\r\n")).collect();
@@ -108,96 +110,101 @@ impl Target {
         stream
     }
 
-    /// Runs `attack`, and panics unless the server withstands it.
+    /// Runs `attack` and panics unless the server withstands it.
     ///
-    /// The attack must drop its connections before it returns: no client needs what the server does from then
-    /// on.
+    /// The attack must drop its connections before it returns, because all server work after that point
+    /// counts as wasted.
     #[track_caller]
     pub fn attack<T>(&self, attack: impl FnOnce(&Target) -> T) -> T {
         let mut owner = self.owner();
-        let before = (0..PUTS_BEFORE).map(|_| put(&mut owner)).max().expect("there is at least one PUT");
-        self.forget_peak();
+        let baseline_latency =
+            (0..BASELINE_PUTS).map(|_| timed_put(&mut owner)).max().expect("there is at least one PUT");
+        self.reset_peak_rss();
         let idle_kib = self.server.status_kib("VmRSS:");
-        let ended = AtomicBool::new(false);
-        let (slowest, left, outcome) = std::thread::scope(|scope| {
+        let is_finished = AtomicBool::new(false);
+        let (slowest, cpu_at_disconnect, outcome) = std::thread::scope(|scope| {
             let watch = scope.spawn(|| {
                 let mut slowest = Duration::ZERO;
                 loop {
-                    // The last PUT begins after the attack, however short that was.
-                    let is_last = ended.load(Ordering::Relaxed);
-                    slowest = slowest.max(put(&mut owner));
+                    // The last PUT starts after the attack, however short the attack was.
+                    let is_last = is_finished.load(Ordering::Relaxed);
+                    slowest = slowest.max(timed_put(&mut owner));
                     if is_last {
                         return slowest;
                     }
                 }
             });
-            let end = EndGuard(&ended);
+            let stop_guard = StopGuard(&is_finished);
             let outcome = attack(self);
-            let left = (self.cpu(), self.cpu_of_threads());
-            drop(end);
-            (watch.join(), left, outcome)
+            let cpu_at_disconnect = (self.cpu_time(), self.thread_cpu_times());
+            drop(stop_guard);
+            (watch.join(), cpu_at_disconnect, outcome)
         });
         let slowest = slowest.expect("the owner is served during the attack");
         let idle = within(Duration::from_secs(60), || self.is_idle());
-        let used = self.cpu() - left.0;
-        let before_it = |thread: &OsString| left.1.get(thread).copied().unwrap_or_default();
-        let threads = self.cpu_of_threads();
-        let busiest = threads.iter().map(|(thread, used)| used.saturating_sub(before_it(thread))).max();
+        let used = self.cpu_time() - cpu_at_disconnect.0;
+        let baseline = |thread: &OsString| cpu_at_disconnect.1.get(thread).copied().unwrap_or_default();
+        let threads = self.thread_cpu_times();
+        let busiest = threads.iter().map(|(thread, used)| used.saturating_sub(baseline(thread))).max();
         let busiest = busiest.unwrap_or_default();
         let peak_kib = self.server.status_kib("VmHWM:").saturating_sub(idle_kib);
         println!(
-            "{peak_kib} KiB added, owner's PUT {before:?} then {slowest:?}, {used:?} of CPU after, \
+            "{peak_kib} KiB added, owner's PUT {baseline_latency:?} then {slowest:?}, {used:?} of CPU after, \
              {busiest:?} by one thread"
         );
         let processors = std::thread::available_parallelism().map_or(1, usize::from) as u32;
-        let limit = IDLE_AFTER.mul_f64(slowness());
-        let is_soon = used < limit * processors && busiest < limit;
-        assert!(idle && is_soon, "{used:?} of processor time after the client left, {busiest:?} by a thread");
-        assert!(peak_kib < RSS_ADDED_MAX_KIB, "{peak_kib} KiB of memory added to {idle_kib}");
-        assert_within(slowest, OWNER_PUT_MAX, "the owner's PUT");
-        self.place.assert_no_panic();
+        let limit = CPU_BUDGET_AFTER_ATTACK.mul_f64(slowness());
+        let is_within_budget = used < limit * processors && busiest < limit;
+        assert!(
+            idle && is_within_budget,
+            "{used:?} of CPU time after the client disconnected, {busiest:?} by one thread"
+        );
+        assert!(peak_kib < MAX_RSS_GROWTH_KIB, "{peak_kib} KiB of memory added to {idle_kib}");
+        assert_within(slowest, MAX_OWNER_PUT_LATENCY, "the owner's PUT");
+        self.env.assert_no_panic();
         outcome
     }
 
-    /// Resets the peak. Source: proc_pid_clear_refs(5), value 5.
-    fn forget_peak(&self) {
+    /// Resets the server's peak RSS. Source: proc_pid_clear_refs(5), value 5.
+    fn reset_peak_rss(&self) {
         std::fs::write(format!("/proc/{}/clear_refs", self.server.id()), "5").expect("the peak was reset");
     }
 
     /// Returns the CPU time that the server has used.
-    pub fn cpu(&self) -> Duration {
-        cpu(Path::new(&format!("/proc/{}", self.server.id()))).expect("the server runs")
+    pub fn cpu_time(&self) -> Duration {
+        cpu_time(Path::new(&format!("/proc/{}", self.server.id()))).expect("the server is running")
     }
 
     /// Returns the CPU time that each thread of the server has used.
-    fn cpu_of_threads(&self) -> HashMap<OsString, Duration> {
-        let threads = std::fs::read_dir(format!("/proc/{}/task", self.server.id())).expect("the server runs");
-        // Threads may end meanwhile.
-        threads.flatten().filter_map(|thread| Some((thread.file_name(), cpu(&thread.path())?))).collect()
+    fn thread_cpu_times(&self) -> HashMap<OsString, Duration> {
+        let threads =
+            std::fs::read_dir(format!("/proc/{}/task", self.server.id())).expect("the server is running");
+        // Threads may exit during the scan.
+        threads.flatten().filter_map(|thread| Some((thread.file_name(), cpu_time(&thread.path())?))).collect()
     }
 
     fn is_idle(&self) -> bool {
         let started = Instant::now();
-        let before = self.cpu();
-        // This is the measured window; it waits for no event.
+        let before = self.cpu_time();
+        // Sleep for the measurement window. There is no event to wait for.
         let (_sender, never) = std::sync::mpsc::channel::<()>();
         let _ = never.recv_timeout(IDLE_WINDOW);
-        (self.cpu() - before) * 10 <= started.elapsed()
+        (self.cpu_time() - before) * 10 <= started.elapsed()
     }
 }
 
-/// Ends the loop of the owner's requests, even if the attack panics.
-struct EndGuard<'a>(&'a AtomicBool);
+/// Stops the owner's request loop on drop, even if the attack panics.
+struct StopGuard<'a>(&'a AtomicBool);
 
-impl Drop for EndGuard<'_> {
+impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-/// Returns the CPU time that a process or a thread has used, by its folder in /proc. Source:
+/// Returns the CPU time used by the process or thread with the given `/proc` directory. Source:
 /// proc_pid_stat(5), fields 14 and 15, in ticks of 10 ms.
-fn cpu(folder: &Path) -> Option<Duration> {
+fn cpu_time(folder: &Path) -> Option<Duration> {
     let stat = std::fs::read_to_string(folder.join("stat")).ok()?;
     let fields: Vec<&str> = stat.rsplit(") ").next()?.split(' ').collect();
     let ticks: u64 =
@@ -205,16 +212,16 @@ fn cpu(folder: &Path) -> Option<Duration> {
     Some(Duration::from_millis(ticks * 10))
 }
 
-/// Returns the status of an answer that has begun to arrive, without reading it.
-fn status(stream: &TcpStream) -> Option<u16> {
-    let mut begin = [0; "HTTP/1.1 200".len()];
+/// Peeks at the status of a response that has started to arrive, without consuming it.
+fn peek_status(stream: &TcpStream) -> Option<u16> {
+    let mut prefix = [0; "HTTP/1.1 200".len()];
     stream.set_nonblocking(true).expect("socket mode was changed");
-    let len = stream.peek(&mut begin).ok()?;
-    std::str::from_utf8(begin.get(9..)?).ok()?.parse().ok().filter(|_| len == begin.len())
+    let len = stream.peek(&mut prefix).ok()?;
+    std::str::from_utf8(prefix.get(9..)?).ok()?.parse().ok().filter(|_| len == prefix.len())
 }
 
 /// Returns how long a small PUT by the owner takes.
-fn put(owner: &mut Client) -> Duration {
+fn timed_put(owner: &mut Client) -> Duration {
     let started = Instant::now();
     owner.ok("PUT", "/dav/home/of-the-owner", &[], b"a line");
     started.elapsed()

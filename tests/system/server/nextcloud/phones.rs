@@ -1,42 +1,42 @@
-//! Searches and share links, with the requests that the apps for Android and iOS send. These are written down
-//! from their source.
+//! Tests search and share links with the requests that the Android and iOS apps send, as transcribed from
+//! their source code.
 
-use crate::support::http::{Answer, Client, JSON};
-use crate::support::server::{Place, Server};
+use crate::support::http::{Client, JSON, TestResponse};
+use crate::support::server::{Server, TestEnv};
 use serde_json::{Value, json};
 
-/// Time limit of a command, in seconds.
-const LIMIT_S: u64 = 60;
+/// Timeout for a command, in seconds.
+const TIMEOUT_SECS: u64 = 60;
 const OCS: (&str, &str) = ("OCS-APIRequest", "true");
 const FORM: (&str, &str) = ("Content-Type", "application/x-www-form-urlencoded");
-/// Apps for iOS ask for JSON in this way.
+/// The header that iOS apps use to request JSON.
 const AS_JSON: (&str, &str) = ("Accept", "application/json");
 const SHARES: &str = "/ocs/v2.php/apps/files_sharing/api/v1/shares";
 
 /// Starts a server with files in two projects, each a second newer than the one before.
-fn start(place: &Place) -> Server {
-    let server = place.start();
+fn start(env: &TestEnv) -> Server {
+    let server = env.start();
     let mut client = server.client();
     client.ok("POST", "/api/projects", &[JSON], br#"{"name":"photos"}"#);
     client.ok("MKCOL", "/dav/photos/Trip", &[], b"");
     let files = ["home/%C3%9Cber.txt", "photos/Trip/a.jpg", "home/b.png", "photos/Trip/uber.mp4"];
-    for (at, file) in files.iter().enumerate() {
-        let time = (1_700_000_000 + at).to_string();
+    for (index, file) in files.iter().enumerate() {
+        let time = (1_700_000_000 + index).to_string();
         client.ok("PUT", &format!("/dav/{file}"), &[("X-OC-MTime", &time)], b"content");
     }
     server
 }
 
-fn send(client: &mut Client, line: &str, headers: &[(&str, &str)], body: &str) -> Answer {
+fn send(client: &mut Client, line: &str, headers: &[(&str, &str)], body: &str) -> TestResponse {
     let (method, path) = line.split_once(' ').expect("the line has a method and a path");
-    client.send(method, path, headers, body.as_bytes()).expect("the server answers")
+    client.send(method, path, headers, body.as_bytes()).expect("the server responds")
 }
 
 fn compare(operator: &str, property: &str, value: &str) -> String {
     format!("<d:{operator}><d:prop><{property}/></d:prop><d:literal>{value}</d:literal></d:{operator}>")
 }
 
-fn search(client: &mut Client, scope: &str, condition: &str, limit: usize) -> Answer {
+fn search(client: &mut Client, scope: &str, condition: &str, limit: usize) -> TestResponse {
     let body = format!(
         "<d:searchrequest xmlns:d='DAV:' xmlns:oc='http://owncloud.org/ns'><d:basicsearch><d:select><d:prop>\
          <d:getetag/><oc:fileid/></d:prop></d:select><d:from><d:scope><d:href>/files/{scope}</d:href>\
@@ -46,61 +46,66 @@ fn search(client: &mut Client, scope: &str, condition: &str, limit: usize) -> An
     send(client, "SEARCH /remote.php/dav", &[("Content-Type", "text/xml")], &body)
 }
 
-/// Returns the texts that follow `start` in an answer.
-fn after(answer: &Answer, start: &str) -> Vec<String> {
-    let text = answer.text();
+/// Returns the text that follows each occurrence of `start` in a response, up to the next tag.
+fn texts_after(response: &TestResponse, start: &str) -> Vec<String> {
+    let text = response.text();
     text.split(start).skip(1).filter_map(|rest| rest.split('<').next()).map(str::to_owned).collect()
 }
 
 #[test]
-fn phones_list_media_favourites_and_recent_files() {
-    let place = Place::new();
-    let server = start(&place);
+fn phones_list_media_favorites_and_recent_files() {
+    let env = TestEnv::new();
+    let server = start(&env);
     let mut client = server.client();
-    let star = "<d:propertyupdate xmlns:d='DAV:' xmlns:oc='http://owncloud.org/ns'><d:set><d:prop>\
+    let mark_favorite = "<d:propertyupdate xmlns:d='DAV:' xmlns:oc='http://owncloud.org/ns'><d:set><d:prop>\
                 <oc:favorite>1</oc:favorite></d:prop></d:set></d:propertyupdate>";
-    client.ok("PROPPATCH", "/remote.php/dav/files/admin/home/b.png", &[], star.as_bytes());
+    client.ok("PROPPATCH", "/remote.php/dav/files/admin/home/b.png", &[], mark_favorite.as_bytes());
     let [image, video] = ["image/%", "video/%"].map(|kind| compare("like", "d:getcontenttype", kind));
     let media = format!("<d:or>{image}{video}</d:or>");
     let older = format!("<d:and>{}{media}</d:and>", compare("lt", "d:getlastmodified", "1700000002"));
     let recent = compare("gt", "d:getlastmodified", "2023-11-14T23:13:21+01:00");
-    let favourite = compare("eq", "oc:favorite", "yes");
-    let id = after(&search(&mut client, "admin", &video, 1), "<oc:fileid>").remove(0);
-    let [text, first, second, film] =
+    let favorite = compare("eq", "oc:favorite", "yes");
+    let id = texts_after(&search(&mut client, "admin", &video, 1), "<oc:fileid>").remove(0);
+    let [text, first_image, second_image, film] =
         ["home/%C3%9Cber.txt", "photos/Trip/a.jpg", "home/b.png", "photos/Trip/uber.mp4"];
     for (scope, condition, limit, expected) in [
-        ("admin", &media, 9, &[film, second, first][..]),
-        ("admin", &media, 2, &[film, second]),
-        ("admin/photos/Trip", &media, 9, &[film, first]),
-        ("admin", &older, 9, &[first]),
-        ("admin", &recent, 9, &[film, second]),
-        ("admin", &favourite, 9, &[second]),
+        ("admin", &media, 9, &[film, second_image, first_image][..]),
+        ("admin", &media, 2, &[film, second_image]),
+        ("admin/photos/Trip", &media, 9, &[film, first_image]),
+        ("admin", &older, 9, &[first_image]),
+        ("admin", &recent, 9, &[film, second_image]),
+        ("admin", &favorite, 9, &[second_image]),
         ("admin", &compare("like", "d:displayname", "%UBER%"), 9, &[film, text]),
         ("admin", &compare("eq", "oc:fileid", &id), 9, &[film]),
     ] {
-        let answer = search(&mut client, scope, condition, limit);
-        assert_eq!(answer.status, 207, "{condition}: {}", answer.text());
-        assert_eq!(after(&answer, "<d:href>/remote.php/dav/files/admin/"), expected, "{condition}");
+        let response = search(&mut client, scope, condition, limit);
+        assert_eq!(response.status, 207, "{condition}: {}", response.text());
+        assert_eq!(texts_after(&response, "<d:href>/remote.php/dav/files/admin/"), expected, "{condition}");
     }
     assert_eq!(search(&mut client, "admin", &compare("eq", "oc:size", "1"), 9).status, 400);
 
-    let added = place.json(&["user", "add", "eve"], LIMIT_S);
-    let mut eve = Client::new(server.address(), "eve", added["password"].as_str().expect("there is one"));
+    let added = env.json(&["user", "add", "eve"], TIMEOUT_SECS);
+    let mut eve =
+        Client::new(server.address(), "eve", added["password"].as_str().expect("there is a password"));
     assert_eq!(search(&mut eve, "admin", &media, 9).status, 404);
     for condition in [&media, &compare("eq", "oc:fileid", &id)] {
-        let answer = search(&mut eve, "eve/photos", condition, 9);
-        assert_eq!((answer.status, after(&answer, "<d:href>").len()), (207, 0), "she is not a member");
+        let response = search(&mut eve, "eve/photos", condition, 9);
+        assert_eq!(
+            (response.status, texts_after(&response, "<d:href>").len()),
+            (207, 0),
+            "she is not a member"
+        );
     }
 }
 
 #[test]
-fn phones_find_names_page_by_page() {
-    let place = Place::new();
-    let server = start(&place);
+fn phones_get_paginated_search_results() {
+    let env = TestEnv::new();
+    let server = start(&env);
     let mut client = server.client();
     let mut get = |call: &str| {
-        let answer = client.ok("GET", &format!("/ocs/v2.php/search/providers{call}"), &[OCS, AS_JSON], b"");
-        answer.json()["ocs"]["data"].clone()
+        let response = client.ok("GET", &format!("/ocs/v2.php/search/providers{call}"), &[OCS, AS_JSON], b"");
+        response.json()["ocs"]["data"].clone()
     };
     assert_eq!(get("")[0]["id"], "files");
     let first = get("/files/search?term=uber&limit=1");
@@ -116,25 +121,25 @@ fn phones_find_names_page_by_page() {
 }
 
 #[test]
-fn phones_make_change_and_remove_the_links_of_the_app() {
-    let place = Place::new();
-    let server = start(&place);
+fn phones_create_update_and_delete_share_links() {
+    let env = TestEnv::new();
+    let server = start(&env);
     let mut client = server.client();
-    let mut stranger = Client::anonymous(server.address());
+    let mut anonymous = Client::anonymous(server.address());
     let add = format!("POST {SHARES}");
-    let made =
+    let created =
         send(&mut client, &add, &[OCS, FORM], "path=%2Fphotos%2FTrip%2F&shareType=3&publicUpload=false");
-    let id: i32 = after(&made, "<id>")[0].parse().expect("apps for Android can read the id");
-    let link = format!("/s/{}/a.jpg", after(&made, "<token>")[0]);
-    assert!(link.contains(after(&made, "<url>")[0].rsplit('/').next().expect("it has a secret")));
-    assert_eq!(stranger.ok("GET", &link, &[], b"").body, b"content");
+    let id: i32 = texts_after(&created, "<id>")[0].parse().expect("Android apps can parse the id");
+    let link = format!("/s/{}/a.jpg", texts_after(&created, "<token>")[0]);
+    assert!(link.contains(texts_after(&created, "<url>")[0].rsplit('/').next().expect("it has a secret")));
+    assert_eq!(anonymous.ok("GET", &link, &[], b"").body, b"content");
 
     let change = json!({ "password": "long enough", "expireDate": "2099-03-20", "permissions": "15" });
     let changed = send(&mut client, &format!("PUT {SHARES}/{id}"), &[OCS, JSON], &change.to_string());
-    assert_eq!(after(&changed, "<expiration>"), ["2099-03-20 00:00:00"]);
-    assert_ne!(send(&mut stranger, &format!("GET {link}"), &[], "").body, b"content");
-    let of_app = client.ok("GET", "/api/shares", &[], b"").json()["items"][0].clone();
-    assert_eq!([&of_app["kind"], &of_app["password"]], [&json!("both"), &json!(true)]);
+    assert_eq!(texts_after(&changed, "<expiration>"), ["2099-03-20 00:00:00"]);
+    assert_ne!(send(&mut anonymous, &format!("GET {link}"), &[], "").body, b"content");
+    let api_share = client.ok("GET", "/api/shares", &[], b"").json()["items"][0].clone();
+    assert_eq!([&api_share["kind"], &api_share["password"]], [&json!("both"), &json!(true)]);
     for (query, count) in
         [("", 1), ("path=/photos/Trip", 1), ("path=/photos&subfiles=true", 1), ("path=/home", 0)]
     {
@@ -150,16 +155,17 @@ fn phones_make_change_and_remove_the_links_of_the_app() {
         assert_eq!(send(&mut client, &add, &[OCS, FORM], body).status, status, "{body}");
     }
 
-    // The app password of a log-in in a browser must not leave a way in behind.
+    // An app password that was obtained through a browser login must not be able to create a link, because
+    // the link would outlive the password.
     let token = client.ok("GET", "/ocs/v2.php/core/getapppassword", &[OCS], b"");
-    let mut program = Client::new(server.address(), "admin", &after(&token, "<apppassword>")[0]);
-    assert_eq!(send(&mut program, &add, &[OCS, FORM], "path=/home&shareType=3").status, 403);
+    let mut app_client = Client::new(server.address(), "admin", &texts_after(&token, "<apppassword>")[0]);
+    assert_eq!(send(&mut app_client, &add, &[OCS, FORM], "path=/home&shareType=3").status, 403);
     let is_offered = |client: &mut Client| {
-        let answer = client.ok("GET", "/ocs/v1.php/cloud/capabilities?format=json", &[OCS], b"").json();
-        answer["ocs"]["data"]["capabilities"]["files_sharing"]["api_enabled"] == true
+        let response = client.ok("GET", "/ocs/v1.php/cloud/capabilities?format=json", &[OCS], b"").json();
+        response["ocs"]["data"]["capabilities"]["files_sharing"]["api_enabled"] == true
     };
-    assert_eq!([&mut client, &mut program].map(is_offered), [true, false]);
+    assert_eq!([&mut client, &mut app_client].map(is_offered), [true, false]);
 
     assert_eq!(send(&mut client, &format!("DELETE {SHARES}/{id}"), &[OCS], "").status, 200);
-    assert_eq!(send(&mut stranger, &format!("GET {link}"), &[], "").status, 404);
+    assert_eq!(send(&mut anonymous, &format!("GET {link}"), &[], "").status, 404);
 }

@@ -1,10 +1,10 @@
-//! Tests that the system service takes over a drive that someone has tried.
+//! Tests that the system service adopts a drive that a user created while trying out Larder.
 
 use super::with_helper_installed;
 
-/// Makes a machine with the users `anna` and `larder`, whose systemd only writes down what it is asked, after
-/// it has run the script `stop` for a service that ends.
-const MACHINE: &str = r#"
+/// Sets up a machine with the users `anna` and `larder` and a fake `systemctl`. The fake logs its arguments,
+/// and runs the script `stop` when told to stop a service.
+const SETUP_SCRIPT: &str = r#"
     mkdir lib programs etc etc.work
     mount -t overlay overlay -o lowerdir=/etc,upperdir=etc,workdir=etc.work /etc
     rm -rf /etc/larder
@@ -20,13 +20,13 @@ const MACHINE: &str = r#"
     export PATH="$PLACE/programs:$PATH" SUDO_USER=anna
 "#;
 
-fn on_machine(script: &str) {
-    with_helper_installed(&[MACHINE, script].concat());
+fn run_script(script: &str) {
+    with_helper_installed(&[SETUP_SCRIPT, script].concat());
 }
 
 #[test]
-fn a_tried_drive_becomes_that_of_the_service() {
-    on_machine(
+fn service_adopts_a_trial_drive() {
+    run_script(
         r#"
         larder up --no-mount --daemon --listen 127.0.0.1:0
         larder status --json | sed -n 's/.*"pid": *\([0-9]*\).*/\1/p' > pid
@@ -45,8 +45,8 @@ fn a_tried_drive_becomes_that_of_the_service() {
 }
 
 #[test]
-fn the_service_shuts_no_machine_out_of_a_tried_drive() {
-    on_machine(
+fn adoption_does_not_lock_out_other_machines() {
+    run_script(
         r#"
         larder up --no-mount --daemon --listen 127.0.0.1:0 --tls-self-signed
         larder status --json | sed -n 's/.*"pid": *\([0-9]*\).*/\1/p' > pid
@@ -67,13 +67,13 @@ fn the_service_shuts_no_machine_out_of_a_tried_drive() {
 }
 
 #[test]
-fn a_drive_that_becomes_a_link_is_not_taken_over() {
-    on_machine(
+fn drive_replaced_by_a_symlink_is_not_adopted() {
+    run_script(
         r#"
         mkdir -p home/.local/share/larder/segments private
         echo 'cd "$PLACE/home/.local/share"; mv larder away; ln -s "$PLACE/private" larder' > stop
         if larder up --service 2> refused; then exit 1; fi
-        grep "replaced by a link" refused
+        grep "replaced by a symlink" refused
         [ ! -L /var/lib/larder ]
         [ "$(stat -c %U private)" = root ]
         if grep enable asked; then exit 1; fi

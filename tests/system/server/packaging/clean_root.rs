@@ -1,13 +1,14 @@
-//! A small Debian system in a folder, made of the packages of this machine.
+//! Builds a minimal Debian chroot from the packages installed on this machine.
 
-use super::LIMIT_S;
+use super::TIMEOUT_SECS;
 use crate::support::process::run;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Copies the packages that every Debian system has, the packages `$@`, and all that they depend on to the
-/// current directory, with their part of dpkg's database. This takes a few seconds, and debootstrap a minute.
-const COPY: &str = r#"
+/// Copies Debian's required packages, the packages in `$@` and all their dependencies into the current
+/// directory, along with their entries in the dpkg database. This takes a few seconds, whereas debootstrap
+/// takes a minute.
+const COPY_PACKAGES_SCRIPT: &str = r#"
     set -eu
     installed() { dpkg-query -W -f '${db:Status-Abbrev}${Package}\n' "$@" 2>/dev/null | sed -n 's/^ii *//p'; }
     needed() { dpkg-query -W -f '${Pre-Depends},${Depends},' "$@" | tr -d ' ' | tr ',|' '\n\n'; }
@@ -33,32 +34,32 @@ const COPY: &str = r#"
     done
 "#;
 
-/// Mounts the devices and processes of this machine in the folder `$0`, and runs `$@` with it as its root.
-const ENTER: &str =
+/// Bind-mounts `/dev` and `/proc` into the directory `$0`, then runs `$@` chrooted there.
+const CHROOT_SCRIPT: &str =
     r#"mount --rbind /dev "$0/dev" && mount --rbind /proc "$0/proc" && exec chroot "$0" "$@""#;
 
-/// A system that has not seen Larder. Only root can use it.
+/// A chroot in which Larder has never been installed. Requires root.
 pub struct CleanRoot(tempfile::TempDir);
 
 impl CleanRoot {
-    /// Creates a system as small as a container image, with `packages` and all that they depend on.
-    pub fn with(packages: &[&str]) -> CleanRoot {
+    /// Creates a chroot about the size of a container image, with `packages` and their dependencies.
+    pub fn with_packages(packages: &[&str]) -> CleanRoot {
         let folder = tempfile::Builder::new().prefix("larder-test-").tempdir().expect("it is created");
         let mut command = Command::new("sh");
-        command.args(["-c", COPY, "sh"]).args(packages).current_dir(folder.path());
-        run(&mut command, LIMIT_S).ok();
+        command.args(["-c", COPY_PACKAGES_SCRIPT, "sh"]).args(packages).current_dir(folder.path());
+        run(&mut command, TIMEOUT_SECS).ok();
         CleanRoot(folder)
     }
 
-    /// Returns the path of a file outside the system.
+    /// Translates a path inside the chroot to a path on the host.
     pub fn path(&self, inside: &str) -> PathBuf {
         self.0.path().join(inside.trim_start_matches('/'))
     }
 
-    /// Returns a command that runs in the system as root.
+    /// Builds a command that runs as root inside the chroot.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new("unshare");
-        command.args(["--mount", "--propagation", "private", "sh", "-c", ENTER]).arg(self.0.path());
+        command.args(["--mount", "--propagation", "private", "sh", "-c", CHROOT_SCRIPT]).arg(self.0.path());
         command.args(arguments).env_clear().env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
         command
     }

@@ -1,37 +1,41 @@
-//! Tests the Debian package: makes it, installs it in a clean system, tries what it brought, and removes it.
+//! Builds the Debian package, installs it in a clean chroot, checks the installed files, and purges it.
 
-use super::LIMIT_S;
+use super::TIMEOUT_SECS;
 use super::clean_root::CleanRoot;
 use crate::support::process::run;
 use crate::support::server::binary;
-use crate::support::{is_root, lacking, skip};
+use crate::support::{is_root, missing_requirement, skip};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Makes the package from the program under test and puts it into `folder`. Returns `None`, and records why,
-/// on a machine where that or [`CleanRoot`] does not work.
+/// Builds the package from the binary under test into `folder`. If this machine cannot build it or cannot use
+/// [`CleanRoot`], records the reason for skipping and returns `None`.
 pub fn package(folder: &Path) -> Option<PathBuf> {
     if !is_root() {
         skip("only root can install packages");
         return None;
     }
-    if let Some(why) = lacking(false, &["dpkg-shlibdeps", "man", "python3", "systemctl"]) {
-        skip(&why);
+    if let Some(reason) = missing_requirement(false, &["dpkg-shlibdeps", "man", "python3", "systemctl"]) {
+        skip(&reason);
         return None;
     }
-    let target = Path::new(binary()).ancestors().nth(2).expect("the folder that cargo builds in");
-    let mut command = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("debian/package"));
-    // Compression would take longer than all the rest.
+    let target = Path::new(binary()).ancestors().nth(2).expect("the binary is in cargo's target directory");
+    let mut command = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/debian/package"));
+    // Disable compression, which would take longer than the rest of the test.
     command.arg(folder).env("CARGO_TARGET_DIR", target).env("DPKG_DEB_COMPRESSOR_TYPE", "none");
-    run(&mut command, LIMIT_S).ok();
+    run(&mut command, TIMEOUT_SECS).ok();
     let mut files = std::fs::read_dir(folder)
         .expect("the folder is listed")
         .map(|entry| entry.expect("the entry is readable").path());
-    Some(files.find(|file| file.extension().is_some_and(|ending| ending == "deb")).expect("it is built"))
+    Some(
+        files
+            .find(|file| file.extension().is_some_and(|extension| extension == "deb"))
+            .expect("the package was built"),
+    )
 }
 
-/// Installs the package, tries each part of it, and removes it again.
-const TRY: &str = r#"
+/// Installs the package, exercises each component, and removes it again.
+const SMOKE_TEST_SCRIPT: &str = r#"
     set -eux
     # The rest is changed by dpkg itself, and by each new user.
     list() { find /etc/systemd /usr /var/lib -path /var/lib/dpkg -prune -o -print | sort; }
@@ -62,7 +66,7 @@ const TRY: &str = r#"
 fn the_package_works_and_leaves_only_data() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let Some(package) = package(folder.path()) else { return };
-    let root = CleanRoot::with(&["systemd", "man-db"]);
+    let root = CleanRoot::with_packages(&["systemd", "man-db"]);
     std::fs::copy(package, root.path("tmp/larder.deb")).expect("the file is copied");
-    run(&mut root.command(&["sh", "-c", TRY]), LIMIT_S).ok();
+    run(&mut root.command(&["sh", "-c", SMOKE_TEST_SCRIPT]), TIMEOUT_SECS).ok();
 }

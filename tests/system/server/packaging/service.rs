@@ -1,18 +1,18 @@
-//! Tests the service as the package installs it: people on other machines, and on its own, work with each
-//! other's files through every door.
+//! Tests the service as installed by the package. Remote and local users work with each other's files through
+//! every frontend.
 
-use super::LIMIT_S;
+use super::TIMEOUT_SECS;
 use super::clean_root::CleanRoot;
 use super::deb::package;
 use crate::support::process::run;
-use crate::support::{is_root, lacking, skip};
+use crate::support::{is_root, missing_requirement, skip};
 use std::process::Command;
 
 const SERVER_GUIDE: &str = include_str!("../../../../docs/guide/server.md");
 
-/// Installs the package, and starts the service with the command line, the user and the limits of its unit.
-/// `eva`, `dora` and `vic` stand for people on other machines, `sam`, `tim` and `max` are users of this one.
-const START: &str = r#"
+/// Installs the package and starts the service with the command line, user and restrictions from its unit.
+/// `eva`, `dora` and `vic` represent users on other machines, while `sam`, `tim` and `max` are local users.
+const SETUP_SCRIPT: &str = r#"
     set -eux
     refused() { if "$@"; then exit 1; fi; }
     soon() { for try in $(seq 300); do if "$@"; then return; fi; sleep 0.1; done; exit 1; }
@@ -51,7 +51,7 @@ const START: &str = r#"
         as eva mkdir -p $eva/Docs /home/eva/Notes
         echo one | as eva tee $eva/Docs/mount
         as eva chmod 600 $eva/Docs/mount
-        as eva larder admin push $eva --wait --timeout 60
+        as eva larder push $eva --wait --timeout 60
         echo one | curl -fsS -u eva:long-secret -T - $url/dav/home/Docs/dav
         change '{"op":"add","path":"Docs/rest","content":"b25lCg=="}'
         echo one | as eva tee /home/eva/Notes/sync
@@ -59,8 +59,8 @@ const START: &str = r#"
     }
 "#;
 
-/// Changes, renames and deletes, in the mount `$1` and as the user `$2`, what others have stored.
-const EDIT: &str = r#"
+/// Edits, renames and deletes other users' files in the mount `$1`, as the user `$2`.
+const EDIT_SCRIPT: &str = r#"
     edit() {
         soon as $2 test -e $1/Docs/Notes/sync
         for file in mount dav rest Notes/sync; do
@@ -72,7 +72,7 @@ const EDIT: &str = r#"
     }
 "#;
 
-const DEVICES: &str = r#"
+const REMOTE_USERS_SCRIPT: &str = r#"
     create
     soon as vic test -e $vic/Docs/Notes/sync
     refused as vic touch $vic/Docs/new
@@ -80,12 +80,12 @@ const DEVICES: &str = r#"
     refused curl -fsS -u vic:long-secret -X DELETE $url/dav/home/Docs/dav
     as vic cat $vic/Docs/mount
     edit $dora dora
-    as dora larder admin push $dora --wait --timeout 60
+    as dora larder push $dora --wait --timeout 60
     soon as eva test ! -e $eva/Docs
 
     as dora mkdir $dora/Work
     echo one | as dora tee $dora/Work/text
-    as dora larder admin push $dora --wait --timeout 60
+    as dora larder push $dora --wait --timeout 60
     echo two | curl -fsS -u eva:long-secret -T - $url/dav/home/Work/text
     soon as dora grep two $dora/Work/text
     as eva mkdir /home/eva/Work
@@ -97,7 +97,7 @@ const DEVICES: &str = r#"
     soon as dora test ! -e $dora/Work/text
 "#;
 
-const SERVER: &str = r#"
+const LOCAL_USERS_SCRIPT: &str = r#"
     usermod -aG larder sam
     usermod -aG larder tim
     mkdir -p /mnt/larder
@@ -153,18 +153,18 @@ const SERVER: &str = r#"
     edit /mnt/larder sam
 "#;
 
-/// Runs a script in a system with the package and a running service.
+/// Runs a script in a chroot with the package installed and the service running.
 fn with_service(script: &str) {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
-    if let Some(why) = lacking(true, &["unshare", "setpriv", "curl", "fusermount3"]) {
-        return skip(&why);
+    if let Some(reason) = missing_requirement(true, &["unshare", "setpriv", "curl", "fusermount3"]) {
+        return skip(&reason);
     }
     let Some(package) = package(folder.path()) else { return };
-    let root = CleanRoot::with(&["systemd", "fuse3", "curl", "ca-certificates"]);
+    let root = CleanRoot::with_packages(&["systemd", "fuse3", "curl", "ca-certificates"]);
     std::fs::copy(package, root.path("tmp/larder.deb")).expect("the file is copied");
-    let script = [START, EDIT, script].concat();
-    // All processes and mounts end with the script.
-    let alone = [
+    let script = [SETUP_SCRIPT, EDIT_SCRIPT, script].concat();
+    // New namespaces ensure that no process or mount outlives the script.
+    let unshare = [
         "unshare",
         "--mount",
         "--propagation",
@@ -174,24 +174,24 @@ fn with_service(script: &str) {
         "--kill-child",
         "--mount-proc",
     ];
-    run(&mut root.command(&[&alone[..], &["sh", "-c", &script]].concat()), LIMIT_S).ok();
+    run(&mut root.command(&[&unshare[..], &["sh", "-c", &script]].concat()), TIMEOUT_SECS).ok();
 }
 
 #[test]
-fn people_on_other_machines_edit_each_others_files() {
-    with_service(DEVICES);
+fn remote_users_edit_each_others_files() {
+    with_service(REMOTE_USERS_SCRIPT);
 }
 
 #[test]
-fn members_of_the_group_edit_and_undo_beside_the_server() {
-    with_service(SERVER);
+fn local_group_members_can_edit_and_undo() {
+    with_service(LOCAL_USERS_SCRIPT);
 }
 
 #[test]
-fn the_documented_mount_comes_back_with_the_service() {
+fn documented_fstab_line_mounts_with_the_service() {
     let generator = "/usr/lib/systemd/system-generators/systemd-fstab-generator";
     if !is_root() || !std::path::Path::new(generator).exists() {
-        return skip("systemd creates the units of fstab");
+        return skip("needs root and systemd-fstab-generator");
     }
     let line = SERVER_GUIDE.lines().find(|line| line.starts_with("/var/lib/larder /mnt/larder "));
     let folder = tempfile::tempdir().expect("the temporary folder is created");
@@ -199,9 +199,9 @@ fn the_documented_mount_comes_back_with_the_service() {
     std::fs::write(&fstab, format!("{}\n", line.expect("the guide has a line"))).expect("it is written");
     let units = ["normal", "early", "late"].map(|name| folder.path().join(name));
     units.iter().for_each(|unit| std::fs::create_dir(unit).expect("the folder is created"));
-    run(Command::new(generator).args(&units).env("SYSTEMD_FSTAB", &fstab), LIMIT_S).ok();
+    run(Command::new(generator).args(&units).env("SYSTEMD_FSTAB", &fstab), TIMEOUT_SECS).ok();
     let unit = std::fs::read_to_string(units[0].join("mnt-larder.mount")).expect("there is a unit");
-    // The service waits for local-fs.target, so the mount must not be a part of that.
+    // The service waits for local-fs.target, so the mount must not be part of that target.
     assert!(unit.contains("\nRequires=larder.service") && !unit.contains("\nBefore="), "{unit}");
     assert!(units[0].join("larder.service.wants/mnt-larder.mount").exists());
 }

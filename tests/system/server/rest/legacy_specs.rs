@@ -1,9 +1,11 @@
-//! Programs that were written for earlier interfaces work with this server. Their requests are sent as those
-//! documents have them, and the answers must have the documented fields with the same types. Other are only
-//! the address, the credentials and hashes, because a made-up hash is refused.
+//! Tests compatibility with applications written against earlier API specifications.
+//!
+//! Requests are sent as those documents show them, and responses must have the documented fields with the
+//! same types. Only the URL, the credentials and the hashes differ. The hashes have to differ because the
+//! server would reject the made-up ones in the documents.
 
-use crate::support::http::{Answer, Client, JSON};
-use crate::support::server::{Place, Server};
+use crate::support::http::{Client, JSON, TestResponse};
+use crate::support::server::{Server, TestEnv};
 use crate::support::websocket::WebSocket;
 use larder_core::hex;
 use serde_json::{Value, json};
@@ -11,21 +13,21 @@ use sha2::{Digest, Sha256};
 
 /// The size of the chunks in the documented upload.
 const CHUNK_BYTES: usize = 10_485_760;
-const START: &[u8] = br#"{
+const START_UPLOAD_BODY: &[u8] = br#"{
     "device_id": "laptop-123",
     "file_path": "/Videos/large_movie.mp4",
     "file_name": "large_movie.mp4",
     "total_size": 2147483648,
     "chunk_size": 10485760
   }"#;
-const SCHEDULE: &[u8] = br#"{
+const SCHEDULE_BODY: &[u8] = br#"{
     "device_id": "iphone-12345",
     "schedule_type": "daily",
     "time_of_day": "02:00",
     "sync_deletions": true,
     "resolve_conflicts": "keep_newest"
   }"#;
-const SELECTION: &[u8] = br#"{
+const SELECTIVE_SYNC_BODY: &[u8] = br#"{
     "device_id": "laptop-123",
     "folders": [
       {
@@ -48,26 +50,26 @@ const SELECTION: &[u8] = br#"{
 
 /// Returns a client with the token of a new device.
 fn device(server: &Server, name: &str) -> Client {
-    let new = json!({ "name": name }).to_string();
-    let made = server.client().ok("POST", "/api/devices", &[JSON], new.as_bytes()).json();
-    Client::bearer(server.address(), made["token"].as_str().expect("there is a token"))
+    let body = json!({ "name": name }).to_string();
+    let registered = server.client().ok("POST", "/api/devices", &[JSON], body.as_bytes()).json();
+    Client::bearer(server.address(), registered["token"].as_str().expect("there is a token"))
 }
 
 fn sha256(bytes: &[u8]) -> String {
-    hex::digits(&Sha256::digest(bytes))
+    hex::encode(&Sha256::digest(bytes))
 }
 
-/// Checks that `found` has each field of the documented value, with the same type.
+/// Checks that `actual` has each field of the documented value, with the same type.
 #[track_caller]
-fn check_fields(found: &Value, documented: &Value) {
+fn check_fields(actual: &Value, documented: &Value) {
     for (field, value) in documented.as_object().expect("the document has an object") {
-        let own = &found[field];
+        let actual_value = &actual[field];
         if value.is_object() {
-            check_fields(own, value);
+            check_fields(actual_value, value);
             continue;
         }
-        let is_same = std::mem::discriminant(own) == std::mem::discriminant(value);
-        assert!(is_same, "{field}: {own} in place of {value}\n{found}");
+        let is_same = std::mem::discriminant(actual_value) == std::mem::discriminant(value);
+        assert!(is_same, "{field}: {actual_value} instead of {value}\n{actual}");
     }
 }
 
@@ -76,25 +78,25 @@ fn post(client: &mut Client, path: &str, body: &[u8]) -> Value {
     client.ok("POST", path, &[JSON], body).json()
 }
 
-/// Sends a chunk in a form, as `curl -F chunk_file=@chunk_000000.bin -F chunk_hash=…` does.
-fn send_chunk(client: &mut Client, path: &str, chunk: &[u8]) -> Answer {
-    let line = "--------------------------d74496d66958873e";
+/// Sends a chunk as multipart form data, like `curl -F chunk_file=@chunk_000000.bin -F chunk_hash=…`.
+fn send_chunk(client: &mut Client, path: &str, chunk: &[u8]) -> TestResponse {
+    let boundary = "--------------------------d74496d66958873e";
     let file = "Content-Disposition: form-data; name=\"chunk_file\"; filename=\"chunk_000000.bin\"\r\n\
                 Content-Type: application/octet-stream";
     let hash = "Content-Disposition: form-data; name=\"chunk_hash\"";
-    let begin = format!("--{line}\r\n{file}\r\n\r\n");
-    let end = format!("\r\n--{line}\r\n{hash}\r\n\r\n{}\r\n--{line}--\r\n", sha256(chunk));
+    let begin = format!("--{boundary}\r\n{file}\r\n\r\n");
+    let end = format!("\r\n--{boundary}\r\n{hash}\r\n\r\n{}\r\n--{boundary}--\r\n", sha256(chunk));
     let body = [begin.as_bytes(), chunk, end.as_bytes()].concat();
-    let media = format!("multipart/form-data; boundary={line}");
+    let media = format!("multipart/form-data; boundary={boundary}");
     client.ok("POST", path, &[("Content-Type", &media)], &body)
 }
 
 #[test]
 fn documented_uploads_settings_and_schedules_work() {
-    let place = Place::new();
-    let server = place.start();
+    let env = TestEnv::new();
+    let server = env.start();
     let mut client = device(&server, "laptop-123");
-    let started = post(&mut client, "/api/sync/upload/start", START);
+    let started = post(&mut client, "/api/sync/upload/start", START_UPLOAD_BODY);
     let documented = json!({ "upload_id": "", "chunk_size": 0, "total_chunks": 0, "resume_token": "" });
     check_fields(&started, &documented);
     assert_eq!((&started["chunk_size"], &started["total_chunks"]), (&json!(CHUNK_BYTES), &json!(205)));
@@ -118,14 +120,14 @@ fn documented_uploads_settings_and_schedules_work() {
     }
     client.ok("DELETE", &upload, &[], b"");
 
-    // The device has another name at the server. `schedule_id` is a text here, unlike in the document.
-    let schedule = post(&mut client, "/api/sync/schedule/create", SCHEDULE);
+    // The server knows the device under a different name. Unlike in the document, `schedule_id` is a string.
+    let schedule = post(&mut client, "/api/sync/schedule/create", SCHEDULE_BODY);
     check_fields(&schedule, &json!({ "device_id": "", "schedule_type": "", "next_run_at": "" }));
     let id = schedule["schedule_id"].as_str().expect("there is an id");
     assert_eq!(client.ok("GET", "/api/sync/schedule/list", &[], b"").json()["items"][0]["schedule_id"], id);
     client.ok("POST", &format!("/api/sync/schedule/{id}/disable"), &[], b"");
 
-    let selection = post(&mut client, "/api/sync/selective/configure", SELECTION);
+    let selection = post(&mut client, "/api/sync/selective/configure", SELECTIVE_SYNC_BODY);
     check_fields(&selection, &json!({ "device_id": "", "folders_configured": 0 }));
     assert_eq!(selection["folders_configured"], 3);
     let listed = client.ok("GET", "/api/sync/selective/list/laptop-123", &[], b"").json();
@@ -141,20 +143,21 @@ fn documented_uploads_settings_and_schedules_work() {
     let set = post(&mut client, "/api/sync/bandwidth/limit", limits.to_string().as_bytes());
     check_fields(&set, &limits);
     assert_eq!(client.ok("GET", "/api/sync/bandwidth/limit", &[], b"").json(), set);
-    // The model in the document has this field, too.
-    let mut more = limits;
-    more["user_id"] = json!(7);
-    assert_eq!(post(&mut client, "/api/sync/bandwidth/limit", more.to_string().as_bytes()), set);
+    // The data model in the specification also has a `user_id` field, which must be accepted.
+    let mut extra_fields = limits;
+    extra_fields["user_id"] = json!(7);
+    assert_eq!(post(&mut client, "/api/sync/bandwidth/limit", extra_fields.to_string().as_bytes()), set);
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }
 
-/// Requests the documented file with more fields. Returns the answer, and the path of its transfer.
-fn request(client: &mut Client, more: &Value) -> (Value, String) {
-    let mut new = json!({ "file_path": "/documents/report.pdf", "request_mode": "full" });
-    let fields = new.as_object_mut().expect("there is an object");
-    fields.extend(more.as_object().expect("there is an object").clone());
-    let requested = post(client, "/api/projects/home/files/download", new.to_string().as_bytes());
+/// Requests a download of the documented file, adding the fields in `extra_fields`. Returns the response and
+/// the URL path of the transfer.
+fn request_download(client: &mut Client, extra_fields: &Value) -> (Value, String) {
+    let mut body = json!({ "file_path": "/documents/report.pdf", "request_mode": "full" });
+    let fields = body.as_object_mut().expect("there is an object");
+    fields.extend(extra_fields.as_object().expect("there is an object").clone());
+    let requested = post(client, "/api/projects/home/files/download", body.to_string().as_bytes());
     let id = requested["download_id"].as_str().expect("there is an id");
     let transfer = format!("/api/projects/home/transfers/{id}");
     (requested, transfer)
@@ -162,17 +165,17 @@ fn request(client: &mut Client, more: &Value) -> (Value, String) {
 
 #[test]
 fn documented_transfers_are_requested_reported_and_followed() {
-    let place = Place::new();
-    let server = place.start();
+    let env = TestEnv::new();
+    let server = env.start();
     let mut owner = server.client();
     let content = vec![7; 1_024_000];
     owner.ok("MKCOL", "/dav/home/documents", &[], b"");
     owner.ok("PUT", "/dav/home/documents/report.pdf", &[], &content);
-    let new = br#"{ "name": "ann", "password": "correct horse", "role": "viewer" }"#;
-    owner.ok("POST", "/api/users", &[JSON], new);
+    let body = br#"{ "name": "ann", "password": "correct horse", "role": "viewer" }"#;
+    owner.ok("POST", "/api/users", &[JSON], body);
     let mut member = Client::new(server.address(), "ann", "correct horse");
     let mut socket = WebSocket::open(&owner, "/api/projects/home/ws");
-    // The member requests, and the program of the owner reports.
+    // The member requests the download, and the owner's application reports progress.
     let mut event = |kind: &str| loop {
         let message = socket.message();
         if message["type"] == kind {
@@ -183,7 +186,7 @@ fn documented_transfers_are_requested_reported_and_followed() {
     let listed = owner.ok("GET", "/api/projects/home/files-paginated?path=/documents&cursor=", &[], b"");
     let file = json!({ "path": "", "size": 0, "hash": "", "mime_type": "", "modified_at": "" });
     check_fields(&listed.json()["items"][0], &file);
-    let (requested, transfer) = request(&mut member, &json!({ "file_hash": sha256(&content) }));
+    let (requested, transfer) = request_download(&mut member, &json!({ "file_hash": sha256(&content) }));
     let documented = json!({
         "success": true,
         "download_id": "",
@@ -192,12 +195,17 @@ fn documented_transfers_are_requested_reported_and_followed() {
     });
     check_fields(&requested, &documented);
     assert_eq!(requested["file"]["size"], 1_024_000);
-    assert_eq!(requested["transfer_info"].get("source_device_id"), Some(&Value::Null), "the server has it");
+    assert_eq!(
+        requested["transfer_info"].get("source_device_id"),
+        Some(&Value::Null),
+        "the server has the content"
+    );
     assert_eq!(event("download_requested")["file_path"], "/documents/report.pdf");
     let pending = owner.ok("GET", "/api/projects/home/transfers?status=pending", &[], b"").json();
     assert_eq!(pending["items"][0]["id"], requested["download_id"]);
 
-    // The size in the document is another one. A transfer in progress is not complete, whatever was counted.
+    // The document uses a different file size. An in-progress transfer stays below 100 %, whatever byte count
+    // is reported.
     let report = br#"{ "status": "in_progress", "bytes_transferred": 524288000, "completed_at": null }"#;
     owner.ok("PATCH", &transfer, &[JSON], report);
     let seen = owner.ok("GET", &transfer, &[], b"").json();
@@ -223,17 +231,17 @@ fn documented_transfers_are_requested_reported_and_followed() {
         (&json!("/documents/report.pdf"), &json!(1_024_000))
     );
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }
 
 #[test]
-fn a_documented_download_is_paused_resumed_and_cancelled() {
-    let place = Place::new();
-    let server = place.start();
+fn documented_download_is_paused_resumed_and_canceled() {
+    let env = TestEnv::new();
+    let server = env.start();
     let mut client = server.client();
     client.ok("MKCOL", "/dav/home/documents", &[], b"");
     client.ok("PUT", "/dav/home/documents/report.pdf", &[], &[7; 1000]);
-    let (_, transfer) = request(&mut client, &json!({ "priority": 10, "ttl_ms": 0 }));
+    let (_, transfer) = request_download(&mut client, &json!({ "priority": 10, "ttl_ms": 0 }));
     client.ok("PATCH", &transfer, &[JSON], br#"{ "status": "in_progress", "bytes_transferred": 500 }"#);
     let progress = client.ok("GET", &transfer, &[], b"").json();
     let documented = json!({
@@ -255,8 +263,8 @@ fn a_documented_download_is_paused_resumed_and_cancelled() {
         let changed = client.ok("PATCH", &transfer, &[JSON], change.as_bytes()).json();
         assert_eq!(changed["status"], status);
     }
-    let (_, again) = request(&mut client, &json!({ "priority": 10, "ttl_ms": 0 }));
-    assert_ne!(again, transfer, "it begins again");
+    let (_, again) = request_download(&mut client, &json!({ "priority": 10, "ttl_ms": 0 }));
+    assert_ne!(again, transfer, "a new transfer starts");
     server.stop();
-    place.assert_no_panic();
+    env.assert_no_panic();
 }

@@ -1,83 +1,84 @@
-//! Other programs upload with the same server: the examples, and clients of the tus protocol. Each is killed
-//! in the middle, and runs again.
+//! Tests uploads from other clients: the example scripts and tus client libraries. Each client is killed
+//! partway through and then run again.
 
-use super::{LIMIT_S, World, check};
+use super::{TIMEOUT_S, World, assert_stored_once};
 use crate::support::upload::CHUNK_BYTES;
-use crate::support::{lacking, library, process, skip};
+use crate::support::{library, missing_requirement, process, skip};
 use std::path::Path;
 use std::process::Command;
 
-/// Where `tests/run` has installed the client libraries.
+/// The environment variables that say where `tests/run` installed the client libraries.
 const TUSPY: &str = "LARDER_TEST_TUSPY";
 const TUS_JS: &str = "LARDER_TEST_TUS_JS";
 
-/// Returns a command that runs a program of this repository, with an app password.
-fn command(world: &World, interpreter: &str, program: &str) -> Command {
-    let created = world.place.json(&["access", "create", "program", "--scope", "write"], LIMIT_S);
+/// Builds a command that runs a script from this repository with an app password.
+fn command(world: &World, interpreter: &str, script: &str) -> Command {
+    let created = world.env.json(&["access", "create", "program", "--scope", "write"], TIMEOUT_S);
     let mut command = Command::new(interpreter);
-    command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(program));
+    command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join(script));
     command.env("LARDER_TOKEN", created["token"].as_str().expect("there is a token"));
-    // A killed script leaves its temporary file.
-    command.env("TMPDIR", world.place.path("home"));
+    // A killed script leaves its temporary file behind.
+    command.env("TMPDIR", world.env.path("home"));
     command
 }
 
-/// Checks that an example uploads, and continues after a kill.
-fn check_example(interpreter: &str, program: &str) {
+/// Checks that an example script uploads a file and resumes after being killed.
+fn check_example(interpreter: &str, script: &str) {
     let world = World::new();
     world.check_resumption("big", || {
-        let mut command = command(&world, interpreter, program);
+        let mut command = command(&world, interpreter, script);
         command.arg(world.url()).arg(&world.file).arg("home");
         command
     });
-    world.end();
+    world.finish();
 }
 
 #[test]
-fn the_python_example_continues_after_a_kill() {
-    if let Some(why) = lacking(false, &["python3"]) {
-        return skip(&why);
+fn python_example_resumes_after_a_kill() {
+    if let Some(reason) = missing_requirement(false, &["python3"]) {
+        return skip(&reason);
     }
     check_example("python3", "examples/upload.py");
 }
 
 #[test]
-fn the_curl_example_continues_after_a_kill() {
-    if let Some(why) = lacking(false, &["curl", "openssl"]) {
-        return skip(&why);
+fn curl_example_resumes_after_a_kill() {
+    if let Some(reason) = missing_requirement(false, &["curl", "openssl"]) {
+        return skip(&reason);
     }
     check_example("bash", "examples/upload.sh");
 }
 
 #[test]
-fn the_curl_example_goes_on_after_a_lost_connection() {
-    if let Some(why) = lacking(false, &["curl", "openssl"]) {
-        return skip(&why);
+fn curl_example_resumes_after_a_lost_connection() {
+    if let Some(reason) = missing_requirement(false, &["curl", "openssl"]) {
+        return skip(&reason);
     }
-    // Above 1 MiB, curl waits for the status 100 before it sends the body.
-    let world = World::with_chunks_of(2 * CHUNK_BYTES);
+    // Above 1 MiB, curl waits for `100 Continue` before it sends the body.
+    let world = World::with_chunk_size(2 * CHUNK_BYTES);
     let mut command = command(&world, "bash", "examples/upload.sh");
     command.arg(world.url()).arg(&world.file).arg("home");
-    // In the middle of a chunk.
-    let running = world.start_and_hold(&mut command, 40);
+    // Pause in the middle of a chunk.
+    let running = world.start_and_stall(&mut command, 40);
     world.proxy.redirect(None);
     world.proxy.redirect(Some(world.server.address()));
     world.proxy.pause_sending_at(None);
-    running.finish(LIMIT_S).ok();
-    check(&world.place, &world.server, "big", &world.content);
-    world.end();
+    running.finish(TIMEOUT_S).ok();
+    assert_stored_once(&world.env, &world.server, "big", &world.content);
+    world.finish();
 }
 
-/// Returns a command that uploads with tus to the file `name`. It remembers unfinished uploads.
-fn tus_command(world: &World, interpreter: &str, program: &str, name: &str) -> Command {
-    let mut command = command(world, interpreter, &format!("tests/system/server/uploads/{program}"));
+/// Builds a command that uploads to the file `name` using tus. The client remembers unfinished uploads
+/// between runs.
+fn tus_command(world: &World, interpreter: &str, script: &str, name: &str) -> Command {
+    let mut command = command(world, interpreter, &format!("tests/system/server/uploads/{script}"));
     command.arg(format!("{}/api/tus", world.url())).arg(&world.file).arg(name);
-    command.arg(world.place.path("unfinished"));
+    command.arg(world.env.path("unfinished"));
     command
 }
 
 #[test]
-fn tuspy_continues_after_a_kill() {
+fn tuspy_resumes_after_a_kill() {
     let Some(library) = library(TUSPY, "python3") else { return };
     let world = World::new();
     world.check_resumption("by-tuspy", || {
@@ -85,11 +86,11 @@ fn tuspy_continues_after_a_kill() {
         command.env("PYTHONPATH", &library);
         command
     });
-    world.end();
+    world.finish();
 }
 
 #[test]
-fn tus_js_client_continues_after_a_kill() {
+fn tus_js_client_resumes_after_a_kill() {
     let Some(library) = library(TUS_JS, "node") else { return };
     let world = World::new();
     let client = |name: &str| {
@@ -98,8 +99,8 @@ fn tus_js_client_continues_after_a_kill() {
         command
     };
     world.check_resumption("by-tus-js", || client("by-tus-js"));
-    // It sends parts of the file at the same time, and has the server join them.
-    process::run(client("in-parts").arg("4"), LIMIT_S).ok();
-    check(&world.place, &world.server, "in-parts", &world.content);
-    world.end();
+    // The client uploads parts in parallel and has the server concatenate them.
+    process::run(client("in-parts").arg("4"), TIMEOUT_S).ok();
+    assert_stored_once(&world.env, &world.server, "in-parts", &world.content);
+    world.finish();
 }

@@ -1,5 +1,5 @@
-// Uploads a file with tus-js-client, and continues an unfinished upload. Arguments: URL, file, new name, a
-// file in which unfinished uploads are remembered, and how many parts to send at the same time (default 1).
+// Uploads a file with tus-js-client, resuming an unfinished upload if there is one. Arguments: URL, file,
+// destination name, a state file for unfinished uploads, and the number of parallel parts (default 1).
 const fs = require('fs')
 const tus = require('tus-js-client')
 

@@ -1,5 +1,5 @@
-"""Uploads a file with tuspy, and continues an unfinished upload. Arguments: URL, file, new name, and a file
-in which unfinished uploads are remembered."""
+"""Uploads a file with tuspy, resuming an unfinished upload if there is one. Arguments: URL, file,
+destination name, and a state file for unfinished uploads."""
 
 import os
 import sys

@@ -1,7 +1,7 @@
-//! The rows of the report with their targets. A value that is recorded under an id without a row is missing
-//! in the report.
+//! Defines the rows of the report and their targets. A value recorded under an id that has no row here is
+//! left out of the Markdown report.
 
-/// A target of a row. Factors apply to the peer's figure.
+/// A performance target for a row. Factors are relative to the result of a peer, meaning another contender.
 #[derive(Debug, Clone, Copy)]
 pub enum Goal {
     /// At least this multiple of the fastest peer.
@@ -14,33 +14,33 @@ pub enum Goal {
     Except(&'static str, f64),
     /// At most this multiple of the named peer's time.
     Time(&'static str, f64),
-    /// At most this figure.
+    /// At most this absolute value.
     AtMost(f64),
-    /// At least this figure.
+    /// At least this absolute value.
     AtLeast(f64),
 }
 
 /// A row of the table.
 pub struct Row {
-    /// The short name in the code and in JSON.
+    /// The identifier used in the code and in JSON output.
     pub id: &'static str,
-    /// The work that was measured.
-    pub work: &'static str,
-    /// The unit of the figures. Higher is better unless [`Row::small_is_good`].
+    /// A description of the workload.
+    pub workload: &'static str,
+    /// The unit of the values. Higher is better unless [`Row::lower_is_better`] returns true.
     pub unit: &'static str,
     /// The targets for Larder.
     pub goals: &'static [Goal],
 }
 
 impl Row {
-    /// Returns true if lower figures are better.
-    pub fn small_is_good(&self) -> bool {
+    /// Returns true if lower values are better.
+    pub fn lower_is_better(&self) -> bool {
         matches!(self.unit, "ms" | "s" | "MiB" | "%" | "RTT" | "s/GiB")
     }
 }
 
-const fn row(id: &'static str, work: &'static str, unit: &'static str, goals: &'static [Goal]) -> Row {
-    Row { id, work, unit, goals }
+const fn row(id: &'static str, workload: &'static str, unit: &'static str, goals: &'static [Goal]) -> Row {
+    Row { id, workload, unit, goals }
 }
 
 const MOUNTS: [Goal; 2] = [Goal::Peer("rclone mount", 5.0), Goal::Peer("davfs2", 5.0)];
@@ -91,37 +91,37 @@ pub const ROWS: &[Row] = &[
     ),
     row("upload_tus", "the same with tus, in one request", "MiB/s", &[Goal::Peer("plain PUT", 0.8)]),
     row("auth", "GET of an invitation over REST", "requests/s", &[Goal::Peer("without a login", 0.8)]),
-    row("event", "event of a project, to 1,000 members who watch it, p99", "ms", &[Goal::AtMost(200.0)]),
-    row("event_rss", "peak RSS with them", "MiB", &[Goal::AtMost(150.0)]),
+    row("event", "project event delivered to 1,000 watching members, p99", "ms", &[Goal::AtMost(200.0)]),
+    row("event_rss", "peak RSS with those watchers", "MiB", &[Goal::AtMost(150.0)]),
     row("page_first_size", "first page by size of 1,000,000 files", "ms", &[Goal::AtMost(10_000.0)]),
-    row("page_first_time", "first page of it by time", "ms", &[Goal::AtMost(20.0)]),
-    row("page_name", "any page of it by name, p99", "ms", &[Goal::AtMost(20.0)]),
+    row("page_first_time", "first page by time", "ms", &[Goal::AtMost(20.0)]),
+    row("page_name", "any page by name, p99", "ms", &[Goal::AtMost(20.0)]),
     row("page_size", "any later page by size, p99", "ms", &[Goal::AtMost(20.0)]),
     row("page_time", "any later page by time, p99", "ms", &[Goal::AtMost(20.0)]),
-    row("schedules_due", "next run of a device, of 100,000 that are due, p99", "ms", &[Goal::AtMost(100.0)]),
+    row("schedules_due", "a device's next run, with 100,000 due, p99", "ms", &[Goal::AtMost(100.0)]),
     row(
         "sync_first",
         "first `larder sync` of 20,000 files of 4 KiB and one of 1 GiB",
         "s",
         &[Goal::Peer("rclone bisync", 2.0), Goal::Peer("nextcloudcmd", 5.0)],
     ),
-    row("sync_edits", "the next one after 100 edits and 50 renames on each side", "s", &[Goal::AtMost(2.0)]),
+    row("sync_edits", "next sync after 100 edits and 50 renames on each side", "s", &[Goal::AtMost(2.0)]),
     row(
         "sync_byte",
-        "after a change of one byte in the file of 1 GiB",
+        "sync after changing one byte of the 1 GiB file",
         "s",
         &[Goal::Peer("rclone bisync", 10.0)],
     ),
-    row("sync_byte_sent", "sent for it", "MiB", &[Goal::AtMost(3.0)]),
+    row("sync_byte_sent", "data sent for that change", "MiB", &[Goal::AtMost(3.0)]),
     row(
         "sync_again",
         "`larder sync` of 100,000 files that have not changed",
         "s",
         &[Goal::AtMost(1.5), Goal::Peer("rclone bisync", 3.0)],
     ),
-    row("sync_rss", "peak RSS of it", "MiB", &[Goal::AtMost(200.0)]),
-    row("sync_there", "`larder sync --watch`: a change is at the server, p99", "s", &[Goal::AtMost(2.0)]),
-    row("sync_back", "the same change is on another device, p99", "s", &[Goal::AtMost(4.0)]),
+    row("sync_rss", "peak RSS of that sync", "MiB", &[Goal::AtMost(200.0)]),
+    row("sync_there", "`larder sync --watch`: a change reaches the server, p99", "s", &[Goal::AtMost(2.0)]),
+    row("sync_back", "the same change reaches another device, p99", "s", &[Goal::AtMost(4.0)]),
     row("seq_write", "sequential write of 1 GiB with fsync", "MiB/s", &[Goal::Peer("ext4", 0.7)]),
     row("seq_read_warm", "read back warm", "MiB/s", &[Goal::Peer("ext4", 0.9)]),
     row("seq_read_cold", "read back cold", "MiB/s", &[Goal::Peer("ext4", 0.7)]),
@@ -157,8 +157,8 @@ pub const ROWS: &[Row] = &[
         "MiB/s",
         &[Goal::Peer("rclone mount", 1.5), Goal::Peer("curl", 0.6)],
     ),
-    row("device_cpu", "CPU time of the device for it", "s/GiB", &[Goal::AtMost(1.2)]),
-    row("server_cpu", "CPU time of the server for it", "s/GiB", &[Goal::AtMost(0.5)]),
+    row("device_cpu", "device CPU time for that read", "s/GiB", &[Goal::AtMost(1.2)]),
+    row("server_cpu", "server CPU time for that read", "s/GiB", &[Goal::AtMost(0.5)]),
     row(
         "line_read",
         "read 64 MiB over 100 Mbit/s, 40 ms away, 0.1 % loss: share of the bandwidth",
@@ -177,29 +177,39 @@ pub const ROWS: &[Row] = &[
     row("push_50", "the same with 50 MB", "s", &[Goal::AtMost(1.0)]),
     row(
         "held_read",
-        "remote mount: first read of 1 GiB that only its owner's machine has",
+        "remote mount: first read of 1 GiB that only a host device has",
         "MiB/s",
         &[Goal::Peer("from the server", 0.5)],
     ),
-    row("held_first_byte", "first byte of it, 40 ms from the server to both", "RTT", &[Goal::AtMost(4.0)]),
+    row(
+        "held_first_byte",
+        "its first byte, with both devices 40 ms from the server",
+        "RTT",
+        &[Goal::AtMost(4.0)],
+    ),
     row(
         "publish_start",
         "`larder publish` of 1,000,000 known files, until all are compared",
         "s",
         &[Goal::AtMost(60.0)],
     ),
-    row("publish_rss", "peak RSS of it", "MiB", &[Goal::AtMost(300.0)]),
+    row("publish_rss", "peak RSS of that publish", "MiB", &[Goal::AtMost(300.0)]),
     row("fetch_rss", "peak RSS of 100 files of 16 MiB fetched at once", "MiB", &[Goal::AtMost(400.0)]),
     row(
         "send",
-        "hand 1 GiB from shell to shell through a relay",
+        "send 1 GiB from shell to shell through a relay",
         "MiB/s",
         &[Goal::Peer("croc", 2.5), Goal::Peer("wormhole", 2.5), Goal::Peer("larder --plain", 0.75)],
     ),
     row("send_5", "the same with 5 MB", "s", &[Goal::AtMost(0.2)]),
     row("send_50", "the same with 50 MB", "s", &[Goal::AtMost(1.0)]),
-    row("send_rss", "growth of the server's peak RSS by the 1 GiB", "MiB", &[Goal::AtMost(9.5)]),
-    row("send_end", "from the end of the receiver until sender and room are gone", "s", &[Goal::AtMost(1.0)]),
+    row("send_rss", "growth of the server's peak RSS during the 1 GiB transfer", "MiB", &[Goal::AtMost(9.5)]),
+    row(
+        "send_end",
+        "from the receiver's exit until the sender and the room are gone",
+        "s",
+        &[Goal::AtMost(1.0)],
+    ),
     row("rss_in", "peak RSS, upload of 10 GiB over 8 streams", "MiB", &[Goal::AtMost(400.0)]),
     row("rss_out", "peak RSS, download of 10 GiB over 8 streams", "MiB", &[Goal::AtMost(400.0)]),
     row("rss_million", "peak RSS, upload of 1,000,000 files and 10 GiB", "MiB", &[Goal::AtMost(1024.0)]),
@@ -208,28 +218,28 @@ pub const ROWS: &[Row] = &[
     row("start_cold", "the same, with empty kernel caches", "s", &[Goal::AtMost(3.0)]),
     row("throttle_error", "throttle: worst deviation of rate", "%", &[Goal::AtMost(3.0)]),
     row("throttle_share", "throttle: worst share, slowest ÷ fastest stream", "ratio", &[Goal::AtLeast(0.9)]),
-    row("copy_put", "with a copy: PUT 512 MiB", "MiB/s", &[Goal::Peer("without a copy", 0.95)]),
+    row("copy_put", "with a backup: PUT 512 MiB", "MiB/s", &[Goal::Peer("without a backup", 0.95)]),
     row("copy_sent", "the same, until the bucket has it", "MiB/s", &[]),
-    row("copy_cpu", "CPU time of the server until then", "s/GiB", &[]),
-    row("copy_small", "PUT 4 KiB files, 8 connections", "files/s", &[Goal::Peer("without a copy", 0.95)]),
-    row("tail_small", "with `--drive`: the same", "files/s", &[Goal::Peer("without a copy", 0.35)]),
-    row("tail_put", "with `--drive`: PUT 1 GiB", "MiB/s", &[]),
+    row("copy_cpu", "server CPU time until then", "s/GiB", &[]),
+    row("copy_small", "PUT 4 KiB files, 8 connections", "files/s", &[Goal::Peer("without a backup", 0.95)]),
+    row("tail_small", "with `--cluster`: the same", "files/s", &[Goal::Peer("without a backup", 0.35)]),
+    row("tail_put", "with `--cluster`: PUT 1 GiB", "MiB/s", &[]),
     row("tail_p99", "p99 of a PUT of 4 KiB meanwhile", "ms", &[Goal::AtMost(300.0)]),
-    row("hand_over", "longest wait of a writer when the owner is stopped", "s", &[Goal::AtMost(3.0)]),
+    row("hand_over", "longest writer stall when the primary is stopped", "s", &[Goal::AtMost(3.0)]),
     row("take_over", "the same after kill -9", "s", &[Goal::AtMost(15.0)]),
-    row("cold_byte", "first byte of an evicted file", "ms", &[]),
-    row("cold_chunk", "read an evicted chunk of 128 KiB", "ms", &[]),
-    row("cold_extra", "the same, less the time of the S3 client", "ms", &[Goal::AtMost(2.0)]),
-    row("cold_read", "read an evicted file of 512 MiB", "MiB/s", &[Goal::Peer("S3 client", 0.8)]),
-    row("evict", "evict it", "MB/s", &[Goal::AtLeast(150.0)]),
+    row("cold_byte", "first byte of an offloaded file", "ms", &[]),
+    row("cold_chunk", "read an offloaded chunk of 128 KiB", "ms", &[]),
+    row("cold_extra", "the same, minus the S3 client's time", "ms", &[Goal::AtMost(2.0)]),
+    row("cold_read", "read an offloaded file of 512 MiB", "MiB/s", &[Goal::Peer("S3 client", 0.8)]),
+    row("evict", "offload it", "MB/s", &[Goal::AtLeast(150.0)]),
     row("evict_pause", "longest GET of a small file meanwhile", "ms", &[Goal::AtMost(10.0)]),
-    row("restore", "`--from` with 300,000 files, until the first is read", "s", &[Goal::AtMost(3.0)]),
-    row("copy_mounted", "mount with a copy: create 4 KiB files, each with fsync", "files/s", &[]),
+    row("restore", "`--restore-from` with 300,000 files, until the first is read", "s", &[Goal::AtMost(3.0)]),
+    row("copy_mounted", "mount with a backup: create 4 KiB files, each with fsync", "files/s", &[]),
     row("large_write", "drive larger than its disk: fill it", "MiB/s", &[]),
-    row("large_refusals", "uploads that had to be repeated", "uploads", &[Goal::AtMost(0.0)]),
+    row("large_refusals", "uploads that had to be retried", "uploads", &[Goal::AtMost(0.0)]),
     row("large_browse", "slowest listing of 100 files", "ms", &[]),
     row("large_search", "search for a name", "ms", &[]),
-    row("large_stream", "read files from all over it, twice the disk", "MiB/s", &[]),
+    row("large_stream", "read twice the disk's size, sampled across the drive", "MiB/s", &[]),
     row("large_scrub", "scrub", "s", &[]),
     row("large_compact", "purge four fifths of the files, and compact", "s", &[]),
     row("large_kept", "read all others", "MiB/s", &[]),

@@ -1,122 +1,127 @@
-//! Measures a drive with a copy in Garage, and with its tail in PostgreSQL. The engines run on this machine,
-//! so they take processor time and disk from the server that is measured.
+//! Benchmarks a drive with its backup in Garage (an S3-compatible object store) and its WAL tail in
+//! PostgreSQL. Both backends run on this machine, so they compete with the server under test for CPU and
+//! disk.
 
-mod cold;
+mod environment;
+mod failover;
 pub mod large;
-mod owner;
-mod site;
+mod offload;
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::contender::Server;
-use crate::http::{Body, Http, run_concurrently};
+use crate::http::{Body, Connection, run_concurrently};
 use crate::machine::{MIB, cpu_seconds, fill, fresh_bytes, fresh_seed};
 use crate::options::Options;
-use crate::start::{FOLDER_FILES, fill_files};
+use crate::startup::{FOLDER_FILES, fill_files};
 use crate::table::Table;
 use crate::work_webdav::{CLIENTS, SMALL_BYTES};
-use site::Site;
+use environment::Environment;
 
-/// The contender that is the same program without a bucket and a database.
-const PLAIN: &str = "without a copy";
-/// How long small files are written.
-const SMALL_TIME: Duration = Duration::from_secs(2);
-/// The files of the drive that is restored.
+/// The baseline contender: Larder without a bucket or a database.
+const BASELINE: &str = "without a backup";
+/// Duration of the small-file write workload.
+const SMALL_WRITES_DURATION: Duration = Duration::from_secs(2);
+/// Number of files in the drive that is restored.
 const RESTORED_FILES: usize = 300_000;
 
-type Work = fn(&Site, &mut Table) -> io::Result<()>;
+type Workload = fn(&Environment, &mut Table) -> io::Result<()>;
 
-/// Runs the growth part. Each work has a new bucket.
+/// Runs the `growth` benchmarks. Each workload gets a new bucket.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
-    let works: [(&str, Work); 6] = [
+    let workloads: [(&str, Workload); 6] = [
         ("writes", writes),
-        ("cold", cold::reads),
-        ("mounted", cold::mounted_writes),
+        ("cold", offload::reads),
+        ("mounted", offload::mounted_writes),
         ("restore", restore),
-        ("tail", owner::writes),
-        ("takeover", owner::take_overs),
+        ("tail", failover::writes),
+        ("takeover", failover::failovers),
     ];
-    for (name, work) in works.into_iter().filter(|(name, _)| options.wants(name)) {
+    for (name, work) in workloads.into_iter().filter(|(name, _)| options.includes_workload(name)) {
         let started = Instant::now();
-        if let Err(error) = Site::new(options, name).and_then(|site| work(&site, table)) {
-            table.note(format!("{name} ended early: {error}"));
+        if let Err(error) = Environment::new(options, name).and_then(|env| work(&env, table)) {
+            table.note(format!("{name} stopped early: {error}"));
         }
         eprintln!("  {name} took {:.0} s", started.elapsed().as_secs_f64());
     }
     Ok(())
 }
 
-fn writes(site: &Site, table: &mut Table) -> io::Result<()> {
-    let length = site.options.size_bytes / 2;
-    let servers = [("larder", site.start("copy", &site.copy_flags())?), (PLAIN, site.start("plain", &[])?)];
-    for _ in 0..site.options.rounds {
+fn writes(env: &Environment, table: &mut Table) -> io::Result<()> {
+    let length = env.options.size_bytes / 2;
+    let servers = [("larder", env.start("copy", &env.backup_flags())?), (BASELINE, env.start("plain", &[])?)];
+    for _ in 0..env.options.rounds {
         for (name, server) in &servers {
-            // What is still being sent would slow down the next step.
-            let send = || if *name == PLAIN { Ok(()) } else { site.run("copy", "copy send").map(drop) };
-            site.options.prepare_machine()?;
+            // Pending backup uploads would slow down the next step.
+            let flush_backup =
+                || if *name == BASELINE { Ok(()) } else { env.run("copy", "backup run").map(drop) };
+            env.options.prepare_machine()?;
             let cpu_before = cpu_seconds(server.process.id());
             let started = Instant::now();
             table.record("copy_put", name, upload(server, length)?);
-            send()?;
-            if *name != PLAIN {
+            flush_backup()?;
+            if *name != BASELINE {
                 table.record("copy_sent", name, rate(length, started));
             }
             let cpu = cpu_seconds(server.process.id()) - cpu_before;
             table.record("copy_cpu", name, cpu * (1024 * MIB) as f64 / length as f64);
-            site.options.prepare_machine()?;
+            env.options.prepare_machine()?;
             table.record("copy_small", name, small_files(server)?);
-            send()?;
+            flush_backup()?;
         }
     }
     Ok(())
 }
 
-fn restore(site: &Site, table: &mut Table) -> io::Result<()> {
-    let files = site.options.names_of(RESTORED_FILES);
-    let server = site.start("lost", &site.copy_flags())?;
-    let mut http = Http::connect(&server)?;
+fn restore(env: &Environment, table: &mut Table) -> io::Result<()> {
+    let files = env.options.names_or_scaled(RESTORED_FILES);
+    let server = env.start("lost", &env.backup_flags())?;
+    let mut http = Connection::connect(&server)?;
     for folder in 0..files.div_ceil(FOLDER_FILES) {
-        http.ask("MKCOL", &format!("/f{folder}/"), "", Body::Empty)?.success("MKCOL")?;
+        http.request("MKCOL", &format!("/f{folder}/"), "", Body::Empty)?.success("MKCOL")?;
     }
     fill_files(&server, "", files)?;
-    site.run("lost", "copy send")?;
+    env.run("lost", "backup run")?;
     server.process.kill();
     table.note(format!("restore: {files} files of {SMALL_BYTES} bytes"));
-    let mut flags = site.copy_flags();
-    flags[0] = "--from".into();
-    for round in 0..site.options.rounds {
-        site.options.prepare_machine()?;
+    let mut flags = env.backup_flags();
+    flags[0] = "--restore-from".into();
+    for round in 0..env.options.rounds {
+        env.options.prepare_machine()?;
         let started = Instant::now();
-        let server = site.start(&format!("new-{round}"), &flags)?;
-        Http::connect(&server)?.get("/f0/file-0", &mut |_| Ok(()))?;
+        let server = env.start(&format!("new-{round}"), &flags)?;
+        Connection::connect(&server)?.get("/f0/file-0", &mut |_| Ok(()))?;
         table.record("restore", "larder", started.elapsed().as_secs_f64());
         let last = files - 1;
-        Http::connect(&server)?.get(&format!("/f{}/file-{last}", last / FOLDER_FILES), &mut |_| Ok(()))?;
+        Connection::connect(&server)?
+            .get(&format!("/f{}/file-{last}", last / FOLDER_FILES), &mut |_| Ok(()))?;
         server.process.kill();
     }
     Ok(())
 }
 
-/// Uploads a new file, and returns the MiB a second.
+/// Uploads a new file and returns the throughput in MiB/s.
 fn upload(server: &Server, length: u64) -> io::Result<f64> {
     let started = Instant::now();
-    let body = Body::Generated { length, make: &mut |block| fill(fresh_seed(), block) };
-    Http::connect(server)?.ask("PUT", &format!("/large-{}", fresh_seed()), "", body)?.success("PUT")?;
+    let body = Body::Generated { length, fill: &mut |block| fill(fresh_seed(), block) };
+    Connection::connect(server)?
+        .request("PUT", &format!("/large-{}", fresh_seed()), "", body)?
+        .success("PUT")?;
     Ok(rate(length, started))
 }
 
-fn put_small(http: &mut Http) -> io::Result<()> {
+fn put_small(http: &mut Connection) -> io::Result<()> {
     http.put(&format!("/small-{}", fresh_seed()), &fresh_bytes(SMALL_BYTES as u64))?.success("PUT").map(drop)
 }
 
-/// Writes small files over several connections, and returns the files a second.
+/// Writes small files over several connections and returns the rate in files per second.
 fn small_files(server: &Server) -> io::Result<f64> {
     let files = AtomicUsize::new(0);
     let seconds = run_concurrently(server, CLIENTS, |_, http| {
         let started = Instant::now();
-        while started.elapsed() < SMALL_TIME {
+        while started.elapsed() < SMALL_WRITES_DURATION {
             put_small(http)?;
             files.fetch_add(1, Ordering::Relaxed);
         }
@@ -125,9 +130,9 @@ fn small_files(server: &Server) -> io::Result<f64> {
     Ok(files.into_inner() as f64 / seconds)
 }
 
-/// Runs `work` on another thread, and repeats `probe` until it ends. Returns the result of `work`, and the
-/// milliseconds that each probe took.
-fn probed<T: Send>(
+/// Runs `work` on another thread and calls `probe` repeatedly until `work` finishes. Returns the result of
+/// `work` and the duration of each probe in milliseconds.
+fn run_with_probe<T: Send>(
     work: impl FnOnce() -> io::Result<T> + Send,
     mut probe: impl FnMut() -> io::Result<()>,
 ) -> io::Result<(T, Vec<f64>)> {
@@ -138,9 +143,9 @@ fn probed<T: Send>(
             let is_last = work.is_finished();
             times.push(timed_ms(&mut probe)?);
             if is_last {
-                return Ok((work.join().map_err(|_| io::Error::other("a work panicked"))??, times));
+                return Ok((work.join().map_err(|_| io::Error::other("a workload panicked"))??, times));
             }
-            crate::machine::pause(Duration::from_millis(5));
+            crate::machine::sleep(Duration::from_millis(5));
         }
     })
 }
@@ -151,7 +156,7 @@ fn timed_ms<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<f64> {
     Ok(started.elapsed().as_secs_f64() * 1000.0)
 }
 
-/// Returns the MiB a second.
+/// Returns the throughput since `started` in MiB/s.
 fn rate(bytes: u64, started: Instant) -> f64 {
     bytes as f64 / MIB as f64 / started.elapsed().as_secs_f64()
 }

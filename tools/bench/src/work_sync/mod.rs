@@ -1,5 +1,5 @@
-//! Measures folder sync: `larder sync`, `rclone bisync` and nextcloudcmd, each with a Larder server of its
-//! own.
+//! Benchmarks folder sync with `larder sync`, `rclone bisync` and nextcloudcmd, each against its own Larder
+//! server.
 
 mod client;
 
@@ -9,8 +9,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::contender::{Kind, Server};
-use crate::http::{Body, Http};
+use crate::contender::{Server, ServerKind};
+use crate::http::{Body, Connection};
 use crate::machine::{MIB, fill, fresh_bytes, fresh_seed, wait_until};
 use crate::options::Options;
 use crate::table::{Table, p99};
@@ -20,39 +20,43 @@ use client::Client;
 
 /// Small files in the tree.
 const FILES: usize = 20_000;
-/// Files in the tree that does not change, and their length.
-const KNOWN_FILES: usize = 100_000;
-const KNOWN_BYTES: usize = 16;
+/// Number and size of the files in the unchanged tree.
+const UNCHANGED_FILES: usize = 100_000;
+const UNCHANGED_FILE_BYTES: usize = 16;
 /// Files in each folder.
 const FOLDER_FILES: usize = 100;
-/// Files that are edited, and renamed, on each side.
+/// Number of files edited and renamed on each side.
 const EDITS: usize = 100;
 const RENAMES: usize = 50;
-/// Changes of a watched folder in each round, and the longest time until each arrives.
-const WATCHED: usize = 20;
-const ARRIVAL_MAX: Duration = Duration::from_secs(60);
+/// Changes to a watched folder per round, and the timeout for each change to arrive.
+const WATCHED_CHANGES: usize = 20;
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A kind of work, which gets an empty folder.
-type Work = fn(&Options, &Server, &Client, &mut Table) -> io::Result<()>;
+/// A workload, which starts with an empty folder.
+type Workload = fn(&Options, &Server, &Client, &mut Table) -> io::Result<()>;
 
-/// Runs the part about folder sync.
+/// Runs the `sync` benchmarks.
 pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
-    let works: [(&str, Work, &[&'static str]); 3] = [
+    let workloads: [(&str, Workload, &[&'static str]); 3] = [
         ("changed", changed, &["larder", "rclone bisync", "nextcloudcmd"]),
         ("unchanged", unchanged, &["larder", "rclone bisync"]),
         ("watched", watched, &["larder"]),
     ];
     for round in 0..options.rounds {
-        for (name, work, contenders) in works.into_iter().filter(|(name, ..)| options.wants(name)) {
+        for (name, work, contenders) in
+            workloads.into_iter().filter(|(name, ..)| options.includes_workload(name))
+        {
             eprintln!("sync: {name}, round {} of {}", round + 1, options.rounds);
-            for contender in contenders.iter().copied().filter(|contender| options.takes(contender)) {
-                let Some(server) = start(options, Kind::Larder, &[], table)? else { return Ok(()) };
-                let done = match Client::new(options, contender, &server)? {
+            for contender in
+                contenders.iter().copied().filter(|contender| options.includes_contender(contender))
+            {
+                let Some(server) = start(options, ServerKind::Larder, &[], table)? else { return Ok(()) };
+                let result = match Client::new(options, contender, &server)? {
                     Some(client) => work(options, &server, &client, table),
                     None => Err(io::Error::other("not installed")),
                 };
-                if let Err(error) = done {
-                    table.note(format!("sync: {contender}: a round ended early: {error}"));
+                if let Err(error) = result {
+                    table.note(format!("sync: {contender}: a round stopped early: {error}"));
                 }
             }
         }
@@ -78,7 +82,7 @@ fn make_files(folder: &Path, files: usize, length: usize) -> io::Result<()> {
     Ok(())
 }
 
-/// Synchronises small files and a large one, then changes on both sides, and then a single byte.
+/// Syncs small files and one large file, then changes on both sides, then a single-byte change.
 fn changed(options: &Options, server: &Server, client: &Client, table: &mut Table) -> io::Result<()> {
     let files = options.count(FILES);
     make_files(&client.folder, files, SMALL_BYTES)?;
@@ -98,70 +102,74 @@ fn changed(options: &Options, server: &Server, client: &Client, table: &mut Tabl
     file.write_all_at(&[!byte[0]], middle)?;
     drop(file);
     options.prepare_machine()?;
-    let done = client.run(options, false)?;
-    table.record("sync_byte", client.name, done.seconds);
+    let sync_run = client.run(options, false)?;
+    table.record("sync_byte", client.name, sync_run.seconds);
     if client.name == "larder" {
-        let sent_bytes: f64 = field(&done.output, "sent_bytes")?.parse().map_err(io::Error::other)?;
+        let sent_bytes: f64 = field(&sync_run.output, "sent_bytes")?.parse().map_err(io::Error::other)?;
         table.record("sync_byte_sent", client.name, sent_bytes / MIB as f64);
     }
     Ok(())
 }
 
-/// Edits and renames files in the local folder, and others at the server.
+/// Edits and renames some files locally and others on the server.
 fn change_both_sides(server: &Server, client: &Client, files: usize) -> io::Result<()> {
-    // A small tree has fewer of them.
+    // Make fewer changes if the tree is small.
     let [edits, renames] = [EDITS, RENAMES].map(|count| count.min(files / 6));
-    let mut http = Http::connect(server)?;
+    let mut http = Connection::connect(server)?;
     for number in 0..edits {
         fs::write(client.folder.join(path(number)), "edited here")?;
         http.put(&format!("/tree/{}", path(edits + number)), b"edited there")?.success("PUT")?;
     }
     for number in (2 * edits..).take(renames) {
-        let here = client.folder.join(path(number));
-        fs::rename(here, client.folder.join(format!("renamed-{number}")))?;
-        let there = number + renames;
-        http.copy_or_move("MOVE", &format!("/tree/{}", path(there)), &format!("/tree/renamed-{there}"))?;
+        let local_path = client.folder.join(path(number));
+        fs::rename(local_path, client.folder.join(format!("renamed-{number}")))?;
+        let remote_number = number + renames;
+        http.copy_or_move(
+            "MOVE",
+            &format!("/tree/{}", path(remote_number)),
+            &format!("/tree/renamed-{remote_number}"),
+        )?;
     }
     Ok(())
 }
 
-/// Synchronises a tree twice that the server has already. Only the second run counts.
+/// Syncs a tree that the server already has, twice. Only the second run is measured.
 fn unchanged(options: &Options, _: &Server, client: &Client, table: &mut Table) -> io::Result<()> {
-    make_files(&client.folder, options.count(KNOWN_FILES), KNOWN_BYTES)?;
-    client.send(options)?;
+    make_files(&client.folder, options.count(UNCHANGED_FILES), UNCHANGED_FILE_BYTES)?;
+    client.upload_with_larder(options)?;
     client.run(options, true)?;
     options.prepare_machine()?;
-    let done = client.run(options, false)?;
-    table.record("sync_again", client.name, done.seconds);
+    let sync_run = client.run(options, false)?;
+    table.record("sync_again", client.name, sync_run.seconds);
     if client.name == "larder" {
-        table.record("sync_rss", client.name, done.peak_mib);
+        table.record("sync_rss", client.name, sync_run.peak_mib);
     }
     Ok(())
 }
 
-/// Creates files in a watched folder, and waits until the server and the folder of another device have each.
+/// Creates files in a watched folder, and times how long each takes to reach the server and another device.
 fn watched(options: &Options, server: &Server, client: &Client, table: &mut Table) -> io::Result<()> {
     let other = Client::new(options, "larder", server)?;
     let other = other.ok_or_else(|| io::Error::other("not installed"))?;
     let _running = [client.watch(options)?, other.watch(options)?];
-    let mut http = Http::connect(server)?;
-    let [mut there, mut back] = [Vec::new(), Vec::new()];
-    for number in 0..WATCHED {
+    let mut http = Connection::connect(server)?;
+    let [mut server_latencies, mut device_latencies] = [Vec::new(), Vec::new()];
+    for number in 0..WATCHED_CHANGES {
         let name = format!("watched-{number}");
         let start = Instant::now();
         fs::write(client.folder.join(&name), &name)?;
-        let is_there = || {
-            let found = http.ask("PROPFIND", &format!("/tree/{name}"), "Depth: 0\r\n", Body::Empty);
-            found.is_ok_and(|answer| answer.status == 207)
+        let is_on_server = || {
+            let found = http.request("PROPFIND", &format!("/tree/{name}"), "Depth: 0\r\n", Body::Empty);
+            found.is_ok_and(|response| response.status == 207)
         };
-        let arrived = wait_until(ARRIVAL_MAX, is_there);
-        there.push(start.elapsed().as_secs_f64());
-        if !arrived || !wait_until(ARRIVAL_MAX, || other.folder.join(&name).exists()) {
+        let arrived = wait_until(ARRIVAL_TIMEOUT, is_on_server);
+        server_latencies.push(start.elapsed().as_secs_f64());
+        if !arrived || !wait_until(ARRIVAL_TIMEOUT, || other.folder.join(&name).exists()) {
             return Err(io::Error::other(format!("{name} did not arrive")));
         }
-        back.push(start.elapsed().as_secs_f64());
+        device_latencies.push(start.elapsed().as_secs_f64());
     }
-    table.record("sync_there", "larder", p99(&there));
-    table.record("sync_back", "larder", p99(&back));
+    table.record("sync_there", "larder", p99(&server_latencies));
+    table.record("sync_back", "larder", p99(&device_latencies));
     Ok(())
 }

@@ -1,10 +1,10 @@
-//! Reads source files and pages as text.
+//! Reads Rust and Markdown files as text.
 
 use std::path::Path;
 
-/// A Rust file or a page.
+/// A Rust or Markdown file.
 pub struct Source {
-    /// Path from the root of the repository.
+    /// Path relative to the repository root.
     pub path: String,
     /// Content.
     pub text: String,
@@ -12,14 +12,14 @@ pub struct Source {
 
 /// Returns all Rust files below `folders`, sorted by path.
 pub fn sources(root: &Path, folders: &[&str]) -> Vec<Source> {
-    files(root, folders, |path| path.extension().is_some_and(|own| own == "rs"))
+    files(root, folders, |path| path.extension().is_some_and(|extension| extension == "rs"))
 }
 
-/// Folders with generated files, and with those of other projects.
-const NOT_OURS: [&str; 3] = ["target", "node_modules", "dist"];
+/// Directories that hold generated or third-party files.
+const IGNORED_DIRS: [&str; 3] = ["target", "node_modules", "dist"];
 
-/// Returns all files below `folders` that `is_meant` accepts, sorted by path.
-pub fn files(root: &Path, folders: &[&str], is_meant: fn(&Path) -> bool) -> Vec<Source> {
+/// Returns all files below `folders` that `filter` accepts, sorted by path.
+pub fn files(root: &Path, folders: &[&str], filter: fn(&Path) -> bool) -> Vec<Source> {
     let mut found = Vec::new();
     let mut pending: Vec<_> = folders.iter().map(|folder| root.join(folder)).collect();
     while let Some(folder) = pending.pop() {
@@ -29,10 +29,10 @@ pub fn files(root: &Path, folders: &[&str], is_meant: fn(&Path) -> bool) -> Vec<
             let name = entry.file_name();
             if path.is_dir() {
                 let is_hidden = name.as_encoded_bytes().starts_with(b".");
-                if !is_hidden && !NOT_OURS.iter().any(|other| name == *other) {
+                if !is_hidden && !IGNORED_DIRS.iter().any(|other| name == *other) {
                     pending.push(path);
                 }
-            } else if path.is_file() && is_meant(&path) {
+            } else if path.is_file() && filter(&path) {
                 let text = std::fs::read_to_string(&path).expect("the file is read");
                 let path = path.strip_prefix(root).expect("the path is below the root").display().to_string();
                 found.push(Source { path, text });
@@ -50,17 +50,17 @@ impl Source {
         self.text.lines()
     }
 
-    /// Returns the text without `//` comments, strings, characters and the tests at its end.
+    /// Returns the text without `//` comments, string and character literals, and the trailing tests.
     pub fn code(&self) -> String {
         let lines: Vec<&str> = self.lines().take_while(|line| *line != "#[cfg(test)]").collect();
         let text = lines.join("\n");
         let mut code = String::new();
         let mut rest = text.as_str();
-        while let Some(letter) = rest.chars().next() {
-            match skipped(rest) {
+        while let Some(character) = rest.chars().next() {
+            match comment_or_literal_len(rest) {
                 0 => {
-                    code.push(letter);
-                    rest = &rest[letter.len_utf8()..];
+                    code.push(character);
+                    rest = &rest[character.len_utf8()..];
                 }
                 length => rest = &rest[length..],
             }
@@ -69,8 +69,9 @@ impl Source {
     }
 }
 
-/// Returns the length of the comment, string or character at the start of `text`, or 0 for anything else.
-fn skipped(text: &str) -> usize {
+/// Returns the length of the comment, string literal or character literal at the start of `text`, or 0 if
+/// there is none.
+fn comment_or_literal_len(text: &str) -> usize {
     if text.starts_with("//") {
         return text.find('\n').unwrap_or(text.len());
     }
@@ -87,16 +88,16 @@ fn skipped(text: &str) -> usize {
         _ => return 0,
     };
     let mut is_escaped = false;
-    let end = text[1..].find(|letter: char| {
-        let is_end = letter == quote && !is_escaped;
-        is_escaped = letter == '\\' && !is_escaped;
+    let end = text[1..].find(|character: char| {
+        let is_end = character == quote && !is_escaped;
+        is_escaped = character == '\\' && !is_escaped;
         is_end
     });
     end.map_or(text.len(), |at| at + 2)
 }
 
 #[test]
-fn code_has_neither_comments_nor_strings() {
+fn code_strips_comments_and_strings() {
     let text = r##"
         open("https://host", a); // b
         find('"', "\"//", r#"crate::"c"#, '\'', d);
@@ -104,6 +105,6 @@ fn code_has_neither_comments_nor_strings() {
     "##;
     let code = Source { path: String::new(), text: text.into() }.code();
     let words: Vec<&str> =
-        code.split(|letter: char| !letter.is_alphanumeric()).filter(|w| !w.is_empty()).collect();
+        code.split(|character: char| !character.is_alphanumeric()).filter(|w| !w.is_empty()).collect();
     assert_eq!(words, ["open", "a", "find", "d", "fn", "e", "a", "f", "a", "str"]);
 }
