@@ -1,5 +1,6 @@
-//! Cuts a file into chunks, inserts a byte, and shows how few chunks change:
-//! `cargo run --example chunk_a_file [FILE]`.
+//! Splits a file into chunks, inserts one byte, and shows how few chunks change.
+//!
+//! Run with `cargo run --example chunk_a_file [FILE]`.
 
 use larder_core::{ChunkId, Chunker};
 use std::collections::HashSet;
@@ -22,11 +23,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     for (id, len) in &before {
         println!("{id} {len}");
     }
-    // This shifts everything behind it. Chunk boundaries depend on content, so they shift along.
+    // This shifts all later bytes. Chunk boundaries are content-defined, so they shift with the data.
     bytes.insert(bytes.len() / 2, b'!');
-    let known: HashSet<ChunkId> = before.iter().map(|(id, _)| *id).collect();
+    let original_ids: HashSet<ChunkId> = before.iter().map(|(id, _)| *id).collect();
     let after = chunks(&bytes);
-    let changed = after.iter().filter(|(id, _)| !known.contains(id)).count();
-    println!("a byte inserted: {changed} of {} chunks are new", after.len());
+    let changed = after.iter().filter(|(id, _)| !original_ids.contains(id)).count();
+    println!("after inserting one byte, {changed} of {} chunks are new", after.len());
     Ok(())
 }

@@ -1,7 +1,9 @@
-//! Mounts a drive in memory: `cargo run --example mount_drive -- DIR`. Use DIR like any folder.
-//! Without DIR it mounts at a temporary folder, writes a file there, reads it back, and exits.
+//! Mounts an in-memory drive at DIR, which you can then use like any other folder. Without DIR, the example
+//! mounts the drive in a temporary folder, writes a file, reads it back, and exits.
+//!
+//! Run with `cargo run --example mount_drive -- DIR`.
 
-use larder_drive::{Clock, Drive, DriveParts, DriveSettings};
+use larder_drive::{Clock, Drive, DriveDeps, DriveSettings};
 use larder_store::KvCatalog;
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use std::error::Error;
@@ -12,9 +14,9 @@ fn drive_in_memory() -> larder_core::Result<Arc<Drive>> {
     let clock = Clock::system();
     let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0))?;
     let random = |bytes: &mut [u8]| bytes.fill(0); // used for lock tokens only
-    let parts =
-        DriveParts { chunks: Arc::new(MemoryChunks::default()), catalog: Arc::new(catalog), clock, random };
-    Drive::open(parts, DriveSettings::default())
+    let deps =
+        DriveDeps { chunks: Arc::new(MemoryChunks::default()), catalog: Arc::new(catalog), clock, random };
+    Drive::open(deps, DriveSettings::default())
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -26,7 +28,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let options = larder_fuse::FuseOptions::new("larder-example");
     if let Some(folder) = std::env::args_os().nth(1) {
         let mounted = larder_fuse::spawn(&drive, Path::new(&folder), &options)?;
-        println!("mounted at {}; end with: umount {0}", mounted.mountpoint().display());
+        println!("mounted at {}; stop with: umount {0}", mounted.mountpoint().display());
         mounted.wait(None);
         return Ok(());
     }
@@ -36,7 +38,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     std::fs::write(&file, "hello from a mount\n")?;
     print!("{}", std::fs::read_to_string(&file)?);
     let node = drive.resolve(&larder_core::DrivePath::parse("hello.txt")?)?;
-    println!("the drive has {} bytes of it, for every other door too", node.size_bytes());
+    println!("the drive stored {} bytes, which every other frontend can read too", node.size_bytes());
     mounted.unmount()?;
     Ok(())
 }

@@ -1,10 +1,11 @@
-//! Serves an empty drive in memory over WebDAV, without authentication:
-//! `cargo run --example serve_webdav [ADDRESS:PORT]`.
+//! Serves an empty in-memory drive over WebDAV, without authentication.
+//!
+//! Run with `cargo run --example serve_webdav [ADDRESS:PORT]`.
 
 use hyper_util::rt::TokioIo;
 use larder_core::Role;
 use larder_dav::{DavService, DavSettings, User};
-use larder_drive::{Clock, Drive, DriveParts};
+use larder_drive::{Clock, Drive, DriveDeps};
 use larder_store::{KvCatalog, memory::MemoryChunks, memory::MemoryKv};
 use std::{error::Error, io::Read, sync::Arc};
 
@@ -19,7 +20,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let clock = Clock::system();
     let catalog = Arc::new(KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0))?);
     let drive = Drive::open(
-        DriveParts { chunks: Arc::new(MemoryChunks::default()), catalog, clock, random },
+        DriveDeps { chunks: Arc::new(MemoryChunks::default()), catalog, clock, random },
         Default::default(),
     )?;
     let service = DavService::new(drive, DavSettings::home(0, 0, random));
@@ -29,13 +30,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
     loop {
         let (stream, _) = listener.accept().await?;
         let service = service.clone();
-        let answer = hyper::service::service_fn(move |request| {
+        let response = hyper::service::service_fn(move |request| {
             let service = service.clone();
             let user = User { name: "guest".to_owned(), role: Role::Editor, device: None };
             async move { Ok::<_, std::convert::Infallible>(service.handle(request, user).await) }
         });
         tokio::spawn(
-            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), answer),
+            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), response),
         );
     }
 }

@@ -1,9 +1,10 @@
-//! Stores two almost equal files as chunks in a data directory, and reads them back:
-//! `cargo run --example store_and_read [DIR]`.
+//! Stores two nearly identical files as chunks in a data directory, and reads them back.
+//!
+//! Run with `cargo run --example store_and_read [DIR]`.
 
 use larder_core::Chunker;
-use larder_store::log::{LogParts, LogSettings, LogStore};
-use larder_store::{ChunkStore, Put};
+use larder_store::log::{LogDeps, LogSettings, LogStore};
+use larder_store::{ChunkStore, PutOutcome};
 use std::error::Error;
 use std::io::Read;
 use std::path::PathBuf;
@@ -18,10 +19,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     let temporary = tempfile::tempdir()?;
     let folder = std::env::args_os().nth(1).map_or(temporary.path().join("data"), PathBuf::from);
     let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
-    let parts = LogParts { boot_id, random, key: None, trace: None };
-    let store = LogStore::open(&folder, LogSettings::default(), &parts)?;
+    let deps = LogDeps { boot_id, random, key: None, trace: None };
+    let store = LogStore::open(&folder, LogSettings::default(), &deps)?;
 
-    // Five million random bytes, and the same with one more byte in front.
+    // The first file is five million random bytes. The second is a copy with one byte prepended.
     let mut first = vec![0; 5_000_000];
     random(&mut first);
     let second = [&[1], &first[..]].concat();
@@ -32,7 +33,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         let mut chunker = Chunker::new();
         chunker.push(file);
         while let Some((id, body)) = chunker.next_chunk().or_else(|| chunker.finish()) {
-            if let Put::New { stored_bytes } = store.put(&lease, &id, &body)? {
+            if let PutOutcome::New { stored_bytes } = store.put(&lease, &id, &body)? {
                 new_bytes += stored_bytes;
             }
             ids.push(id);

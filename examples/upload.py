@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Uploads a file in chunks. After an interruption, the same command sends only what is missing:
+"""Uploads a file in chunks. If interrupted, run the same command again to send only the missing chunks:
 
     export LARDER_TOKEN=...    # from: larder access create --scope write
     examples/upload.py https://HOST:4918 FILE PROJECT[/FOLDER]
 
-It needs only Python's standard library. docs/guide/api.md describes the requests.
+Requires only the Python standard library. docs/guide/api.md describes the requests.
 """
 
 import base64
@@ -17,65 +17,65 @@ import time
 import urllib.error
 import urllib.request
 
-# What a server or a proxy answers that is away or busy. All other errors are final.
-LATER = (429, 502, 503, 504)
+# Statuses that mean the server is unreachable or busy. They can also come from a proxy. Others are fatal.
+RETRYABLE = (429, 502, 503, 504)
 
 
-def call(method, address, body, **headers):
-    """Sends bytes, or a value as JSON, and returns the answer."""
+def call(method, url, body, **headers):
+    """Sends a request and returns the parsed response. A body that is not bytes is encoded as JSON."""
     if not isinstance(body, bytes):
         body = json.dumps(body).encode()
         headers["Content-Type"] = "application/json"
     headers["Authorization"] = "Bearer " + os.environ["LARDER_TOKEN"]
-    request = urllib.request.Request(address, body, headers, method=method)
-    with urllib.request.urlopen(request, timeout=60) as answer:
-        return json.load(answer)
+    request = urllib.request.Request(url, body, headers, method=method)
+    with urllib.request.urlopen(request, timeout=60) as response:
+        return json.load(response)
 
 
-def description(path, state, destination):
-    """Returns the request that starts an upload. If it is the same, the server continues an earlier one."""
+def upload_request(path, stat, destination):
+    """Returns the request body that starts an upload. An identical request resumes the earlier upload."""
     project, _, folder = destination.partition("/")
-    seconds, nanoseconds = divmod(state.st_mtime_ns, 10**9)
+    seconds, nanoseconds = divmod(stat.st_mtime_ns, 10**9)
     modified = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds))
     return {
         "project": project,
         "file_path": folder and folder.rstrip("/") + "/",
         "file_name": os.path.basename(path),
-        "total_size": state.st_size,
+        "total_size": stat.st_size,
         "modified_at": f"{modified}.{nanoseconds:09}Z",
     }
 
 
-def send_missing(file, state, address, size):
-    """Sends the chunks that the server does not have. Returns the file if it was published before."""
-    progress = call("PATCH", address, {})
+def send_missing(file, stat, url, size):
+    """Sends the chunks that the server is missing. Returns the file if the upload was already complete."""
+    progress = call("PATCH", url, {})
     for part in progress["missing_ranges"]:
         for number in range(part["first"], part["last"] + 1):
             file.seek(number * size)
             chunk = file.read(size)
-            if os.fstat(file.fileno()).st_mtime_ns != state.st_mtime_ns:
+            if os.fstat(file.fileno()).st_mtime_ns != stat.st_mtime_ns:
                 sys.exit("the file was changed while it was uploaded")
             digest = base64.b64encode(hashlib.sha256(chunk).digest()).decode()
             headers = {"Content-Type": "application/octet-stream", "Content-Digest": f"sha-256=:{digest}:"}
-            call("POST", f"{address}/chunks/{number}", chunk, **headers)
+            call("POST", f"{url}/chunks/{number}", chunk, **headers)
     return progress["file"]
 
 
 def main(server, path, destination):
     with open(path, "rb") as file:
-        state = os.fstat(file.fileno())
-        upload = call("POST", server + "/api/uploads", description(path, state, destination))
-        address = f"{server}/api/uploads/{upload['id']}"
-        published = None
-        while not published:
+        stat = os.fstat(file.fileno())
+        upload = call("POST", server + "/api/uploads", upload_request(path, stat, destination))
+        url = f"{server}/api/uploads/{upload['id']}"
+        uploaded_file = None
+        while not uploaded_file:
             try:
-                published = send_missing(file, state, address, upload["chunk_size"])
+                uploaded_file = send_missing(file, stat, url, upload["chunk_size"])
             except (OSError, http.client.HTTPException) as error:
-                if isinstance(error, urllib.error.HTTPError) and error.code not in LATER:
+                if isinstance(error, urllib.error.HTTPError) and error.code not in RETRYABLE:
                     raise
                 print(f"{error}: trying again", file=sys.stderr)
                 time.sleep(1)
-        print("uploaded", published["path"])
+        print("uploaded", uploaded_file["path"])
 
 
 if __name__ == "__main__":

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Uploads a file in chunks. After an interruption, the same command sends only what is missing:
+# Uploads a file in chunks. If interrupted, run the same command again to send only the missing chunks:
 #
 #   export LARDER_TOKEN=...    # from: larder access create --scope write
 #   examples/upload.sh https://HOST:4918 FILE PROJECT[/FOLDER]
 #
-# It needs curl and openssl. docs/guide/api.md describes the requests.
+# Requires curl and openssl. docs/guide/api.md describes the requests.
 set -euo pipefail
 if [ $# -ne 3 ] || [ -z "${LARDER_TOKEN:-}" ]; then
     sed -n '2,7s/^# \{0,1\}//p' "$0" >&2
@@ -14,34 +14,34 @@ server=$1 file=$2 project=${3%%/*} folder=${3#"${3%%/*}"}
 chunk=$(mktemp)
 trap 'rm -f "$chunk"' EXIT
 
-# Sends a request, and prints the answer. Tries again while the server is away or busy. Arguments: path below
-# /api, media type, body as for curl, and further options of curl.
+# Sends a request and prints the response, retrying while the server is unreachable or busy. Arguments: path
+# under /api, media type, body (as for curl's --data-binary), and extra curl options.
 send() {
-    local path=$1 media=$2 body=$3 answer status
+    local path=$1 media=$2 body=$3 response status
     shift 3
     while true; do
-        # The token is not an argument, because other users of the machine can see those. If the connection
-        # breaks, curl reports the last status: 100 while it sends a large chunk.
-        answer=$(curl --silent --show-error --max-time 600 --write-out '\n%{http_code}' \
+        # Keep the token off the command line, where other users on this machine could see it. If the
+        # connection drops, curl reports the last status it received, which is 100 during a large chunk.
+        response=$(curl --silent --show-error --max-time 600 --write-out '\n%{http_code}' \
             --config <(printf 'header = "Authorization: Bearer %s"\n' "$LARDER_TOKEN") \
             --header "Content-Type: $media" --data-binary "$body" "$@" \
-            "$server/api/$path") || answer=${answer/%[12]??/000}
-        status=${answer##*$'\n'}
-        answer=${answer%$'\n'*}
+            "$server/api/$path") || response=${response/%[12]??/000}
+        status=${response##*$'\n'}
+        response=${response%$'\n'*}
         case $status in
-        2??) printf '%s\n' "$answer" && return ;;
+        2??) printf '%s\n' "$response" && return ;;
         000 | 429 | 502 | 503 | 504) sleep 1 ;;
-        *) printf '%s\n' "$answer" >&2 && return 1 ;;
+        *) printf '%s\n' "$response" >&2 && return 1 ;;
         esac
     done
 }
 
-# Prints a field of an object in JSON. Arguments: name and object.
+# Prints a field of a JSON object. Arguments: name and object.
 field() {
     sed -E "s/.*\"$1\":\"?([^\",}]*).*/\1/" <<<"$2"
 }
 
-# Prints text as a string in JSON.
+# Prints text as a JSON string.
 quoted() {
     local text=${1//\\/\\\\}
     printf '"%s"' "${text//\"/\\\"}"
@@ -51,7 +51,7 @@ modified() {
     date -u -r "$file" +%Y-%m-%dT%H:%M:%S.%NZ
 }
 
-# The server continues an earlier upload if all of this is the same.
+# The server resumes an earlier upload if all of these fields match.
 before=$(modified)
 new="\"project\":$(quoted "$project"),\"file_path\":$(quoted "${folder%/}/")"
 new+=",\"file_name\":$(quoted "$(basename "$file")"),\"total_size\":$(stat -c %s "$file")"

@@ -1,7 +1,9 @@
-//! Overwrites a file in a drive in memory, and restores the first version: `cargo run --example versions`.
+//! Overwrites a file in an in-memory drive, then restores the first version.
+//!
+//! Run with `cargo run --example versions`.
 
 use larder_core::{DrivePath, Name, NodeId, Result};
-use larder_drive::{Actor, Clock, Door, Drive, DriveParts, DriveSettings, RestorePoint, WriteTarget};
+use larder_drive::{Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend, RestorePoint, WriteTarget};
 use larder_store::KvCatalog;
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use std::sync::Arc;
@@ -10,9 +12,9 @@ fn main() -> Result<()> {
     let clock = Clock::system();
     let catalog = Arc::new(KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0))?);
     let random = |bytes: &mut [u8]| bytes.fill(7); // used for lock tokens only
-    let parts = DriveParts { chunks: Arc::new(MemoryChunks::default()), catalog, clock, random };
-    let drive = Drive::open(parts, DriveSettings::default())?;
-    let actor = Actor::new(Door::Dav, 0, 0, "anna");
+    let deps = DriveDeps { chunks: Arc::new(MemoryChunks::default()), catalog, clock, random };
+    let drive = Drive::open(deps, DriveSettings::default())?;
+    let actor = Actor::new(Frontend::Dav, 0, 0, "anna");
 
     for text in ["first", "second"] {
         let mut upload = drive.upload();
