@@ -1,11 +1,11 @@
-"""Shows in GNOME Files (Nautilus) which files of a mount are on this machine: by emblems and a column.
+"""Adds emblems and a column to GNOME Files (Nautilus) that show which files in a mount are available locally.
 
     apt install python3-nautilus        (or nautilus-python)
-    install -Dm 644 desktop/larder_nautilus.py ~/.local/share/nautilus-python/extensions/larder_nautilus.py
+    install -Dm 644 -t ~/.local/share/nautilus-python/extensions packaging/desktop/larder_nautilus.py
     nautilus -q
 
-It reads extended attributes (user.larder.state and others), which a mount answers without the network, and
-follows `larder admin events --json` to show changes. It never opens a file.
+The extension reads extended attributes such as user.larder.state, which a mount serves without network
+access, and follows `larder admin events --json` to pick up changes. It never opens a file.
 """
 
 import json
@@ -17,15 +17,15 @@ import time
 from gi.repository import GLib, GObject, Nautilus
 
 MOUNTS = "/proc/self/mounts"
-KIND = "fuse.larder"
-# The time for which the table of mounts is cached, in seconds.
-MOUNTS_LAST = 2.0
-# The shortest time from the end of a listener to the next one, in seconds.
-LISTEN_AGAIN = 5.0
-# The most files whose changes are shown. The oldest is forgotten first.
-KNOWN_MAX = 10_000
+FS_TYPE = "fuse.larder"
+# How long the mount table is cached, in seconds.
+MOUNTS_TTL = 2.0
+# Minimum delay before restarting an event listener that has exited, in seconds.
+RESTART_DELAY = 5.0
+# Maximum number of files to track for changes. The oldest entry is evicted first.
+MAX_TRACKED = 10_000
 
-# The values of user.larder.state, each with an emblem of the icon theme and its text.
+# Maps each value of user.larder.state to an emblem from the icon theme and a label.
 STATES = {
     "online-only": ("emblem-web", "Online-only"),
     "partial": ("emblem-downloads", "Partly on this device"),
@@ -38,16 +38,16 @@ PINNED = ("emblem-favorite", "Always keep on this device")
 
 
 def mounts():
-    """Returns the folders at which drives are mounted."""
+    """Returns the mount points of all Larder mounts."""
     with open(MOUNTS, "rb") as table:
         lines = [line.split(b" ") for line in table]
-    places = [fields[1] for fields in lines if len(fields) > 2 and fields[2] == KIND.encode()]
-    # Space, tab, newline and backslash are octal there.
-    return [os.fsdecode(place.decode("unicode_escape").encode("latin-1")) for place in places]
+    mount_points = [fields[1] for fields in lines if len(fields) > 2 and fields[2] == FS_TYPE.encode()]
+    # The mount table escapes space, tab, newline and backslash as octal.
+    return [os.fsdecode(mount.decode("unicode_escape").encode("latin-1")) for mount in mount_points]
 
 
 def attribute(path, name):
-    """Returns an attribute that a mount has for a file, or None."""
+    """Returns a file's user.larder.* extended attribute, or None if it cannot be read."""
     try:
         return os.getxattr(path, "user.larder." + name).decode("utf-8", "replace")
     except OSError:
@@ -55,12 +55,12 @@ def attribute(path, name):
 
 
 class LarderExtension(GObject.GObject, Nautilus.InfoProvider, Nautilus.ColumnProvider):
-    """Marks files of mounts of Larder."""
+    """Shows the state of files in Larder mounts."""
 
     def __init__(self):
         super().__init__()
-        self.places, self.looked = [], None
-        self.known = {}
+        self.mount_points, self.refreshed_at = [], None
+        self.tracked = {}
         self.listening = {}
 
     def get_columns(self):
@@ -69,64 +69,64 @@ class LarderExtension(GObject.GObject, Nautilus.InfoProvider, Nautilus.ColumnPro
                 name="Larder::state",
                 attribute="larder_state",
                 label="Larder",
-                description="What of the file is on this device",
+                description="Whether the file is available on this device",
             ),
         )
 
     def update_file_info(self, file):
         path = file.get_location().get_path()
-        place = self.place_of(path) if path else None
-        if place is None or file.is_directory():
+        mount = self.mount_point_of(path) if path else None
+        if mount is None or file.is_directory():
             return
         state = attribute(path, "state")
         if state not in STATES:
             return
-        emblem, words = STATES[state]
+        emblem, label = STATES[state]
         if state == "available" and attribute(path, "pinned") == "yes":
-            emblem, words = PINNED
+            emblem, label = PINNED
         if state == "partial":
-            words = "{} ({} %)".format(words, attribute(path, "percent") or "?")
+            label = "{} ({} %)".format(label, attribute(path, "percent") or "?")
         file.add_emblem(emblem)
-        file.add_string_attribute("larder_state", words)
+        file.add_string_attribute("larder_state", label)
         self.remember(path, file)
-        self.listen(place)
+        self.listen(mount)
 
-    def place_of(self, path):
+    def mount_point_of(self, path):
         now = time.monotonic()
-        if self.looked is None or now - self.looked > MOUNTS_LAST:
-            self.places, self.looked = mounts(), now
-        inside = [place for place in self.places if path.startswith(place.rstrip("/") + "/")]
+        if self.refreshed_at is None or now - self.refreshed_at > MOUNTS_TTL:
+            self.mount_points, self.refreshed_at = mounts(), now
+        inside = [mount for mount in self.mount_points if path.startswith(mount.rstrip("/") + "/")]
         return max(inside, key=len, default=None)
 
     def remember(self, path, file):
-        self.known.pop(path, None)
-        self.known[path] = file
-        while len(self.known) > KNOWN_MAX:
-            self.known.pop(next(iter(self.known)))
+        self.tracked.pop(path, None)
+        self.tracked[path] = file
+        while len(self.tracked) > MAX_TRACKED:
+            self.tracked.pop(next(iter(self.tracked)))
 
-    def listen(self, place):
-        """Starts a thread that shows changes below a mount, as long as the mount lasts."""
-        last = self.listening.get(place)
-        if last is True or (last is not None and time.monotonic() - last < LISTEN_AGAIN):
+    def listen(self, mount):
+        """Starts a thread that watches a mount for changes until it is unmounted."""
+        last = self.listening.get(mount)
+        if last is True or (last is not None and time.monotonic() - last < RESTART_DELAY):
             return
-        self.listening[place] = True
-        threading.Thread(target=self.follow, args=(place,), daemon=True).start()
+        self.listening[mount] = True
+        threading.Thread(target=self.follow, args=(mount,), daemon=True).start()
 
-    def follow(self, place):
-        """Reads the events of a mount until it ends."""
-        command = ["larder", "admin", "events", "--json", place]
+    def follow(self, mount):
+        """Reads a mount's events until it is unmounted."""
+        command = ["larder", "admin", "events", "--json", mount]
         try:
             with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as events:
                 for line in events.stdout:
                     path = json.loads(line).get("path")
                     if path is not None:
-                        GLib.idle_add(self.changed, place.rstrip("/") + path)
+                        GLib.idle_add(self.changed, mount.rstrip("/") + path)
         except (OSError, ValueError):
             pass
-        self.listening[place] = time.monotonic()
+        self.listening[mount] = time.monotonic()
 
     def changed(self, path):
-        file = self.known.get(path)
+        file = self.tracked.get(path)
         if file is not None and not file.is_gone():
             file.invalidate_extension_info()
         return False

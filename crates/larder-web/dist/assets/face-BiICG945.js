@@ -1,1 +1,0 @@
-import{in as e,ln as t}from"./index-D_qY_Qth.js";/* empty css             */var n=t(`<span class="me s"aria-hidden=true>`);function r(t){return(()=>{var r=n();return e(r,()=>t.user.slice(0,2).toUpperCase()),r})()}export{r as t};

@@ -1,1 +1,0 @@
-import{Jt as e,Nt as t,Zt as n,gt as r,rt as i,vt as a}from"./index-D_qY_Qth.js";function o(e){return t(e.project)?.name??e.project}function s(e){let t=a(r(e.path)).split(`/`).filter(Boolean);return[o(e),...t].join(` › `)}function c(t){t.type===`folder`?e(n(o(t),t.path)):i(n(o(t),r(t.path)),t.name)}function l(t){e(n(o(t),r(t.path)))}export{s as n,l as r,c as t};

@@ -1,1 +1,0 @@
-import{jt as e}from"./index-D_qY_Qth.js";var t=e({en:{owner:`Owner`,editor:`Can edit`,viewer:`Can view`},de:{owner:`Besitzer`,editor:`Kann bearbeiten`,viewer:`Kann ansehen`}});function n(e){return t()[e]}function r(){return[`editor`,`viewer`,`owner`].map(e=>[e,n(e)])}export{r as n,n as t};
