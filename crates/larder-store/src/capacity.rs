@@ -98,6 +98,11 @@ impl Capacity {
         }
     }
 
+    /// Returns true if a log of `log_bytes` exceeds its limit by more than the last eviction had to leave.
+    pub fn needs_eviction(&self, log_bytes: u64) -> bool {
+        log_bytes > self.state.lock().wake_threshold
+    }
+
     /// Returns the LRU order of the chunks.
     pub fn lru(&self) -> &LruClock {
         &self.lru

@@ -103,8 +103,8 @@ struct EvictionTask {
     history_ns: i64,
 }
 
-/// The data that an eviction must not remove. If this has not changed since the last eviction, another
-/// attempt is pointless.
+/// The data that an eviction must not remove. If this data keeps the log above its limit, another attempt is
+/// pointless until the set changes.
 #[derive(Clone, Debug, Default)]
 struct ProtectedSet {
     outbox_len: u64,
@@ -226,10 +226,11 @@ impl EvictionTask {
                     return Ok(());
                 }
                 let protected_set = self.protected_set()?;
-                if reason != EvictionReason::Idle
-                    || !last_protected_set
-                        .as_ref()
-                        .is_some_and(|last_protected_set| protected_set.is_same(last_protected_set))
+                let is_unchanged =
+                    last_protected_set.as_ref().is_some_and(|last| protected_set.is_same(last));
+                // A fetch checks the log's size before it stores its chunks, so the last fetch can exceed the
+                // limit without requesting an eviction.
+                if reason != EvictionReason::Idle || !is_unchanged || self.capacity.needs_eviction(log_bytes)
                 {
                     last_protected_set = self.free_space(reason, &protected_set)?.then_some(protected_set);
                     idle_until = Instant::now() + start.elapsed() * IDLE_FACTOR;
@@ -316,8 +317,8 @@ impl EvictionTask {
         Ok(evicted)
     }
 
-    /// Refetches the pinned files that may have been evicted: those that were not in the protected set, and
-    /// those that changed after that set was computed.
+    /// Refetches the pinned files that may have been evicted: files that were not in the protected set, and
+    /// files that changed after that set was computed.
     fn refetch_pinned(&self, protected_set: &ProtectedSet) -> Result<()> {
         let (Some(placements), Some(fetcher)) = (self.drive.placements(), self.drive.fetcher()) else {
             return Ok(());

@@ -20,6 +20,9 @@ const SLACK: u64 = LIMIT / 8 + 8 * MIB;
 const BUSY_SLACK: u64 = 2 * LIMIT;
 /// Additional disk space: the log's 32 MiB reserve, and the index.
 const OVERHEAD: u64 = 32 * MIB + 8 * MIB;
+/// Disk space that does not count toward the limit: the active segment's 256 KiB of padding or preallocated
+/// blocks, and the last partial block of each segment.
+const PADDING: u64 = MIB / 2;
 const ARGUMENTS: [&str; 4] = ["--cache-size", "64MiB", "--cache-mib", "8"];
 
 /// Returns the disk space that a folder takes, in bytes.
@@ -33,9 +36,13 @@ fn disk_usage(folder: &Path) -> u64 {
     entries.map(|entry| entry_usage(&entry.path())).sum()
 }
 
+fn log_is_within_limit(world: &RemoteWorld) -> bool {
+    disk_usage(&world.device.data_dir().join("segments")) <= LIMIT + PADDING
+}
+
 fn state(world: &RemoteWorld, name: &str) -> String {
     let status = world.device.json(&["status", &world.file(name).display().to_string()], 30);
-    status["state"].as_str().expect("there is a restore point").to_owned()
+    status["state"].as_str().expect("the status has a state").to_owned()
 }
 
 /// Uploads files of 20 MiB to the server.
@@ -69,7 +76,7 @@ fn only_the_least_recently_used_files_are_evicted() {
     println!("at most {peak} bytes, {peak_log} of them in the log");
     let slack = if was_busy { BUSY_SLACK } else { SLACK };
     assert!(is_within_limit(peak, peak_log, slack), "{peak} bytes, {peak_log} of them in the log");
-    assert!(eventually(|| disk_usage(&world.device.data_dir().join("segments")) <= LIMIT));
+    assert!(eventually(|| log_is_within_limit(&world)));
     for (name, expected) in [("00", "Online-only"), ("14", "Available on this device")] {
         assert_eq!(state(&world, name), expected, "{name}");
     }
@@ -114,10 +121,7 @@ fn unsent_changes_are_never_evicted() {
         let path = format!("/dav/home/{}", name.replace(' ', "%20"));
         assert!(client.ok("GET", &path, &[], b"").body == *body, "{name}");
     }
-    assert!(
-        eventually(|| disk_usage(&world.device.data_dir().join("segments")) <= LIMIT),
-        "sent changes are not evicted"
-    );
+    assert!(eventually(|| log_is_within_limit(&world)), "sent changes are not evicted");
     world.shut_down(device);
 }
 
@@ -146,6 +150,6 @@ fn an_open_file_stays_readable_during_eviction() {
             assert!(buffer == big[offset as usize..(offset + MIB) as usize], "{offset}");
         }
     });
-    assert!(eventually(|| disk_usage(&world.device.data_dir().join("segments")) <= LIMIT));
+    assert!(eventually(|| log_is_within_limit(&world)));
     world.shut_down(device);
 }

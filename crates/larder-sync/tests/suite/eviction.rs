@@ -1,25 +1,24 @@
-//! Tests that a write to a device's full disk still gets space when another maintenance job is running.
+//! Tests when a device's evictor runs.
 
+use bytes::Bytes;
 use larder_core::{ChunkId, Timestamp};
 use larder_drive::maintenance::Maintenance;
 use larder_drive::{Clock, Drive, DriveDeps, DriveSettings};
 use larder_store::log::{self, IoOperation, IoTrace, LogStore};
 use larder_store::{Capacity, CapacityStore, ChunkStore, KvCatalog, Projects};
 use larder_sync::evictor::Evictor;
+use std::path::Path;
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const ENOSPC: i32 = 28;
 /// Longer than the time taken by an eviction that frees nothing.
 const SHORT_WAIT: Duration = Duration::from_millis(200);
 
-#[test]
-fn a_write_on_a_full_disk_waits_for_another_job() {
-    let folder = tempfile::tempdir().expect("the temporary folder is created");
-    let trace = Arc::new(IoTrace::default());
+fn open_mirror(folder: &Path, settings: log::LogSettings, trace: Option<Arc<IoTrace>>) -> Maintenance {
     let random: fn(&mut [u8]) = |bytes| bytes.fill(7);
-    let deps = log::LogDeps { boot_id: String::new(), random, key: None, trace: Some(trace.clone()) };
-    let store = LogStore::open(folder.path(), log::LogSettings::default(), &deps).expect("the store opens");
+    let deps = log::LogDeps { boot_id: String::new(), random, key: None, trace };
+    let store = LogStore::open(folder, settings, &deps).expect("the store opens");
     let clock = Clock::manual(Timestamp(1));
     let catalog = KvCatalog::open(store.kv(), clock.now(), (0, 0)).expect("the catalog opens");
     let catalog = Arc::new(catalog);
@@ -27,10 +26,49 @@ fn a_write_on_a_full_disk_waits_for_another_job() {
     let projects = Arc::new(projects.expect("the projects open"));
     let deps = DriveDeps { chunks: store.clone(), catalog: catalog.clone(), clock, random };
     let drive = Drive::open(deps, DriveSettings::default()).expect("the drive opens");
-    let jobs = Maintenance { drive, store: store.clone(), catalog, projects, lock: Arc::default() };
+    Maintenance { drive, store, catalog, projects, lock: Arc::default() }
+}
+
+/// Returns a chunk of 64 KiB that does not compress.
+fn chunk(number: u32) -> (ChunkId, Bytes) {
+    let mut body = vec![0; 64 << 10];
+    blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof().fill(&mut body);
+    (ChunkId::from_body(&body), body.into())
+}
+
+#[test]
+fn the_log_shrinks_after_the_last_fetch_has_exceeded_the_limit() {
+    const LIMIT: u64 = 4 << 20;
+    let folder = tempfile::tempdir().expect("the temporary folder is created");
+    let settings = log::LogSettings { segment_bytes: 1 << 20, is_cache: true, ..Default::default() };
+    let jobs = open_mirror(folder.path(), settings, None);
+    let capacity = Arc::new(Capacity::new(LIMIT));
+    let _evictor = Evictor::start(capacity.clone(), &jobs, 0).expect("the evictor starts");
+    let fetches = CapacityStore::for_fetches(jobs.store.clone(), capacity);
+
+    // Each batch finds the log within its limit, so it requests no eviction.
+    for batch in [0..80, 80..160] {
+        let chunks: Vec<_> = batch.map(chunk).collect();
+        // Leased chunks cannot be evicted, so keep the evictor out until the lease has ended.
+        let no_eviction = jobs.lock.acquire();
+        fetches.put_all(&fetches.lease(), &chunks).expect("the chunks are stored");
+        drop(no_eviction);
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while jobs.store.log_bytes().expect("the length is known") > LIMIT {
+            assert!(Instant::now() < deadline, "the log stays above its limit");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+}
+
+#[test]
+fn a_write_on_a_full_disk_waits_for_another_job() {
+    let folder = tempfile::tempdir().expect("the temporary folder is created");
+    let trace = Arc::new(IoTrace::default());
+    let jobs = open_mirror(folder.path(), log::LogSettings::default(), Some(trace.clone()));
     let capacity = Arc::new(Capacity::new(1 << 30));
     let _evictor = Evictor::start(capacity.clone(), &jobs, 0).expect("the evictor starts");
-    let local_writes = CapacityStore::for_local_writes(store, capacity);
+    let local_writes = CapacityStore::for_local_writes(jobs.store.clone(), capacity);
 
     let other_job = jobs.lock.acquire();
     trace.fail(IoOperation::Write, 0, u64::MAX, ENOSPC);
