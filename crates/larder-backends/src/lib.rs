@@ -5,7 +5,7 @@
 //!
 //! - [`s3::S3`] implements `ObjectStore`, the object store that holds a drive's backup and offloaded data.
 //! - [`postgres::PrimaryLease`] implements `TailStore`, which holds the WAL tail for high availability. A
-//!   server gets an `PrimaryLease` when its [`postgres::Candidate`] becomes the primary.
+//!   server gets a `PrimaryLease` when its [`postgres::Candidate`] becomes the primary.
 //!
 //! Both clients have blocking APIs and run their own Tokio runtimes. Start with [`s3`] for backups, or
 //! [`postgres`] for leases and failover.

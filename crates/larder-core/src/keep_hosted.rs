@@ -11,6 +11,6 @@ pub enum KeepHosted {
     /// Cache the chunks until the space is needed.
     #[default]
     Cache,
-    /// Store the chunks permanently, like those of any other file.
+    /// Store the chunks permanently, like any other file's chunks.
     Always,
 }

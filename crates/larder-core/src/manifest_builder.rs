@@ -1,6 +1,6 @@
 //! Builds manifest roots incrementally, for files whose extents do not fit in memory. The result must be
-//! identical to that of [`Manifest::to_root`](crate::Manifest::to_root), because contents are compared by
-//! their manifest roots.
+//! identical to the root from [`Manifest::to_root`](crate::Manifest::to_root), because contents are compared
+//! by their manifest roots.
 
 use crate::manifest::{Extent, MAX_EXTENTS, MAX_ROOT_EXTENTS, ManifestRoot, PAGE_EXTENTS, store_page};
 use crate::{ChunkId, Error, Result};

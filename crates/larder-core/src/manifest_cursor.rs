@@ -37,7 +37,7 @@ pub struct ManifestCursor {
     size_bytes: u64,
     /// The number of page levels below the manifest root.
     depth: u8,
-    /// The entries of the root, followed by those of each page on the path down. Never empty.
+    /// The entries of the root, followed by the entries of each page on the path down. Never empty.
     levels: Vec<Level>,
 }
 

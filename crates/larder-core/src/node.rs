@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// The maximum size of an extended attribute's value. Source: XATTR_SIZE_MAX of limits.h, xattr(7).
 pub const MAX_XATTR_BYTES: usize = 65_536;
-/// The maximum length of an extended attribute's name. The longest names are those of WebDAV properties,
+/// The maximum length of an extended attribute's name. The longest names belong to WebDAV properties,
 /// `dav.{NAMESPACE}LOCAL`, where the namespace and the local name together may take 1024 bytes. Mounts list
 /// and accept only names of up to 255 bytes.
 pub const MAX_XATTR_NAME_BYTES: usize = 1030;

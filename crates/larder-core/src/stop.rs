@@ -2,7 +2,7 @@
 //!
 //! The code that starts work on a thread runs it inside [`Stop::scope`] and sets the flag when the result is
 //! no longer needed. Long loops call [`check`] between steps. A loop inside a commit must not do so, because
-//! commits are atomic. Work outside [`Stop::scope`], such as that of a mount's threads, is never canceled.
+//! commits are atomic. Work outside [`Stop::scope`], such as work on a mount's threads, is never canceled.
 //!
 //! Use [`finish`] for work that a client's retry would otherwise restart from scratch.
 

@@ -61,7 +61,7 @@ pub struct HttpServer {
     pub limiter: Arc<Limiter>,
     /// Counters of requests and connections.
     pub counters: Arc<HttpCounters>,
-    /// The process's metrics, including those of this server.
+    /// The process's metrics, including this server's metrics.
     pub metrics: Arc<Metrics>,
     /// The health monitor.
     pub health: Arc<Health>,

@@ -322,7 +322,7 @@ async fn dispatch_with_reservation(call: Arc<DavCall>, body: Incoming) -> Result
 }
 
 /// Calls the handler for the request's method. Every future except GET's is boxed. Otherwise this function's
-/// future would be as large as that of the largest handler, and every request would have to move it several
+/// future would be as large as the largest handler's future, and every request would have to move it several
 /// times.
 async fn dispatch(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
     if let Some(target) = call.service.history() {

@@ -89,7 +89,7 @@ impl<'a> StartTag<'a> {
         Err("too many attributes")
     }
 
-    /// Adds this tag's declarations to those of its ancestors. See Namespaces in XML 1.0 § 3.
+    /// Adds this tag's declarations to its ancestors' declarations. See Namespaces in XML 1.0 § 3.
     fn declared(&self, mut declared: Declarations) -> Result<Declarations, &'static str> {
         for (name, value) in &self.attributes {
             let prefix = name.strip_prefix("xmlns:");

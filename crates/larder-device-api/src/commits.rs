@@ -25,8 +25,8 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 /// Hard limit on the size of the changes described in a response, in bytes. The changes of all entries but
-/// the last take at most [`RESPONSE_BUDGET_BYTES`], and those of the last rarely take more than a few KiB.
-/// However, an entry can have 256 steps, and each node can have 1 MiB of attributes.
+/// the last take at most [`RESPONSE_BUDGET_BYTES`], and the last entry's changes rarely take more than a few
+/// KiB. However, an entry can have 256 steps, and each node can have 1 MiB of attributes.
 const MAX_CHANGES_BYTES: usize = 4 * RESPONSE_BUDGET_BYTES;
 
 /// Applies entries, and returns the current state of the names and nodes that they touch.
@@ -255,8 +255,8 @@ fn commit(
     if entries.len() > 1 && committed.changes.is_empty() { Err(partly_applied_error()) } else { Ok(()) }
 }
 
-/// Returns those of `files` that have, or once had, device-hosted content. This may search each file's entire
-/// history.
+/// Returns the nodes in `files` that have, or once had, device-hosted content. This may search each file's
+/// entire history.
 fn hosted_sources(drive: &Drive, files: Vec<NodeId>) -> Result<Vec<HostedSource>> {
     let mut sources = Vec::new();
     for file in files {

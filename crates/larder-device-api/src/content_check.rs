@@ -202,7 +202,7 @@ impl<'a> ContentCheck<'a> {
     /// elsewhere.
     ///
     /// # Errors
-    /// `Invalid` if a chunk's length differs from that of its extent, which would make the file unreadable.
+    /// `Invalid` if a chunk's length differs from its extent's length, which would make the file unreadable.
     /// Also chunk store errors.
     fn find_missing(
         &self,

@@ -23,7 +23,7 @@ const LENGTH_BYTES: usize = 4;
 /// A batch is stored once it reaches this many bytes. The last chunk may take it over this size.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Returns those of the given chunk IDs that are missing from the store.
+/// Returns the chunk IDs in the request that are missing from the store.
 pub(crate) async fn missing(
     service: Arc<Service>,
     head: &request::Parts,

@@ -72,7 +72,8 @@ impl PendingCommit<'_> {
 }
 
 impl Horizon {
-    /// Pins all versions that are current now, and those that commits in progress are about to replace.
+    /// Pins all versions that are current now, and the versions that commits in progress are about to
+    /// replace.
     pub(crate) fn pin(&self, now: impl FnOnce() -> Timestamp) -> SnapshotPin {
         let mut state = self.0.lock();
         let now = now();

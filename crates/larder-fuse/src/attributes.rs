@@ -62,8 +62,8 @@ fn timestamp(time: TimeOrNow, now: Timestamp) -> Timestamp {
 
 impl View {
     /// Returns the user behind a request. If ID-mapped mounts are allowed, the kernel omits the ids and they
-    /// are looked up in /proc. A user who cannot be identified gets no rights beyond those that the kernel
-    /// has checked.
+    /// are looked up in /proc. A user who cannot be identified gets no rights beyond the rights that the
+    /// kernel has checked.
     pub(crate) fn actor(&self, req: &Request) -> Actor {
         let ids = req.uid().zip(req.gid()).or_else(|| procfs::fs_ids(req.pid()));
         let (uid, gid) = ids.unwrap_or((NO_ID, NO_ID));

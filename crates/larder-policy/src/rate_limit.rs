@@ -221,7 +221,7 @@ impl Throttle {
         earliest.map_or(ThrottleStep::Idle, ThrottleStep::Wait)
     }
 
-    /// Reserves the next grant for `level` in its own bucket and those of its ancestors. On failure, returns
+    /// Reserves the next grant for `level` in its own bucket and its ancestors' buckets. On failure, returns
     /// when to retry, or `None` if blocked by a level in `exhausted`, whose retry time is already known.
     fn reserve(
         &mut self,

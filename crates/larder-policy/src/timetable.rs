@@ -1,7 +1,7 @@
 //! Rate limits that vary with the time of the week.
 //!
 //! Two syntaxes are supported. One is a limit followed by time windows, such as `2MiB/s mon-fri 08:00-18:00`.
-//! The other is that of rclone's `--bwlimit` (see rclone.org/docs), such as `08:00,512k 19:00,10M 23:00,off`,
+//! The other is rclone's `--bwlimit` syntax (see rclone.org/docs), such as `08:00,512k 19:00,10M 23:00,off`,
 //! with `Sat-10:00,off` for individual days and `10M:100k` for separate upload and download rates. A
 //! timetable is displayed as it was written. The caller supplies the local time.
 //!

@@ -48,7 +48,7 @@ fn add_operation(page: &mut String, title: &str, operation: &Value) {
     *page += "</ul>\n";
 }
 
-/// Lists a schema's fields, including those of any schemas that it is composed of.
+/// Lists a schema's fields, including the fields of any schemas that it is composed of.
 fn add_fields(page: &mut String, schema: &Value) {
     *page += "<ul>\n";
     let empty = Map::new();

@@ -9,9 +9,9 @@
 //! All state is stored as versioned records in the server's catalog, so concurrent changes conflict rather
 //! than overwrite each other; see [`retry`]. The commit that makes a change also writes its audit log event.
 //!
-//! In `# Errors` sections, catalog errors and store errors mean those of [`larder_store::Catalog`]: `Corrupt`
-//! for damaged data, `NoSpace` or `QuotaExceeded` for a full disk, and `OutOfMemory` or `Unavailable` if the
-//! system runs out of other resources.
+//! In `# Errors` sections, catalog errors and store errors mean the errors of [`larder_store::Catalog`]:
+//! `Corrupt` for damaged data, `NoSpace` or `QuotaExceeded` for a full disk, and `OutOfMemory` or
+//! `Unavailable` if the system runs out of other resources.
 //!
 //! This crate is independent of HTTP. All calls block, so async callers must run them on a blocking thread,
 //! except for those documented as cheap enough for every request.

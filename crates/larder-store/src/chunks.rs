@@ -33,8 +33,8 @@ pub type FetchCallback = Box<dyn FnOnce(Result<()>) + Send>;
 /// verified.
 ///
 /// # Errors
-/// Every call may fail like those of a [`Catalog`](crate::Catalog). Other documentation calls the errors of
-/// both *errors of the store*.
+/// Every call may fail with the same errors as a [`Catalog`](crate::Catalog). Other documentation calls the
+/// errors of both *errors of the store*.
 ///
 /// # Examples
 /// ```rust

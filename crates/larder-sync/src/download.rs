@@ -202,7 +202,7 @@ impl<'a> Download<'a> {
         (count > 0).then(|| missing.drain(..count).collect())
     }
 
-    /// Downloads a batch of chunks, and returns those that did not arrive.
+    /// Downloads a batch of chunks, and returns the chunks that did not arrive.
     fn fetch_batch(
         &self,
         batch: Vec<MissingChunk>,

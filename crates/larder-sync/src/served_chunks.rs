@@ -53,7 +53,7 @@ struct ListAttempt {
 }
 
 impl ServedChunks {
-    /// Serves the chunks of the mirror that `jobs` maintain, and those of its published folder.
+    /// Serves the chunks of the mirror that `jobs` maintain, and the chunks of its published folder.
     pub fn new(jobs: &Maintenance, publication: Option<&Publication>, random: fn(&mut [u8])) -> Self {
         let Maintenance { drive, store, catalog, .. } = jobs.clone();
         let find_published = publication.map(Publication::finder);

@@ -72,7 +72,7 @@ impl ThumbnailCache {
         Ok(())
     }
 
-    /// Evicts the least recently used files. Returns the total size of those that remain.
+    /// Evicts the least recently used files. Returns the total size of the remaining files.
     fn evict_oldest(&self) -> io::Result<u64> {
         let mut entries = self.list_entries()?;
         entries.sort_unstable_by_key(|entry| entry.last_used);

@@ -39,7 +39,7 @@ fn command_as(user: u32, program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Leaves a dead mount at `mount_point`, made by another user, whose source is the same as that of a real
+/// Leaves a dead mount at `mount_point`, made by another user, whose source matches the source of a real
 /// drive.
 fn plant_dead_mount(source: &Path, mount_point: &Path) {
     let (ours, theirs) = UnixStream::pair().expect("the sockets are created");

@@ -31,8 +31,8 @@ export interface StoredDraft {
   project: string;
   path: string;
   /**
-   * Hashes of the content that the draft may overwrite: the content that the user has seen, and that of any
-   * save that may have succeeded.
+   * Hashes of the content that the draft may overwrite: the content that the user has seen, and the content
+   * of any save that may have succeeded.
    */
   replaces: string[];
   /** The new content of the file. Absent once the server has it. */

@@ -6,7 +6,7 @@ import type { FolderMoments, Moment } from "../api/types";
 import { findProject } from "../layout/projects";
 import { lookUpCurrent } from "./compare";
 
-/** Loads a folder's moments. If the folder is gone, loads those of its nearest existing ancestor. */
+/** Loads a folder's moments. If the folder is gone, loads the moments of its nearest existing ancestor. */
 export async function loadMoments(project: string, path: string): Promise<FolderMoments> {
   const names = path.split("/").filter(Boolean);
   const ancestors = names.map((_, index) => names.slice(0, index + 1).join("/"));

@@ -34,7 +34,7 @@ impl Target {
         Ok(Self { path, part, existed })
     }
 
-    /// Moves the complete file to its final name, and sets its modification time to that of the remote file.
+    /// Moves the complete file to its final name, and gives it the remote file's modification time.
     /// A new file also gets the remote permission bits `mode`, except that only its owner may write to it.
     pub(super) fn publish(&self, mtime: Timestamp, mode: u16) -> Result<()> {
         let io_error = |e| Error::io(self.path.display().to_string(), e);

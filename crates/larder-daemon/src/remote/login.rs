@@ -58,8 +58,8 @@ impl Login {
     /// Registers the device and saves its token.
     ///
     /// # Errors
-    /// - `Invalid` if the address is malformed, is not that of a Larder server, or uses plain HTTP to another
-    ///   machine without `insecure_http`.
+    /// - `Invalid` if the address is malformed, does not point to a Larder server, or uses plain HTTP to
+    ///   another machine without `insecure_http`.
     /// - `Denied` for a wrong password.
     /// - Network errors.
     pub fn run(self, prompts: &impl LoginPrompts) -> Result<RegisteredServer> {

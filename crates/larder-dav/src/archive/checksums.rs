@@ -1,5 +1,5 @@
 //! Caches the CRC-32 of files for archives. A resumed download needs the checksums of all files, including
-//! those that the client already has. Without this cache, the server would have to read those files again.
+//! files that the client already has. Without this cache, the server would have to read those files again.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;

@@ -29,8 +29,8 @@ pub(crate) struct RequestedProps {
     pub items: Vec<PropItem>,
     /// True for propname: the response lists names without values.
     pub names_only: bool,
-    /// True if the client named the properties explicitly, so that the response also lists those that a
-    /// resource lacks.
+    /// True if the client named the properties explicitly, so that the response also lists the properties
+    /// that a resource lacks.
     pub lists_missing: bool,
     pub names: PropNames,
 }

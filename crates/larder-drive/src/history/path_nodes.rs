@@ -1,4 +1,4 @@
-//! Finds the nodes that have or had a path: the present one, deleted ones, and those that were moved away,
+//! Finds the nodes that have or had a path: the current node, deleted nodes, and nodes that were moved away,
 //! directly or with a folder above them.
 
 use crate::{History, is_purged};

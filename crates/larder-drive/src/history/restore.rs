@@ -55,7 +55,7 @@ impl History<'_> {
     ///
     /// The idempotency key ([`Actor::op_id`]) is recorded by the final commit. After that, a repeated call
     /// restores nothing, and returns the node currently at the path with member counts of zero. If only an
-    /// earlier commit succeeded, such as that of a copy, a repeated call may find the path taken.
+    /// earlier commit succeeded, such as the commit of a copy, a repeated call may find the path taken.
     ///
     /// # Errors
     /// `NotFound` if the state or the destination folder does not exist; `Exists` if the path is taken or the

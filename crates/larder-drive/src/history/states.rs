@@ -72,7 +72,7 @@ impl StateWindow {
         shown
     }
 
-    /// Sorts the states, and drops those that are far from the wanted one.
+    /// Sorts the states, and drops the states that are far from the wanted state.
     fn drop_distant(&mut self) {
         self.states.sort_by_key(end_time);
         let wanted_position = match self.wanted {

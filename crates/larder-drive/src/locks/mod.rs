@@ -247,7 +247,7 @@ impl Locks {
         Ok(self.to_public(self.current().covering(node, &ancestors)))
     }
 
-    /// Returns up to `max` locks on the node itself, preferring those of `user`.
+    /// Returns up to `max` locks on the node itself, preferring locks held by `user`.
     pub fn on_node(&self, node: NodeId, user: &str, max: usize) -> Vec<Lock> {
         if self.catalog.locks().is_empty() {
             return Vec::new();
@@ -255,8 +255,8 @@ impl Locks {
         self.to_public(limit_preferring_user(self.current().locks_on(node).collect(), user, max))
     }
 
-    /// Returns up to `max` locks that cover everything in `folder`, preferring those of `user`. An entry's
-    /// locks are these plus [`Locks::on_node`], so a listing only needs to call this once per folder.
+    /// Returns up to `max` locks that cover everything in `folder`, preferring locks held by `user`. An
+    /// entry's locks are these plus [`Locks::on_node`], so a listing only needs to call this once per folder.
     pub fn inherited_from(&self, folder: NodeId, user: &str, max: usize) -> Result<Vec<Lock>> {
         if self.catalog.locks().is_empty() {
             return Ok(Vec::new());
@@ -277,7 +277,7 @@ impl Locks {
         Ok(self.to_public(self.current().covering_among(std::iter::once(token), node, &ancestors)).pop())
     }
 
-    /// Returns those of `tokens` whose locks cover `node`, preserving their order. If `deep` is set, the
+    /// Returns the tokens in `tokens` whose locks cover `node`, preserving their order. If `deep` is set, the
     /// locks must also cover everything below the node. Walks up the tree only once.
     pub fn covering_tokens(&self, tokens: &[&str], node: NodeId, deep: bool) -> Result<Vec<String>> {
         if tokens.is_empty() || self.catalog.locks().is_empty() {

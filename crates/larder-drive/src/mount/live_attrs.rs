@@ -158,7 +158,7 @@ impl LiveAttrs {
         self.node.draft = false;
     }
 
-    /// Sets the attributes of `node` to those that stat(2) shows.
+    /// Sets the attributes of `node` to the values that stat(2) shows.
     pub fn overlay(&self, node: &mut Node) {
         if self.dirty || self.is_new() {
             node.ctime = self.ctime_after(node.ctime);

@@ -78,7 +78,7 @@ pub(super) struct AppendStream {
 /// The chunks produced from a block, in order, with their lengths.
 pub(super) type ChunkList = Vec<(ChunkId, usize)>;
 
-/// Splits `bytes` into chunks, and stores those whose boundaries cannot be affected by later bytes.
+/// Splits `bytes` into chunks, and stores the chunks whose boundaries cannot be affected by later bytes.
 pub(super) fn split_into_chunks(
     bytes: &[u8],
     mut put: impl FnMut(&ChunkId, &[u8]) -> Result<()>,

@@ -348,7 +348,7 @@ impl OpenFileTable {
         files
     }
 
-    /// Makes open files drop their manifests, except those that are in use or have changes.
+    /// Makes open files drop their manifests, except for files that are in use or have changes.
     pub fn evict_manifests(&self) {
         for shard in &self.handles {
             let files: Vec<_> = shard.read().values().map(|open| open.file.clone()).collect();

@@ -45,7 +45,7 @@ const QUEUE_FULL_WAIT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 struct InvalidatorState {
     changes: StaleQueue,
-    /// Number of commits recorded. `commits_sent` counts those that have been sent to the kernel.
+    /// Number of commits recorded. `commits_sent` counts the commits that have been sent to the kernel.
     commits_seen: u64,
     commits_sent: u64,
     is_shut_down: bool,

@@ -30,7 +30,7 @@ pub struct MaxDelete {
 
 impl MaxDelete {
     /// Removes a side's deletions from `plan` if there are too many, or if the other side is empty, which may
-    /// be temporary. Returns the reasons for holding deletions back. The counts are those of the last common
+    /// be temporary. Returns the reasons for holding deletions back. The counts refer to the last common
     /// state.
     ///
     /// # Errors

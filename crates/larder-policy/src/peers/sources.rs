@@ -144,7 +144,7 @@ impl WantedChunks {
 ///
 /// Each call loops over three steps: [`Sources::next_part`], then [`Sources::record_arrival`] for each
 /// verified chunk, and finally [`Sources::record_outcome`] whatever the outcome. A later part may contain
-/// chunks that precede those of an earlier part.
+/// chunks that precede the chunks of an earlier part.
 #[derive(Default)]
 pub struct Sources {
     tracked: Vec<Source>,

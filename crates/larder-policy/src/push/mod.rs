@@ -71,7 +71,7 @@ pub enum PushEvent<'a> {
 /// What the caller should do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PushAction {
-    /// Send the entries of [`PushSchedule::cut`], except those that are deferred or depend on a waiting
+    /// Send the entries of [`PushSchedule::cut`], except entries that are deferred or depend on a waiting
     /// entry.
     Send,
     /// Send nothing, because no folder is quiet yet.

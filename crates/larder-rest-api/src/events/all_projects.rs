@@ -77,8 +77,8 @@ struct FollowedProject {
 }
 
 impl AllProjectsStream {
-    /// Updates the followed projects to exactly those that the caller can now read. Returns true if the set
-    /// changed.
+    /// Updates the followed projects to exactly the projects that the caller can now read. Returns true if
+    /// the set changed.
     async fn update(&mut self) -> larder_core::Result<bool> {
         while self.tasks.try_join_next().is_some() {}
         let projects = self.rest.0.api.enter_all(&self.caller).await?;

@@ -167,7 +167,7 @@ impl ChangeDescriber<'_> {
     ) -> Result<Vec<ProjectEvent>> {
         let mut events = Vec::new();
         let mut paths_bytes = 0;
-        // Maps the index of each rename's second half to that of its first half.
+        // Maps the index of each rename's second half to the index of its first half.
         let mut renames: HashMap<usize, usize> = HashMap::new();
         for (index, change) in changes.iter().enumerate() {
             stop::check()?;

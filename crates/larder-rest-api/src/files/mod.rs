@@ -5,7 +5,7 @@
 //!   `atomic` applies several in one commit, each as a `planned_change`.
 //! - `folder` lists a folder in any order.
 //! - `trash`, `bulk_restore`, `versions` and `past` expose the history.
-//! - `locks` takes locks for in-browser editors, and breaks those of any application.
+//! - `locks` takes locks for in-browser editors, and breaks any application's locks.
 //! - `drive_call` is the argument of handlers that also work without a server.
 //! - `events` lists and streams a project's events.
 //! - `search` finds files by name in one project, and `cross_project` does so across all projects.

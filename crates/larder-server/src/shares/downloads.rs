@@ -38,7 +38,7 @@ pub(crate) struct DownloadKey {
     client: Hash,
 }
 
-/// Tracks the downloads that have been counted, and the bytes sent toward those that have not.
+/// Tracks the downloads that have been counted, and the bytes sent toward uncounted downloads.
 #[derive(Default)]
 pub(crate) struct DownloadCounter {
     /// When each download was counted, keyed by [`DownloadKey::client`].

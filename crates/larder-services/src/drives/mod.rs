@@ -181,7 +181,7 @@ impl Drives {
         outcome.map(|()| count)
     }
 
-    /// Permanently removes deleted files and folders in all projects, except those that an application may
+    /// Permanently removes deleted files and folders in all projects, except items that an application may
     /// still be reading. Returns the number removed, not counting the contents of deleted folders.
     ///
     /// # Errors

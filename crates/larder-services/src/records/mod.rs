@@ -249,8 +249,8 @@ impl Records {
         Ok(RecordPage { items: records.filter(|record| !self.has_expired(record.expires())).collect(), next })
     }
 
-    /// Iterates over the records of a range, which are read `batch_size` at a time. The errors are those of
-    /// [`Records::page`].
+    /// Iterates over the records of a range, which are read `batch_size` at a time. Fails with the same
+    /// errors as [`Records::page`].
     pub(crate) fn scan<T: Stored>(
         &self,
         index: Option<u8>,

@@ -123,7 +123,7 @@ impl Schedules {
     }
 
     /// Returns a page of schedules, in no particular order: the server's own if `for_server` is true, and
-    /// otherwise those of the caller's user.
+    /// otherwise the calling user's schedules.
     ///
     /// # Errors
     /// `Denied` for the server's schedules if the caller is not an admin; `Corrupt` for a damaged record;

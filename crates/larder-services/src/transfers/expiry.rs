@@ -1,5 +1,5 @@
-//! Fails expired transfers, and removes old transfers and those of a removed user or project. Called by
-//! `sweeps` and `user_removal`. A transfer that fails here is kept for a week, like any other finished
+//! Fails expired transfers, and removes old transfers and the transfers of a removed user or project. Called
+//! by `sweeps` and `user_removal`. A transfer that fails here is kept for a week, like any other finished
 //! transfer.
 
 use super::Transfers;

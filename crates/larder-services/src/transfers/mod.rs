@@ -102,8 +102,8 @@ impl Transfers {
     }
 
     /// Returns a page of a project's transfers, newest first. Owners see the transfers of all members. A
-    /// listing of pending transfers starts with those that are still stored as in progress, but whose source
-    /// device is gone.
+    /// listing of pending transfers starts with the transfers that are still stored as in progress, but whose
+    /// source device is gone.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.

@@ -38,7 +38,7 @@ pub(super) struct DueActions {
     pub(super) should_store: bool,
 }
 
-/// The topic of a subscription: the transfers in a project, or only those of one user there.
+/// The topic of a subscription: the transfers in a project, or only one user's transfers in that project.
 type Topic = (ProjectNumber, Option<String>);
 
 /// The meters of active transfers, and their subscribers.

@@ -1,5 +1,5 @@
-//! Removes canceled, expired and evicted uploads, and those of users who lose access. The record is removed
-//! last, so that the next sweep can complete an interrupted removal.
+//! Removes canceled, expired and evicted uploads, and the uploads of users who lose access. The record is
+//! removed last, so that the next sweep can complete an interrupted removal.
 
 use super::{PART_BATCH_SIZE, Uploads, count_guard_name, reservation_guard_name};
 use crate::callers::Caller;

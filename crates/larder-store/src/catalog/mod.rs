@@ -1,6 +1,6 @@
 //! The metadata store: nodes, names, extended attributes, history and records, changed by atomic commits.
 //!
-//! Its operations are those of a file system, not of a key-value store, so that a database backend can run
+//! Its operations are file system operations, not key-value operations, so that a database backend can run
 //! each as one statement. Semantics follow POSIX where POSIX defines them. Callers check permissions.
 
 mod change;

@@ -22,13 +22,13 @@ pub fn entries(catalog: &dyn Catalog, folder: NodeId) -> impl Iterator<Item = Re
     paginate(move |last: Option<&DirEntry>| catalog.list(folder, last.map(|last| &last.name), PAGE_SIZE))
 }
 
-/// Iterates over the previous versions of a file, oldest first. The errors are those of
+/// Iterates over the previous versions of a file, oldest first. Fails with the same errors as
 /// [`versions_page`](super::CatalogHistory::versions_page).
 pub fn versions(catalog: &dyn Catalog, node: NodeId) -> impl Iterator<Item = Result<OldVersion>> {
     paginate(move |last: Option<&OldVersion>| catalog.versions_page(node, last, PAGE_SIZE))
 }
 
-/// Iterates over the records of a table, by key. The errors are those of
+/// Iterates over the records of a table, by key. Fails with the same errors as
 /// [`records_page`](super::CatalogRecords::records_page).
 pub fn records(catalog: &dyn Catalog, table: RawTable) -> impl Iterator<Item = Result<RawRecord>> {
     paginate(move |last: Option<&RawRecord>| {

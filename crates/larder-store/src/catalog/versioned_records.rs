@@ -94,7 +94,7 @@ pub struct NewRecord {
     /// expired records and to remove them.
     pub expires: Option<Timestamp>,
     /// Content that garbage collection retains for as long as the record exists. Until the record is
-    /// committed, a lease must protect all of the content's chunks, including those that were already in the
+    /// committed, a lease must protect all of the content's chunks, including chunks that were already in the
     /// store.
     pub manifest_root: Option<ManifestRoot>,
     /// The project whose change feed reports that the record was stored, and later that it was removed.

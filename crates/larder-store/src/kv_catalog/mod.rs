@@ -450,7 +450,7 @@ fn for_each_pair(
     Ok(())
 }
 
-/// Returns true on a device, whose catalog mirrors that of its server.
+/// Returns true on a device, whose catalog mirrors its server's catalog.
 fn is_mirror(kv: &dyn Kv) -> Result<bool> {
     Ok(kv.get(&keys::mirror_cursor())?.is_some())
 }

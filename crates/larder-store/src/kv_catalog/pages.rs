@@ -39,7 +39,7 @@ impl<'a> PageMarker<'a> {
     /// before.
     ///
     /// # Errors
-    /// Errors from reading pages, except for those that [`PageMarker::unreadable_pages`] counts.
+    /// Errors from reading pages, except for the errors that [`PageMarker::unreadable_pages`] counts.
     pub(super) fn mark(&mut self, root: &ManifestRoot, mark_live: &mut impl FnMut(&ChunkId)) -> Result<()> {
         let mut stack = Vec::new();
         self.mark_extents(&root.extents, root.depth, &mut stack, mark_live);

@@ -2,7 +2,7 @@
 //! checkpoint that flushes the memtable.
 //!
 //! A checkpoint that might not fit is never started. If no checkpoint could flush the memtables, all writes
-//! would stall, including those of garbage collection, so writes are rejected before that point.
+//! would stall, including garbage collection's writes, so writes are rejected before that point.
 
 use super::engine::Engine;
 use super::memtable::{Memtable, Memtables};

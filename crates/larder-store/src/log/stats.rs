@@ -91,7 +91,7 @@ pub struct ScrubStats {
     /// recovery failed entirely, this is at least the number of damaged records.
     pub lost: u64,
     /// A description of the missing segments, or `None` if nothing was lost with them. Their chunks count as
-    /// damaged, and their metadata is treated like that of damaged records.
+    /// damaged, and their metadata is treated like the metadata of damaged records.
     pub missing_segments: Option<String>,
 }
 

@@ -129,7 +129,7 @@ impl LocalRoot {
     /// Returns true if an item is on the same file system as the synced folder.
     pub(super) fn is_same_file_system(&self, stat: &EntryStat) -> bool {
         // On overlayfs, a file reports the device number of the layer that stores it, whereas a folder
-        // reports that of the overlay. For files, compare the mount id too.
+        // reports the overlay's device number. For files, compare the mount id too.
         let is_in_layer = stat.kind != FileType::Directory && stat.mount_id == self.stat.mount_id;
         stat.device == self.stat.device || is_in_layer && stat.mount_id != 0
     }

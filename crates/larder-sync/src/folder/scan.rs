@@ -1,7 +1,7 @@
 //! Compares the local folder with the last common state, reading only names and metadata.
 //!
 //! A folder for which the watcher reported no change is assumed to be unchanged. Later scans therefore read
-//! only the reported folders, and those that still had differences.
+//! only the reported folders, and the folders that still had differences.
 
 use super::entry::{EntryStat, LocalEntry};
 use super::filter::Filter;
@@ -156,7 +156,7 @@ impl Scanner<'_> {
     }
 
     /// Compares the entries of a folder, and returns the subfolders to visit next: all of them if `recursive`
-    /// is set, and otherwise only those whose changes are unknown.
+    /// is set, and otherwise only the subfolders whose changes are unknown.
     fn visit(&self, folder: &[u8], recursive: bool) -> (Vec<(TreePath, bool)>, Scan) {
         let mut scan = Scan::default();
         // Watch before reading, so that no change is missed.

@@ -26,9 +26,9 @@ impl Mirror {
         self.claim(&self.store.queued(number, limit)?, &[])
     }
 
-    /// Claims `entries`, which must be in outbox order, and returns the current state of those that still
-    /// exist. `skipped` lists the numbers of the entries that precede the last of `entries` but are not being
-    /// sent. Those remain open if they were open.
+    /// Claims `entries`, which must be in outbox order, and returns the current state of the entries that
+    /// still exist. `skipped` lists the numbers of the entries that precede the last of `entries` but are not
+    /// being sent. Those remain open if they were open.
     pub fn claim(&self, entries: &[QueuedEntry], skipped: &[u64]) -> Result<Vec<QueuedEntry>> {
         let Some(last) = entries.last() else { return Ok(Vec::new()) };
         self.claim_before(last.number + 1, skipped)?;

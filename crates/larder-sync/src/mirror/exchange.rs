@@ -219,7 +219,7 @@ impl Mirror {
         self.store.queue_state()
     }
 
-    /// Pushes entries returned by [`Mirror::claim`], and removes those that the server applied from the
+    /// Pushes entries returned by [`Mirror::claim`], and removes the entries that the server applied from the
     /// outbox. No entry may depend on an earlier entry that was skipped (see
     /// [`larder_policy::push::DeferredEntries`]).
     ///

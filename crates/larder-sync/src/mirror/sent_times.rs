@@ -1,6 +1,6 @@
 //! The node timestamps that a device sends along with its changes.
 //!
-//! Every entry in a push carries a node's current timestamps, which are those of its latest local change.
+//! Every entry in a push carries a node's current timestamps, which come from its latest local change.
 
 use crate::outbox::{MirrorStore, record_server_ctime};
 use larder_core::{Node, NodeId, QueuedEntry, Result, Timestamp, existing};

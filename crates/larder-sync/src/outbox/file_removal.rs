@@ -34,7 +34,7 @@ pub(super) struct DroppedChanges {
     pub(super) creation_entries: Vec<QueuedEntry>,
 }
 
-/// Removes the queued contents of a deleted file from the outbox, except those that may have reached the
+/// Removes the queued contents of a deleted file from the outbox, except contents that may have reached the
 /// server.
 pub(super) fn drop_unsent_contents(txn: &mut Txn<'_>, id: NodeId) -> Result<DroppedChanges> {
     let mut dropped = DroppedChanges::default();

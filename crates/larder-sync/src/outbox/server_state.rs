@@ -142,8 +142,8 @@ fn drop_old_name(txn: &mut Txn<'_>, before: &Node, updated: &Node) -> Result<()>
     Ok(())
 }
 
-/// Stores a node's extended attributes, keeping the local values of those that are `damaged` on the server.
-/// `is_new` means that the node has none stored yet. Returns true if any attribute changed.
+/// Stores a node's extended attributes, keeping the local values of attributes that are `damaged` on the
+/// server. `is_new` means that the node has none stored yet. Returns true if any attribute changed.
 fn apply_xattrs(txn: &mut Txn<'_>, remote: NodeWithXattrs, is_new: bool) -> Result<bool> {
     let NodeWithXattrs { node: Node { id, .. }, xattrs, damaged } = remote;
     let mut is_changed = false;

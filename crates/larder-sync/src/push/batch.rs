@@ -134,7 +134,8 @@ impl Batch {
         }
     }
 
-    /// Keeps up to `max_len` entries, preferring those that only add files, then those that delete nothing.
+    /// Keeps up to `max_len` entries, preferring entries that only add files, then entries that delete
+    /// nothing.
     fn prioritize(&mut self, max_len: usize) {
         let deletes_nothing =
             |entry: &QueuedEntry| !entry.steps.iter().any(|step| matches!(step, OutboxStep::Unlink { .. }));

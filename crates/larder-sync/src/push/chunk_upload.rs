@@ -39,7 +39,7 @@ impl ChunkUploader {
         self.state.lock().sent_bytes
     }
 
-    /// Returns the bytes that were sent, including those that the server rejected.
+    /// Returns the bytes that were sent, including bytes that the server rejected.
     pub(super) fn attempted_bytes(&self) -> u64 {
         self.state.lock().attempted_bytes
     }

@@ -68,7 +68,7 @@ struct Rejections {
 pub(super) struct Resolutions {
     pub(super) policy: ConflictPolicy,
     pub(super) resolved: u64,
-    /// Resolutions that were recorded as conflicts. Many rejections need no record, such as those of
+    /// Resolutions that were recorded as conflicts. Many rejections need no record, such as rejections of
     /// identical files.
     pub(super) conflicts: u64,
 }

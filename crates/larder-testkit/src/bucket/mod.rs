@@ -55,7 +55,7 @@ impl Bucket {
         Self::start_on(Ipv4Addr::LOCALHOST.into())
     }
 
-    /// Starts a store on an address of this machine, such as that of a bridge.
+    /// Starts a store on an address of this machine, such as a bridge's address.
     pub fn start_on(ip: IpAddr) -> Self {
         if !Garage::is_installed() {
             println!("garage is not on the PATH: the bucket is in memory");
@@ -83,7 +83,7 @@ impl Bucket {
         Self::url_at(self.address, prefix)
     }
 
-    /// Like `url`, but for reaching the store through another address, such as that of a relay.
+    /// Like `url`, but for reaching the store through another address, such as a relay's address.
     pub fn url_at(address: SocketAddr, prefix: &str) -> String {
         format!("s3://{}/{prefix}?endpoint=http://{address}&region={}", Self::NAME, Self::REGION)
     }

@@ -22,7 +22,7 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit of a fetch.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
 /// Allowance for data that is fetched twice when a fetch is interrupted. It is more than the chunks of the
-/// interrupted request plus those of the concurrent requests.
+/// interrupted request plus the chunks of the concurrent requests.
 const SLACK_BYTES: u64 = 24 * MIB;
 /// Maximum traffic on idle connections, including reconnects. Less than one chunk.
 const MAX_IDLE_BYTES: u64 = 8 << 10;

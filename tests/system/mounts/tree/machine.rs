@@ -53,7 +53,7 @@ pub fn rounds() -> impl Strategy<Value = Vec<Round>> {
     prop::collection::vec(round, 1..=MAX_ROUNDS)
 }
 
-/// The nodes that the steps of a round can use: those that exist at its start, by inode number.
+/// The nodes that the steps of a round can use: the nodes that exist at its start, by inode number.
 struct Candidates {
     folders: Vec<u64>,
     /// All nodes that can be linked, and the root, which cannot.

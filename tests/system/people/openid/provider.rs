@@ -251,7 +251,7 @@ impl State {
     }
 }
 
-/// Returns `defaults` with the fields of `changes`, and without those that are `null` there.
+/// Returns `defaults` with the fields of `changes`, and without the fields that are `null` there.
 fn merged(mut defaults: Value, changes: &Value) -> Value {
     for (name, value) in changes.as_object().expect("there is an object") {
         defaults[name] = value.clone();

@@ -16,7 +16,7 @@ interface SyncAccessHandle {
 const readBuffer = new Uint8Array(1 << 20);
 /**
  * Buffers transferred to this port are freed immediately. Otherwise Chromium collects buffers only after 70 MB
- * have accumulated, and almost never those that `transfer(0)` has detached.
+ * have accumulated, and almost never collects buffers that `transfer(0)` has detached.
  */
 const { port1: discardPort, port2: closedPort } = new MessageChannel();
 closedPort.close();

@@ -111,8 +111,8 @@ impl SyncPair {
     /// server's history; disk errors.
     pub fn resolve_conflict(&self, path: &Path, keep: Keep) -> Result<ConflictResponse> {
         let mut conflicts = self.list().into_iter();
-        // If the losing version only exists in the server's history, its path is that of the synced folder
-        // itself, which must not count as a match.
+        // If the losing version only exists in the server's history, its path is the path of the synced
+        // folder itself, which must not count as a match.
         let matches_path = |side: &PathBuf| side == path && *side != self.local;
         let conflict = conflicts.find(|conflict| conflict.local_paths(&self.local).iter().any(matches_path));
         let no_conflict = || {

@@ -217,8 +217,8 @@ impl Pass {
         Ok(nodes)
     }
 
-    /// Checks one page of stored hashes and removes those whose content was not seen. Returns true after the
-    /// last page.
+    /// Checks one page of stored hashes and removes the hashes whose content was not seen. Returns true after
+    /// the last page.
     fn remove_stale_hashes(&mut self, catalog: &dyn Catalog, clock: &Clock) -> Result<bool> {
         let page = catalog.records_page(RawTable::Hashes, self.last_checked_key.as_deref(), PAGE_SIZE)?;
         let stale = page.iter().filter(|(key, _)| !self.seen.may_contain(key));

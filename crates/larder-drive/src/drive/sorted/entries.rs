@@ -49,8 +49,8 @@ impl SortedEntries {
         });
     }
 
-    /// Inserts or updates the named entries, and removes those whose sort values are `None`. The names must
-    /// be distinct. Each sorted index is copied only once, however many changes there are.
+    /// Inserts or updates the named entries, and removes the entries whose sort values are `None`. The names
+    /// must be distinct. Each sorted index is copied only once, however many changes there are.
     pub fn apply_changes(&mut self, changes: &[(Name, Option<SortValues>)]) {
         let mut removed = Vec::new();
         let mut added = Vec::new();

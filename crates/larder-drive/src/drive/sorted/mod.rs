@@ -128,7 +128,7 @@ impl Listing {
     }
 
     /// Returns the number of names in a folder, or `None` if there are more than `max` and the folder has
-    /// no current index. The names of drafts, and those that the rules of a device hide, may be included.
+    /// no current index. The names of drafts, and names that a device's rules hide, may be included.
     ///
     /// # Errors
     /// `Unsupported` on a device; errors of the catalog.

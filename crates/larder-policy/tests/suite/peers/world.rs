@@ -313,7 +313,7 @@ impl World {
         Ok(arrives_at.min(request.deadline))
     }
 
-    /// Queues a chunk behind those that its source is already sending. Returns its arrival time.
+    /// Queues a chunk behind the chunks that its source is already sending. Returns its arrival time.
     fn send(&mut self, to: usize, from: usize) -> u64 {
         let (free_at, pace, sent) = match self.peers.get_mut(from) {
             Some(peer) => (&mut peer.free_at, peer.pace, &mut peer.sent_chunks),

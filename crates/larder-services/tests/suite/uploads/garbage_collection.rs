@@ -1,4 +1,4 @@
-//! Tests that garbage collection keeps the received parts of an upload, and deletes those of a canceled
+//! Tests that garbage collection keeps the received parts of an upload, and deletes the parts of a canceled
 //! upload.
 
 use super::{PART_BYTES, read, send_part, start, upload_spec};

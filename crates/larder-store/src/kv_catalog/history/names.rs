@@ -80,7 +80,7 @@ impl Txn<'_> {
         Ok(self.find_node(id)?.filter(|node| node.nlink == 0 && node.parent == folder))
     }
 
-    /// Returns true on a device, whose catalog mirrors that of its server.
+    /// Returns true on a device, whose catalog mirrors its server's catalog.
     pub(in crate::kv_catalog) fn is_mirror(&self) -> Result<bool> {
         Ok(self.read(&keys::mirror_cursor())?.is_some())
     }

@@ -18,7 +18,7 @@ pub(super) enum ChunkRetention {
     Possessed,
     /// A device hosts the chunks. Only the manifest pages are kept.
     Hosted,
-    /// A device hosts the chunks, but those that are also stored here are kept. The project need not possess
+    /// A device hosts the chunks, but chunks that are also stored here are kept. The project need not possess
     /// every chunk that the content lists.
     HostedAndKept,
 }

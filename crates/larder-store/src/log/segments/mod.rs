@@ -86,7 +86,7 @@ impl Segments {
         LogPosition::first_in(self.numbers.lock().first().copied().unwrap_or(1))
     }
 
-    /// Returns the numbers of the missing segments: those that are in the list, but do not exist.
+    /// Returns the numbers of the missing segments, which are in the list but do not exist.
     pub(crate) fn missing(&self) -> BTreeSet<u32> {
         let list = self.list.lock();
         list.missing(&self.numbers.lock())

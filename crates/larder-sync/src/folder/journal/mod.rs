@@ -48,7 +48,7 @@ pub(super) struct Journal {
     record_count: usize,
     /// Total size of the transactions that contain a position.
     position_bytes: u64,
-    /// The number of transactions by this process, excluding those that only begin or end steps.
+    /// The number of transactions by this process, excluding transactions that only begin or end steps.
     commit_count: u64,
     synced: BTreeMap<TreePath, CommonState>,
     pair: Pair,

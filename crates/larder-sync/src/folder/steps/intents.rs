@@ -1,5 +1,5 @@
 //! Write-ahead intent records for sync steps. After an interruption, they keep the next run from mistaking
-//! this device's own changes for those of another client.
+//! this device's own changes for another client's changes.
 
 use crate::folder::journal::{JournalRecord, PendingStep, StepKind};
 use crate::folder::root::TRASH;
@@ -19,7 +19,7 @@ pub(crate) struct ServerChange {
 }
 
 impl Round<'_> {
-    /// Commits changes on the server, and records those that were applied. Returns one result per change.
+    /// Commits changes on the server, and records the applied changes. Returns one result per change.
     ///
     /// # Errors
     /// Any error from the journal or the server. The next round then determines which changes took effect.
